@@ -21,6 +21,7 @@ from cluster.model.backup_entries import (
     DeadlineEntry,
     Entry,
     ExchangeEntry,
+    GroupConfigsEntry,
     NamespaceEntry,
     PermissionEntry,
     PolicyEntry,
@@ -35,6 +36,7 @@ from cluster.model.commands import Command, CreateTopic
 from cluster.model.definition_commands import (
     Bind,
     ChangeClusterSettings,
+    ChangeGroupConfigs,
     ConfigureFanout,
     CreateVirtualHost,
     DeclareExchange,
@@ -70,6 +72,7 @@ def encoded_entries(catalogue: Catalogue) -> Iterator[bytes]:
         [PolicyEntry(*row) for row in catalogue.definitions.policies.to_snapshot()],
         map(_topic_entry, topics),
         (SubscriptionEntry(name, each.name, non_default_settings(each.settings)) for name, each in subscriptions),
+        [GroupConfigsEntry(*row) for row in catalogue.definitions.group_configs.to_snapshot()],
         list(_routing_entries(catalogue, names)),
         [DeadlineEntry(name, deadline_ms) for name, deadline_ms in deadlines.items() if name in names],
     )
@@ -183,6 +186,8 @@ def restore_commands(entry: Entry, catalogue: Catalogue, now_ms: int, avoid: lis
             return [CreateTopic(kind, name, settings, now_ms, avoid)]
         case SubscriptionEntry(topic, name, settings):
             return [Subscribe(topic, name, settings, now_ms)]
+        case GroupConfigsEntry(name, values):
+            return [ChangeGroupConfigs(name, values, now_ms)]
         case ExchangeEntry(host, name, kind, durable, auto_delete, internal, arguments, attributes):
             declare = DeclareExchange(host, name, kind, durable, auto_delete, internal, arguments, now_ms)
             return [declare, *_attribute_commands(host, name, "", attributes, now_ms)]

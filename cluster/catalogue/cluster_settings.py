@@ -13,7 +13,15 @@ from typing import Any
 
 from cluster.admission.limits import IN_FLIGHT_BYTES, IN_FLIGHT_PUBLISHES, NODE_IN_FLIGHT_BYTES, PartitionLimits
 from cluster.model.features import LEVEL_3, LEVEL_7
-from cluster.model.topic_settings import REPLICAS_MAX, Check, QueueSettings, Settings, integer_check
+from cluster.model.topic_settings import (
+    LEASE_MS_MAX,
+    LEASE_MS_MIN,
+    REPLICAS_MAX,
+    Check,
+    QueueSettings,
+    Settings,
+    integer_check,
+)
 from cluster.placement.placer import REPLICAS_DEFAULT
 from plait.wire.errors import SettingInvalid
 from plait.wire.setting_limits import QUANTITY_MAX
@@ -143,6 +151,14 @@ class ClusterSettings:
         TRANSACTION_TIMEOUT_MS_MAX,
         "milliseconds",
         "Longest timeout that a transaction may ask for; an open transaction can delay readers for that long",
+        since=LEVEL_7,
+    )
+    share_lease_ms: int | None = _setting(
+        None,
+        integer_check(LEASE_MS_MIN, LEASE_MS_MAX, "milliseconds", optional=True),
+        "milliseconds",
+        "Lease of a Kafka share consumer on a topic's records, in place of the topic's lease_ms",
+        "the group config share.record.lock.duration.ms",
         since=LEVEL_7,
     )
     max_backlog_records: int | None = _limit("records", "Maximum backlog per queue partition, in records")

@@ -9,11 +9,13 @@ from collections.abc import Sequence
 from typing import Any
 
 from cluster.auth.users import Users
+from cluster.catalogue.group_configs import GroupConfigs
 from cluster.catalogue.topics import Topics
 from cluster.exchanges.table import PARITY_SCALE, Exchanges
 from cluster.exchanges.virtual_hosts import VirtualHosts
 from cluster.model.definition_commands import (
     Bind,
+    ChangeGroupConfigs,
     ClearPermissions,
     ConfigureFanout,
     CreateVirtualHost,
@@ -49,6 +51,8 @@ class Definitions:
         self.exchanges = Exchanges()
         self.exchanges.policy_of = lambda host, name: policies.of_exchange(host, name).definition
         self.users = Users()
+        self.group_configs = GroupConfigs()
+        """Stored in a snapshot section of their own."""
 
     def apply(self, command: Definition, features: int) -> bool:
         """Apply a command at the active feature level, and return whether the state changed.
@@ -62,6 +66,8 @@ class Definitions:
                 return self._apply_policies(self.hosts.create(command), bool(self.policies))
             case DeleteVirtualHost():
                 return self._delete_host(command.name)
+            case ChangeGroupConfigs():
+                return self.group_configs.change(command.group, command.values)
             case PutUser():
                 return self.users.put(command)
             case DeleteUser():

@@ -665,6 +665,8 @@ class Catalogue:
             sections["authentication"] = self.accounts.decoy_key
         if access_keys := self.accounts.keys.to_snapshot():
             sections["access_keys"] = access_keys
+        if group_configs := self.definitions.group_configs.to_snapshot():
+            sections["group_configs"] = group_configs
         if self.keys:
             sections["keys"] = self.keys.to_snapshot()
         if policies := self.definitions.policies.to_snapshot():
@@ -704,6 +706,7 @@ class Catalogue:
         self.definitions.restore(*definitions)
         self.accounts.decoy_key = sections[0].get("authentication", b"") if sections else b""
         self.accounts.keys.restore(sections[0].get("access_keys", []) if sections else [])
+        self.definitions.group_configs.restore(sections[0].get("group_configs", []) if sections else [])
         self.subscriptions.restore(sections[0].get("subscriptions", []) if sections else [])
         self.keys.restore(sections[0].get("keys", b"") if sections else b"")
         self.definitions.policies.restore(sections[0].get("policies", []) if sections else [])

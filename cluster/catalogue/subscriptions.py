@@ -104,6 +104,9 @@ class Subscriptions:
     def by_id(self, subscription_id: int) -> Subscription | None:
         return self._by_id.get(subscription_id)
 
+    def all(self) -> Iterator[Subscription]:
+        return iter(self._by_id.values())
+
     def dead_letter_sources(self, name: str) -> list[Subscription]:
         """Return the subscriptions whose dead-letter queue is `name`, in creation order."""
         return [self._by_id[number] for number in self._dead_letters.sources(name)]

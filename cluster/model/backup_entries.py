@@ -87,6 +87,11 @@ class SubscriptionEntry(_Entry, tag="subscription"):
     settings: dict[str, Any]
 
 
+class GroupConfigsEntry(_Entry, tag="group_configs"):
+    name: str
+    values: dict[str, str]
+
+
 class ExchangeEntry(_Entry, tag="exchange"):
     host: str
     name: str
@@ -150,6 +155,7 @@ Entry = (
     | TopicEntry
     | QueueEntry
     | SubscriptionEntry
+    | GroupConfigsEntry
     | ExchangeEntry
     | BindingEntry
     | StringEntry

@@ -171,6 +171,15 @@ class DeletePolicy(Struct, frozen=True):
     log_time_ms: int
 
 
+@command(CATALOGUE, 370, since=7)
+class ChangeGroupConfigs(Struct, frozen=True):
+    """Set configs of a Kafka group, which need not exist. None restores a default."""
+
+    group: str
+    values: Mapping[str, Any]
+    log_time_ms: int
+
+
 Definition = (
     CreateVirtualHost
     | DeleteVirtualHost
@@ -185,4 +194,5 @@ Definition = (
     | ClearPermissions
     | PutPolicy
     | DeletePolicy
+    | ChangeGroupConfigs
 )

@@ -22,7 +22,7 @@ class Subscribe(Struct, frozen=True):
 
 @command(CATALOGUE, 40, since=6)
 class ChangeSubscription(Struct, frozen=True):
-    """Change the dead-letter settings of a shared subscription."""
+    """Change settings of a shared subscription."""
 
     topic: str
     name: str

@@ -1,6 +1,6 @@
 """Settings of shared subscriptions.
 
-Only the dead-letter settings can change. Subscribing again with different values fails, except that the start
+Only the settings in `_CHANGEABLE` can change. Subscribing again with different values fails, except that the start
 position is ignored.
 """
 
@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, fields
 from typing import Any
 
-from cluster.model.features import LEVEL_5
+from cluster.model.features import LEVEL_5, LEVEL_7
 from cluster.model.topic_settings import Check, check_optional_queue, integer_check
 from plait.wire.errors import AlreadyExists, SettingInvalid
 from plait.wire.filters import Filter, filter_from
@@ -20,7 +20,8 @@ Start = str | int
 """Where a subscription starts: "beginning", "end", or an offset."""
 _CREATION_ONLY = ("start", "start_ms")
 """Settings that apply only when the subscription is created."""
-_CHANGEABLE = ("max_deliveries", "dead_letter")
+_CHANGEABLE = ("max_deliveries", "dead_letter", "isolation", "max_leased")
+ISOLATION_LEVELS = READ_UNCOMMITTED, READ_COMMITTED = "read_uncommitted", "read_committed"
 
 
 def _start(name: str, value: Any) -> Any:
@@ -32,6 +33,12 @@ def _start(name: str, value: Any) -> Any:
 def _boolean(name: str, value: Any) -> Any:
     if type(value) is not bool:
         raise SettingInvalid(f"setting {name} must be true or false, not {value!r:.100}")
+    return value
+
+
+def _isolation(name: str, value: Any) -> Any:
+    if value is not None and value not in ISOLATION_LEVELS:
+        raise SettingInvalid(f"setting {name} must be {' or '.join(ISOLATION_LEVELS)}, not {value!r:.100}")
     return value
 
 
@@ -57,6 +64,12 @@ class SubscriptionSettings:
     """The dead-letter queue. If None, failed records are discarded."""
     filter: Filter | None = _setting(None, _filter)  # noqa: RUF009 - returns a field()
     """If set, only matching records are delivered and the rest are skipped."""
+    isolation: str | None = _setting(None, _isolation, LEVEL_7)
+    """The isolation level of a Kafka share group, whose subscriptions have one. With "read_committed", an open
+    transaction holds back later records too. Without a level, it holds back only its own.
+    """
+    max_leased: int | None = _setting(None, integer_check(1, QUANTITY_MAX, "records", optional=True), LEVEL_7)
+    """Maximum unacknowledged records per partition."""
 
 
 _CHECKS: dict[str, Check] = {each.name: each.metadata["check"] for each in fields(SubscriptionSettings)}
@@ -91,7 +104,7 @@ def subscription_settings_changed(
     for name in given:
         if name not in _CHANGEABLE:
             raise SettingInvalid(
-                f"only {' and '.join(_CHANGEABLE)} of a subscription can be changed, not {name!r:.100}; "
+                f"only {', '.join(_CHANGEABLE)} of a subscription can be changed, not {name!r:.100}; "
                 "nothing was changed"
             )
     return subscription_settings_from(non_default_settings(existing) | dict(given))

@@ -9,7 +9,7 @@ from gateways.kafka.schemas.api_versions import API_VERSIONS
 from gateways.kafka.session import Handlers, Request, Response
 
 PRODUCE_KEY = 0
-FEATURES = {"group.version": (68, 0, 1)}
+FEATURES = {"group.version": (68, 0, 1), "share.version": (76, 1, 1)}
 """For each feature, the API key and version that implement it, and its level."""
 _SOFTWARE = re.compile(r"[a-zA-Z0-9]([a-zA-Z0-9.-]*[a-zA-Z0-9])?")
 

@@ -7,6 +7,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from gateways.kafka import group_configs
 from gateways.kafka.admin_requests import AdminRequest
 from gateways.kafka.errors import Code, KafkaError
 from gateways.kafka.options import LISTENERS
@@ -47,6 +48,7 @@ async def list_config_resources(request: Request) -> Response:
     await AdminRequest(request).call(topology.refresh)
     names = {
         TOPIC: [topic.name for topic in topology.topics()],
+        GROUP: request.broker.share_groups.configured(),
         BROKER: [str(each.node_id) for each in topology.endpoints(request.session.options.listener)],
     }
     return {
@@ -62,6 +64,8 @@ async def describe_configs(request: Request) -> Response:
     async def describe(resource: Any) -> Response:
         if resource.resource_type == BROKER:
             entries = _broker_entries(request, resource.resource_name)
+        elif resource.resource_type == GROUP:
+            entries = [_entry(request, *each) for each in group_configs.describe(request, resource.resource_name)]
         else:
             entries = _topic_entries(request, _find_topic(request, resource))
         wanted = set(resource.configuration_keys or ())
@@ -136,6 +140,8 @@ async def _alter(request: Request, changes_of: Callable[[TopicConfigs, Sequence[
             raise KafkaError(Code.INVALID_REQUEST, "broker configs are read-only; use `plait cluster set`")
         if len({each.name for each in resource.configs}) < len(resource.configs):
             raise KafkaError(Code.INVALID_REQUEST, "the request names a config more than once")
+        if resource.resource_type == GROUP:
+            return await group_configs.alter(request, admin, resource)
         while True:
             try:
                 return await change(_find_topic(request, resource), resource.configs)
@@ -185,7 +191,7 @@ def _find_topic(request: Request, resource: Any) -> TopicView:
     if resource.resource_type != TOPIC:
         raise KafkaError(
             Code.INVALID_REQUEST,
-            f"only topics and brokers have configs, not resource type {resource.resource_type}",
+            f"only topics, groups and brokers have configs, not resource type {resource.resource_type}",
         )
     return request.session.state(Topics).find(resource.resource_name)
 

@@ -18,8 +18,6 @@ from node.broker import TopicView
 from node.broker.kafka.consumer_groups import JOIN_EPOCH, Heartbeat, MemberDescription
 from plait.wire.errors import PlaitError
 
-HEARTBEAT_INTERVAL_MS = 1_000
-"""A member learns of a rebalance only from a heartbeat, so this is shorter than Kafka's 5 seconds."""
 RECONCILING_INTERVAL_MS = 200
 """The interval for a member that waits for partitions or has some to release."""
 CONSUMER_MEMBER_TYPE = 1
@@ -60,10 +58,11 @@ async def consumer_group_heartbeat(request: Request) -> Response:
         ):
             code = Code.COORDINATOR_LOAD_IN_PROGRESS
         return {"error_code": code, "error_message": request.message(error)}
+    interval_ms = request.broker.share_groups.configs(body.group_id).number("consumer.heartbeat.interval.ms")
     response: Response = {
         "member_id": member_id,
         "member_epoch": status.epoch,
-        "heartbeat_interval_ms": HEARTBEAT_INTERVAL_MS if status.is_stable else RECONCILING_INTERVAL_MS,
+        "heartbeat_interval_ms": interval_ms if status.is_stable else min(interval_ms, RECONCILING_INTERVAL_MS),
     }
     is_full_request = heartbeat.rebalance_ms is not None and heartbeat.owned is not None
     if status.epoch > 0 and (status.epoch != heartbeat.epoch or is_full_request):

@@ -6,8 +6,9 @@ from gateways.kafka.errors import Code, KafkaError
 from gateways.kafka.schemas.classic_groups import DELETE_GROUPS, DESCRIBE_GROUPS, LIST_GROUPS
 from gateways.kafka.session import Handlers, Request, Response
 from node.broker.kafka.classic_groups import GroupReport
-from plait.wire.errors import PlaitError
+from plait.wire.errors import NotFound, PlaitError
 
+SHARE = "share"
 GROUP_OPERATIONS = 1 << 3 | 1 << 6 | 1 << 8
 """The ACL operations read, delete and describe, all of which need the same permission here."""
 
@@ -54,6 +55,7 @@ async def list_groups(request: Request) -> Response:
     types = {each.lower() for each in request.body.types_filter}
     try:
         reports = await request.broker.classic_groups.coordinated_here().wait()
+        shares = await request.broker.share_groups.coordinated_here() if not types or SHARE in types else []
     except PlaitError as error:
         if error.retriable or error.unknown:  # there is no coordinator to look up again
             return {"error_code": Code.COORDINATOR_LOAD_IN_PROGRESS}
@@ -64,6 +66,10 @@ async def list_groups(request: Request) -> Response:
         if (not states or each.state.lower() in states) and (not types or kind in types):
             row = {"protocol_type": each.protocol_type, "group_state": each.state, "group_type": kind}
             groups.append({"group_id": each.name, **row})
+    for share in shares:
+        if not states or share.state.lower() in states:
+            row = {"protocol_type": SHARE, "group_state": share.state, "group_type": SHARE}
+            groups.append({"group_id": share.name, **row})
     return {"groups": groups}
 
 
@@ -72,7 +78,10 @@ async def delete_groups(request: Request) -> Response:
     for name in dict.fromkeys(request.body.groups_names):
         code = Code.NONE
         try:
-            await request.broker.classic_groups.delete(name).wait()
+            try:
+                await request.broker.classic_groups.delete(name).wait()
+            except NotFound:
+                await request.broker.share_groups.delete(name)
         except PlaitError as error:
             code = request.code(error)
         results.append({"group_id": name, "error_code": code})

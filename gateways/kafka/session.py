@@ -124,6 +124,7 @@ class Session(PipelinedSession[memoryview, Request]):
         """From the latest request."""
         self.bare_tokens = False
         """Whether frames are SASL tokens without a header, as they are after version 0 of SaslHandshake."""
+        self.on_close: Callable[[], None] | None = None
         self._counters = counters
         self._splitter = FrameSplitter(limits.REQUEST_BYTES_MAX)
 
@@ -198,6 +199,9 @@ class Session(PipelinedSession[memoryview, Request]):
     def _release(self) -> None:
         self._splitter = FrameSplitter(0)
         self._states.clear()
+        on_close, self.on_close = self.on_close, None
+        if on_close is not None:
+            on_close()
 
     def _holds_write(self) -> bool:
         return any(frame[:2] == PRODUCE_KEY for frame in self._waiting)

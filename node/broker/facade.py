@@ -31,6 +31,7 @@ from node.broker.exchanges.direct_replies import DirectReplies
 from node.broker.exchanges.publisher import ExchangePublisher
 from node.broker.kafka.classic_groups import ClassicGroupService
 from node.broker.kafka.consumer_groups import KafkaGroups
+from node.broker.kafka.share_groups import ShareGroups
 from node.broker.kafka.topic_logs import TopicLogs
 from node.broker.kafka.transactional_producers import TransactionalProducers
 from node.broker.overview.collector import ClusterOverview
@@ -112,6 +113,7 @@ class Broker:
         self.offsets = CommittedOffsets(context)
         self.classic_groups = ClassicGroupService(context)
         self.kafka_groups = KafkaGroups(context)
+        self.share_groups = ShareGroups(context, self.subscriptions)
         self.groups = ConsumerGroups(context)
         self.transactions = BrokerTransactions(context)
         self.producers = TransactionalProducers(context, self.transactions)

@@ -44,6 +44,7 @@ from node.clock.cluster_clock import ClockStatus
 from node.coordinator.kafka.classic_coordinator import ClassicCoordinator
 from node.coordinator.kafka.group_offsets import GROUP_OFFSETS_COMMAND, apply_group_offsets
 from node.coordinator.kafka.group_reports import describe_for_sdk, topics_of
+from node.coordinator.kafka.share_members import ShareMembers
 from node.coordinator.offsets import (
     ANY_SEEK,
     CommitOffsets,
@@ -281,6 +282,7 @@ class Coordinator(Actor):
         self.classic = ClassicCoordinator(host, self.replica, self.state.classic, wall_ms)
         self.state.on_classic_change = self.classic.on_change
         self.state.on_emptied = self._note_empty
+        self.shares = ShareMembers(host.clock)
         self.has_parity = has_parity
         self._find_topic = find_topic
         self._refusal = refusal
@@ -565,6 +567,7 @@ class Coordinator(Actor):
             self._on_leadership(replica.group, replica.ready)
         self.transactions.on_role_change()
         self.classic.on_role_change(lambda: self._refusal(replica.name, replica.group))
+        self.shares.reset()
         self._sessions.clear()
         self._poll_deadlines.clear()
         if replica.ready:

@@ -4,6 +4,9 @@
 - An anonymous owner, `pull.<request id>`, is one receive request. Its leases end only at their deadline.
 - An SQS owner, `sqs.<request id>`, is an anonymous owner with the rules in node/delivery/visibility.py. It needs
   feature level 7.
+- A share owner, `share.<request id>`, is one fetch of a Kafka share consumer, and needs feature level 7. Every
+  timeout counts toward `max_deliveries`. Its leases also end with the leader's term, because its client does not
+  acknowledge at another leader.
 - A node owner, `node.<node>.<incarnation>.<request id>`, is one receive request whose leases have no deadline.
   They end when they are settled, or when the node restarts or dies.
 """
@@ -13,6 +16,11 @@ from __future__ import annotations
 _ANONYMOUS = "pull."
 _NODE = "node."
 _SQS = "sqs."
+
+SHARE_REQUEST = "share."
+"""Prefix of a receive request id that is also the id of a share owner."""
+BATCHES_REQUEST = SHARE_REQUEST + "batches."
+"""Prefix of a share owner that may exceed its record limit to get the rest of a batch."""
 
 COUNTED_REQUEST = "counted:"
 """Prefix of a receive request id whose lease timeouts all count toward `max_deliveries`, as in SQS. Its records
@@ -38,6 +46,10 @@ def is_sqs_owner(owner: str) -> bool:
     return owner.startswith(_SQS)
 
 
+def is_share_owner(owner: str) -> bool:
+    return owner.startswith(SHARE_REQUEST)
+
+
 def node_owner(node: int, incarnation: int, request_id: str) -> str:
     return f"{_NODE}{node}.{incarnation}.{request_id}"
 
@@ -47,7 +59,7 @@ def counts_every_timeout(owner: str) -> bool:
 
 
 def is_anonymous(owner: str) -> bool:
-    return owner.startswith((_SQS, _ANONYMOUS))
+    return owner.startswith((_SQS, _ANONYMOUS, SHARE_REQUEST))
 
 
 def is_connection(owner: str) -> bool:

@@ -96,7 +96,7 @@ SCHEDULED = RecordState(DELAYED, 0, 0)
 
 
 class Rules(NamedTuple):
-    """A subscription's replicated dead-letter policy. The field order is stored on disk."""
+    """A subscription's replicated delivery policy. The field order is stored on disk."""
 
     max_deliveries: int = 0
     """A record is not requeued after this many deliveries. 0 means unlimited."""
@@ -104,6 +104,14 @@ class Rules(NamedTuple):
     """Whether rejected records and those at `max_deliveries` are dead-lettered instead of discarded."""
     expired_dead_letters: bool = False
     """Whether expired records are dead-lettered instead of discarded."""
+    isolation: str = ""
+    """See `SubscriptionSettings.isolation`."""
+    max_leased: int = 0
+    """The leader leases no more records at a time. 0 means unlimited."""
+
+    def encoded(self) -> list[int | str]:
+        """Return the fields, without those of feature level 7 while they are unused."""
+        return list(self if self.isolation or self.max_leased else self[:3])
 
 
 OVERFLOW = 1

@@ -33,7 +33,9 @@ def snapshot_subscription(shared: SharedSubscription) -> Steps[list[Any]]:
     """
     window = shared.window
     extras = (
-        [window.attributes.snapshot(), list(shared.rules)] if window.attributes or shared.rules != Rules() else []
+        [window.attributes.snapshot(), shared.rules.encoded()]
+        if window.attributes or shared.rules != Rules()
+        else []
     )
     return _snapshot(window.end, window.states.freeze(), extras)
 

@@ -24,6 +24,7 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import islice, takewhile
 from typing import NamedTuple, Protocol
 
+from cluster.model.subscription_settings import READ_UNCOMMITTED
 from node.delivery import record_state
 from node.delivery.attributes import RecordAttributes
 from node.delivery.history import (
@@ -39,7 +40,7 @@ from node.delivery.history import (
     History,
 )
 from node.delivery.inflight_window import InflightWindow
-from node.delivery.lease_owners import counts_every_timeout, is_sqs_owner
+from node.delivery.lease_owners import counts_every_timeout, is_share_owner, is_sqs_owner
 from node.delivery.message_groups import GroupTurns
 from node.delivery.record_state import (
     COUNTED,
@@ -208,7 +209,9 @@ class SharedSubscription:
                 extend(held, first, last)
                 records += last - first + 1
             (window.leases.add_late if late else window.leases.add)(lease_id, consumer, held, records)
-        return granted if self.uncommitted is None else self._without_uncommitted(granted)
+        if self.uncommitted is None or self.rules.isolation == READ_UNCOMMITTED:
+            return granted
+        return self._without_uncommitted(granted)
 
     def lease_groups(
         self,
@@ -541,6 +544,7 @@ class SharedSubscription:
                 return
             last = unseen - 1
         counted = loss.blame == Blame.ALL or counts_every_timeout(state.consumer)
+        counted |= loss.blame != Blame.NONE and is_share_owner(state.consumer)
         if counted or not (self.rules.max_deliveries or self.rules.dead_letters):
             self.requeue(first, last, state, log_time_ms)
             return

@@ -59,6 +59,8 @@ class Consumer(Struct):
     options: DispatchOptions = DEFAULT_DISPATCH_OPTIONS
     whole_groups: bool = False
     """Whether a lease takes as many records of a message group as it can, instead of one."""
+    whole_batches: bool = False
+    """Whether a lease of new records goes on to the end of its last batch, even beyond `prefetch`."""
     reserved: int = 0
     """Records that count against `prefetch` although their leases are not in the replicated state yet."""
     acking: int = 0

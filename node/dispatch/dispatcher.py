@@ -436,6 +436,9 @@ class Dispatcher:
     def _select(self, pool: _ConsumerPool, consumer: Consumer, limit: int, proposed_next: int) -> list[Range]:
         if consumer.whole_groups:
             return pool.selector.choose_groups(limit, proposed_next, self._ranges_left, self.now_ms)
+        if consumer.whole_batches and not (pool.shared.window.ready.count or pool.shared.rules.max_leased):
+            first = pool.selector.first_new()
+            limit = max(limit, self._source.end_of(first + limit - 1) - first + 1)
         return pool.selector.choose(limit, proposed_next, self._ranges_left)
 
     def _isolate(self, pool: _ConsumerPool, consumer: Consumer, wanted: int) -> int:

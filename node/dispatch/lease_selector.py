@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from itertools import islice
 
+from cluster.model.subscription_settings import READ_COMMITTED
 from node.delivery.subscription import SharedSubscription
 from node.state.commands.declaration import ENTRY_RANGES_MAX
 from node.structures.ranges import Range, normalize
@@ -42,14 +43,14 @@ class LeaseSelector:
     def available(self, next_offset: int) -> int:
         """Return how many records below `next_offset` can be selected now."""
         shared = self._shared
-        next_offset = min(next_offset, shared.window.filtered_until)
+        next_offset = self._end(next_offset)
         undelivered = next_offset - shared.window.end
         if undelivered > 0:
             for first, last in shared.window.reserved.ranges_from(shared.window.end):
                 undelivered -= last - first + 1
         fresh = min(undelivered, self._capacity()) if undelivered > 0 else 0
         self.is_limited = undelivered > 0 and not fresh
-        return shared.window.ready.count + fresh
+        return self._within_max_leased(shared.window.ready.count + fresh)
 
     def choose(self, limit: int, next_offset: int, ranges_max: int = ENTRY_RANGES_MAX) -> list[Range]:
         """Reserve up to `limit` records below `next_offset`, as at most `ranges_max` normalized ranges.
@@ -58,7 +59,9 @@ class LeaseSelector:
         include uncommitted batches, because the lease follows them in the log.
         """
         shared = self._shared
-        next_offset = min(next_offset, shared.window.filtered_until)
+        next_offset, limit = self._end(next_offset), self._within_max_leased(limit)
+        if not limit:
+            return []
         plain = shared.window.ready.has_default_priority_only
         if not plain and shared.selected is not None and shared.window.ready.default_level:
             limit = min(limit, TURN_RECORDS - 1 - shared.selected % TURN_RECORDS)
@@ -81,6 +84,12 @@ class LeaseSelector:
             offset = taken[1] + 1
         return self._reserve(chosen, ranges_max)
 
+    def first_new(self) -> int:
+        """Return the lowest offset that was never delivered and is not reserved."""
+        window = self._shared.window
+        taken = next(window.reserved.ranges_from(window.end), None)
+        return taken[1] + 1 if taken is not None and taken[0] <= window.end else window.end
+
     def choose_groups(self, limit: int, next_offset: int, ranges_max: int, now_ms: int) -> list[Range]:
         """Like `choose`, but take as many records of one message group as possible before the next group."""
         window = self._shared.window
@@ -93,6 +102,19 @@ class LeaseSelector:
                 window.reserved.add(offset, offset)
                 offsets.append(offset)
         return normalize((offset, offset) for offset in offsets)
+
+    def _end(self, next_offset: int) -> int:
+        """Return the offset at which a filter's progress or an open transaction stops the selection."""
+        shared = self._shared
+        end = min(next_offset, shared.window.filtered_until)
+        if shared.rules.isolation == READ_COMMITTED and shared.uncommitted is not None:
+            first_open = shared.uncommitted[1].first
+            return end if first_open is None else min(end, first_open)
+        return end
+
+    def _within_max_leased(self, records: int) -> int:
+        window, limit = self._shared.window, self._shared.rules.max_leased
+        return max(0, min(records, limit - window.leased_count - window.reserved.count)) if limit else records
 
     def _choose_head(self, next_offset: int) -> list[Range]:
         window = self._shared.window

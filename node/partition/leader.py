@@ -164,6 +164,7 @@ class PartitionLeader:
         self._lifecycle.set_term(self._term, self._publishes.log_time_ms, alone=self._context.alone())
         self._lifecycle.poll()
         self._expiry.release_dead_nodes()
+        self._expiry.release_share_owners()
         self._orphans.check(self._publishes.log_time_ms)
         self._set_task_term(self._term)
         replica.schedule_turn()

@@ -91,7 +91,7 @@ def configure_commands(topic: Topic, state: PartitionState, context: PartitionCo
         rules = rules._replace(max_deliveries=0)
     commands: list[list[Any]] = []
     if rules != state.shared[QUEUE_SUBSCRIPTION].rules and features >= LEVEL_4:
-        commands.append(queues.configure(QUEUE_SUBSCRIPTION, list(rules)))
+        commands.append(queues.configure(QUEUE_SUBSCRIPTION, rules.encoded()))
     target = settings.dead_letter or (VIA_EXCHANGE if has_dead_letter_queue else "")
     if (commands or target != outbox.target.queue or (outbox.has_head and not target)) and features >= LEVEL_5:
         commands.append(dead_letters.set_target(target, version, *([True] if keeps else ())))

@@ -17,6 +17,7 @@ from typing import Any
 
 from msgspec import Struct, field
 
+from cluster.model.subscription_settings import READ_UNCOMMITTED
 from cluster.transactions.fences import Fences
 from cluster.transactions.serials import epoch_of, fences_epoch
 from node.delivery import transaction_locks
@@ -340,8 +341,12 @@ class Transactions:
             self.aborted.add(first, last)
 
     def _caught_up(self, offset: int) -> list[SharedSubscription]:
-        """Return the subscriptions that have read up to `offset`. A queue's subscription is always included."""
-        return [each for each in self._shared.values() if each.uncommitted is None or each.window.end >= offset]
+        """Return the subscriptions that have read up to `offset` and must not deliver uncommitted records.
+
+        A queue's subscription is always included.
+        """
+        isolated = (each for each in self._shared.values() if each.rules.isolation != READ_UNCOMMITTED)
+        return [each for each in isolated if each.uncommitted is None or each.window.end >= offset]
 
     def _deduplicate(self, log_time_ms: int, transaction: OpenTransaction, budget: int) -> int:
         """Check up to `budget` committed deduplication ids and drop duplicates. Return the unused budget."""

@@ -1,8 +1,8 @@
-"""The Kafka load of one round: an idempotent confluent-kafka producer, and a consumer for each group protocol.
+"""The Kafka load of one round: an idempotent confluent-kafka producer, and a consumer for each type of group.
 
-Every confirmed record must reach both consumers, at the offset that the producer was told and at no other.
+Every confirmed record must reach all consumers, at the offset that the producer was told and at no other.
 librdkafka reports no offset for a batch that timed out if the next batch succeeds. Such a record must still reach
-both consumers, at one offset.
+them, at one offset.
 """
 
 from __future__ import annotations
@@ -14,14 +14,29 @@ from concurrent.futures import Future
 from contextlib import closing, suppress
 
 import trio
-from confluent_kafka import Consumer, ConsumerGroupTopicPartitions, KafkaError, KafkaException, Message, Producer
-from confluent_kafka.admin import AdminClient
+from confluent_kafka import (
+    AcknowledgeType,
+    Consumer,
+    ConsumerGroupTopicPartitions,
+    KafkaError,
+    KafkaException,
+    Message,
+    Producer,
+    ShareConsumer,
+)
+from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource
 
 from tests.chaos.events import Events
 
 PAUSE_S = 0.05
 """Between two records."""
 PROTOCOLS = ("classic", "consumer")
+SHARE = "share"
+SHARE_CONFIGS = {
+    "share.auto.offset.reset": "earliest",
+    "share.record.lock.duration.ms": "5000",
+    "share.delivery.count.limit": "1000",
+}
 KAFKA_PARTITIONS = 3
 DESCRIBE_S = 10
 
@@ -38,7 +53,9 @@ class KafkaLoad:
         self.name = name
         """Of the topic."""
         self.confirmed: dict[bytes, Position] = {}
-        self._received: dict[str, set[tuple[bytes, Position]]] = {protocol: set() for protocol in PROTOCOLS}
+        self._received: dict[str, set[tuple[bytes, Position]]] = {
+            protocol: set() for protocol in (*PROTOCOLS, SHARE)
+        }
         self._failed: list[str] = []
         self._events = events
         self._stop_producing, self._stop_consuming = threading.Event(), threading.Event()
@@ -51,9 +68,11 @@ class KafkaLoad:
         for protocol in PROTOCOLS:
             settings = self._settings(protocol, "broker,metadata,topic,cgrp,consumer")
             nursery.start_soon(self._run, self._stop_consuming, trio.Event(), self._consume, settings, protocol)
+        settings = self._settings(SHARE, "broker,metadata,cgrp")
+        nursery.start_soon(self._run, self._stop_consuming, trio.Event(), self._consume_shared, settings)
 
     async def check(self, tell: Callable[[str], None]) -> None:
-        """Stop producing, and wait until both groups have every confirmed record. `tell` gets the progress."""
+        """Stop producing, and wait until all groups have every confirmed record. `tell` gets the progress."""
         self._stop_producing.set()
         tell("the producer waits for responses")
         await self._flushed.wait()
@@ -133,6 +152,40 @@ class KafkaLoad:
                     self._events.reached(f"Kafka {error.name()}")
                 else:
                     self._received[protocol].add((record.value(), (record.partition(), record.offset())))
+
+    def _consume_shared(self, settings: dict[str, object]) -> None:
+        """Accept each record, and check that none comes again once the broker has confirmed that."""
+        group, accepted = f"{self.name}-{SHARE}", set()
+        self._configure(group)
+        settings |= {"group.id": group, "share.acknowledgement.mode": "explicit"}
+        with closing(ShareConsumer(settings)) as consumer:
+            consumer.subscribe([self.name])
+            while not self._stop_consuming.is_set():
+                try:
+                    records = list(consumer.poll(PAUSE_S))
+                    for record in records:
+                        position = record.partition(), record.offset()
+                        if position in accepted:
+                            self._events.break_promise(f"the share consumer got {position} after accepting it")
+                        self._received[SHARE].add((record.value(), position))
+                        consumer.acknowledge(record, AcknowledgeType.ACCEPT)
+                    results = consumer.commit_sync(DESCRIBE_S) if records else {}
+                except KafkaException as error:
+                    self._events.reached(f"Kafka share {error.args[0].name()}")
+                    continue
+                stored = {each.partition for each, error in results.items() if error is None}
+                accepted |= {(each.partition(), each.offset()) for each in records if each.partition() in stored}
+
+    def _configure(self, group: str) -> None:
+        admin = AdminClient(self._servers | {"log_level": 0})
+        configs = [
+            ConfigEntry(*each, incremental_operation=AlterConfigOpType.SET) for each in SHARE_CONFIGS.items()
+        ]
+        resource = ConfigResource(ConfigResource.Type.GROUP, group, incremental_configs=configs)
+        while not self._stop_consuming.wait(PAUSE_S):
+            with suppress(KafkaException):
+                admin.incremental_alter_configs([resource], request_timeout=DESCRIBE_S)[resource].result()
+                return
 
     def _bootstrap(self, consumer: Consumer) -> None:
         """Wait until the consumer knows the topic.

@@ -106,6 +106,9 @@ def kafka(processes: Processes, nodes: int) -> Cluster:
             "log.dirs": processes.folder / f"node-{n}",
             "min.insync.replicas": nodes // 2 + 1,
             "offsets.topic.replication.factor": nodes,
+            "share.coordinator.state.topic.replication.factor": nodes,
+            "share.coordinator.state.topic.min.isr": nodes // 2 + 1,
+            "group.share.min.record.lock.duration.ms": 1_000,
             "auto.create.topics.enable": "false",
             "log.segment.delete.delay.ms": 0,  # frees the disk before the next workload
         }

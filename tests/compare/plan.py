@@ -70,7 +70,14 @@ def _kafka_throughput() -> dict[str, Workload]:
     return workloads
 
 
+def _share(batch: int, backlog: int) -> Workload:
+    options = {"size_bytes": 100, "batch": batch, "backlog": backlog}
+    return Workload(f"Kafka share consumer, batches of {batch}", "share", options, same_client=True)
+
+
 KAFKA_CLIENT = _kafka_throughput() | {
+    "kafka-share-10": _share(10, 120_000),
+    "kafka-share-500": _share(500, 1_200_000),
     "kafka-latency": Workload(
         "Kafka client, end to end at 10,000/s", "paced", {"size_bytes": 100, "rate": 10_000}, same_client=True
     ),
@@ -182,6 +189,7 @@ PEERS = {
             "kafka-produce-1k-lz4",
             "kafka-consume-100",
             "kafka-latency",
+            "kafka-share-10",
         ),
     ),
     # Concurrent receives from one of moto's queues return the same message.

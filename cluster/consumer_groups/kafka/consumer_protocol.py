@@ -25,7 +25,7 @@ HEARTBEAT_COMMAND = 166
 JOIN_EPOCH, LEAVE_EPOCH, SUSPEND_EPOCH = 0, -1, -2
 """Epochs with which a member joins, leaves, or stops but keeps its partitions for its instance id."""
 SESSION_MS = 45_000
-"""The session timeout, which the broker chooses in this protocol."""
+"""The default session timeout, which the broker chooses in this protocol."""
 
 
 class Heartbeat(msgspec.Struct, frozen=True, array_like=True):
@@ -46,6 +46,8 @@ class Heartbeat(msgspec.Struct, frozen=True, array_like=True):
     topics: list[tuple[int, int]] | None = None
     """(topic id, partition count) of the topics that match the names or the regex. The member's node sets it."""
     log_time_ms: int = 0
+    session_ms: int = SESSION_MS
+    """From the group's configs, so it is the default before feature level 7."""
 
 
 class MemberStatus(msgspec.Struct, frozen=True, array_like=True):
@@ -75,6 +77,8 @@ def status_if_unchanged(groups: GroupMembership, heartbeat: Heartbeat) -> Member
         return None
     member, profile = _find(groups, heartbeat)
     if heartbeat.epoch < 0 or heartbeat.topics is not None or _updated(profile, heartbeat) != profile:
+        return None
+    if heartbeat.session_ms != member.session_ms:
         return None
     revoked = groups.revoked(heartbeat.group, heartbeat.member)
     if bool(revoked) != bool(profile.revoking_since_ms):
@@ -141,14 +145,16 @@ def _update(
     groups: GroupMembership, heartbeat: Heartbeat, member: Member, profile: KafkaProfile
 ) -> ChangedMembers:
     updated = _updated(profile, heartbeat)
-    if updated == profile and heartbeat.topics is None:
+    if updated == profile and heartbeat.topics is None and heartbeat.session_ms == member.session_ms:
         return []
     topics = heartbeat.topics if heartbeat.topics is not None else [(topic, 0) for topic in member.topics]
     return groups.join(_join_command(heartbeat, member.client, topics), updated)[1]
 
 
 def _join_command(heartbeat: Heartbeat, client: str, topics: list[tuple[int, int]]) -> JoinGroup:
-    return JoinGroup(heartbeat.group, heartbeat.member, client, tuple(topics), SESSION_MS, heartbeat.log_time_ms)
+    return JoinGroup(
+        heartbeat.group, heartbeat.member, client, tuple(topics), heartbeat.session_ms, heartbeat.log_time_ms
+    )
 
 
 def _updated(profile: KafkaProfile, heartbeat: Heartbeat) -> KafkaProfile:

@@ -12,6 +12,7 @@ from node.broker.access.fanouts import SessionFanouts
 from node.broker.access.guard import Guard
 from node.broker.access.kafka.classic_groups import SessionClassicGroups
 from node.broker.access.kafka.consumer_groups import SessionKafkaGroups
+from node.broker.access.kafka.share_groups import SessionShareGroups
 from node.broker.access.kafka.topic_logs import SessionLogs
 from node.broker.access.kafka.transactional_producers import SessionProducers
 from node.broker.access.lease_holders import LeaseHolders
@@ -83,6 +84,7 @@ class BrokerSession:
         self.offsets = SessionOffsets(broker, guard)
         self.classic_groups = SessionClassicGroups(broker, guard)
         self.kafka_groups = SessionKafkaGroups(broker, guard)
+        self.share_groups = SessionShareGroups(broker, guard)
         self.groups = SessionGroups(broker, guard)
         self.transactions = SessionTransactions(broker, guard)
         self.producers = SessionProducers(broker, guard)

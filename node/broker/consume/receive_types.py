@@ -14,6 +14,8 @@ from replication.runtime.promise import Promise
 
 RECEIVE_RECORDS_MAX = 500
 """Maximum records per receive request, so that their metadata fits in a frame header."""
+RECEIVE_BYTES = 1 << 20
+"""A receive request takes no further record once it has this many bytes."""
 
 
 class ReceiveOptions(Struct):
@@ -36,6 +38,10 @@ class ReceiveOptions(Struct):
     """Whether the request may share a lease with others. It must be counted (`COUNTED_REQUEST`), have neither
     `hold` nor `whole_groups`, never be retried or cancelled by its id, and need no access to exclusive queues.
     """
+    partition: int | None = None
+    """The only partition to ask. `max_records` may then be 0, to wait for records without leasing them."""
+    max_bytes: int = RECEIVE_BYTES
+    """With `partition`, the request takes no further record once it has this many bytes."""
 
 
 class ReceivedRecords(Struct):
@@ -52,6 +58,8 @@ class ReceivedRecords(Struct):
     """Settles records of this queue like `Attachment.settle_until_applied`."""
     times: dict[int, list[LeaseTimes]]
     """By partition, one for each of its runs."""
+    available: bool = False
+    """For a request with `max_records` 0, whether there are records to lease."""
 
     def split(self, callers: int, max_records: int) -> list[ReceivedRecords]:
         """Return an even share of at most `max_records` for each caller, in order, followed by the rest."""

@@ -18,10 +18,17 @@ from cluster.model.features import LEVEL_6, LEVEL_7, check_features
 from cluster.model.topic_settings import QueueSettings
 from node.broker.consume.attachment import settle_command
 from node.broker.consume.consumers import ConsumerOptions, ConsumerService
-from node.broker.consume.receive_types import RECEIVE_RECORDS_MAX, ReceivedRecords, ReceiveOptions
+from node.broker.consume.receive_types import RECEIVE_BYTES, RECEIVE_RECORDS_MAX, ReceivedRecords, ReceiveOptions
 from node.broker.consume.request_merger import Item, RequestMerger, Target
 from node.broker.service import BrokerContext, BrokerService
-from node.delivery.lease_owners import COUNTED_REQUEST, NO_DEADLINE_MS, anonymous_owner, node_owner, sqs_owner
+from node.delivery.lease_owners import (
+    COUNTED_REQUEST,
+    NO_DEADLINE_MS,
+    anonymous_owner,
+    is_share_owner,
+    node_owner,
+    sqs_owner,
+)
 from node.delivery.subscription import Settled
 from node.dispatch.consumer import LeasedRun
 from node.partition.consuming.pull_receive import LeaseTimes, ReceiveResult, single_active_error
@@ -35,8 +42,6 @@ from replication.runtime.actor import Host
 from replication.runtime.environment import NS_PER_MS, Clock
 from replication.runtime.promise import Promise, rejected
 
-RECEIVE_BYTES = 1 << 20
-"""A receive request takes no further record once it has this many bytes."""
 RETRY_MS = 10
 """Pause before a request waits again, after another consumer took the records that woke it."""
 _LAST_ATTEMPT = 1 << 32
@@ -62,7 +67,7 @@ class Receiver(BrokerService):
     def _receive(self, name: str, subscription: str, options: ReceiveOptions) -> Promise[ReceivedRecords]:
         def start() -> Promise[ReceivedRecords]:
             try:
-                check_features(LEVEL_6, self._catalogue.features)
+                check_features(LEVEL_7 if options.partition is not None else LEVEL_6, self._catalogue.features)
                 consumer = ConsumerOptions(options.max_records, options.lease_ms, options.client)
                 topic, _ = self._consumers.find_source(name, subscription, consumer)
                 single = isinstance(topic.settings, QueueSettings) and topic.settings.single_active_consumer
@@ -74,8 +79,8 @@ class Receiver(BrokerService):
             if options.hold:
                 wanted = replace(options, lease_ms=NO_DEADLINE_MS)
             request = _Request(self._rpc, self._clock, self._consumers.router, topic, subscription, owner, wanted)
-            if len(topic.groups) == 1:
-                promise = request.run_on_one_partition()
+            if len(topic.groups) == 1 or options.partition is not None:
+                promise = request.run_on_one_partition(options.partition or 0)
             else:
                 promise = self._spawn("receive", request.run())
             promise.when_abandoned(request.abandon)
@@ -89,6 +94,8 @@ class Receiver(BrokerService):
             return node_owner(self._metadata.node_id, self._metadata.incarnation, options.request_id)
         if options.request_id.startswith(COUNTED_REQUEST) and self._catalogue.features >= LEVEL_7:
             return sqs_owner(options.request_id.removeprefix(COUNTED_REQUEST))
+        if options.partition is not None and is_share_owner(options.request_id):
+            return options.request_id
         return anonymous_owner(options.request_id)
 
     def cancel(self, name: str, request_id: str) -> Promise[None]:
@@ -188,7 +195,7 @@ class _Request:
         self._asked: dict[int, None] = {}  # partitions that were asked to lease
         self._abandoned = False
 
-    def run_on_one_partition(self) -> Promise[ReceivedRecords]:
+    def run_on_one_partition(self, partition: int) -> Promise[ReceivedRecords]:
         """Like `run`, without the cost of a task."""
         promise: Promise[ReceivedRecords] = Promise()
 
@@ -197,13 +204,16 @@ class _Request:
                 self._on_failure()
                 promise.reject(call.error)
             else:
-                self._keep(0, call.result())
-                promise.resolve(self._result())
+                self._keep(partition, call.result())
+                received = self._result()
+                received.available = call.result().available
+                promise.resolve(received)
 
-        self._asked[0] = None
-        self._call(0, min(self._options.max_records, RECEIVE_RECORDS_MAX), RECEIVE_BYTES, wait=True).then(
-            on_result
-        )
+        options = self._options
+        if options.max_records:
+            self._asked[partition] = None
+        records, size_bytes = min(options.max_records, RECEIVE_RECORDS_MAX), min(options.max_bytes, RECEIVE_BYTES)
+        self._call(partition, records, size_bytes, wait=True).then(on_result)
         return promise
 
     async def run(self) -> ReceivedRecords:

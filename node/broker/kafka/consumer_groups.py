@@ -86,7 +86,12 @@ class KafkaGroups(BrokerService):
         Rejects with BadRequest, LimitReached, or with StaleGeneration or WrongKind and a `reason`.
         """
         _check_heartbeat(heartbeat)
-        heartbeat = replace(heartbeat, client=heartbeat.client[:MEMBER_CLIENT_CHARACTERS_MAX])
+        session_ms = self._catalogue.definitions.group_configs.of(heartbeat.group).number(
+            "consumer.session.timeout.ms"
+        )
+        heartbeat = replace(
+            heartbeat, client=heartbeat.client[:MEMBER_CLIENT_CHARACTERS_MAX], session_ms=session_ms
+        )
         if heartbeat.epoch == JOIN_EPOCH:
             await self._metadata.read_barrier()
             heartbeat = replace(heartbeat, topics=match(heartbeat.topic_names or [], heartbeat.regex or ""))

@@ -7,7 +7,7 @@ from itertools import chain
 from typing import Any
 
 from cluster.model.features import LEVEL_6, LEVEL_7
-from node.delivery.lease_owners import connection_of, is_connection
+from node.delivery.lease_owners import connection_of, is_connection, is_share_owner
 from node.delivery.record_state import CRASHED, EXCUSED, Blame, Loss
 from node.dispatch.command_chunks import FIRST_STEP_RUNS
 from node.dispatch.dispatcher import Dispatcher
@@ -113,6 +113,12 @@ class LeaseExpiry:
         for node in sorted(stale - attached):
             command = self._with_loss(lease_expiry.node_restarted(node, incarnation_of(node)), EXCUSED)
             self._proposals.add(command, self._on_node_released)
+
+    def release_share_owners(self) -> None:
+        """Requeue the records that Kafka share consumers got from an earlier leader."""
+        holders = chain.from_iterable(shared.window.leases.holders() for shared in self._state.shared.values())
+        for owner in sorted(filter(is_share_owner, holders)):  # if this fails, the leases time out
+            self._proposals.add(self._with_loss(lease_expiry.consumer_gone(owner), EXCUSED))
 
     def retry(self) -> None:
         """Repeat `release_dead_nodes` if the last call skipped a node or its proposal failed."""

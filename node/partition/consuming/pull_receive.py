@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 from msgspec import Struct, field
 
-from node.delivery.lease_owners import is_node_owner
+from node.delivery.lease_owners import BATCHES_REQUEST, is_node_owner
 from node.delivery.record_state import DEAD_LETTER_PENDING, UNDELIVERED, Blame, Loss
 from node.delivery.subscription import SharedSubscription
 from node.dispatch.consumer import NOTHING_DELIVERED, Consumer, LeasedRun
@@ -153,7 +153,7 @@ class ReceiveHandler:
             earlier.request.promise.reject(_ended_error())
         deliver, on_closed = partial(self._deliver, owner), partial(self._on_closed, request)
         consumer = Consumer(owner, request.subscription, 0, request.lease_ms, deliver, on_closed)
-        consumer.whole_groups = request.whole_groups
+        consumer.whole_groups, consumer.whole_batches = request.whole_groups, owner.startswith(BATCHES_REQUEST)
         self._waiting[owner] = _Waiting(request, consumer, shared, now_ms + request.wait_ms)
         shared.gaps = self._state.compaction
         self._dispatcher.add(consumer, shared)

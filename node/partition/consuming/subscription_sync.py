@@ -285,7 +285,9 @@ class SubscriptionSync:
 
 
 def _rules_of(subscription: Subscription) -> list[Any]:
-    return list(Rules(subscription.settings.max_deliveries or 0, subscription.settings.dead_letter is not None))
+    settings = subscription.settings
+    limit, dead_letters = settings.max_deliveries or 0, settings.dead_letter is not None
+    return Rules(limit, dead_letters, False, settings.isolation or "", settings.max_leased or 0).encoded()
 
 
 def _offset_of(start: str | int) -> int:

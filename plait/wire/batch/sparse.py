@@ -8,16 +8,27 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
-from itertools import chain
+from itertools import chain, groupby
+from operator import attrgetter
 
 from fastcrc import crc32
 
 from plait.wire import Buffer
 from plait.wire.batch.compression import compress, compress_chunks
-from plait.wire.batch.header import COVERED, HEADER_BYTES, LENGTH_END, START, BatchHeader, read_header
+from plait.wire.batch.header import (
+    COVERED,
+    HEADER_BYTES,
+    LENGTH_END,
+    MAGIC,
+    START,
+    TIMESTAMP_APPEND,
+    BatchHeader,
+    read_header,
+)
 from plait.wire.batch.records import (
     DECOMPRESSED_BYTES_MAX,
     ENCODED_RECORD_BYTES_MAX,
+    RecordRun,
     as_bytes,
     positions,
     sections,
@@ -121,3 +132,17 @@ def _with_header(header: BatchHeader, records: bytes, count: int) -> bytes:
 
 def _last(kept: tuple[int, int]) -> int:
     return kept[1]
+
+
+def batches_of_runs(runs: Sequence[RecordRun], leader_epoch: int) -> list[bytes]:
+    """Encode runs, sorted by offset, as uncompressed batches without a producer. Runs of one batch share one."""
+    batches = []
+    for _, same_batch in groupby(runs, attrgetter("base_offset")):
+        parts = list(same_batch)
+        last = parts[-1]
+        fields = TIMESTAMP_APPEND if last.append_time else 0, last.last_offset - last.base_offset
+        times = last.base_timestamp_ms, last.base_timestamp_ms
+        header = BatchHeader(last.base_offset, 0, leader_epoch, MAGIC, 0, *fields, *times, -1, -1, -1, 0)
+        records = b"".join([each.body for each in parts])
+        batches.append(_with_header(header, records, sum([each.count for each in parts])))
+    return batches

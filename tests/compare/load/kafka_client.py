@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from time import perf_counter
 
-from confluent_kafka import OFFSET_BEGINNING, Consumer, Message, Producer, TopicPartition
-from confluent_kafka.admin import AdminClient, NewTopic
+from confluent_kafka import OFFSET_BEGINNING, Consumer, Message, Producer, ShareConsumer, TopicPartition
+from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic
 
 TIMEOUT_S = 60
 BATCH_BYTES = 256 * 1024
 SENDS_PER_CLOCK_READ = 1000
 FULL_BUFFER_WAIT_S = 0.002
+NO_PAUSE = {"fetch.wait.max.ms": 10}
+"""A share consumer asks one broker at a time, and would wait 500 ms at one whose partitions it has finished."""
 
 
 class Client:
@@ -33,6 +35,16 @@ class Client:
         consumer = Consumer(self._settings | {"group.id": name, "enable.auto.commit": False} | settings)
         self._stack.callback(consumer.close)
         return Reader(consumer, [TopicPartition(name, n, OFFSET_BEGINNING) for n in range(partitions)])
+
+    def share_reader(self, name, group, batch):
+        """Return a function that accepts the previous messages, polls, and returns the number of new ones."""
+        start = ConfigEntry("share.auto.offset.reset", "earliest", incremental_operation=AlterConfigOpType.SET)
+        resource = ConfigResource(ConfigResource.Type.GROUP, group, incremental_configs=[start])
+        self._admin.incremental_alter_configs([resource])[resource].result(TIMEOUT_S)
+        consumer = ShareConsumer(self._settings | NO_PAUSE | {"group.id": group, "max.poll.records": batch})
+        self._stack.callback(consumer.close)
+        consumer.subscribe([name])
+        return lambda timeout_s: len(consumer.poll(timeout_s))
 
     async def producer(self, name, partitions):
         self.create(name, partitions)

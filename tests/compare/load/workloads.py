@@ -19,6 +19,7 @@ PARTITIONS = 6
 CONNECTS_AT_ONCE = 50
 DISTINCT_BODIES = 2_000
 READ_AT_ONCE = 1_000
+SHARE_GROUPS = 20
 PACE_S = 0.001
 LONG_POLL_S = 20
 XADDS_AT_ONCE = 1_000
@@ -188,6 +189,30 @@ async def consume(client, name, *, size_bytes, compression, backlog_bytes):
             while count < end and (not count or perf_counter() < until_s):
                 count += len(reader.read(min(READ_AT_ONCE, end - count), 0.1))
             reader.stop()
+        return count, []
+
+    return run
+
+
+async def share(client, name, *, size_bytes, batch, backlog):
+    """One share consumer accepts a backlog. Then a consumer of another group, which has already joined, does."""
+    client.create(name, PARTITIONS)
+    writer = client.writer(name, settings={"batch.num.messages": batch})
+    for partition in range(PARTITIONS):
+        writer.send([os.urandom(size_bytes)] * (backlog // PARTITIONS), partition)
+    writer.flush()
+    readers = [client.share_reader(name, f"{name}-{number}", batch) for number in range(SHARE_GROUPS)]
+    left = [0] * SHARE_GROUPS
+    while 0 in left:
+        left = [n or ((got := read(0.01)) and backlog - got) for n, read in zip(left, readers, strict=True)]
+
+    async def run(until_s):
+        count = 0
+        while perf_counter() < until_s:
+            got = readers[-1](0.1)
+            count, left[-1] = count + got, left[-1] - got
+            if left[-1] <= backlog // 10:  # so that no partition is empty, which would start long polls
+                del readers[-1], left[-1]
         return count, []
 
     return run

@@ -18,6 +18,7 @@ export const CLIENT_COLUMNS = [
 /** The holder of a lease: `consumer` is its id, and `connection` is null if the API found none. */
 export function Holder({ of: { consumer, connection } }) {
   if (consumer.startsWith("pull.counted:")) return html`<span title=${consumer}>An SQS receive request</span>`;
+  if (!connection && consumer.startsWith("share.")) return html`<span title=${consumer}>A Kafka share consumer</span>`;
   if (!connection) return html`${consumer} <span class="muted">(no connection found)</span>`;
   const { client_name: name, user, node } = connection;
   const details = [protocol(connection.protocol), user && `user ${user}`, `node ${node}`, `consumer ${consumer}`];

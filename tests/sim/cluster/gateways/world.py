@@ -26,6 +26,7 @@ from tests.sim.cluster.gateways.policies import Policies
 from tests.sim.cluster.gateways.publishing import Fanout, MergedPublishes, OrderedBatches
 from tests.sim.cluster.gateways.redis_groups import RedisGroups
 from tests.sim.cluster.gateways.rights import Rights
+from tests.sim.cluster.gateways.share_groups import ShareGroups
 from tests.sim.cluster.gateways.strings import Strings
 from tests.sim.cluster.gateways.workload import Client, Workload, until
 from tests.sim.cluster.plan import Plan
@@ -42,6 +43,7 @@ WORKLOADS = {
     "passwords": Passwords,
     "policies": Policies,
     "rights": Rights,
+    "share groups": ShareGroups,
 }
 
 

@@ -1,0 +1,138 @@
+"""Describes share groups, and describes, alters and deletes their offsets."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable
+from typing import Any
+
+from gateways.kafka.errors import Code, KafkaError, Scope
+from gateways.kafka.group_admin import GROUP_OPERATIONS
+from gateways.kafka.schemas.share_groups import (
+    ALTER_SHARE_GROUP_OFFSETS,
+    DELETE_SHARE_GROUP_OFFSETS,
+    DESCRIBE_SHARE_GROUP_OFFSETS,
+    SHARE_GROUP_DESCRIBE,
+)
+from gateways.kafka.session import Handlers, Request, Response
+from gateways.kafka.share_heartbeat import assigned
+from gateways.kafka.topics import Topics
+from node.broker.kafka.share_groups import Position, ShareGroup
+from plait.wire.errors import PlaitError
+
+NO_POSITION = Position(-1, -1)
+
+
+async def share_group_describe(request: Request) -> Response:
+    async def describe(name: str) -> Response:
+        group = _existing(name, await request.broker.share_groups.describe(name))
+        members = [
+            {
+                "member_id": member.member,
+                "rack_id": member.rack_id,
+                "member_epoch": max(1, member.epoch),
+                "client_id": member.client,
+                "client_host": f"/{member.host}",
+                "subscribed_topic_names": [each.topic for each in places],
+                "assignment": {"topic_partitions": list(assigned(request, places))},
+            }
+            for member, places in group.members
+        ]
+        epoch = max([1, *(member.epoch for member, _ in group.members)])
+        return {
+            "group_state": group.state,
+            "group_epoch": epoch,
+            "assignment_epoch": epoch,
+            "assignor_name": "simple",
+            "members": members,
+            **({"authorized_operations": GROUP_OPERATIONS} if request.body.include_authorized_operations else {}),
+        }
+
+    names = dict.fromkeys(request.body.group_ids)
+    return {"groups": [{"group_id": name} | await _outcome(request, describe(name)) for name in names]}
+
+
+async def describe_share_group_offsets(request: Request) -> Response:
+    groups, topics = request.broker.share_groups, request.session.state(Topics)
+
+    async def describe(wanted: Any) -> Response:
+        group = await groups.describe(wanted.group_id)
+        if wanted.topics is not None:
+            asked = {each.topic_name: each.partitions for each in wanted.topics}
+        else:
+            asked = {name: None for name in (group.topics if group else ()) if topics.get(name)}
+        return {"topics": [await of_topic(wanted.group_id, *each) for each in asked.items()]}
+
+    async def of_topic(group: str, name: str, numbers: list[int] | None) -> Response:
+        view = request.broker.topology.listed(name)
+        found = await groups.positions(group, name).wait() if view else {}
+        partitions = [
+            {
+                "partition_index": number,
+                "leader_epoch": topics.leader(view, number)[1] if view and number in found else -1,
+                **found.get(number, NO_POSITION)._asdict(),
+            }
+            for number in (found if numbers is None else numbers)
+        ]
+        return {"topic_name": name, "partitions": partitions} | ({"topic_id": topics.uuid(view)} if view else {})
+
+    asked = {each.group_id: each for each in request.body.groups}
+    return {
+        "groups": [{"group_id": name} | await _outcome(request, describe(each)) for name, each in asked.items()]
+    }
+
+
+async def alter_share_group_offsets(request: Request) -> Response:
+    groups, group = request.broker.share_groups, request.body.group_id
+
+    async def seek(topic: str, wanted: Any) -> None:
+        if wanted.partition_index < 0 or wanted.start_offset < 0:
+            raise KafkaError(Code.INVALID_REQUEST, "a partition and an offset cannot be negative")
+        await groups.seek(group, topic, wanted.partition_index, wanted.start_offset)
+
+    await groups.describe(group, must_be_empty=True)
+    responses = []
+    for topic in request.body.topics:
+        partitions = [
+            {"partition_index": each.partition_index}
+            | await _outcome(request, seek(topic.topic_name, each), Scope.ADMIN)
+            for each in topic.partitions
+        ]
+        responses.append(_identify(request, topic.topic_name) | {"partitions": partitions})
+    return {"responses": responses}
+
+
+async def delete_share_group_offsets(request: Request) -> Response:
+    groups, group = request.broker.share_groups, request.body.group_id
+    _existing(group, await groups.describe(group, must_be_empty=True))
+    return {
+        "responses": [
+            _identify(request, name) | await _outcome(request, groups.delete_offsets(group, name), Scope.ADMIN)
+            for name in dict.fromkeys(each.topic_name for each in request.body.topics)
+        ]
+    }
+
+
+def _existing(name: str, group: ShareGroup | None) -> ShareGroup:
+    if group is None:
+        raise KafkaError(Code.GROUP_ID_NOT_FOUND, f"there is no share group {name!r:.300}")
+    return group
+
+
+def _identify(request: Request, name: str) -> Response:
+    view = request.broker.topology.listed(name)
+    return {"topic_name": name} | ({"topic_id": request.session.state(Topics).uuid(view)} if view else {})
+
+
+async def _outcome(request: Request, work: Awaitable[Response | None], scope: Scope = Scope.GROUP) -> Response:
+    try:
+        return await work or {}
+    except (KafkaError, PlaitError) as error:
+        return {"error_code": request.code(error, scope), "error_message": request.message(error)}
+
+
+HANDLERS: Handlers = {
+    SHARE_GROUP_DESCRIBE: share_group_describe,
+    DESCRIBE_SHARE_GROUP_OFFSETS: describe_share_group_offsets,
+    ALTER_SHARE_GROUP_OFFSETS: alter_share_group_offsets,
+    DELETE_SHARE_GROUP_OFFSETS: delete_share_group_offsets,
+}

@@ -1,0 +1,275 @@
+"""ShareFetch and ShareAcknowledge, as pull receives and settlements.
+
+A fetch long-polls a single partition directly. With several, it waits until some have records, and divides its
+limits among those.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from typing import Any
+
+import trio
+
+from gateways.kafka.errors import Code, KafkaError, Scope
+from gateways.kafka.schemas.share_groups import SHARE_ACKNOWLEDGE, SHARE_FETCH
+from gateways.kafka.session import Handlers, Request, Response
+from gateways.kafka.share_sessions import CLOSE_EPOCH, OPEN_EPOCH, Key, SharePartition, ShareSessions
+from gateways.kafka.topics import NO_NODE, Topics
+from node.broker import ReceivedRecords, ReceiveOptions
+from node.broker.kafka.share_groups import BATCHES_REQUEST, SHARE_REQUEST
+from plait.wire.batch.sparse import batches_of_runs
+from plait.wire.errors import PlaitError
+from replication.runtime.environment import NS_PER_MS
+from replication.runtime.promise import Promise, all_of, rejected
+
+BATCH_OPTIMIZED = 0
+"""The acquire mode in which a fetch may exceed its record limit to finish a batch."""
+LOCK_CONFIG = "share.record.lock.duration.ms"
+DELIVERY_COUNT_MAX = (1 << 15) - 1
+PARTITIONS_MAX = 20_000
+"""Maximum partitions in a share session."""
+RETRY_MS = 10
+"""Pause before a fetch waits again, after another consumer took the records that woke it."""
+ERROR_PAUSE_MS = 100
+"""Pause before a fetch reports only errors, because clients repeat it at once."""
+
+
+async def share_fetch(request: Request) -> Response:
+    body = request.body
+    if body.share_session_epoch == OPEN_EPOCH and any(each[1] for each in _listed(body)):
+        raise KafkaError(Code.INVALID_REQUEST, "the request that opens a share session cannot acknowledge")
+    call = _Call(request, "acknowledge_error")
+    session = call.session
+    session.wanted |= {key: None for key, _ in _listed(body)}
+    for topic in body.forgotten_topics_data:
+        for number in topic.partitions:
+            session.wanted.pop((topic.topic_id, number), None)
+    if len(session.wanted) > PARTITIONS_MAX:
+        session.wanted.clear()
+        raise KafkaError(Code.INVALID_REQUEST, f"a share session has at most {PARTITIONS_MAX:,} partitions")
+    call.acknowledge()
+    if body.share_session_epoch != CLOSE_EPOCH and not body.is_renew_ack and body.max_records > 0:
+        await call.fetch()
+    return await call.finish()
+
+
+async def share_acknowledge(request: Request) -> Response:
+    if request.body.share_session_epoch == OPEN_EPOCH:
+        raise KafkaError(Code.INVALID_SHARE_SESSION_EPOCH, "only ShareFetch can open a share session")
+    call = _Call(request, "error")
+    call.acknowledge()
+    return await call.finish()
+
+
+def _listed(body: Any) -> list[tuple[Key, Sequence[Any]]]:
+    return [
+        ((topic.topic_id, each.partition_index), each.acknowledgement_batches)
+        for topic in body.topics
+        for each in topic.partitions
+    ]
+
+
+class _Call:
+    """One request of a share session."""
+
+    def __init__(self, request: Request, acknowledge_field: str) -> None:
+        body = request.body
+        self._request = request
+        self._clock = request.session.env.clock
+        self._topics = request.session.state(Topics)
+        self._config = request.broker.share_groups.member_configs(body.group_id or "")
+        self.session = request.session.state(ShareSessions).advance(
+            body.group_id, body.member_id, body.share_session_epoch
+        )
+        self._acknowledge_field = acknowledge_field
+        self._rows: dict[Key, Response] = {key: {} for key, _ in _listed(body)}
+        self._settling: list[tuple[Key, Promise[Any]]] = []
+        self._closing: list[Promise[Any] | None] = []
+        self._lock_ms: list[int] = []
+        self._has_records = self._has_failed = False
+
+    def acknowledge(self) -> None:
+        """Start to settle. A node that no longer leads forwards the acknowledgements."""
+        body = self._request.body
+        may_renew = body.is_renew_ack and self._config.text("share.renew.acknowledge.enable") == "true"
+        for key, batches in _listed(body):
+            try:
+                if batches:
+                    partition = self._partition(key)
+                    self._lock_ms.append(lease_ms := self._lease_ms(partition))
+                    self._settling += [(key, each) for each in partition.acknowledge(batches, lease_ms, may_renew)]
+            except (KafkaError, PlaitError) as error:
+                self._fail(key, error, self._acknowledge_field)
+        if body.share_session_epoch == CLOSE_EPOCH:
+            self._closing = self.session.close()
+
+    async def fetch(self) -> None:
+        body, partitions = self._request.body, {}
+        for key in self.session.wanted:
+            try:
+                partition = self._partition(key)
+                self._topics.check_leader(partition.topic, partition.number)
+                partitions[key] = partition
+            except (KafkaError, PlaitError) as error:
+                self._fail(key, error)
+        deadline_ns = self._clock.monotonic_ns() + max(0, body.max_wait_ms) * NS_PER_MS
+        while partitions:
+            wait_ms = 0 if self._has_failed else max(0, (deadline_ns - self._clock.monotonic_ns()) // NS_PER_MS)
+            if len(partitions) == 1:
+                await self._lease(partitions, wait_ms)
+                break
+            await self._lease(await self._find_available(partitions, wait_ms), 0)
+            if self._has_records or self._has_failed or self._clock.monotonic_ns() + NS_PER_MS >= deadline_ns:
+                break
+            await self._clock.sleep_ms(RETRY_MS)
+        if self._has_failed and not self._has_records:
+            await self._clock.sleep_ms(min(ERROR_PAUSE_MS, max(0, body.max_wait_ms)))
+
+    async def finish(self) -> Response:
+        await all_of([*self._closing, *(promise for _, promise in self._settling)]).wait()
+        for key, promise in self._settling:
+            if promise.error is not None:
+                self._fail(key, promise.error, self._acknowledge_field)
+            elif lost := promise.result().lost:
+                reason = f"the lock on the offsets {lost[0][0]} to {lost[0][1]} has ended; acknowledge sooner"
+                self._fail(key, KafkaError(Code.INVALID_RECORD_STATE, reason), self._acknowledge_field)
+        session = self.session
+        if len(session.partitions) > len(session.wanted):
+            session.partitions = {
+                k: each for k, each in session.partitions.items() if each.held or k in session.wanted
+            }
+        by_topic: dict[bytes, list[Response]] = {}
+        for (topic_id, number), row in self._rows.items():
+            by_topic.setdefault(topic_id, []).append(
+                {"partition_index": number, "current_leader": _NO_LEADER} | row
+            )
+        leaders = {row["current_leader"]["leader_id"] for row in self._rows.values() if "current_leader" in row}
+        endpoints = (
+            self._request.broker.topology.endpoints(self._request.session.options.listener) if leaders else ()
+        )
+        return {
+            "acquisition_lock_timeout_ms": min(self._lock_ms or [self._config.number(LOCK_CONFIG)]),
+            "responses": [{"topic_id": topic_id, "partitions": rows} for topic_id, rows in by_topic.items()],
+            "node_endpoints": [
+                {"node_id": each.node_id, "host": each.host, "port": each.port}
+                for each in endpoints
+                if each.node_id in leaders
+            ],
+        }
+
+    def _partition(self, key: Key) -> SharePartition:
+        """Raises KafkaError if the partition does not exist."""
+        topic, partition = self._topics.find(key[0]), self.session.partitions.get(key)
+        if partition is None:
+            if not 0 <= key[1] < topic.partitions:
+                raise KafkaError(Code.UNKNOWN_TOPIC_OR_PARTITION, f"{topic.name} has no partition {key[1]}")
+            partition = SharePartition(self._request.broker, self._request.body.group_id, topic, key[1])
+            self.session.partitions[key] = partition
+        partition.topic = topic
+        return partition
+
+    def _lease_ms(self, partition: SharePartition) -> int:
+        return self._request.broker.share_groups.lease_ms(self._config, partition.topic)
+
+    async def _find_available(
+        self, partitions: dict[Key, SharePartition], wait_ms: int
+    ) -> dict[Key, SharePartition]:
+        """Return the partitions that have records, as soon as one has, starting at a random one."""
+        first: Promise[None] = Promise()
+        probes = {key: self._receive(each, 0, 1, wait_ms) for key, each in partitions.items()}
+        try:
+            for probe in probes.values():
+                probe.then(lambda _: first.resolve(None))
+            await (first if wait_ms else all_of(probes.values())).wait()
+            await trio.lowlevel.checkpoint()  # the other partitions answer in the same turn
+            found = []
+            for key, probe in probes.items():
+                if probe.error is not None:
+                    self._fail(key, probe.error)
+                elif probe.value is not None and probe.value.available:
+                    found.append(key)
+        finally:
+            for probe in probes.values():
+                probe.abandon()
+        self._request.session.env.random.shuffle(found)
+        return {key: partitions[key] for key in found[: self._request.body.max_records]}
+
+    async def _lease(self, partitions: dict[Key, SharePartition], wait_ms: int) -> None:
+        body, count = self._request.body, len(partitions)
+        calls = []
+        for index, (key, each) in enumerate(partitions.items()):
+            records = (body.max_records + index) // count
+            calls.append(self._receive(each, records, max(1, body.max_bytes // count), wait_ms))
+            calls[-1].then(partial(self._on_leased, key, each))
+        try:
+            await all_of(calls).wait()
+        finally:
+            for call in calls:
+                call.abandon()
+
+    def _receive(
+        self, partition: SharePartition, records: int, size_bytes: int, wait_ms: int
+    ) -> Promise[ReceivedRecords]:
+        request = self._request
+        # A queue's messages are jobs, of which a worker must not get more than it asks for.
+        is_batched = partition.subscription and request.body.share_acquire_mode == BATCH_OPTIMIZED
+        name = (BATCHES_REQUEST if is_batched else SHARE_REQUEST) + request.session.env.random.randbytes(12).hex()
+        options = ReceiveOptions(name, 0, records, self._lease_ms(partition), wait_ms, request.session.client)
+        options.partition, options.max_bytes = partition.number, size_bytes
+        try:
+            return request.broker.receiver.receive(partition.topic.name, partition.subscription, options)
+        except PlaitError as error:
+            return rejected(error)
+
+    def _on_leased(self, key: Key, partition: SharePartition, done: Promise[ReceivedRecords]) -> None:
+        if done.error is not None:
+            if not done.abandoned:
+                self._fail(key, done.error)
+            return
+        received = done.result()
+        if not received.runs:
+            return
+        try:  # the client would not acknowledge at this node what it has leased from another
+            epoch = self._topics.check_leader(partition.topic, partition.number)
+        except KafkaError as error:
+            received.release()
+            self._fail(key, error)
+            return
+        if self.session.is_closed:
+            received.release()
+            return
+        partition.hold(received)
+        runs = sorted(received.runs[partition.number], key=lambda each: each.run.first_offset)
+        acquired: list[Response] = []
+        for _, deliveries, run, _ in runs:
+            count = min(deliveries, DELIVERY_COUNT_MAX)
+            if acquired and (acquired[-1]["last_offset"] + 1, acquired[-1]["delivery_count"]) == (
+                run.first_offset,
+                count,
+            ):
+                acquired[-1]["last_offset"] = run.last_offset
+            else:
+                acquired.append(
+                    {"first_offset": run.first_offset, "last_offset": run.last_offset, "delivery_count": count}
+                )
+        records = batches_of_runs([each.run for each in runs], epoch)
+        self._rows.setdefault(key, {}).update(records=records, acquired_records=acquired)
+        self._lock_ms.append(self._lease_ms(partition))
+        self._has_records = True
+
+    def _fail(self, key: Key, error: Exception, field: str = "error") -> None:
+        request, row = self._request, self._rows.setdefault(key, {})
+        code = row[f"{field}_code"] = request.code(error, Scope.TOPIC)
+        row[f"{field}_message"] = request.message(error)
+        self._has_failed |= field == "error"
+        if code == Code.NOT_LEADER_OR_FOLLOWER and (partition := self.session.partitions.get(key)) is not None:
+            leader, epoch = self._topics.leader(partition.topic, partition.number)
+            if leader not in (NO_NODE, request.session.node.node_id):
+                row["current_leader"] = {"leader_id": leader, "leader_epoch": epoch}
+
+
+_NO_LEADER = {"leader_id": -1, "leader_epoch": -1}
+
+HANDLERS: Handlers = {SHARE_FETCH: share_fetch, SHARE_ACKNOWLEDGE: share_acknowledge}

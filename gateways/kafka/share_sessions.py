@@ -1,0 +1,165 @@
+"""A connection's share sessions, which remember the lease of each record that their client holds."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from itertools import groupby, islice, repeat
+from typing import Any
+
+from gateways.kafka.errors import Code, KafkaError
+from gateways.kafka.session import Session
+from node.broker import BrokerSession, ReceivedRecords, TopicView
+from plait.wire.errors import PlaitError
+from replication.runtime.promise import Promise
+
+OPEN_EPOCH, CLOSE_EPOCH, EPOCH_MAX = 0, -1, (1 << 31) - 1
+GAP, RENEW = 0, 4
+ACTIONS = {GAP: "reject", 1: "ack", 2: "return", 3: "reject", RENEW: "extend"}
+"""The settle action of each acknowledgement type."""
+SESSIONS_MAX = 16
+"""Maximum share sessions per connection. A client has one."""
+HELD_MAX = 1_000_000
+"""Maximum records that a share session remembers in a partition. Beyond it, the oldest can only time out."""
+
+Key = tuple[bytes, int]
+"""A topic id and a partition number."""
+Item = tuple[int, int, int]
+"""A lease id, a first offset and a last offset."""
+
+
+class SharePartition:
+    """A partition of a topic or queue, as one member of a share group consumes it."""
+
+    def __init__(self, broker: BrokerSession, group: str, topic: TopicView, number: int) -> None:
+        self.topic = topic
+        self.number = number
+        self.subscription = "" if topic.kind == "queue" else group
+        self.held: dict[int, int] = {}
+        """Lease ids by offset."""
+        self._broker = broker
+
+    def hold(self, received: ReceivedRecords) -> None:
+        held = self.held
+        for leased in received.runs.get(self.number, ()):
+            held.update(zip(range(leased.run.first_offset, leased.run.last_offset + 1), repeat(leased.lease_id)))
+        for offset in list(islice(held, max(0, len(held) - HELD_MAX))):
+            del held[offset]
+
+    def acknowledge(self, batches: Sequence[Any], lease_ms: int, may_renew: bool) -> list[Promise[Any]]:
+        """Settle the acknowledged records. Raises KafkaError, and settles none, if one is not held."""
+        ranges = list(_ranges(batches, may_renew))
+        items: dict[str, list[Item]] = {}
+        for kind, first, last in ranges:
+            found = self._items(first, last)
+            if kind != GAP and sum([high - low + 1 for _, low, high in found]) <= last - first:
+                raise KafkaError(
+                    Code.INVALID_RECORD_STATE, f"this consumer does not hold the offsets {first} to {last}"
+                )
+            items.setdefault(ACTIONS[kind], []).extend(found)
+        for action, each in items.items():
+            for _, first, last in each if action != "extend" else ():
+                for offset in range(first, last + 1):
+                    del self.held[offset]
+        return [
+            self._settle(action, each, lease_ms if action == "extend" else 0)
+            for action, each in items.items()
+            if each
+        ]
+
+    def requeue_all(self) -> Promise[Any] | None:
+        items = self._items(min(self.held), max(self.held)) if self.held else []
+        self.held = {}
+        with suppress(PlaitError):  # without read permission, the leases time out
+            return self._settle("return", items, 0) if items else None
+        return None
+
+    def _items(self, first: int, last: int) -> list[Item]:
+        """Return the held records from `first` to `last`."""
+        held = self.held
+        if last - first >= len(held):
+            offsets = sorted([each for each in held if first <= each <= last])
+            runs = groupby(enumerate(offsets), lambda pair: (held[pair[1]], pair[1] - pair[0]))
+            return [(key[0], run[0][1], run[-1][1]) for key, pairs in runs for run in [list(pairs)]]
+        items = []
+        for lease_id, same in groupby(map(held.get, range(first, last + 1))):
+            count = len(list(same))
+            if lease_id is not None:
+                items.append((lease_id, first, first + count - 1))
+            first += count
+        return items
+
+    def _settle(self, action: str, items: list[Item], span_ms: int) -> Promise[Any]:
+        source = self._broker.cluster_id, self.topic.topic_id
+        return self._broker.receiver.settle(
+            self.topic.name, self.subscription, source, self.number, action, span_ms, items
+        )
+
+
+def _ranges(batches: Sequence[Any], may_renew: bool) -> Iterator[tuple[int, int, int]]:
+    """Yield (type, first offset, last offset). Raises KafkaError."""
+    previous = -1
+    for batch in batches:
+        first, last, kinds = batch.first_offset, batch.last_offset, batch.acknowledge_types
+        if not previous < first <= last or len(kinds) not in (1, last - first + 1) or set(kinds) - ACTIONS.keys():
+            raise KafkaError(
+                Code.INVALID_REQUEST,
+                "acknowledgements must be in order of offset, and have one type from 0 to 4 or one per record",
+            )
+        if RENEW in kinds and not may_renew:
+            raise KafkaError(
+                Code.INVALID_RECORD_STATE, "renewing needs IsRenewAck and share.renew.acknowledge.enable"
+            )
+        previous = last
+        for kind, same in groupby(kinds):
+            end = last if len(kinds) == 1 else first + len(list(same)) - 1
+            yield kind, first, end
+            first = end + 1
+
+
+class ShareSession:
+    def __init__(self) -> None:
+        self.epoch = OPEN_EPOCH
+        self.wanted: dict[Key, None] = {}
+        """The partitions to fetch from."""
+        self.partitions: dict[Key, SharePartition] = {}
+        """Those that are wanted, or that have records which the client may still acknowledge."""
+        self.is_closed = False
+
+    def close(self) -> list[Promise[Any] | None]:
+        """Requeue the unacknowledged records, as Kafka does."""
+        self.is_closed = True
+        return [each.requeue_all() for each in self.partitions.values()]
+
+
+class ShareSessions:
+    """Use `session.state(ShareSessions)`."""
+
+    def __init__(self, session: Session) -> None:
+        self._sessions: dict[tuple[str, str], ShareSession] = {}
+        session.on_close = self._close
+
+    def advance(self, group: str | None, member: str | None, epoch: int) -> ShareSession:
+        """Return the session of a request. For the closing epoch, the caller must close it. Raises KafkaError."""
+        if not group or not member:
+            raise KafkaError(Code.INVALID_REQUEST, "a share request needs a group id and a member id")
+        found = self._sessions.get((group, member))
+        if epoch == OPEN_EPOCH:
+            if found is None and len(self._sessions) >= SESSIONS_MAX:
+                raise KafkaError(
+                    Code.SHARE_SESSION_LIMIT_REACHED, f"a connection has at most {SESSIONS_MAX} share sessions"
+                )
+            found = self._sessions.setdefault((group, member), ShareSession())
+            found.wanted.clear()
+        elif found is None:
+            raise KafkaError(Code.SHARE_SESSION_NOT_FOUND, "this connection has no such share session; open one")
+        elif epoch == CLOSE_EPOCH:
+            del self._sessions[group, member]
+        elif epoch != found.epoch:
+            raise KafkaError(Code.INVALID_SHARE_SESSION_EPOCH, f"the next epoch is {found.epoch}, not {epoch}")
+        found.epoch = epoch % EPOCH_MAX + 1
+        return found
+
+    def _close(self) -> None:
+        for each in self._sessions.values():
+            each.close()

@@ -1,0 +1,135 @@
+"""A session's share groups and group configs. `ShareGroups` documents the operations."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+
+from msgspec.structs import replace
+
+from cluster.catalogue.group_configs import GroupConfig
+from cluster.model.features import LEVEL_7
+from node.broker.access.guard import GuardedService
+from node.broker.access.topology import TopicView
+from node.broker.kafka.share_groups import Place, Position, ShareGroup, ShareMember
+from plait.wire.errors import NotFound, PermissionDenied, WrongKind
+from replication.runtime.promise import Promise
+
+
+class SessionShareGroups(GuardedService):
+    """Changing a group needs read permission on all its topics. To describe it, view permission is enough."""
+
+    def configs(self, group: str) -> GroupConfig:
+        return self._broker.share_groups.configs(self._guard.viewed_group_key(group))
+
+    def member_configs(self, group: str) -> GroupConfig:
+        """Like `configs`, for a user who may join the group."""
+        return self._broker.share_groups.configs(self._key(group))
+
+    def lease_ms(self, config: GroupConfig, topic: TopicView) -> int:
+        default = self._guard.catalogue.settings.share_lease_ms if topic.kind == "topic" else None
+        return int(config.overrides.get("share.record.lock.duration.ms", default or topic.settings.lease_ms))
+
+    def configured(self) -> list[str]:
+        """List the groups that have configs."""
+        guard = self._guard
+        keys = guard.catalogue.definitions.group_configs.names()
+        return [guard.names.unqualify(key) for key in keys if self._is_listed(key, [])]
+
+    def check_configs(self, group: str, values: Mapping[str, str | None]) -> None:
+        """Raise unless the values are valid, and the user has configure or group permission on the name."""
+        guard, groups, key = self._guard, self._broker.share_groups, self._guard.group_key(group)
+        if not guard.is_granted(key, "group"):
+            guard.require("configure", key)
+        for topic in groups.topics_by_group().get(key, ()):
+            guard.require("read", topic)
+        groups.configs(key).changed(values)
+
+    def configure(self, group: str, values: Mapping[str, str | None]) -> Promise[None]:
+        self.check_configs(group, values)
+        key = self._guard.names.qualify(group)
+        self._guard.log("change group configs", key)
+        return self._broker.share_groups.configure(key, values)
+
+    async def heartbeat(self, group: str, member: ShareMember) -> list[Place]:
+        """Also subscribes the group to the member's topics. A refused topic has the reason "topic"."""
+        guard, key = self._guard, self._key(group)
+        if member.topics is not None:
+            member = replace(member, topics=[self._topic_key(name) for name in member.topics])
+        places = await self._broker.share_groups.heartbeat(key, member).wait()
+        for place in places:
+            topic = guard.catalogue.topic(self._topic_key(guard.names.unqualify(place.topic)))
+            if topic is not None and not topic.internal:
+                await self._broker.share_groups.subscribe(key, topic)
+        return self._localize(places)
+
+    async def describe(self, group: str, *, must_be_empty: bool = False) -> ShareGroup | None:
+        key = self._key(group) if must_be_empty else self._guard.viewed_group_key(group)
+        unqualify = self._guard.names.unqualify
+        if self._guard.catalogue.features < LEVEL_7:
+            return None
+        found = await self._broker.share_groups.describe(key, must_be_empty).wait()
+        if found is None:
+            return None
+        if not self._guard.may_view_group(key, found.topics):
+            self._guard.refuse(f"read permission on every topic of group {group!r}")
+        members = [(member, self._localize(places)) for member, places in found.members]
+        return ShareGroup(group, [unqualify(each) for each in found.topics], found.has_members, members)
+
+    async def coordinated_here(self) -> list[ShareGroup]:
+        self._guard.require_login()
+        return [
+            ShareGroup(self._guard.names.unqualify(each.name), [], each.has_members)
+            for each in await self._broker.share_groups.coordinated_here().wait()
+            if self._is_listed(each.name, each.topics)
+        ]
+
+    def positions(self, group: str, topic: str) -> Promise[dict[int, Position]]:
+        return self._broker.share_groups.positions(
+            self._guard.viewed_group_key(group), self._guard.viewed_key(topic)
+        )
+
+    async def seek(self, group: str, topic: str, partition: int, offset: int) -> None:
+        """Restart the group at an offset. Raises NotFound, or WrongKind for a queue."""
+        key, topic_key = self._key(group), self._guard.key("read", topic)
+        if (found := self._guard.catalogue.topic(topic_key)) is None or found.internal:
+            raise NotFound(f"there is no topic {topic!r:.300}; nothing was changed")
+        self._guard.log("seek", topic_key, subscription=key)
+        await self._broker.share_groups.subscribe(key, found)
+        await self._broker.subscriptions.seek(topic_key, key, True, partition, offset, None).wait()
+
+    async def delete_offsets(self, group: str, topic: str) -> None:
+        """Raises NotFound, or WrongKind for a subscription that the group did not create."""
+        key, topic_key, catalogue = self._key(group), self._guard.key("read", topic), self._guard.catalogue
+        found = catalogue.topic(topic_key)
+        subscription = found and catalogue.subscriptions.get(found.topic_id, key)
+        if subscription and not subscription.settings.isolation:
+            raise WrongKind(f"a share group did not create {group}; use `plait subscription delete`")
+        self._guard.log("delete subscription", topic_key, subscription=key)
+        await self._broker.subscriptions.unsubscribe(topic_key, key, True).wait()
+
+    async def delete(self, group: str) -> None:
+        """Raises NotFound, or InUse if the group has members."""
+        found = await self.describe(group, must_be_empty=True)
+        if found is None:
+            raise NotFound(f"group {group} does not exist; nothing was deleted")
+        for topic in found.topics:
+            self._guard.key("read", topic)
+        for topic in found.topics:
+            with suppress(NotFound):
+                await self.delete_offsets(group, topic)
+
+    def _key(self, group: str) -> str:
+        return self._guard.shared_key("read", "group", group)
+
+    def _topic_key(self, name: str) -> str:
+        try:
+            return self._guard.key("read", name)
+        except PermissionDenied as error:
+            raise PermissionDenied(error.message, reason="topic") from None
+
+    def _is_listed(self, key: str, topics: list[str]) -> bool:
+        return self._guard.names.has(key) and self._guard.may_view_group(key, topics)
+
+    def _localize(self, places: list[Place]) -> list[Place]:
+        return [replace(each, topic=self._guard.names.unqualify(each.topic)) for each in places]

@@ -1,0 +1,149 @@
+"""The members of Kafka share groups (KIP-932), in the memory of a coordinator's leader.
+
+Leases keep a group's consumers apart, so nothing depends on this table being exact, and it is not replicated.
+After a failover, the next heartbeats fill it again.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict, defaultdict
+
+from msgspec import Struct, field
+from msgspec.structs import replace
+
+from cluster.consumer_groups.limits import LIMITS
+from cluster.consumer_groups.membership import unknown_member_error
+from plait.wire.errors import LimitReached
+from replication.runtime.environment import NS_PER_MS, Clock
+
+MEMBER_BYTES = 1_500
+"""What a member costs without its topic names. With `LIMITS.profiles_bytes`, this bounds the table."""
+SWEEP_MS = 10_000
+"""The least time between two searches of all groups for expired members."""
+PARTITIONS_MIN = 8
+"""A member reads at least this many partitions of a topic, which evens out the load of a small one.
+Reading all would make each fetch on a large topic expensive.
+"""
+
+
+class ShareMember(Struct, frozen=True):
+    member: str
+    epoch: int
+    client: str
+    host: str
+    rack_id: str | None
+    topics: list[str] | None
+    """The keys of the subscribed topics and queues. In a heartbeat, None means that they are unchanged."""
+
+
+class Place(Struct, frozen=True):
+    """A member's position among those that subscribe to one topic."""
+
+    topic: str
+    rank: int
+    members: int
+
+    def partitions(self, count: int) -> list[int]:
+        """Return the member's partitions. Each has two members, so a lost member holds up none."""
+        size = min(count, max(PARTITIONS_MIN, -(-2 * count // self.members)))
+        return sorted((self.rank * count // self.members + step) % count for step in range(size))
+
+
+class ShareGroupMembers(Struct, frozen=True):
+    members: list[tuple[ShareMember, list[Place]]]
+    led_ms: int
+    """How long the coordinator has had its leader, which members may not have reached yet."""
+
+
+class _Group(Struct):
+    members: dict[str, ShareMember] = field(default_factory=dict)
+    deadlines_ns: OrderedDict[str, int] = field(default_factory=OrderedDict)
+    """In the order of the last heartbeats."""
+    ranks: dict[str, dict[str, int]] | None = None
+    """By topic and member. None if it must be computed again."""
+
+    def places(self, member: str) -> list[Place]:
+        if self.ranks is None:
+            self.ranks = defaultdict(dict)
+            for name, each in sorted(self.members.items()):
+                for topic in each.topics or ():
+                    self.ranks[topic][name] = len(self.ranks[topic])
+        ranks = self.ranks
+        return [
+            Place(topic, ranks[topic][member], len(ranks[topic])) for topic in self.members[member].topics or ()
+        ]
+
+
+class ShareMembers:
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self.reset()
+
+    def reset(self) -> None:
+        self._groups: dict[str, _Group] = {}
+        self._size_bytes = 0
+        self._since_ns = self._swept_ns = self._clock.monotonic_ns()
+
+    def heartbeat(self, name: str, member: ShareMember, session_ms: int) -> list[Place]:
+        """Add or renew a member, or remove it for a negative epoch. Raises StaleGeneration or LimitReached."""
+        now_ns = self._clock.monotonic_ns()
+        if now_ns >= self._swept_ns + SWEEP_MS * NS_PER_MS:
+            self.names()
+        group = self._current(name)
+        before = group.members.get(member.member)
+        if member.epoch < 0:
+            if before is not None:
+                self._remove(name, member.member)
+            return []
+        if member.topics is None:
+            if before is None:
+                raise unknown_member_error(name, member.member)
+            member = replace(member, topics=before.topics)
+        added_bytes = _size_bytes(member) - _size_bytes(before)
+        if before is None and len(group.members) >= LIMITS.group_members:
+            raise LimitReached(f"group {name} has {LIMITS.group_members:,} members", reason="group_members")
+        if self._size_bytes + added_bytes > LIMITS.profiles_bytes:
+            raise LimitReached(
+                f"the share consumers of a coordinator take {LIMITS.profiles_bytes:,} bytes", reason="group_bytes"
+            )
+        if before is None or before.topics != member.topics:
+            group.ranks = None
+        self._size_bytes += added_bytes
+        self._groups[name], group.members[member.member] = group, member
+        group.deadlines_ns[member.member] = now_ns + session_ms * NS_PER_MS
+        group.deadlines_ns.move_to_end(member.member)
+        return group.places(member.member)
+
+    def describe(self, name: str) -> ShareGroupMembers:
+        group = self._current(name)
+        members = [(each, group.places(member)) for member, each in sorted(group.members.items())]
+        return ShareGroupMembers(members, (self._clock.monotonic_ns() - self._since_ns) // NS_PER_MS)
+
+    def names(self) -> dict[str, list[str]]:
+        """Return the subscribed topics of each group that has members."""
+        self._swept_ns = self._clock.monotonic_ns()
+        groups = {name: self._current(name).members.values() for name in list(self._groups)}
+        return {
+            name: sorted({topic for each in members for topic in each.topics or ()})
+            for name, members in groups.items()
+            if members
+        }
+
+    def _current(self, name: str) -> _Group:
+        """Return a group without its expired members."""
+        group, now_ns = self._groups.get(name) or _Group(), self._clock.monotonic_ns()
+        while group.members and (first := next(iter(group.deadlines_ns.items())))[1] <= now_ns:
+            self._remove(name, first[0])
+        return group
+
+    def _remove(self, name: str, member: str) -> None:
+        group = self._groups[name]
+        self._size_bytes -= _size_bytes(group.members.pop(member))
+        del group.deadlines_ns[member]
+        group.ranks = None
+        if not group.members:
+            del self._groups[name]
+
+
+def _size_bytes(member: ShareMember | None) -> int:
+    return 0 if member is None else MEMBER_BYTES + sum([100 + len(topic) for topic in member.topics or ()])

@@ -1,0 +1,40 @@
+"""Coordinator RPCs for the members of Kafka share groups."""
+
+from __future__ import annotations
+
+from node.coordinator.group_coordinator import Coordinator
+from node.coordinator.kafka.share_members import Place, ShareGroupMembers, ShareMember
+from node.rpc.base import CoordinatorRead, rpc
+from plait.wire.errors import WrongKind
+
+
+@rpc(370, since=7)
+class ShareHeartbeatRpc(CoordinatorRead[list[Place]]):
+    group: str
+    member: ShareMember
+    session_ms: int
+
+    def read(self, coordinator: Coordinator) -> list[Place]:
+        state, name = coordinator.state, self.group
+        if self.member.epoch == 0 and (
+            state.groups.group(name) or state.classic.has_members(name) or state.positions.is_kafka_group(name)
+        ):
+            raise WrongKind(
+                f"group {name} is a consumer group, not a share group; delete it, or use another name",
+                reason="inconsistent_protocol",
+            )
+        return coordinator.shares.heartbeat(name, self.member, self.session_ms)
+
+
+@rpc(371, since=7, read_only=True)
+class DescribeShareGroupRpc(CoordinatorRead[ShareGroupMembers]):
+    group: str
+
+    def read(self, coordinator: Coordinator) -> ShareGroupMembers:
+        return coordinator.shares.describe(self.group)
+
+
+@rpc(372, since=7, read_only=True)
+class ListShareGroupsRpc(CoordinatorRead[dict[str, list[str]]]):
+    def read(self, coordinator: Coordinator) -> dict[str, list[str]]:
+        return coordinator.shares.names()
