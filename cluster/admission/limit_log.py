@@ -44,11 +44,18 @@ def limit_name(error: Exception | None) -> str:
 class LimitCounts(Counter[str]):
     """How often each limit was reached on one node."""
 
+    def __init__(self) -> None:
+        super().__init__()
+        self.quotas: Counter[tuple[str, str]] = Counter()
+        """The same for quotas, by the limit's name and the user or namespace."""
+
     def count(self, error: Exception | None) -> None:
         if isinstance(error, LimitReached | Overloaded) and not error.counted:
             error.details["counted"] = True
             if name := limit_name(error):
                 self[name] += 1
+                if "holder" in error.details:
+                    self.quotas[name, error.details["holder"]] += 1
 
 
 class LimitLog:

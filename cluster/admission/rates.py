@@ -55,6 +55,12 @@ class TokenBucket:
         self._level -= tokens * NS_PER_S
         return 0 if self._level >= 0 else -(self._level // self.rate_per_s)
 
+    def take_within(self, tokens: int, now_ns: int, debt_ns_max: int) -> int:
+        """Like `take`, but forgive the debt that would last longer than `debt_ns_max`."""
+        wait_ns = self.take(tokens, now_ns)
+        self._level = max(self._level, -debt_ns_max * self.rate_per_s)
+        return min(wait_ns, debt_ns_max)
+
     def _fill(self, now_ns: int) -> None:
         elapsed_ns = now_ns - self._filled_ns
         if elapsed_ns > 0:

@@ -1,4 +1,4 @@
-"""The catalogue's virtual hosts, exchanges, bindings, policies, users and permissions.
+"""The catalogue's virtual hosts, exchanges, bindings, policies, quotas, users and permissions.
 
 This module enforces referential integrity: a binding needs an existing destination, and deletions cascade.
 """
@@ -10,6 +10,7 @@ from typing import Any
 
 from cluster.auth.users import Users
 from cluster.catalogue.group_configs import GroupConfigs
+from cluster.catalogue.quotas import Quotas
 from cluster.catalogue.topics import Topics
 from cluster.exchanges.table import PARITY_SCALE, Exchanges
 from cluster.exchanges.virtual_hosts import VirtualHosts
@@ -28,6 +29,7 @@ from cluster.model.definition_commands import (
     PutPolicy,
     PutUser,
     SetPermissions,
+    SetQuota,
     Unbind,
 )
 from cluster.model.features import LEVEL_7
@@ -53,6 +55,8 @@ class Definitions:
         self.users = Users()
         self.group_configs = GroupConfigs()
         """Stored in a snapshot section of their own."""
+        self.quotas = Quotas(topics, self.hosts)
+        """Stored in a snapshot section of their own."""
 
     def apply(self, command: Definition, features: int) -> bool:
         """Apply a command at the active feature level, and return whether the state changed.
@@ -72,6 +76,8 @@ class Definitions:
                 return self.users.put(command)
             case DeleteUser():
                 return self.users.delete(command)
+            case SetQuota():
+                return self.quotas.change(command)
             case DeclareExchange():
                 return self.exchanges.declare(command)
             case DeleteExchange():
@@ -107,6 +113,7 @@ class Definitions:
 
     def topic_deleted(self, name: str) -> None:
         self.exchanges.drop_queue(name)
+        self.quotas.topic_deleted(name)
 
     def _delete_host(self, name: str) -> bool:
         host = self.hosts.check_delete(name)
@@ -119,6 +126,7 @@ class Definitions:
         self.exchanges.drop_host(name)
         self.users.drop_host(name)
         self.policies.drop_host(name)
+        self.quotas.drop_namespace(host.namespace)
         return self._apply_policies(True, bool(self.policies))
 
     def _check_destination(self, host: str, name: str, may_be_missing: bool = False) -> None:

@@ -29,6 +29,7 @@ from cluster.model.commands import (
     ChangeTopic,
     Command,
     CompleteReassignment,
+    CreateOwnedTopic,
     CreateTopic,
     DeleteTopic,
     Reassign,
@@ -70,7 +71,7 @@ from replication.runtime.environment import Buffer
 SNAPSHOT_FORMAT = 3
 """Snapshot format that adds the feature level, cluster settings, virtual hosts, exchanges and users."""
 SECTIONS_SNAPSHOT_FORMAT = 4
-"""Snapshot format that adds named sections for subscriptions, authentication, keys and policies, if in use."""
+"""Snapshot format that adds named sections for subscriptions, authentication, keys, policies and quotas."""
 FIRST_SNAPSHOT_FORMAT = 2
 """Snapshot format used until a newer feature is in use, so that older nodes can read it."""
 METADATA_GROUP = 0
@@ -439,6 +440,9 @@ class Catalogue:
         wanted = self._topics.check_create(command)
         if isinstance(wanted, Topic):
             return wanted
+        quotas, owner = self.definitions.quotas, command.owner if isinstance(command, CreateOwnedTopic) else ""
+        quotas.check_create(command.name, owner)
+        quotas.topic_created(command.name, owner)
         self.features_used = max(self.features_used, needed)
         return self._add(
             wanted[0], command.name, wanted[1], self._bump_version(command.log_time_ms), command.avoid
@@ -671,6 +675,8 @@ class Catalogue:
             sections["keys"] = self.keys.to_snapshot()
         if policies := self.definitions.policies.to_snapshot():
             sections["policies"] = policies
+        if quotas := self.definitions.quotas.to_snapshot():
+            sections["quotas"] = quotas
         if sections:
             parts[0] = SECTIONS_SNAPSHOT_FORMAT
             parts.append(sections)
@@ -710,6 +716,7 @@ class Catalogue:
         self.subscriptions.restore(sections[0].get("subscriptions", []) if sections else [])
         self.keys.restore(sections[0].get("keys", b"") if sections else b"")
         self.definitions.policies.restore(sections[0].get("policies", []) if sections else [])
+        self.definitions.quotas.restore(sections[0].get("quotas", []) if sections else [])
         if self.definitions.policies:
             self._topics.apply_policies()
         return True

@@ -130,6 +130,13 @@ class CreateTopic(Struct, frozen=True):
     """Nodes that are down. They get replicas only as a last resort."""
 
 
+@command(CATALOGUE, 341, since=7)
+class CreateOwnedTopic(CreateTopic, frozen=True):
+    """Create a topic or queue that counts against a user's quotas."""
+
+    owner: str = ""
+
+
 @command(CATALOGUE, 4)
 class DeleteTopic(Struct, frozen=True):
     """Delete a topic or queue and its Raft groups."""

@@ -1,4 +1,4 @@
-"""Catalogue commands for virtual hosts, exchanges, bindings, users, policies and cluster settings.
+"""Catalogue commands for virtual hosts, exchanges, bindings, users, policies, quotas and cluster settings.
 
 They are encoded by `cluster.model.commands`.
 """
@@ -180,6 +180,17 @@ class ChangeGroupConfigs(Struct, frozen=True):
     log_time_ms: int
 
 
+@command(CATALOGUE, 340, since=7)
+class SetQuota(Struct, frozen=True):
+    """Change some quotas of a user or namespace (see cluster/catalogue/quotas.py)."""
+
+    kind: str
+    name: str
+    limits: Mapping[str, int | None]
+    """None removes a quota."""
+    log_time_ms: int
+
+
 Definition = (
     CreateVirtualHost
     | DeleteVirtualHost
@@ -195,4 +206,5 @@ Definition = (
     | PutPolicy
     | DeletePolicy
     | ChangeGroupConfigs
+    | SetQuota
 )

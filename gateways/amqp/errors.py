@@ -6,6 +6,7 @@ from enum import IntEnum
 
 from plait.wire import errors
 from plait.wire.errors import PlaitError
+from plait.wire.quotas import quota_of
 
 TEXT_BYTES_MAX = 255
 
@@ -58,5 +59,7 @@ _CODES: dict[type[PlaitError], Code] = {
 
 def translate(error: PlaitError) -> AmqpError:
     """Choose a reply code. A temporary failure closes the connection, because clients then reconnect and retry."""
+    if quota_of(error):  # as RabbitMQ answers at the queue limit of a virtual host
+        return AmqpError(Code.PRECONDITION_FAILED, error.message)
     default = Code.CONNECTION_FORCED if error.retriable else Code.PRECONDITION_FAILED
     return AmqpError(_CODES.get(type(error), default), error.message)

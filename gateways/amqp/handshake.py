@@ -14,7 +14,7 @@ from gateways.amqp.session import Session
 from gateways.amqp.tables import MALFORMED, decode_table, encode_table
 from node.broker import BrokerSession
 from plait.version import __version__
-from plait.wire.errors import AuthenticationFailed, NameInvalid, PermissionDenied
+from plait.wire.errors import AuthenticationFailed, LimitReached, NameInvalid, PermissionDenied
 
 CAPABILITIES = (
     "publisher_confirms",
@@ -123,6 +123,9 @@ def _open(session: Session, method: methods.ConnectionOpen) -> None:
         if namespace and session.login.required and not access.is_registered(namespace):
             raise AmqpError(Code.NOT_ALLOWED, f"vhost {host} not found")
         session.broker = BrokerSession(session.node, principal, namespace)
+        session.broker.connect(session.throttle)
+    except LimitReached as error:
+        raise AmqpError(Code.NOT_ALLOWED, error.message) from None
     except NameInvalid as error:
         raise AmqpError(Code.NOT_ALLOWED, f"vhost {host} not found: {error.message}") from None
     except PermissionDenied:

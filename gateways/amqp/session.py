@@ -162,7 +162,7 @@ class Session:
 
     def proceed(self) -> None:
         commands, channels = self._commands, self._channels
-        while commands and not self.reading_paused:
+        while commands and not (self.reading_paused or self.throttle_ms):
             number, command, size_bytes = commands.popleft()
             channel = channels.get(number)
             if channel is not None and type(command) is not methods.ChannelOpen:
@@ -254,6 +254,10 @@ class Session:
         """Free the number of a closed channel."""
         if self._channels.get(channel.number) is channel:
             del self._channels[channel.number]
+
+    def throttle(self, throttle_ms: int) -> None:
+        """Take no commands for a while."""
+        self.throttle_ms = max(self.throttle_ms, throttle_ms)
 
     def hold(self, size_bytes: int) -> None:
         """Count memory against the connection, which stops reading when it holds too much."""

@@ -27,7 +27,8 @@ from gateways.kafka.schemas.sasl import SASL_AUTHENTICATE, SASL_HANDSHAKE
 from node.broker import Broker, BrokerSession
 from plait.wire import Buffer
 from plait.wire.errors import PlaitError
-from replication.runtime.environment import Environment
+from plait.wire.quotas import quota_of
+from replication.runtime.environment import NS_PER_MS, Environment
 from replication.runtime.promise import Promise
 
 Response = dict[str, Any]
@@ -40,6 +41,7 @@ LOGIN_KEYS = (SASL_HANDSHAKE.key, SASL_AUTHENTICATE.key, API_VERSIONS_KEY)
 """The requests that a client may send before it has logged in."""
 PRODUCE_KEY = bytes(2)
 """The first bytes of a Produce request."""
+THROTTLE = "throttle_time_ms"
 BARE_TOKEN = -1
 """The version of a SaslAuthenticate request that came without a header."""
 
@@ -80,6 +82,8 @@ class Request:
             self.session.driver.on_internal_error(error)
         if isinstance(error, PlaitError) and self.session.established:
             self.broker.names.error(error)  # counts a limit
+        if quota_of(error):
+            return Code.POLICY_VIOLATION  # clients do not retry it
         return code_of(error, scope or self.api.scope)
 
     def message(self, error: Exception) -> str:
@@ -160,7 +164,9 @@ class Session(PipelinedSession[memoryview, Request]):
                     self._held_bytes -= running.popleft().size_bytes
                     if output:
                         self.write_buffer.append(output)
-                if not frames or self._finishing or self.write_buffer.full or not self._start(frames[0]):
+                if not frames or self._finishing or self._slowed_until_ns:
+                    break
+                if self.write_buffer.full or not self._start(frames[0]):
                     break
         except Malformed as error:
             self._refuse(error)
@@ -187,11 +193,12 @@ class Session(PipelinedSession[memoryview, Request]):
     # called by handlers
 
     def open(self) -> None:
-        """Start or replace the broker session, for the principal of `login`."""
+        """Start or replace the broker session, for the principal of `login`. Raises LimitReached."""
         if self.closing:  # the client left before the task of its login began
             self.login.close()
             return
         broker = BrokerSession(self.node, self.login.principal, self.login.principal.namespace)
+        broker.connect(self.slow_down, slows_reads=True)
         if self.established:
             self.broker.close()
         self.broker, self.established, self.bare_tokens = broker, True, False
@@ -263,6 +270,9 @@ class Session(PipelinedSession[memoryview, Request]):
         request.cancel = None
         if self.closing:
             return
+        if self._slowed_until_ns and response and any(each.name == THROTTLE for each in request.api.response):
+            left_ms = (self._slowed_until_ns - self.env.clock.monotonic_ns()) // NS_PER_MS
+            response = response | {THROTTLE: max(left_ms, response.get(THROTTLE, 0))}
         try:
             request.output = request.encode(response)
         except Exception as error:  # a response that does not match its schema is a bug

@@ -210,8 +210,9 @@ class Session:
     # called by request handlers
 
     def establish(self, namespace: str) -> None:
-        """Complete the handshake. Raises NameInvalid."""
+        """Complete the handshake. Raises NameInvalid or LimitReached."""
         opened = BrokerSession(self.node, self.login.principal, namespace, qualified_names=True)
+        opened.connect(self.throttle)
         self.broker.close()
         self.broker = opened
         self.established = True
@@ -315,6 +316,9 @@ class Session:
                 or self._in_flight() > limits.requests_pending_max
             ):
                 self.reading_paused = True
+                self.has_requests = self._frames.pending_bytes > 0
+                return
+            if self.throttle_ms:
                 self.has_requests = self._frames.pending_bytes > 0
                 return
 

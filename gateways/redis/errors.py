@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from plait.wire.errors import PermissionDenied, PlaitError, StorageFull, WrongKind
+from plait.wire.quotas import STORED_BYTES, quota_of
 
 SYNTAX = "syntax error"
 NOT_AN_INTEGER = "value is not an integer or out of range"
@@ -36,6 +37,8 @@ def translate(error: PlaitError) -> RedisError:
         return RedisError(error.message, "NOPERM")
     if isinstance(error, StorageFull):
         return RedisError(error.message, "OOM")
+    if quota := quota_of(error):
+        return RedisError(error.message, "OOM" if quota == STORED_BYTES else "ERR")
     if error.retriable and not error.unknown:
         return RedisError(error.message, "TRYAGAIN")
     return RedisError(str(error))

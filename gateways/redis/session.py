@@ -26,7 +26,7 @@ from gateways.redis.table import Command, CommandTable
 from node.broker import Broker, BrokerSession
 from node.broker.auth.login import Login
 from plait.wire import Buffer
-from plait.wire.errors import PlaitError, TimedOut
+from plait.wire.errors import LimitReached, PlaitError, TimedOut
 from replication.runtime.environment import Environment
 from replication.runtime.promise import Promise
 
@@ -219,7 +219,7 @@ class Session(PipelinedSession[Parsed, Request]):
                         self.deferred.clear()
                 if not waiting or self._finishing or (self.write_buffer.full and not self._may_overfill()):
                     break
-                if not self._start_next():
+                if self._slowed_until_ns or not self._start_next():
                     break
         except Exception as error:  # this may run in the broker's task, which a gateway bug must not stop
             self.driver.on_internal_error(error)
@@ -347,9 +347,15 @@ class Session(PipelinedSession[Parsed, Request]):
             login.close()
             return
         if not self.established or login.principal != self.login.principal:
+            broker = BrokerSession(self.node, login.principal, login.principal.namespace)
+            try:
+                broker.connect(self.slow_down, slows_reads=True)
+            except LimitReached:
+                login.close()
+                raise
             if self.established:
                 self.broker.close()
-            self.broker = BrokerSession(self.node, login.principal, login.principal.namespace)
+            self.broker = broker
         self.login.close()
         self.login, self.established, self.logged_in = login, True, True
 
@@ -448,7 +454,9 @@ class Session(PipelinedSession[Parsed, Request]):
         args, size_bytes = self._waiting[0]
         if size_bytes > limits.REPEAT_BYTES_MAX or self.write_buffer.full or self.replies_to_drop:
             return False
-        if self._protocol_error or self._finishing or self.queued_unsent or not repeat(args):
+        if self._protocol_error or self._finishing or self.queued_unsent or self._slowed_until_ns:
+            return False
+        if not repeat(args):
             return False
         self._waiting.popleft()
         self._running.append(Request(self, args, size_bytes))

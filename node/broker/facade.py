@@ -36,6 +36,8 @@ from node.broker.kafka.topic_logs import TopicLogs
 from node.broker.kafka.transactional_producers import TransactionalProducers
 from node.broker.overview.collector import ClusterOverview
 from node.broker.publisher import Publisher
+from node.broker.quotas.admin import QuotaAdmin
+from node.broker.quotas.usage import QuotaUsage
 from node.broker.redis.keys import KeyService
 from node.broker.redis.pubsub import PubSub
 from node.broker.redis.stream_groups import StreamGroupService
@@ -89,7 +91,11 @@ class Broker:
         self.siblings = siblings
         self.subscriptions = TopicSubscriptions(context)
         self.overview = ClusterOverview(context)
-        self.admin = TopicAdmin(context, partitioner, self.subscriptions, visibility, self.overview)
+        self.usage = QuotaUsage(context, self.overview, limits_reached)
+        self.usage.reconcile()
+        self.access.listeners[self.usage.reconcile] = None
+        self.quotas = QuotaAdmin(context, self.usage, visibility)
+        self.admin = TopicAdmin(context, partitioner, self.subscriptions, visibility, self.overview, self.quotas)
         self.declared = DeclaredQueues(context, self.admin, exclusives)
         self.keys = KeyService(context, self.admin, visibility)
         self.strings = StringService(context, self.keys, self.access.is_registered, forwarder.incarnation)

@@ -137,6 +137,8 @@ class MetricsCollector:
             page.put(metrics.STRING_BYTES, strings.state.index.size_bytes)
         for limit, count in pressure.limits_reached.items():
             page.put(metrics.LIMITS, count, limit)
+        for labels, count in pressure.limits_reached.quotas.items():
+            page.put(metrics.QUOTAS, count, *labels)
         page.put(metrics.GAINED, leadership.gained)
         page.put(metrics.LOST, leadership.lost)
 

@@ -265,6 +265,8 @@ class LimitReached(PlaitError):
     code = "limit_reached"
     retriable = True
     limit: int | None = detail(default=None)
+    holder: str | None = detail(default=None)
+    """For a quota, the name of the user or namespace."""
 
 
 class StorageFull(PlaitError):

@@ -10,6 +10,7 @@ from gateways.native.handlers import (  # noqa: F401 - importing a module regist
     permissions,
     policies,
     queue_admin,
+    quotas,
     receive,
     subscriptions,
     transactions,

@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 
-from node.broker.access.guard import Guard, GuardedService
+from msgspec.structs import replace
+
+from node.broker.access.guard import Guard
 from node.broker.access.lease_holders import LeaseHolders
+from node.broker.access.meter import Meter, MeteredService
 from node.broker.consume.attachment import Attachment
 from node.broker.consume.consumers import ConsumerOptions
 from node.broker.consume.receive_types import ReceivedRecords, ReceiveOptions
@@ -25,7 +29,7 @@ from replication.runtime.environment import Buffer
 from replication.runtime.promise import Promise, rejected
 
 
-class SessionPublisher(GuardedService):
+class SessionPublisher(MeteredService):
     def new_producer(self) -> Promise[tuple[int, int]]:
         self._guard.require_producer()
         return self._broker.publisher.new_producer(self._guard.user)
@@ -40,9 +44,11 @@ class SessionPublisher(GuardedService):
         flow: FlowControl | None = None,
         is_alone: bool = False,
     ) -> Promise[Published]:
-        return self._broker.publisher.publish(
-            self._guard.publish_key(name, batch), partition, batch, client, wait_ms, flow, is_alone
-        )
+        key, publish = self._guard.publish_key(name, batch), self._broker.publisher.publish
+        if not self._meter.limits:
+            return publish(key, partition, batch, client, wait_ms, flow, is_alone)
+        store = partial(publish, key, partition, batch, client, wait_ms, flow, is_alone)
+        return self._meter.publish(key, len(batch), store)
 
     def originals(self, name: str, dedup_ids: list[str]) -> Promise[Originals]:
         return self._broker.publisher.originals(self._guard.key("write", name), dedup_ids)
@@ -55,7 +61,7 @@ class SessionPublisher(GuardedService):
         self._broker.publisher.client_gone(client)
 
 
-class SessionReader(GuardedService):
+class SessionReader(MeteredService):
     def fetch(
         self, name: str, partition: int, offset: int, max_bytes: int, wait_ms: int, nearest: bool = False
     ) -> Promise[Fetched]:
@@ -64,8 +70,20 @@ class SessionReader(GuardedService):
             key = self._guard.key("read", name)
         except PlaitError as error:
             return rejected(error)
-        promise = self._broker.reader.fetch(key, partition, offset, max_bytes, wait_ms, nearest)
+        if self._meter.limits and max_bytes:
+            promise = self._fetch_within_quota(key, partition, offset, max_bytes, wait_ms, nearest)
+        else:
+            promise = self._broker.reader.fetch(key, partition, offset, max_bytes, wait_ms, nearest)
         return self._guard.watch_poll(key, promise)
+
+    def _fetch_within_quota(
+        self, key: str, partition: int, offset: int, max_bytes: int, wait_ms: int, nearest: bool
+    ) -> Promise[Fetched]:
+        def start(left_ms: int, is_in_debt: bool) -> Promise[Fetched]:
+            size_bytes = 0 if is_in_debt else self._meter.read_bytes_max(key, max_bytes)
+            return self._broker.reader.fetch(key, partition, offset, size_bytes, left_ms, nearest)
+
+        return self._meter.read(key, wait_ms, start, lambda fetched: sum(map(len, fetched.batches)))
 
     def partition_count(self, name: str) -> int | None:
         """Count the partitions of a topic that was just fetched by a pinned name. None for another name."""
@@ -88,9 +106,9 @@ class SessionReader(GuardedService):
         return self._guard.localized(self._broker.reader.trace(self._guard.key("read", name), partition, query))
 
 
-class SessionConsumerService(GuardedService):
-    def __init__(self, broker: Broker, guard: Guard, holders: LeaseHolders) -> None:
-        super().__init__(broker, guard)
+class SessionConsumerService(MeteredService):
+    def __init__(self, broker: Broker, guard: Guard, meter: Meter, holders: LeaseHolders) -> None:
+        super().__init__(broker, guard, meter)
         self._holders = holders
 
     def attach(
@@ -110,14 +128,19 @@ class SessionConsumerService(GuardedService):
                 self._holders.add_attachment(key, subscription, options.prefetch, promise.value)
                 guard.watch_attachment(key, promise.value, subscription)
 
-        promise = self._broker.consumers.attach(key, subscription, options, deliver, on_closed)
+        def count_and_deliver(partition: int, runs: list[LeasedRun]) -> None:
+            if self._meter.limits:
+                self._meter.count_delivered(key, _size_bytes(runs), promise.value)
+            deliver(partition, runs)
+
+        promise = self._broker.consumers.attach(key, subscription, options, count_and_deliver, on_closed)
         promise.then(attached)
         return promise
 
 
-class SessionReceiver(GuardedService):
-    def __init__(self, broker: Broker, guard: Guard, holders: LeaseHolders) -> None:
-        super().__init__(broker, guard)
+class SessionReceiver(MeteredService):
+    def __init__(self, broker: Broker, guard: Guard, meter: Meter, holders: LeaseHolders) -> None:
+        super().__init__(broker, guard, meter)
         self._holders = holders
 
     def receive(self, name: str, subscription: str, options: ReceiveOptions) -> Promise[ReceivedRecords]:
@@ -127,9 +150,22 @@ class SessionReceiver(GuardedService):
             if promise.value is not None and promise.value.runs:
                 self._holders.add_receive(key, subscription, self._broker.receiver.owner_of(options))
 
-        promise = self._broker.receiver.receive(key, subscription, options)
+        if self._meter.limits:
+            promise = self._receive_within_quota(key, subscription, options)
+        else:
+            promise = self._broker.receiver.receive(key, subscription, options)
         promise.then(received)
         return self._guard.watch_poll(key, promise)
+
+    def _receive_within_quota(
+        self, key: str, subscription: str, options: ReceiveOptions
+    ) -> Promise[ReceivedRecords]:
+        def start(left_ms: int, is_in_debt: bool) -> Promise[ReceivedRecords]:
+            # An empty result would claim that the queue is empty.
+            limited = replace(options, wait_ms=left_ms, max_records=1 if is_in_debt else options.max_records)
+            return self._broker.receiver.receive(key, subscription, limited)
+
+        return self._meter.read(key, options.wait_ms, start, lambda got: sum(map(_size_bytes, got.runs.values())))
 
     def cancel(self, name: str, request_id: str) -> Promise[None]:
         return self._broker.receiver.cancel(self._guard.key("read", name), request_id)
@@ -147,3 +183,7 @@ class SessionReceiver(GuardedService):
     ) -> Promise[Settled]:
         key, subscription = self._guard.key("read", name), self._guard.group_key(subscription)
         return self._broker.receiver.settle(key, subscription, source, partition, action, span_ms, items, text)
+
+
+def _size_bytes(runs: list[LeasedRun]) -> int:
+    return sum(len(each.run.body) for each in runs)

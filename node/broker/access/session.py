@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from cluster.auth.principal import Principal
 from node.broker.access.backup import SessionBackup, SessionTransfers
 from node.broker.access.cluster import SessionCluster, SessionPermissions, SessionUsers
@@ -17,8 +19,10 @@ from node.broker.access.kafka.topic_logs import SessionLogs
 from node.broker.access.kafka.transactional_producers import SessionProducers
 from node.broker.access.lease_holders import LeaseHolders
 from node.broker.access.messages import SessionConsumerService, SessionPublisher, SessionReader, SessionReceiver
+from node.broker.access.meter import Meter
 from node.broker.access.overview import SessionOverview
 from node.broker.access.policies import SessionPolicies
+from node.broker.access.quotas import SessionQuotas
 from node.broker.access.redis.keys import SessionKeys
 from node.broker.access.redis.pubsub import SessionPubSub
 from node.broker.access.redis.streams import SessionStreamAdmin, SessionStreamGroups, SessionStreams
@@ -27,6 +31,7 @@ from node.broker.access.topology import SessionTopology
 from node.broker.access.transactions import SessionTransactions
 from node.broker.facade import Broker
 from node.broker.namespace import Namespace
+from plait.wire.errors import LimitReached
 
 
 class BrokerSession:
@@ -55,6 +60,8 @@ class BrokerSession:
         self.cluster_id = broker.cluster_id
         self.names = Namespace(namespace, broker.access.is_registered, qualified_names, self.limits_reached)
         self._guard = guard = Guard(broker.access, principal.user, self.names, monitoring)
+        self.meter = meter = Meter(broker, guard)
+        self.quotas = SessionQuotas(broker, guard)
         self.admin = SessionAdmin(broker, guard)
         self.backup = SessionBackup(broker, guard)
         self.topology = SessionTopology(broker, guard)
@@ -67,20 +74,20 @@ class BrokerSession:
         self.keys = SessionKeys(broker, guard)
         self.replies = SessionReplies(broker, guard)
         self.subscriptions = SessionSubscriptions(broker, guard)
-        self.publisher = SessionPublisher(broker, guard)
+        self.publisher = SessionPublisher(broker, guard, meter)
         self.exchanges = SessionExchanges(broker, guard)
         self.fanouts = SessionFanouts(broker, guard, self.exchanges)
         self.policies = SessionPolicies(broker, guard, self.exchanges)
         self.pubsub = SessionPubSub(broker, guard)
-        self.reader = SessionReader(broker, guard)
-        self.logs = SessionLogs(broker, guard)
+        self.reader = SessionReader(broker, guard, meter)
+        self.logs = SessionLogs(broker, guard, meter)
         self.transfers = SessionTransfers(broker, guard)
         self.stream_groups = SessionStreamGroups(broker, guard)
         self.streams = SessionStreams(broker, guard)
         self.stream_admin = SessionStreamAdmin(broker, guard)
         self.lease_holders = LeaseHolders()
-        self.consumers = SessionConsumerService(broker, guard, self.lease_holders)
-        self.receiver = SessionReceiver(broker, guard, self.lease_holders)
+        self.consumers = SessionConsumerService(broker, guard, meter, self.lease_holders)
+        self.receiver = SessionReceiver(broker, guard, meter, self.lease_holders)
         self.offsets = SessionOffsets(broker, guard)
         self.classic_groups = SessionClassicGroups(broker, guard)
         self.kafka_groups = SessionKafkaGroups(broker, guard)
@@ -91,6 +98,19 @@ class BrokerSession:
         self._control = broker.access
         self._control.listeners[self._guard.reconcile] = None
 
+    def connect(self, slow_down: Callable[[int], None], *, slows_reads: bool = False) -> None:
+        """Count the session as a connection, or close it and raise LimitReached.
+
+        `slow_down` gets the milliseconds for which to take no requests, because the client has exceeded a publish
+        quota or, with `slows_reads`, a consume quota.
+        """
+        try:
+            self.meter.connect(slow_down, slows_reads)
+        except LimitReached:
+            self.close()
+            raise
+
     def close(self) -> None:
+        self.meter.close()
         self.pubsub.unsubscribe_all()
         self._control.listeners.pop(self._guard.reconcile, None)

@@ -18,6 +18,7 @@ from node.broker.catalogue_visibility import CatalogueVisibility
 from node.broker.consume.subscriptions import TopicSubscriptions
 from node.broker.overview.collector import ClusterOverview
 from node.broker.overview.stuck import explain, explain_stats
+from node.broker.quotas.admin import QuotaAdmin
 from node.broker.results import SubscriptionInfo, TopicInfo
 from node.broker.service import BrokerContext, BrokerService, spawned
 from node.coordinator.registry import coordinator_groups
@@ -58,18 +59,20 @@ class TopicAdmin(BrokerService):
         shared: TopicSubscriptions,
         visibility: CatalogueVisibility,
         overview: ClusterOverview,
+        quotas: QuotaAdmin,
     ) -> None:
         super().__init__(context)
         self._overview = overview
+        self._quotas = quotas
         self._partitioner = partitioner
         self._shared = shared
         self._visibility = visibility
 
     @spawned("create")
-    async def create(self, kind: str, name: str, settings: dict[str, Any]) -> TopicInfo:
-        """Create a topic or queue. Repeating the call is an error only if the settings differ."""
+    async def create(self, kind: str, name: str, settings: dict[str, Any], user: str = "") -> TopicInfo:
+        """Create a topic or queue that `user` owns. Repeating the call is an error only if the settings differ."""
         was_known, started_ms = self._catalogue.topic(name) is not None, self._clock.wall_ms()
-        topic = await self._add_to_catalogue(kind, name, settings)
+        topic = await self._add_to_catalogue(kind, name, settings, user)
         is_new = not was_known and topic.created_ms >= started_ms
         if self._catalogue.topic_by_id(topic.topic_id) is None:
             raise NotFound(f"{name} was deleted while it was being created; create it again")
@@ -88,7 +91,8 @@ class TopicAdmin(BrokerService):
         topic = self._resolver.find(name)
         stats = self._local_stats(topic) if local else await self._leader_stats(topic)
         warning = missing_dead_letter(self._catalogue, topic.settings)
-        stuck = [] if local else explain_stats(topic, stats, QUEUE_SUBSCRIPTION if topic.kind == "queue" else None)
+        shared = QUEUE_SUBSCRIPTION if topic.kind == "queue" else None
+        stuck = [] if local else explain_stats(topic, stats, shared, await self._quotas.reached(topic.name))
         return replace(convert(describe_topic(topic, stats) | warning, TopicInfo), stuck=stuck or UNSET)
 
     @spawned("resize")
@@ -249,7 +253,7 @@ class TopicAdmin(BrokerService):
                 return [f"the change of replicas is deferred while {describe_down(down)}"]
         return []
 
-    async def _add_to_catalogue(self, kind: str, name: str, settings: dict[str, Any]) -> Topic:
+    async def _add_to_catalogue(self, kind: str, name: str, settings: dict[str, Any], user: str) -> Topic:
         """Add the topic or queue to the catalogue.
 
         Retries briefly if another connection's exclusive queue has the name: a reconnecting client recreates its

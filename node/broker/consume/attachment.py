@@ -78,7 +78,8 @@ class Attachment:
         """Called after detaching, with whether the client cancelled. `detach` waits for the returned promise."""
         self.on_timeout: Callable[[], bool] = lambda: False
         """Called when a lease times out. Returning True pauses deliveries until `alive()` is called."""
-        self._stalled = False
+        self.is_over_quota = False
+        self._throttled = self._stalled = False
         self._prefetch = 0  # once it has been changed
         self._suspect: tuple[int, int] | None = None  # (partition, lease id) of the isolated record
         self._claims_uncounted = False
@@ -221,9 +222,15 @@ class Attachment:
 
     def throttle(self, throttled: bool) -> None:
         """Stop or resume new leases. Unlike after `pause`, what is already leased is still delivered."""
+        self._throttled = throttled
         if self._attachments.catalogue.features >= LEVEL_6:
             for consumer in self._proxies:
-                consumer.throttle(throttled)
+                consumer.throttle(throttled or self.is_over_quota)
+
+    def set_over_quota(self, is_over_quota: bool) -> None:
+        """Like `throttle`, for a consume quota. New leases need both to allow them."""
+        self.is_over_quota = is_over_quota
+        self.throttle(self._throttled)
 
     def resume(self) -> None:
         self._paused = False

@@ -19,7 +19,8 @@ _RECOVER = "Start the nodes that `plait cluster status` shows as missing. If the
 _STALLED = f"{STALLED_MS // 1000} s"
 _STALLS = frozenset({"prefetch_full", "blocked_group", "unacknowledged", "redelivering", "open_transaction"})
 """The reasons that do not apply while any partition makes progress."""
-_LIMITS = ("limit_reached", "backpressure")
+_LIMITS = {"limit_reached": ":", "backpressure": ":", "quota": ";"}
+"""The codes that are shown once for each limit, with what ends the limit's name in the cause."""
 _REASONS = (
     Stuck(
         "no_quorum",
@@ -41,6 +42,11 @@ _REASONS = (
         "limit_reached",
         f"Limit reached: it holds up work now, or refused a request in the last {RECENT_MS // 1000} s.",
         "Reduce what it counts, or spread the load over more partitions. See the limits page of the manual.",
+    ),
+    Stuck(
+        "quota",
+        f"Quota reached: it slowed or refused a client in the last {RECENT_MS // 1000} s, or would now.",
+        "See `plait quota list`. An administrator can raise it with `plait quota set`.",
     ),
     Stuck(
         "paused", "Paused: messages are accepted but not delivered.", "Resume the queue to deliver them.", "info"
@@ -111,7 +117,7 @@ def explain(codes: Iterable[str], consumers: int = 0) -> list[Stuck]:
     """Combine the codes of several partitions, most serious first. `consumers` is nonzero if any has one."""
     causes: dict[str, dict[str, str]] = {}  # by code; one for each limit
     for code, _, cause in (each.partition(" ") for each in codes):
-        causes.setdefault(code, {})[cause.partition(":")[0] if code in _LIMITS else ""] = cause
+        causes.setdefault(code, {})[cause.partition(_LIMITS[code])[0] if code in _LIMITS else ""] = cause
     if not causes:
         return []
     found = set(causes)
@@ -138,9 +144,11 @@ def is_paused(topic: Topic) -> bool:
     return isinstance(topic.settings, QueueSettings) and topic.settings.paused
 
 
-def explain_stats(topic: Topic, partitions: Sequence[PartitionStats], shared: str | None) -> list[Stuck]:
+def explain_stats(
+    topic: Topic, partitions: Sequence[PartitionStats], shared: str | None, more_codes: Sequence[str] = ()
+) -> list[Stuck]:
     """Explain a queue or shared subscription from its leaders' statistics, or with None the topic itself."""
-    codes = ["paused"] if is_paused(topic) else []
+    codes = ["paused", *more_codes] if is_paused(topic) else [*more_codes]
     for stats in partitions:
         if stats.partition["failure"]:
             codes.append("no_leader")

@@ -130,11 +130,11 @@ class KeyService(BrokerService):
             self._visible_version = max(self._visible_version, version)
 
     @spawned("keys-create")
-    async def create_topic(self, name: str, settings: dict[str, Any]) -> None:
+    async def create_topic(self, name: str, settings: dict[str, Any], user: str = "") -> None:
         """Create a topic unless the name is in use. Call `peek` for the result: it may be deleted again."""
         await self._delete_if_expired([name])
         with suppress(AlreadyExists, NotFound):
-            await self._through_failover(lambda: self._admin.create("topic", name, settings).wait())
+            await self._through_failover(lambda: self._admin.create("topic", name, settings, user).wait())
 
     def delete_topic(self, topic: Topic) -> Promise[bool]:
         """Delete a topic, and resolve with whether it still existed."""

@@ -115,6 +115,10 @@ class PendingRows(NamedTuple):
     rows: list[PendingRow]
 
 
+OnRead = Callable[[Iterable[StreamEntry]], None]
+"""Gets the entries that an operation returns."""
+
+
 class StreamGroupService:
     """`Broker.stream_groups`."""
 
@@ -127,9 +131,11 @@ class StreamGroupService:
         """Return a request id that is unique in the cluster."""
         return self._incarnation, next(self._numbers)
 
-    def open(self, stream: Callable[[], str], group: bytes) -> StreamGroupHandle:
+    def open(self, stream: Callable[[], str], group: bytes, on_read: OnRead = lambda _: None) -> StreamGroupHandle:
         """`stream` returns the topic's key before each request, or raises if the caller may not use it."""
-        return StreamGroupHandle(lambda request: self._streams.call(stream(), request), self.next_request, group)
+        return StreamGroupHandle(
+            lambda request: self._streams.call(stream(), request), self.next_request, group, on_read
+        )
 
     async def describe(self, name: str) -> GroupsInfo:
         now_ms, groups = await self._streams.call(name, rpc.DescribeStreamGroupsRpc()).wait()
@@ -146,11 +152,16 @@ class StreamGroupHandle:
     """
 
     def __init__(
-        self, send: Callable[[Rpc[Any]], Promise[Any]], next_request: Callable[[], ForwardId], name: bytes
+        self,
+        send: Callable[[Rpc[Any]], Promise[Any]],
+        next_request: Callable[[], ForwardId],
+        name: bytes,
+        on_read: OnRead,
     ) -> None:
         self._send = send
         self._next_request = next_request
         self._name = name
+        self._on_read = on_read
 
     async def create(self, last_id: int | None, entries_read: int | None) -> bool:
         return bool(await self._apply(Operation.CREATE, last_id, entries_read))
@@ -249,6 +260,7 @@ class StreamGroupHandle:
             for entry in map(StreamEntry._make, found):
                 entries[entry.offset] = entry
                 size_bytes += rpc.entry_bytes(entry)
+        self._on_read(entries.values())
         omitted = set(offsets)
         return [Delivery(row[0], entries.get(row[1]), *row[2:]) for row in rows if row[1] not in omitted]
 

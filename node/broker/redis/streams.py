@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import TypeVar
+from typing import Protocol, TypeVar
 
 from cluster.catalogue.topics import Topic
 from cluster.model.features import LEVEL_6, check_features
@@ -33,13 +33,25 @@ CREATED_BY_REDIS = "redis"
 """The topic attribute that allows FLUSHALL to delete a stream, SET to replace it, and XADD to use up its IDs."""
 
 
+class EntryMeter(Protocol):
+    """What a writer needs of node/broker/access/meter.py."""
+
+    @property
+    def limits(self) -> object: ...
+
+    def admit(self, key: str, size_bytes: int) -> None: ...
+
+
 class StreamWriter:
     """Adds entries to one stream. It may be used until the catalogue changes."""
 
-    __slots__ = ("_appenders", "_limit_bytes", "_needs_key", "_topic", "group")
+    __slots__ = ("_appenders", "_limit_bytes", "_meter", "_needs_key", "_topic", "group")
 
-    def __init__(self, topic: Topic, appenders: StreamAppenders, max_record_bytes: int) -> None:
+    def __init__(
+        self, topic: Topic, appenders: StreamAppenders, max_record_bytes: int, meter: EntryMeter | None
+    ) -> None:
         self.group = topic.groups[0]
+        self._meter = meter
         self._topic = topic
         self._appenders = appenders
         self._limit_bytes = record_limit_bytes(topic.settings, max_record_bytes)
@@ -54,6 +66,8 @@ class StreamWriter:
             raise too_large("entry", size_bytes, self._limit_bytes)
         if self._needs_key and append.key is None:
             raise BatchInvalid(f"the entry for {self._topic.name} {NO_KEY}; nothing was stored")
+        if self._meter is not None and self._meter.limits:
+            self._meter.admit(self._topic.name, size_bytes)
         self._appenders.add(self.group, append, size_bytes, on_added)
 
 
@@ -77,12 +91,12 @@ class Streams(BrokerService):
 
         return self._resolver.retry_if_stale(send)
 
-    def append(self, name: str, append: Append) -> Promise[int]:
+    def append(self, name: str, append: Append, meter: EntryMeter | None = None) -> Promise[int]:
         """Add an entry, and resolve to its ID, NOT_ABOVE_TOP or EXHAUSTED. Raises PlaitError.
 
         The local catalogue must know the topic. A trim by length is atomic with the append. Other trims follow it.
         """
-        writer, trim = self.writer(name), append.trim
+        writer, trim = self.writer(name, meter), append.trim
         added: Promise[int] = Promise()
 
         def on_added(outcome: int | Exception) -> None:
@@ -94,9 +108,9 @@ class Streams(BrokerService):
         writer.add(append._replace(trim=None), on_added)
         return self._spawn("append", self._trim_after(added, writer.group, trim))
 
-    def writer(self, name: str) -> StreamWriter:
+    def writer(self, name: str, meter: EntryMeter | None = None) -> StreamWriter:
         """Raises PlaitError. The local catalogue must know the topic."""
-        return StreamWriter(self._find(name), self._appenders, self._limits.max_record_bytes)
+        return StreamWriter(self._find(name), self._appenders, self._limits.max_record_bytes, meter)
 
     def set_id(self, name: str, request: SetStreamIdRpc) -> Promise[str]:
         """Raises PlaitError. The local catalogue must know the topic."""

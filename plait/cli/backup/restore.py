@@ -207,7 +207,8 @@ def _advice(entry: Entry, error: PlaitError) -> str:
 def _is_late(entry: Entry) -> bool:
     """Return whether an entry could throttle the import of messages, or delete their topic."""
     return bool(
-        entry["type"] == "deadline" or (entry["type"] == "setting" and entry["name"] != "default_replicas")
+        entry["type"] in ("deadline", "quota")
+        or (entry["type"] == "setting" and entry["name"] != "default_replicas")
     )
 
 

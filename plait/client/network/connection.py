@@ -44,6 +44,7 @@ from plait.wire.native.declaration import Request
 from plait.wire.native.features import FEATURE_END_POLL
 from plait.wire.native.requests.core import EndPoll, Ping
 from plait.wire.native.responses import ConsumerGone, Deliver, Ok, Welcome, read_result
+from plait.wire.quotas import quota_of
 
 FINAL_WRITE_S = 0.5
 """Maximum time that a cancelled client spends sending its last requests, such as leaving consumer groups."""
@@ -585,10 +586,11 @@ _LASTING_LIMITS = frozenset(
         "users",
         "access_keys",
         "permissions",
+        "quotas",
     }
 )
 
 
 def _is_lasting_limit(error: PlaitError) -> bool:
     """Return whether a limit holds until a resource is deleted, so that a retry cannot succeed."""
-    return isinstance(error, LimitReached) and error.reason in _LASTING_LIMITS
+    return isinstance(error, LimitReached) and (error.reason in _LASTING_LIMITS or bool(quota_of(error)))

@@ -19,6 +19,7 @@ from fastcrc import crc32
 
 from plait.wire.errors import OutcomeUnknown, PlaitError, SequenceOutOfOrder, TimedOut
 from plait.wire.native.responses import Published
+from plait.wire.quotas import quota_of
 
 BATCHES_IN_FLIGHT_MAX = 5
 """Maximum in-flight batches per partition. Matches the broker's deduplication window."""
@@ -264,7 +265,7 @@ class Sequencer:
         if error.unknown:
             batch.maybe_stored = True
             return None if self._idempotent else error
-        if not error.retriable:  # an earlier attempt may still have succeeded
+        if not error.retriable or quota_of(error):  # an earlier attempt may still have succeeded
             return _unknown(batch, error) if batch.maybe_stored else error
         self._not_before_s = max(self._not_before_s, now_s + max(error.retry_after_s, RETRY_AFTER_MIN_S))
         return None

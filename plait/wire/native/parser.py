@@ -17,6 +17,7 @@ from plait.wire.native.requests import (  # noqa: F401 - importing a module regi
     permissions,
     policies,
     queue_admin,
+    quotas,
     receive,
     subscriptions,
     transactions,

@@ -4,20 +4,29 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from node.broker.access.guard import GuardedService
+from msgspec.structs import replace
+
+from node.broker.access.meter import MeteredService
 from node.broker.kafka.topic_logs import FetchOptions, PartitionFetch
-from node.partition.reading.fetch import Located
+from node.partition.reading.fetch import Fetched, Located
 from plait.wire.errors import PlaitError
 from replication.runtime.promise import Promise
 
 
-class SessionLogs(GuardedService):
+class SessionLogs(MeteredService):
     async def fetch_many(self, fetches: Sequence[PartitionFetch], options: FetchOptions) -> None:
         """Replaces each fetch's name with its key."""
         names = [fetch.name for fetch in fetches]
         self._authorize(fetches, names)
+        meter = self._meter
+        for fetch in fetches if meter.limits else ():
+            if fetch.result is None:
+                options = replace(options, max_bytes=meter.read_bytes_max(fetch.name, options.max_bytes))
         await self._broker.logs.fetch_many(fetches, options)
         self._authorize(fetches, names)  # the permission may have been revoked during the wait
+        for fetch in fetches if meter.limits else ():
+            if isinstance(fetch.result, Fetched):
+                meter.count_consumed(fetch.name, sum(map(len, fetch.result.batches)))
 
     def locate(self, name: str, partition: int, at: str | int, uncommitted: bool) -> Promise[Located]:
         key = self._guard.visible_key(name)

@@ -1,0 +1,270 @@
+"""Applies quotas to one session: counts its connection and traffic, and slows or refuses it.
+
+Traffic is counted after the fact, so a rate can fall into debt. A gateway that owns a connection then stops
+reading it. Without one, as over HTTP, the next publishes wait here in order. Reads always wait here.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Sequence
+from functools import partial
+from operator import itemgetter
+from typing import TypeVar
+
+from cluster.catalogue.quotas import Holder
+from node.broker.access.guard import Guard, GuardedService
+from node.broker.consume.attachment import Attachment
+from node.broker.exchanges.publisher import Plan
+from node.broker.facade import Broker
+from node.broker.quotas.rates import Rate
+from plait.wire.batch import packed_headers
+from plait.wire.batch.builder import Headers
+from plait.wire.errors import Overloaded
+from plait.wire.native.pinning import parse_pinned
+from plait.wire.quotas import CONNECTIONS, CONSUME_RATE, PUBLISH_RATE, USER
+from replication.runtime.environment import NS_PER_MS
+from replication.runtime.promise import Promise, rejected, resolved
+
+T = TypeVar("T")
+MESSAGE_BYTES = 64
+"""What a message that is not in a batch counts in addition to its content. A batch has a header of that size."""
+WAIT_NS_MAX = 5_000 * NS_PER_MS
+"""The longest that a request waits here. It is well below the clients' timeouts."""
+RECHECK_NS = 1_000 * NS_PER_MS
+"""How soon a waiting read notices that its quota was raised."""
+KEYS_CACHED = 1_024
+
+
+class Meter:
+    """Callers skip it while `limits` is empty. Its methods take the keys of queues and topics."""
+
+    def __init__(self, broker: Broker, guard: Guard) -> None:
+        self._broker = broker
+        self._guard = guard
+        self._usage = broker.usage
+        self._clock = broker.usage.clock
+        self.limits = broker.usage.table.limits
+        self._connected: Sequence[Holder] = ()
+        self._slow_down: Callable[[int], None] | None = None
+        self._slows_reads = False
+        self._rates: dict[tuple[str, str], list[tuple[Holder, Rate]]] = {}  # by (quota, key)
+        self._revision = -1
+        self._waiting: deque[tuple[int, Promise[None]]] | None = None  # (when, the turn of a publish)
+
+    def connect(self, slow_down: Callable[[int], None], slows_reads: bool) -> None:
+        """Count a connection until `close`. Raises LimitReached."""
+        user, usage = self._guard.user, self._usage
+        # Those who can raise the quota must be able to connect.
+        if not (self._broker.access.is_administrator(user) if user else not self._guard.names.name):
+            holders = self._holders("")
+            for holder in holders:
+                limit = usage.table.limit(holder, CONNECTIONS)
+                if limit is not None and usage.connections[holder] >= limit:
+                    raise usage.record(holder.exceeded(CONNECTIONS, limit, "close another connection first"))
+            self._connected = holders
+            usage.connections.update(holders)
+        self._slow_down, self._slows_reads = slow_down, slows_reads
+
+    def close(self) -> None:
+        self._usage.connections.subtract(self._connected)
+        self._connected = ()
+
+    # Publishing
+
+    def publish(self, key: str, size_bytes: int, store: Callable[[], Promise[T]]) -> Promise[T]:
+        """Call `store` now, or later in order, unless a quota refuses the publish."""
+        key = _unpinned(key)
+        if error := self._usage.storage_refusal(key):
+            self._count_published([key], size_bytes)  # or refused publishes could flood the node
+            return rejected(error)
+        return self._pace([key], size_bytes, store)
+
+    def route(self, plan: Plan, size_bytes: int, store: Callable[[Plan], Promise[int]]) -> Promise[int]:
+        """Like `publish`, for a message with any number of copies. It counts once.
+
+        A destination that may not grow fails the publish, but the others get their copies.
+        """
+        keys = [target.partitions[0].topic.name for target in plan.targets]
+        refusals = list(map(self._usage.storage_refusal, keys))
+        error = next(filter(None, refusals), None)
+        if error is not None:
+            kept = [target for target, refusal in zip(plan.targets, refusals, strict=True) if refusal is None]
+            plan = plan._replace(targets=kept, only=None)
+        stored = self._pace(keys or [""], size_bytes + MESSAGE_BYTES, partial(store, plan))
+        return stored if error is None else stored.and_then(lambda _: rejected(error))
+
+    def route_each(
+        self, copies: Sequence[tuple[str, int]], store: Callable[[list[int]], list[Promise[int]]]
+    ) -> list[Promise[int]]:
+        """Like `route`, for (key, size) of copies with their own results. `store` gets the accepted indexes."""
+        refusals = [self._usage.storage_refusal(key) for key, _ in copies]
+        kept = [index for index, refusal in enumerate(refusals) if refusal is None]
+        size_bytes = max([size for _, size in copies], default=0) + MESSAGE_BYTES
+        started: Promise[dict[int, Promise[int]]] = self._pace(
+            [key for key, _ in copies] or [""],
+            size_bytes,
+            lambda: resolved(dict(zip(kept, store(kept), strict=True))),
+        )
+        return [
+            rejected(refusal) if refusal else started.and_then(itemgetter(index))
+            for index, refusal in enumerate(refusals)
+        ]
+
+    def admit(self, key: str, size_bytes: int) -> None:
+        """Count a message of a connection. Raises LimitReached."""
+        self.count_message(key, size_bytes)
+        if error := self._usage.storage_refusal(key):
+            raise error
+
+    def count_message(self, key: str, size_bytes: int) -> None:
+        self._count_published([key], size_bytes + MESSAGE_BYTES)
+
+    def _count_published(self, keys: Sequence[str], size_bytes: int) -> None:
+        wait_ms = self._count(PUBLISH_RATE, keys, size_bytes) // NS_PER_MS
+        if wait_ms and self._slow_down is not None:
+            self._slow_down(wait_ms)
+
+    def _pace(self, keys: Sequence[str], size_bytes: int, store: Callable[[], Promise[T]]) -> Promise[T]:
+        if self._slow_down is not None:
+            self._count_published(keys, size_bytes)
+            return store()
+        wait_ns, holder, rate = self._debt(PUBLISH_RATE, keys[0])
+        if wait_ns > WAIT_NS_MAX:
+            cause = holder.exceeded(PUBLISH_RATE, rate.limit, "nothing was stored: publish more slowly")
+            self._usage.record(cause, keys[0])
+            retry_ms = (wait_ns - WAIT_NS_MAX) // NS_PER_MS
+            return rejected(Overloaded(cause.message, reason=cause.reason, retry_after_ms=retry_ms, counted=True))
+        self._count(PUBLISH_RATE, keys, size_bytes)
+        if not wait_ns and self._waiting is None:
+            return store()
+        if self._waiting is None:
+            self._waiting = deque()
+            self._broker.tasks.spawn("quota publishes", self._release, self._waiting)
+        turn: Promise[None] = Promise()
+        self._waiting.append((self._clock.monotonic_ns() + wait_ns, turn))
+        return turn.and_then(lambda _: store())
+
+    async def _release(self, waiting: deque[tuple[int, Promise[None]]]) -> None:
+        while waiting:
+            when_ns, turn = waiting.popleft()
+            await self._clock.sleep_until(when_ns)
+            turn.resolve(None)
+        self._waiting = None
+
+    # Consuming
+
+    def read_bytes_max(self, key: str, max_bytes: int) -> int:
+        """Limit one read to what the quota allows in a second."""
+        return min([max_bytes, *(rate.limit for _, rate in self._rates_of(CONSUME_RATE, key) if rate.limit)])
+
+    def read(
+        self, key: str, wait_ms: int, start: Callable[[int, bool], Promise[T]], size_of: Callable[[T], int]
+    ) -> Promise[T]:
+        """Start a read when the consume rate has no debt, and count its result.
+
+        `start` gets what is left of `wait_ms`, and whether to read as little as it can because debt remains.
+        """
+        result: Promise[T] = Promise()
+
+        def on_read(read: Promise[T]) -> None:
+            if read.value is not None:
+                self.count_consumed(key, size_of(read.value))
+            result.complete_from(read)
+
+        def begin(waited_ns: int, is_in_debt: bool) -> None:
+            if result.abandoned:
+                return
+            try:
+                read = start(max(0, wait_ms - waited_ns // NS_PER_MS), is_in_debt)
+            except Exception as error:  # the caller must get a response, and this may run in a task of the node
+                read = rejected(error)
+            result.when_abandoned(read.abandon)
+            read.then(on_read)
+
+        async def begin_later() -> None:
+            began_ns = self._clock.monotonic_ns()
+            is_paid = await self._wait_for_credit(key, began_ns + WAIT_NS_MAX, lambda: result.abandoned)
+            begin(self._clock.monotonic_ns() - began_ns, not is_paid)
+
+        if self._debt(CONSUME_RATE, key)[0] < NS_PER_MS:
+            begin(0, False)
+        else:
+            self._broker.tasks.spawn("quota read", begin_later)
+        return result
+
+    def count_consumed(self, key: str, size_bytes: int) -> bool:
+        """Return whether the consume rate is in debt."""
+        wait_ms = self._count(CONSUME_RATE, [key], size_bytes) // NS_PER_MS if size_bytes else 0
+        if wait_ms and self._slows_reads and self._slow_down is not None:
+            self._slow_down(wait_ms)
+        return wait_ms > 0
+
+    def count_delivered(self, key: str, size_bytes: int, attachment: Attachment | None) -> None:
+        """Count what a consumer was sent, and lease it nothing more while the rate is in debt."""
+
+        async def resume(held: Attachment) -> None:
+            await self._wait_for_credit(key, 1 << 63, lambda: held.closed)
+            if not held.closed:
+                held.set_over_quota(False)
+
+        if self.count_consumed(key, size_bytes) and attachment is not None and not attachment.is_over_quota:
+            attachment.set_over_quota(True)
+            self._broker.tasks.spawn("quota consumer", resume, attachment)
+
+    async def _wait_for_credit(self, key: str, until_ns: int, is_gone: Callable[[], bool]) -> bool:
+        while (wait_ns := self._debt(CONSUME_RATE, key)[0]) >= NS_PER_MS:
+            now_ns = self._clock.monotonic_ns()
+            if now_ns >= until_ns or is_gone():
+                return False
+            await self._clock.sleep_until(min(until_ns, now_ns + min(wait_ns, RECHECK_NS)))
+        return True
+
+    # Rates
+
+    def _count(self, quota: str, keys: Sequence[str], size_bytes: int) -> int:
+        """Return the debt in nanoseconds. All keys are in one namespace."""
+        now_ns, longest_ns = self._clock.monotonic_ns(), 0
+        for holder, rate in self._rates_of(quota, keys[0]):
+            if wait_ns := rate.add(size_bytes, now_ns):
+                longest_ns = max(longest_ns, wait_ns)
+                for key in keys:
+                    self._usage.record_slowdown(holder, quota, _unpinned(key), now_ns)
+        return longest_ns
+
+    def _debt(self, quota: str, key: str) -> tuple[int, Holder, Rate]:
+        now_ns = self._clock.monotonic_ns()
+        return max((rate.wait_ns(now_ns), holder, rate) for holder, rate in self._rates_of(quota, key))
+
+    def _rates_of(self, quota: str, key: str) -> list[tuple[Holder, Rate]]:
+        if self._revision != self._usage.revision or len(self._rates) >= KEYS_CACHED:
+            self._rates, self._revision = {}, self._usage.revision
+        rates = self._rates.get((quota, key))
+        if rates is None:
+            rates = self._rates[quota, key] = [
+                (each, self._usage.rate(each, quota)) for each in self._holders(key)
+            ]
+        return rates
+
+    def _holders(self, key: str) -> tuple[Holder, Holder]:
+        """Return the user, and the namespace of a key or else of the session."""
+        namespace = self._usage.table.namespace_of(_unpinned(key) or self._guard.names.prefix)
+        return Holder(USER, self._guard.user), namespace
+
+
+class MeteredService(GuardedService):
+    """A service whose traffic counts against quotas."""
+
+    def __init__(self, broker: Broker, guard: Guard, meter: Meter) -> None:
+        super().__init__(broker, guard)
+        self._meter = meter
+
+
+def message_bytes(value: bytes | None, key: bytes | None, headers: Headers | bytes) -> int:
+    packed = headers if isinstance(headers, bytes) else packed_headers(headers)
+    return len(value or b"") + len(key or b"") + len(packed)
+
+
+def _unpinned(key: str) -> str:
+    pinned = parse_pinned(key)
+    return key if pinned is None else pinned.name

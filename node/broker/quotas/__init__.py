@@ -1,0 +1,1 @@
+"""Quotas of users and namespaces: what a node measures, and how it slows or refuses clients."""

@@ -1,0 +1,113 @@
+"""Changes quotas, and collects their use from all nodes (`Broker.quotas`)."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any
+
+from msgspec import Struct, msgpack
+
+from cluster.catalogue.quotas import DEFAULT_USER, Holder
+from cluster.model.definition_commands import SetQuota
+from node.broker.catalogue_visibility import CatalogueVisibility
+from node.broker.quotas.usage import QuotaUsage
+from node.broker.service import BrokerContext, BrokerService, spawned
+from node.monitoring.totals import in_slices
+from plait.wire.errors import BadRequest, PlaitError
+from plait.wire.quotas import CONNECTIONS, QUEUES, QUOTAS, STORED_BYTES, USER
+from replication.peers.channels import Response
+from replication.runtime.promise import Promise, resolved
+
+CHANNEL = "quotas"
+"""Peer channel whose requests are ["use"] and ["reached", key]. It is used only while quotas are set."""
+PEER_TIMEOUT_MS = 500
+
+
+class QuotaInfo(Struct, frozen=True):
+    kind: str
+    name: str
+    limits: dict[str, int]
+    """The limits in effect."""
+    inherited: list[str]
+    """The quotas whose limit is the default for all users."""
+    used: dict[str, int]
+    """For rates and connections, the use on the busiest node."""
+
+
+class QuotaAdmin(BrokerService):
+    def __init__(self, context: BrokerContext, usage: QuotaUsage, visibility: CatalogueVisibility) -> None:
+        super().__init__(context)
+        self._usage = usage
+        self._table = usage.table
+        self._visibility = visibility
+        context.peers.serve(CHANNEL, self._serve)
+
+    @spawned("set quota")
+    async def change(self, kind: str, name: str, limits: Mapping[str, int | None]) -> None:
+        """Resolve once the connected nodes know the new limits."""
+        await self._metadata.submit_nowait(SetQuota(kind, name, limits, 0)).wait()
+        await self._visibility.wait()
+
+    @spawned("list quotas")
+    async def with_use(self) -> list[QuotaInfo]:
+        """List the namespaces and users that have a limit, including the users who only have the default."""
+        await self._metadata.read_barrier()
+        table = self._table
+        if not table.limits:
+            return []
+        await self._usage.measure()
+        used: defaultdict[Holder, Counter[str]] = defaultdict(Counter)
+        for kind, name, quota, value in await self._ask_all(["use"]):
+            used[Holder(kind, name)] |= Counter({quota: value})
+        async for topic in in_slices(self._clock, list(self._catalogue.topics())):
+            for holder in () if topic.internal else table.holders_of(topic.name):
+                used[holder][QUEUES] += 1
+        holders = set(table.limits)
+        if DEFAULT_USER in holders:
+            holders.update(Holder(USER, user.name) for user in self._catalogue.definitions.users.all())
+        found = []
+        async for holder in in_slices(self._clock, sorted(holders)):
+            used[holder][STORED_BYTES] = self._usage.stored_bytes[holder]
+            limits = table.limits_of(holder)
+            inherited = [quota for quota in limits if quota not in table.limits.get(holder, ())]
+            found.append(QuotaInfo(*holder, limits, inherited, {quota: used[holder][quota] for quota in QUOTAS}))
+        return found
+
+    async def reached(self, key: str) -> list[str]:
+        """Return the quotas that a queue or topic has reached, as codes of node/broker/overview/stuck.py."""
+        if not self._table.limits:
+            return []
+        full = self._usage.full
+        causes = [
+            holder.exceeded(STORED_BYTES, full[holder], "publishes are refused").message
+            for holder in self._table.holders_of(key)
+            if holder in full
+        ]
+        return [f"quota {cause}" for cause in [*await self._ask_all(["reached", key]), *causes]]
+
+    async def _ask_all(self, head: list[Any]) -> list[Any]:
+        """Join the lists of this node and of the others that respond."""
+        others = [node for node in self._peers.nodes_up() if node != self._metadata.node_id]
+        calls = [self._peers.call(node, CHANNEL, head, timeout_ms=PEER_TIMEOUT_MS) for node in others]
+        found = self._local(head)
+        for call in calls:
+            with suppress(PlaitError):
+                found += msgpack.decode((await call.wait())[1])
+        return found
+
+    def _local(self, head: list[Any]) -> list[Any]:
+        usage, now_ns = self._usage, self._clock.monotonic_ns()
+        match head:
+            case ["reached", str(key)]:
+                return usage.reached(key)
+            case ["use"]:
+                rates = [
+                    (*holder, quota, rate.bytes_per_s(now_ns)) for (holder, quota), rate in usage.rates.items()
+                ]
+                return rates + [(*holder, CONNECTIONS, count) for holder, count in usage.connections.items()]
+        raise BadRequest(f"unknown request {head!r:.60} on channel {CHANNEL}")
+
+    def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
+        return resolved(([], [msgpack.encode(self._local(head))]))

@@ -1,0 +1,22 @@
+"""The names of quotas, which clients and the broker share. See docs/operations/quotas.md."""
+
+from plait.wire.errors import LimitReached
+
+USER, NAMESPACE = KINDS = "user", "namespace"
+PUBLISH_RATE, CONSUME_RATE, CONNECTIONS, QUEUES, STORED_BYTES = QUOTAS = (
+    "publish_bytes_per_s",
+    "consume_bytes_per_s",
+    "connections",
+    "queues",
+    "stored_bytes",
+)
+
+
+def quota_reason(kind: str, quota: str) -> str:
+    """Return the `reason` of a quota's LimitReached error, which is also its name in the metrics."""
+    return f"{kind}_quota_{quota}"
+
+
+def quota_of(error: Exception | None) -> str:
+    """Return the quota that refused a request, or an empty string."""
+    return error.reason.partition("_quota_")[2] if isinstance(error, LimitReached) else ""
