@@ -20,7 +20,7 @@ FEATURES = 7
 6: logins, the gateways, backups, any text as a name, uncounted requeues, discard counters, flow control in bytes,
    and batches over 16 MiB decompressed.
 7: the original brokers' rules for queue length, priorities, compaction and publish order; shards; policies;
-   RabbitMQ's password hashes and consistent-hash exchanges.
+   RabbitMQ's password hashes and consistent-hash exchanges; share groups and group configs.
 """
 FIRST_FEATURE = 0
 """The level that every version supports."""

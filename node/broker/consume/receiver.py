@@ -70,6 +70,8 @@ class Receiver(BrokerService):
                 check_features(LEVEL_7 if options.partition is not None else LEVEL_6, self._catalogue.features)
                 consumer = ConsumerOptions(options.max_records, options.lease_ms, options.client)
                 topic, _ = self._consumers.find_source(name, subscription, consumer)
+                if (options.partition or 0) >= len(topic.groups):
+                    raise NotFound(f"{topic.name} has no partition {options.partition}")
                 single = isinstance(topic.settings, QueueSettings) and topic.settings.single_active_consumer
                 if single and (not options.hold or is_quorum(topic.settings.attributes)):  # as for basic.get
                     raise single_active_error(topic.name)

@@ -166,7 +166,7 @@ def set_(topic: str, name: str, /, *settings: str, options: Options = DEFAULT_OP
     name
         Subscription name.
     settings
-        NAME=VALUE pairs for max_deliveries and dead_letter. The value "none" removes a setting.
+        NAME=VALUE pairs for max_deliveries, dead_letter, max_leased and isolation. "none" removes one.
     """
     try:
         values = dict(parse_setting(text) for text in settings)

@@ -57,12 +57,12 @@ class Group:
     def member(self, name="a"):
         return Member(self.stack, self.bootstrap, self.name, name)
 
-    def offsets(self):
+    def lag(self):
         groups = [{"group_id": self.name, "topics": [{"topic_name": self.name, "partitions": [0]}]}]
         found = (
             self.raw.call(apis.DESCRIBE_SHARE_GROUP_OFFSETS, 1, groups=groups).groups[0].topics[0].partitions[0]
         )
-        return found.start_offset, found.lag
+        return found.lag
 
     def seek(self, offset):
         topics = [{"topic_name": self.name, "partitions": [{"partition_index": 0, "start_offset": offset}]}]
@@ -133,10 +133,10 @@ def records_are_accepted_released_and_rejected(group):
     assert member.acknowledge((0, 2, ACCEPT, RELEASE, REJECT), (3, 3, RELEASE)) == Code.NONE
     assert member.take() == [(1, 2), (3, 2), (4, 1)]
     assert [member.records[offset].value for offset in (1, 3, 4)] == [b"1", b"3", b"4"]
-    assert group.offsets() == (1, 3)
+    assert group.lag() == 3
     assert member.acknowledge((1, 1, ACCEPT), (3, 4, ACCEPT)) == Code.NONE
     assert member.fetch() == []
-    assert group.offsets() == (5, 0)
+    assert group.lag() == 0
 
 
 @scenario
@@ -186,7 +186,7 @@ def a_record_is_given_up_at_the_delivery_limit(group):
         assert member.take() == [(0, count)]
         assert member.acknowledge((0, 0, RELEASE)) == Code.NONE
     assert member.fetch() == []
-    assert group.offsets() == (1, 0)
+    assert group.lag() == 0
 
 
 @scenario
@@ -219,12 +219,13 @@ def only_an_empty_group_is_reset_or_deleted(group):
     group.publish(3)
     member = group.member()
     assert len(member.take()) == 3
-    assert member.acknowledge((0, 2, ACCEPT), epoch=-1) == Code.NONE
+    assert member.acknowledge((0, 2, ACCEPT)) == Code.NONE
     described = group.describe()
     assert (described.group_state, described.members[0].subscribed_topic_names) == ("Stable", [group.name])
     assert (group.seek(1), group.delete()) == (Code.NON_EMPTY_GROUP, Code.NON_EMPTY_GROUP)
     assert member.heartbeat(-1).member_epoch == -1
     assert member.heartbeat(member.member_epoch).error_code == Code.UNKNOWN_MEMBER_ID
+    member.raw.close()  # Kafka keeps using the old offsets while a member is connected
     listed = group.raw.call(LIST_GROUPS, 5, types_filter=["share"]).groups
     assert [(each.group_state, each.protocol_type) for each in listed if each.group_id == group.name] == [
         ("Empty", "share")

@@ -1,6 +1,9 @@
 """Share groups on topics and queues, and group configs."""
 
+import shutil
+import subprocess
 from contextlib import ExitStack, closing
+from pathlib import Path
 
 import pytest
 from confluent_kafka import Consumer, KafkaException, Producer, ShareConsumer, TopicPartition
@@ -9,6 +12,7 @@ from confluent_kafka.admin import AdminClient, ConfigResource
 from gateways.kafka.errors import Code
 from gateways.kafka.schemas.consumer_groups import CONSUMER_GROUP_DESCRIBE, CONSUMER_GROUP_HEARTBEAT
 from gateways.kafka.schemas.share_groups import SHARE_GROUP_HEARTBEAT
+from tests.compare import install
 from tests.integration.amqp.broker import wait_until
 from tests.integration.kafka.share_scenarios import ACCEPT, REJECT, RELEASE, SCENARIOS, Group, Member, configure
 
@@ -146,3 +150,37 @@ def test_consumers_get_held_records_at_once_when_a_leader_is_killed(stack, clust
         return len(values) == 200
 
     wait_until(poll, 40)
+
+
+@pytest.mark.verify
+@pytest.mark.timeout(300)
+@pytest.mark.skipif(not (shutil.which("java") and shutil.which("mvn")), reason="needs Java and Maven")
+def test_the_java_consumer_and_tool(cluster):
+    def java(*arguments):
+        command = ["java", "-cp", f"{install.kafka()}/*", *arguments]
+        return subprocess.run(command, capture_output=True, text=True, check=True, timeout=120).stdout
+
+    def tool(*arguments):
+        main = "org.apache.kafka.tools.consumer.group.ShareGroupCommand"
+        return [
+            line.split() for line in java(main, "--bootstrap-server", cluster.bootstrap, *arguments).splitlines()
+        ]
+
+    kinds, expected = ("ACCEPT", "RELEASE", "REJECT", "RENEW"), []
+    with cluster.native() as client:
+        for destination in client.topic("orders", partitions=3), client.queue("jobs"):
+            for number in range(60):
+                value = f"{kinds[number % 4]} {destination.name} {number}"
+                destination.publish(
+                    value.encode(), **{"partition": number % 3} if destination.name == "orders" else {}
+                )
+                expected.append(f"{value} {2 if number % 4 == 1 else 1}")
+    configure(cluster.bootstrap, "g", share_auto_offset_reset="earliest")
+    printed = java(Path(__file__).with_name("ShareWorker.java"), cluster.bootstrap, "g", "orders,jobs", "120")
+    assert sorted(printed.splitlines()) == sorted(expected)
+    assert ["g", "Empty"] in tool("--list", "--state")
+    assert [row[-2:] for row in tool("--describe", "--group", "g") if row[:1] == ["g"]] == [["20", "0"]] * 3
+    tool("--reset-offsets", "--group", "g", "--topic", "orders", "--to-earliest", "--execute")
+    assert [row[-2:] for row in tool("--describe", "--group", "g") if row[:1] == ["g"]] == [["0", "20"]] * 3
+    tool("--delete-offsets", "--group", "g", "--topic", "orders")
+    assert tool("--list") == []
