@@ -22,7 +22,7 @@ def test_grant_revoke_and_namespace_commands(tmp_path):
         assert "adopted shop.jobs" in cli(broker, "namespace", "create", "shop", "--adopt")[1]
         assert cli(broker, "namespace", "list")[1].split()[-3:] == ["shop", "1", "0"]
         assert cli(broker, *grant)[0] == 0
-        assert cli(broker, "user", "list")[1].split()[-5:-1] == ["shop", "a,b,", "j*", "jobs"]
+        assert cli(broker, "user", "list")[1].split()[-7:-3] == ["shop", "a,b,", "j*", "jobs"]
         ann = {"PLAIT_USER": "ann", "PLAIT_NAMESPACE": "shop"}
         assert cli(broker, "publish", "jobs", "hello", **ann)[0] == 0
         assert cli(broker, "user", "revoke", "ann", "--namespace", "shop", "--write", "jobs")[0] == 0

@@ -19,8 +19,9 @@ from node.redis_strings.index import string_prefix
 from plait.wire.batch.builder import encode_batch
 from plait.wire.batch.header import read_header
 from plait.wire.errors import InUse, PermissionDenied
+from tests.integration.amqp.broker import wait_until
 from tests.integration.clusters import free_port
-from tests.integration.kafka.broker import running_broker
+from tests.integration.kafka.broker import running_broker, running_cluster
 from tests.integration.kafka.fetch_helpers import fetch, values
 from tests.integration.kafka.produce_helpers import produce
 
@@ -286,3 +287,28 @@ def test_producer_id_of_another_users_sdk_is_refused(broker, admin, name):
         assert send(other, name, b"forged", producer, 1) == DENIED
         client.topic(name).publish(b"second")
         assert values(fetch(other, name, 0)[0]) == [b"first", b"second"]
+
+
+@pytest.mark.verify
+def test_producer_id_stays_bound_on_every_node_after_failover(tmp_path):
+    (tmp_path / "password").write_text(PASSWORD)
+    with running_cluster(tmp_path, "--admin-password-file", str(tmp_path / "password")) as cluster:
+        with cluster.native(user="admin", password=PASSWORD) as admin:
+            admin.topic("orders")
+            ann, bob = (new_user(admin, write="orders") for _ in range(2))
+        issuer, *others = cluster.nodes
+        with logged_in(issuer, ann) as raw:
+            producer = init_producer(raw)
+        issuer.kill()
+
+        def codes(user):
+            found = set()
+            for node in others:
+                with logged_in(node, user) as raw:
+                    found.add(send(raw, "orders", user.encode(), producer))
+            return found
+
+        wait_until(lambda: Code.NONE in codes(ann), 30)
+        refused = codes(bob)
+        assert DENIED in refused
+        assert Code.NONE not in refused
