@@ -5,11 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from itertools import chain
 
+from msgspec import UNSET
+
 from cluster.auth.access_keys import check_key
 from cluster.auth.acls import check_acls
 from cluster.auth.passwords import SHA_512
 from cluster.auth.patterns import split_rules
 from cluster.catalogue.machine import Catalogue
+from cluster.catalogue.quotas import check_quotas
 from cluster.catalogue.topics import Topic
 from cluster.exchanges.binding import Binding
 from cluster.exchanges.virtual_hosts import ROOT
@@ -26,13 +29,14 @@ from cluster.model.backup_entries import (
     PermissionEntry,
     PolicyEntry,
     QueueEntry,
+    QuotaEntry,
     SettingEntry,
     SubscriptionEntry,
     TopicEntry,
     UserEntry,
     encode_entry,
 )
-from cluster.model.commands import Command, CreateTopic
+from cluster.model.commands import Command, CreateOwnedTopic, CreateTopic
 from cluster.model.definition_commands import (
     Bind,
     ChangeClusterSettings,
@@ -43,6 +47,7 @@ from cluster.model.definition_commands import (
     PutPolicy,
     PutUser,
     SetPermissions,
+    SetQuota,
 )
 from cluster.model.names import check_namespace
 from cluster.model.subscription_commands import Subscribe
@@ -59,7 +64,7 @@ def encoded_entries(catalogue: Catalogue) -> Iterator[bytes]:
     """
     topics = [each for each in catalogue.topics() if not each.internal and not _is_exclusive(each)]
     names = {each.name for each in topics}
-    deadlines = catalogue.keys.deadlines
+    deadlines, quotas = catalogue.keys.deadlines, catalogue.definitions.quotas
     subscriptions = [
         (topic.name, each)
         for topic in topics
@@ -70,7 +75,8 @@ def encoded_entries(catalogue: Catalogue) -> Iterator[bytes]:
         [SettingEntry(*each) for each in catalogue.shared_settings.to_snapshot().items()],
         list(_account_entries(catalogue)),
         [PolicyEntry(*row) for row in catalogue.definitions.policies.to_snapshot()],
-        map(_topic_entry, topics),
+        map(_topic_entry, topics, [quotas.owners.get(each.name, "") for each in topics]),
+        [QuotaEntry(*row) for row in quotas.rows()],
         (SubscriptionEntry(name, each.name, non_default_settings(each.settings)) for name, each in subscriptions),
         [GroupConfigsEntry(*row) for row in catalogue.definitions.group_configs.to_snapshot()],
         list(_routing_entries(catalogue, names)),
@@ -98,9 +104,9 @@ def _is_exclusive(topic: Topic) -> bool:
     return isinstance(topic.settings, QueueSettings) and topic.settings.exclusive is not None
 
 
-def _topic_entry(topic: Topic) -> TopicEntry:
+def _topic_entry(topic: Topic, owner: str) -> TopicEntry:
     kind = QueueEntry if topic.kind == "queue" else TopicEntry
-    entry = kind(topic.name, settings_to_mapping(topic.declared), topic.topic_id)
+    entry = kind(topic.name, settings_to_mapping(topic.declared), topic.topic_id, owner or UNSET)
     names = ("dead_letter_exchange", "dead_letter_routing_key")
     if isinstance(entry, QueueEntry) and topic.overlay and topic.overlay.sources.keys() & names:
         entry.policy_dead_letter = {name: getattr(topic.settings, name) for name in names}
@@ -183,7 +189,12 @@ def restore_commands(entry: Entry, catalogue: Catalogue, now_ms: int, avoid: lis
             return [PutPolicy(host, name, pattern, apply_to, priority, definition, operator, now_ms)]
         case TopicEntry(name, settings):
             kind = "queue" if isinstance(entry, QueueEntry) else "topic"
+            if entry.owner is not UNSET:
+                return [CreateOwnedTopic(kind, name, settings, now_ms, avoid, entry.owner)]
             return [CreateTopic(kind, name, settings, now_ms, avoid)]
+        case QuotaEntry(kind, name, limits):
+            check_quotas(kind, name, limits)
+            return [SetQuota(kind, name, limits, now_ms)]
         case SubscriptionEntry(topic, name, settings):
             return [Subscribe(topic, name, settings, now_ms)]
         case GroupConfigsEntry(name, values):

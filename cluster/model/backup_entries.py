@@ -64,6 +64,8 @@ class TopicEntry(_Entry, tag="topic"):
     settings: dict[str, Any]
     id: int
     """The id in the cluster of origin, which tells a recreated topic from the one listed."""
+    owner: str | msgspec.UnsetType = msgspec.UNSET
+    """The user whose quotas it counts against."""
 
 
 class QueueEntry(TopicEntry, tag="queue"):
@@ -79,6 +81,12 @@ class PolicyEntry(_Entry, tag="policy"):
     priority: int
     definition: dict[str, Any]
     operator: bool
+
+
+class QuotaEntry(_Entry, tag="quota"):
+    kind: str
+    name: str
+    limits: dict[str, int]
 
 
 class SubscriptionEntry(_Entry, tag="subscription"):
@@ -152,6 +160,7 @@ Entry = (
     | PermissionEntry
     | AccessKeyEntry
     | PolicyEntry
+    | QuotaEntry
     | TopicEntry
     | QueueEntry
     | SubscriptionEntry

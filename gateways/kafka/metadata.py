@@ -14,6 +14,7 @@ from gateways.kafka.topic_configs import new_topic_settings
 from gateways.kafka.topics import NO_NODE, Topics, check_new_name, check_not_internal, unconfirmed_error
 from node.broker import TopicView
 from plait.wire.errors import AlreadyExists, NotFound, PlaitError
+from plait.wire.quotas import quota_of
 
 AUTO_CREATE_MAX = 32
 """Maximum topics that one request creates. The client asks again for the others."""
@@ -72,7 +73,8 @@ async def _create_missing(request: Request, names: list[str]) -> dict[str | byte
         except KafkaError as error:
             failures[name] = error
         except PlaitError as error:
-            if not (error.retriable or error.unknown or isinstance(error, AlreadyExists | NotFound)):
+            is_final = not (error.retriable or error.unknown or isinstance(error, AlreadyExists | NotFound))
+            if is_final or quota_of(error):
                 failures[name] = error
 
     with trio.move_on_after(AUTO_CREATE_S):

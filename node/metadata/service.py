@@ -29,6 +29,7 @@ from cluster.model.commands import (
     ChangeTopic,
     ChangeTopicIf,
     Command,
+    CreateOwnedTopic,
     CreateTopic,
     DeleteTopic,
     RegisterNode,
@@ -36,7 +37,7 @@ from cluster.model.commands import (
     encode_command,
 )
 from cluster.model.definition_commands import ChangeClusterSettings
-from cluster.model.features import check_features
+from cluster.model.features import LEVEL_7, check_features
 from cluster.model.nodes import Node
 from cluster.model.topic_settings import check_applicable, settings_changed, settings_from
 from node.metadata.copier import CatalogueCopier
@@ -141,15 +142,17 @@ class Metadata:
                 self.incarnation = node.incarnation
                 return
 
-    async def create(self, kind: str, name: str, settings: dict[str, Any], record_limit_bytes: int) -> Topic:
+    async def create(
+        self, kind: str, name: str, settings: dict[str, Any], record_limit_bytes: int, owner: str = ""
+    ) -> Topic:
         """Create a topic or queue. Raises PlaitError."""
         if is_restore_marker(name):
             raise NameInvalid(f"the name {name!r} is reserved for `plait restore`; choose another")
         settings_from(kind, settings, record_limit_bytes)
         check_applicable(kind, settings)
-        topic = await self.submit(
-            CreateTopic(kind, name, _declarable(settings), self._clock.wall_ms(), self.unreachable_nodes())
-        )
+        fields = kind, name, _declarable(settings), self._clock.wall_ms(), self.unreachable_nodes()
+        is_owned = owner and self.catalogue.features >= LEVEL_7
+        topic = await self.submit(CreateOwnedTopic(*fields, owner) if is_owned else CreateTopic(*fields))
         assert isinstance(topic, Topic)
         return topic
 

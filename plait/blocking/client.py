@@ -24,6 +24,8 @@ class Client(Wrapped[source.Client]):
     set_policy = call(source.Client.set_policy)
     policies = call(source.Client.policies)
     delete_policy = call(source.Client.delete_policy)
+    set_quota = call(source.Client.set_quota)
+    quotas = call(source.Client.quotas)
     transaction = make(source.Client.transaction, Transaction)
     transactions = call(source.Client.transactions)
     describe_transaction = call(source.Client.describe_transaction)

@@ -67,6 +67,7 @@ from plait.wire.native.requests.exchanges import DeclareExchange, DescribeExchan
 from plait.wire.native.requests.permissions import CreateNamespace, DeleteNamespace, ListNamespaces
 from plait.wire.native.requests.policies import DeletePolicy, ListPolicies, SetPolicy
 from plait.wire.native.requests.queue_admin import Diagnose
+from plait.wire.native.requests.quotas import ListQuotas, SetQuota
 from plait.wire.native.requests.transactions import DescribeTransaction, EndTransaction, Transactions
 from plait.wire.native.requests.users import DeleteUser, ListUsers, SetAdministrator
 from plait.wire.native.responses import Described, Empty, Listed
@@ -176,6 +177,18 @@ class Client:
         """Delete a policy, and return whether it existed."""
         response = await self._connection.request(lambda: DeletePolicy(0, name, operator), Described)
         return bool(response.description["deleted"])
+
+    async def set_quota(self, kind: Literal["user", "namespace"], name: str, /, **limits: int | None) -> None:
+        """Change quotas of a user or namespace. None removes one, and those that are not given stay.
+
+        The quotas are `publish_bytes_per_s`, `consume_bytes_per_s`, `connections`, `queues` and `stored_bytes`.
+        The user "" has the defaults for every user. Raises SettingInvalid, PermissionDenied or NotFound.
+        """
+        await self._connection.request(lambda: SetQuota(0, kind, name, limits), Empty)
+
+    async def quotas(self) -> Sequence[dict[str, Any]]:
+        """List the users and namespaces with quotas: `kind`, `name`, `limits`, `inherited` and `used`."""
+        return (await self._connection.request(lambda: ListQuotas(0), Listed)).items
 
     async def describe(self, name: str) -> Description:
         """Return the settings and current state of a topic or queue. Raises NotFound."""

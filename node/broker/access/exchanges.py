@@ -8,7 +8,8 @@ from functools import partial
 from msgspec.structs import replace
 
 from cluster.exchanges.table import ALTERNATE_ARGUMENTS, DEFAULT_EXCHANGE
-from node.broker.access.guard import Guard, GuardedService
+from node.broker.access.guard import Guard
+from node.broker.access.meter import Meter, MeteredService, message_bytes
 from node.broker.auth.access_control import Right
 from node.broker.exchanges.admin import BindingInfo, ExchangeInfo
 from node.broker.exchanges.publisher import Destinations, Plan
@@ -27,9 +28,9 @@ PLANS_CACHED = 256
 """Maximum (exchange, routing key) pairs whose destinations a session caches."""
 
 
-class SessionExchanges(GuardedService):
-    def __init__(self, broker: Broker, guard: Guard) -> None:
-        super().__init__(broker, guard)
+class SessionExchanges(MeteredService):
+    def __init__(self, broker: Broker, guard: Guard, meter: Meter) -> None:
+        super().__init__(broker, guard, meter)
         self._namespace = guard.names.name
         self._catalogue = guard.catalogue
         self._plans: dict[tuple[str, str], Plan] = {}
@@ -114,6 +115,8 @@ class SessionExchanges(GuardedService):
             if plan is None or more_keys or self._version != self._catalogue.version:
                 plan = self._plan(exchange, routing_key, more_keys, headers)
             if plan is not None and client not in publisher.held:
+                if self._meter.limits:
+                    return self._store_within_quotas(plan, value, key, headers, client, flow)
                 return publisher.publish(plan, value, key, headers, client, flow)
         except PlaitError as error:
             return rejected(error)
@@ -135,9 +138,22 @@ class SessionExchanges(GuardedService):
             plan = self._plan(exchange, routing_key, more_keys, headers, is_current=True)
             if plan is None:
                 return resolved(0)
-            return self._broker.exchange_publisher.publish(plan, value, key, headers, client, flow)
+            store = self._store_within_quotas if self._meter.limits else self._broker.exchange_publisher.publish
+            return store(plan, value, key, headers, client, flow)
         except PlaitError as error:
             return rejected(error)
+
+    def _store_within_quotas(
+        self,
+        plan: Plan,
+        value: bytes | None,
+        key: bytes | None,
+        headers: Headers | bytes,
+        client: str,
+        flow: FlowControl | None,
+    ) -> Promise[int]:
+        publish, size_bytes = self._broker.exchange_publisher.publish, message_bytes(value, key, headers)
+        return self._meter.route(plan, size_bytes, lambda kept: publish(kept, value, key, headers, client, flow))
 
     def _plan(
         self,

@@ -11,7 +11,8 @@ from typing import NamedTuple
 from cluster.catalogue.topics import Topic
 from cluster.exchanges.table import Exchange
 from node.broker.access.exchanges import SessionExchanges
-from node.broker.access.guard import Guard, GuardedService
+from node.broker.access.guard import Guard
+from node.broker.access.meter import Meter, MeteredService, message_bytes
 from node.broker.auth.access_control import ANY_RIGHT, Right
 from node.broker.exchanges.routing import existing, find_destinations, find_exchange
 from node.broker.facade import Broker
@@ -40,9 +41,9 @@ class Orphan(NamedTuple):
     attributes: Mapping[str, str]
 
 
-class SessionFanouts(GuardedService):
-    def __init__(self, broker: Broker, guard: Guard, exchanges: SessionExchanges) -> None:
-        super().__init__(broker, guard)
+class SessionFanouts(MeteredService):
+    def __init__(self, broker: Broker, guard: Guard, meter: Meter, exchanges: SessionExchanges) -> None:
+        super().__init__(broker, guard, meter)
         self._exchanges = exchanges
         self._namespace = guard.names.name
         self._definitions = guard.catalogue.definitions
@@ -114,7 +115,11 @@ class SessionFanouts(GuardedService):
         """Store a value and headers for subscribers or orphans' dead-letter queues. Each has its own result."""
         self._exchanges.require("write", name)
         messages = [(subscriber.topic, value, headers) for subscriber, value, headers in copies]
-        return self._broker.exchange_publisher.publish_each(name, messages, client)
+        publish = self._broker.exchange_publisher.publish_each
+        if not self._meter.limits:
+            return publish(name, messages, client)
+        sizes = [(topic.name, message_bytes(value, None, headers)) for topic, value, headers in messages]
+        return self._meter.route_each(sizes, lambda kept: publish(name, [messages[at] for at in kept], client))
 
     def _find(self, name: str) -> Exchange:
         if not self._exchanges.may(name, *ANY_RIGHT):

@@ -36,7 +36,7 @@ class SessionAdmin(GuardedService):
             if not (guard.may(key, "configure", "create") and _may_dead_letter(guard, key, settings)):
                 return guard.localized(self._broker.when_current(lambda: self._declare(kind, key, settings)))
             guard.log(f"create {kind}", key)
-        return guard.localized(self._broker.admin.create(kind, key, settings))
+        return guard.localized(self._broker.admin.create(kind, key, settings, guard.user))
 
     def _declare(self, kind: str, key: str, settings: dict[str, Any]) -> Promise[TopicInfo]:
         guard = self._guard
@@ -45,7 +45,7 @@ class SessionAdmin(GuardedService):
                 guard.require("configure", key)
             _require_dead_letter(guard, key, settings)
             guard.log(f"create {kind}", key)
-            return self._broker.admin.create(kind, key, settings)
+            return self._broker.admin.create(kind, key, settings, guard.user)
         guard.catalogue.check_create(CreateTopic(kind, key, settings, 0))
         return self._broker.admin.describe(key, True)
 

@@ -263,7 +263,7 @@ class TopicAdmin(BrokerService):
         until_ns = clock.monotonic_ns() + EXCLUSIVE_WAIT_MS * 1_000_000
         while True:
             try:
-                return await self._metadata.create(kind, name, settings, self._limits.max_record_bytes)
+                return await self._metadata.create(kind, name, settings, self._limits.max_record_bytes, user)
             except AlreadyExists:
                 existing = self._catalogue.topic(name)
                 owner = getattr(existing.settings, "exclusive", None) if existing is not None else ""

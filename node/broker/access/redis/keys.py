@@ -93,7 +93,7 @@ class SessionKeys(GuardedService):
     def create_topic(self, name: str, settings: dict[str, Any]) -> Promise[None]:
         key = self._guard.key("configure", name)
         self._guard.log("create topic", key)
-        return self._broker.keys.create_topic(key, settings)
+        return self._broker.keys.create_topic(key, settings, self._guard.user)
 
     def delete_topic(self, name: str, topic_id: int) -> Promise[bool]:
         key = self._guard.key("configure", name)

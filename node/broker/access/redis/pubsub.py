@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 
-from node.broker.access.guard import Guard, GuardedService
+from node.broker.access.guard import Guard
+from node.broker.access.meter import Meter, MeteredService
 from node.broker.auth.access_control import ANY_RIGHT
 from node.broker.facade import Broker
 from node.broker.redis.glob import compile_glob
@@ -17,9 +18,9 @@ SUBSCRIPTIONS_MAX = 1_000_000
 """Maximum subscriptions of each kind that one client may have."""
 
 
-class SessionPubSub(GuardedService):
-    def __init__(self, broker: Broker, guard: Guard) -> None:
-        super().__init__(broker, guard)
+class SessionPubSub(MeteredService):
+    def __init__(self, broker: Broker, guard: Guard, meter: Meter) -> None:
+        super().__init__(broker, guard, meter)
         self._client: Deliver | None = None
         self.subscriptions: dict[SubscriptionKind, dict[bytes, None]] = {kind: {} for kind in SubscriptionKind}
         """The client's subscriptions, oldest first. Read-only."""
@@ -68,6 +69,8 @@ class SessionPubSub(GuardedService):
     def publish(self, kind: SubscriptionKind, channel: bytes, message: bytes) -> Promise[int]:
         check_name(channel)
         self._guard.require("write", self._key(channel))
+        if self._meter.limits:
+            self._meter.count_message("", len(channel) + len(message))
         return self._broker.pubsub.publish(self._guard.names.name, kind, channel, message)
 
     def channels(self, kind: SubscriptionKind, pattern: bytes) -> Promise[list[bytes]]:

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from functools import partial
 
 from node.broker.access.guard import GuardedService
+from node.broker.access.meter import Meter, MeteredService
 from node.broker.redis.stream_groups import GroupsInfo, StreamGroupHandle
-from node.broker.redis.streams import Append, Page, StreamInfo, StreamWriter, Trim, may_exhaust_ids
+from node.broker.redis.streams import Append, Page, StreamEntry, StreamInfo, StreamWriter, Trim, may_exhaust_ids
+from node.rpc.redis.stream_groups import entry_bytes
 from node.rpc.redis.streams import (
     ConfigureIdempotenceRpc,
     DeleteEntriesRpc,
@@ -26,15 +29,15 @@ from node.state.redis.stream_idempotence import IdempotenceInfo
 from replication.runtime.promise import Promise
 
 
-class SessionStreams(GuardedService):
+class SessionStreams(MeteredService):
     """Removing entries or using up the IDs needs the configure permission, like deleting a topic's records."""
 
     def append(self, name: str, append: Append) -> Promise[int]:
-        return self._broker.streams.append(self._key_for(name, append), append)
+        return self._broker.streams.append(self._key_for(name, append), append, self._meter)
 
     def writer(self, name: str, append: Append) -> StreamWriter:
         """Return a writer for appends with the same ID and trim as this one."""
-        return self._broker.streams.writer(self._key_for(name, append))
+        return self._broker.streams.writer(self._key_for(name, append), self._meter)
 
     def read(
         self, name: str, first_id: int, last_id: int, count: int, reverse: bool = False, wait_ms: int = 0
@@ -44,7 +47,10 @@ class SessionStreams(GuardedService):
             return page
 
         request = ReadStreamRpc(first_id, last_id, count, reverse, wait_ms)
-        page = self._broker.streams.call(self._guard.key("read", name), request)
+        key = self._guard.key("read", name)
+        page = self._broker.streams.call(key, request)
+        if self._meter.limits:
+            page.then(lambda done: _count(self._meter, key, done.value.entries if done.value else ()))
         return page.map(authorize) if wait_ms else page
 
     def describe(self, name: str, with_entries: bool = True) -> Promise[StreamInfo]:
@@ -67,7 +73,7 @@ class SessionStreams(GuardedService):
         return self._guard.key("write", name)
 
 
-class SessionStreamGroups(GuardedService):
+class SessionStreamGroups(MeteredService):
     """The consumer groups of streams, which need read permission on the stream."""
 
     def open(self, name: str, group: bytes) -> StreamGroupHandle:
@@ -78,7 +84,8 @@ class SessionStreamGroups(GuardedService):
             self._guard.group_key(group_name)
             return self._guard.key("read", name)
 
-        return self._broker.stream_groups.open(key, group)
+        count = partial(_count, self._meter, self._guard.names.qualify(name))
+        return self._broker.stream_groups.open(key, group, count)
 
     async def describe(self, name: str) -> GroupsInfo:
         return await self._broker.stream_groups.describe(self._guard.viewed_key(name))
@@ -105,3 +112,8 @@ class SessionStreamAdmin(GuardedService):
 
     def describe_idempotence(self, name: str) -> Promise[IdempotenceInfo]:
         return self._broker.streams.call(self._guard.key("read", name), DescribeIdempotenceRpc())
+
+
+def _count(meter: Meter, key: str, entries: Iterable[StreamEntry]) -> None:
+    if meter.limits:
+        meter.count_consumed(key, sum(map(entry_bytes, entries)))
