@@ -162,7 +162,8 @@ class SessionReceiver(MeteredService):
     ) -> Promise[ReceivedRecords]:
         def start(left_ms: int, is_in_debt: bool) -> Promise[ReceivedRecords]:
             # An empty result would claim that the queue is empty.
-            limited = replace(options, wait_ms=left_ms, max_records=1 if is_in_debt else options.max_records)
+            records = min(1, options.max_records) if is_in_debt else options.max_records
+            limited = replace(options, wait_ms=left_ms, max_records=records)
             return self._broker.receiver.receive(key, subscription, limited)
 
         return self._meter.read(key, options.wait_ms, start, lambda got: sum(map(_size_bytes, got.runs.values())))

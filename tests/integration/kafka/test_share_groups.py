@@ -11,9 +11,11 @@ from confluent_kafka.admin import AdminClient, ConfigResource
 
 from gateways.kafka.errors import Code
 from gateways.kafka.schemas.consumer_groups import CONSUMER_GROUP_DESCRIBE, CONSUMER_GROUP_HEARTBEAT
-from gateways.kafka.schemas.share_groups import SHARE_GROUP_HEARTBEAT
+from gateways.kafka.schemas.share_groups import SHARE_ACKNOWLEDGE, SHARE_GROUP_HEARTBEAT
+from plait.cli.app import run
 from tests.compare import install
 from tests.integration.amqp.broker import wait_until
+from tests.integration.kafka.broker import running_broker
 from tests.integration.kafka.share_scenarios import ACCEPT, REJECT, RELEASE, SCENARIOS, Group, Member, configure
 
 
@@ -128,6 +130,23 @@ def test_a_consumer_group_cannot_be_joined_as_a_share_group(group):
         consumer.commit(offsets=[TopicPartition(group.name, 0, 0)], asynchronous=False)
     fields = {"group_id": group.name, "member_id": "a", "subscribed_topic_names": [group.name]}
     assert group.raw.call(SHARE_GROUP_HEARTBEAT, 1, **fields).error_code == Code.GROUP_ID_NOT_FOUND
+
+
+def test_offsets_and_configs_survive_a_backup(stack, tmp_path):
+    with running_broker(tmp_path / "first") as first:
+        group = Group(stack, first.bootstrap, "g")
+        group.configure(share_delivery_count_limit=2, share_record_lock_duration_ms=7_000)
+        group.publish(3)
+        member = group.member()
+        assert len(member.take()) == 3
+        assert member.acknowledge((1, 1, ACCEPT), epoch=-1) == Code.NONE
+        assert run(["backup", str(tmp_path / "backup"), "--server", first.ready["native"]]) == 0
+    with running_broker(tmp_path / "second") as second:
+        assert run(["restore", str(tmp_path / "backup"), "--server", second.ready["native"]]) == 0
+        member = Member(stack, second.bootstrap, "g", "a")
+        assert member.take() == [(0, 2), (2, 2)]
+        assert member.call(SHARE_ACKNOWLEDGE, [(0, 0, RELEASE)]).acquisition_lock_timeout_ms == 7_000
+        assert member.fetch() == []
 
 
 def test_consumers_get_held_records_at_once_when_a_leader_is_killed(stack, cluster, name):

@@ -11,7 +11,7 @@ from confluent_kafka import admin as kafka
 from fastcrc import crc32
 
 from gateways.kafka.errors import Code
-from gateways.kafka.schemas import sasl
+from gateways.kafka.schemas import sasl, share_groups
 from gateways.kafka.schemas.produce import INIT_PRODUCER_ID
 from gateways.kafka.schemas.scram_credentials import ALTER_USER_SCRAM_CREDENTIALS
 from gateways.kafka.schemas.transactions import ADD_PARTITIONS_TO_TXN, END_TXN
@@ -312,3 +312,27 @@ def test_producer_id_stays_bound_on_every_node_after_failover(tmp_path):
         refused = codes(bob)
         assert DENIED in refused
         assert Code.NONE not in refused
+
+
+def test_a_share_group_needs_read_and_its_reservation(broker, admin, name):
+    admin.topic(name)
+    member, other = new_user(admin, read=name, group=name), new_user(admin, read=name)
+    viewer, stranger = new_user(admin, view=name), new_user(admin, read="other", group=name)
+    codes = {}
+    for user in member, other, viewer, stranger:
+        with logged_in(broker, user) as raw:
+            ids = {"group_id": name, "member_id": user}
+            joined = raw.call(share_groups.SHARE_GROUP_HEARTBEAT, 1, **ids, subscribed_topic_names=[name])
+            described = raw.call(share_groups.SHARE_GROUP_DESCRIBE, 1, group_ids=[name]).groups[0]
+            codes[user] = (
+                joined.error_code,
+                raw.call(share_groups.SHARE_FETCH, 2, **ids).error_code,
+                described.error_code,
+            )
+    refused = Code.GROUP_AUTHORIZATION_FAILED
+    assert codes == {
+        member: (0, 0, 0),
+        other: (refused, refused, 0),
+        viewer: (refused, refused, 0),
+        stranger: (DENIED, 0, refused),
+    }
