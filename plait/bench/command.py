@@ -18,8 +18,8 @@ from plait.bench.single.suite import LoadFailed, Suite
 from plait.cli.common.session import usage_error
 from plait.config import exit_codes
 
-Part = Literal["stream", "queue", "sync", "start", "backlog"]
-NEED_OWN_BROKER = ("start", "backlog")
+Part = Literal["stream", "queue", "sync", "start", "backlog", "quota"]
+NEED_OWN_BROKER = ("start", "backlog", "quota")
 
 app = App(name="bench")
 app.command(raft)
@@ -46,7 +46,8 @@ def bench(
     Parameters
     ----------
     only
-        Run only this benchmark (stream is topic throughput, sync is publish latency). Repeatable.
+        Run only this benchmark (stream is topic throughput, sync is publish latency). Repeatable. quota runs
+        only if named, and measures a user's latency while another floods the broker.
     backlog
         Also benchmark a queue with a backlog of this many 100-byte messages.
     server
@@ -65,7 +66,7 @@ def bench(
         parts.append("backlog")
     if server and any(part in NEED_OWN_BROKER for part in parts):
         if only or backlog is not None:
-            return usage_error("the start and backlog parts start their own broker; remove --server")
+            return usage_error("the start, backlog and quota parts start their own broker; remove --server")
         parts = [part for part in parts if part not in NEED_OWN_BROKER]
     with benchmark_run("plait-bench-", data, profile, json) as (folder, measurements):
         suite = Suite(folder, server, profile, scale)
@@ -89,6 +90,7 @@ def _measure(suite: Suite, part: Part, backlog: int) -> Iterator[Measurement]:
         "queue": suite.queue,
         "sync": suite.sync,
         "start": suite.start,
+        "quota": suite.quota,
         "backlog": partial(suite.backlog, backlog),
     }
     return measures[part]()

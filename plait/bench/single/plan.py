@@ -26,6 +26,8 @@ class Targets:
     backlog_speed: float = 0.9
     """Minimum queue throughput with --backlog messages waiting, as a fraction of that with 1,000 waiting."""
     backlog_ready_s: float = 3
+    quota_slowdown: float = 2
+    """Maximum p99 of a user's publishes while another floods under a quota, relative to the p99 without it."""
 
 
 @dataclass(frozen=True)
@@ -47,6 +49,10 @@ class Workload:
     """Prefetch in constant-backlog runs, small enough that consumers cannot hold all `short_backlog` messages."""
     refill: int = 250
     """Messages published at a time to keep the backlog constant."""
+    quota_bytes_per_s: int = 1_000_000
+    quota_publishes: int = 2_000
+    """Publishes in each round over which the quiet user's p99 is measured."""
+    quota_rounds: int = 3
     values: int = 1_000
     """Number of distinct payloads. Record counts are rounded to a multiple of this."""
 

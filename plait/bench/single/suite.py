@@ -16,6 +16,7 @@ from plait.bench.harness.broker_process import BrokerProcess, memory_bytes
 from plait.bench.harness.results import Measurement
 from plait.bench.single.load import Job, Result
 from plait.bench.single.plan import TARGETS, WORKLOAD
+from plait.bench.single.quota import measure_quota
 from plait.cli.common.output import Progress
 
 SETTLE_S = 1.0
@@ -110,6 +111,10 @@ class Suite:
         yield Measurement(
             what="idle memory", measured=idle_bytes / MB, unit="MB", target=TARGETS.idle_mb, at_most=True
         )
+
+    def quota(self) -> Iterator[Measurement]:
+        self.close()
+        return measure_quota(self._folder / f"quota-{time.time_ns()}", self._scale)
 
     def backlog(self, waiting: int) -> Iterator[Measurement]:
         """Measure memory, throughput and startup time with a long backlog."""
