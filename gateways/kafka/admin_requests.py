@@ -11,6 +11,7 @@ import trio
 from gateways.kafka.errors import Code, KafkaError
 from gateways.kafka.session import Request, Response
 from plait.wire.errors import PlaitError
+from plait.wire.quotas import quota_of
 from replication.runtime.environment import NS_PER_MS
 from replication.runtime.promise import Promise
 
@@ -36,7 +37,8 @@ class AdminRequest:
             try:
                 return await operation().wait()
             except PlaitError as error:
-                if not (error.retriable or error.unknown) or self._clock.monotonic_ns() >= self._deadline_ns:
+                is_final = quota_of(error) or not (error.retriable or error.unknown)
+                if is_final or self._clock.monotonic_ns() >= self._deadline_ns:
                     raise
             await self._clock.sleep_ms(RETRY_MS)
 

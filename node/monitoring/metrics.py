@@ -77,7 +77,9 @@ REFUSED = Metric("refused_publishes_total", "counter", "Publishes refused by adm
 STRINGS = Metric("redis_strings", "gauge", "Redis strings in the replica on this node.")
 STRING_BYTES = Metric("redis_string_bytes", "gauge", "Bytes of the values of the Redis strings on this node.")
 LIMITS = Metric("limits_reached_total", "counter", "Requests refused and pauses begun at a limit.", ("limit",))
-QUOTAS = Metric("quotas_reached_total", "counter", "The same for quotas, by user or namespace.", ("limit", "name"))
+QUOTAS = Metric(
+    "quotas_reached_total", "counter", "Requests refused and clients slowed by a quota.", ("limit", "name")
+)
 REDELIVERED = Metric("redelivered_records_total", "counter", "Records redelivered to consumers.")
 DEAD_LETTERED = Metric("dead_lettered_records_total", "counter", "Records moved to a dead-letter queue.")
 DISCARDED = Metric(

@@ -35,6 +35,7 @@ def build() -> App:
     app.command("plait.cli.commands.queue:app", name="queue", help="Manage queues and their messages.")
     app.command("plait.cli.commands.exchange:app", name="exchange", help="Manage exchanges and publish to them.")
     app.command("plait.cli.commands.policy:app", name="policy", help="Manage settings by name pattern.")
+    app.command("plait.cli.commands.quota:app", name="quota", help="Limit what a user or namespace may use.")
     app.command("plait.cli.commands.cluster:app", name="cluster", help="Show cluster status and settings.")
     app.command("plait.cli.commands.node:app", name="node", help="Drain, reactivate and remove nodes.")
     app.command(

@@ -23,7 +23,7 @@ from node.partition.mailbox import Published
 from node.partition.reading.fetch import Fetched, Located
 from node.routing.publish_forwarder import FlowControl
 from node.rpc.queues import Originals
-from plait.wire.errors import PlaitError
+from plait.wire.errors import Closed, PlaitError
 from plait.wire.native.pinning import parse_pinned
 from replication.runtime.environment import Buffer
 from replication.runtime.promise import Promise, rejected
@@ -142,6 +142,8 @@ class SessionReceiver(MeteredService):
     def __init__(self, broker: Broker, guard: Guard, meter: Meter, holders: LeaseHolders) -> None:
         super().__init__(broker, guard, meter)
         self._holders = holders
+        self._metered: dict[Promise[ReceivedRecords], tuple[str, str]] = {}
+        """The key and request id of each receive that may wait for a quota, where its leader cannot cancel it."""
 
     def receive(self, name: str, subscription: str, options: ReceiveOptions) -> Promise[ReceivedRecords]:
         key, subscription = self._guard.key("read", name), self._guard.group_key(subscription)
@@ -163,13 +165,27 @@ class SessionReceiver(MeteredService):
         def start(left_ms: int, is_in_debt: bool) -> Promise[ReceivedRecords]:
             # An empty result would claim that the queue is empty.
             records = min(1, options.max_records) if is_in_debt else options.max_records
-            limited = replace(options, wait_ms=left_ms, max_records=records)
+            size_bytes = self._meter.read_bytes_max(key, options.max_bytes)
+            limited = replace(options, wait_ms=left_ms, max_records=records, max_bytes=size_bytes)
             return self._broker.receiver.receive(key, subscription, limited)
 
-        return self._meter.read(key, options.wait_ms, start, lambda got: sum(map(_size_bytes, got.runs.values())))
+        promise = self._meter.read(
+            key, options.wait_ms, start, lambda got: sum(map(_size_bytes, got.runs.values()))
+        )
+        self._metered[promise] = key, options.request_id
+
+        def forget(_: object = None) -> None:
+            self._metered.pop(promise, None)
+
+        promise.then(forget)
+        promise.when_abandoned(forget)
+        return promise
 
     def cancel(self, name: str, request_id: str) -> Promise[None]:
-        return self._broker.receiver.cancel(self._guard.key("read", name), request_id)
+        key = self._guard.key("read", name)
+        for promise in [each for each, request in self._metered.items() if request == (key, request_id)]:
+            promise.abandon(Closed("the client cancelled this receive"))
+        return self._broker.receiver.cancel(key, request_id)
 
     def settle(
         self,

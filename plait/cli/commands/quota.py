@@ -1,0 +1,100 @@
+"""`plait quota`: limit what a user or namespace may use."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+from cyclopts import App
+
+from plait import Client
+from plait.cli.common.options import DEFAULT_OPTIONS, Options
+from plait.cli.common.output import emit, print_json, print_table
+from plait.cli.common.session import connected, usage_error, with_client
+from plait.config.values import is_none, parse_size
+from plait.wire.quotas import CONNECTIONS, QUEUES, QUOTAS
+
+app = App(name="quota", help="Limit what a user or namespace may use.")
+
+
+@app.command(name="set")
+def set_(holder: str, /, *limits: str, options: Options = DEFAULT_OPTIONS) -> int:
+    """Change quotas, for example: plait quota set user:alice publish_bytes_per_s=1MB queues=100.
+
+    Parameters
+    ----------
+    holder
+        user:NAME, namespace:NAME, default-user (each user without a limit of its own) or default-namespace.
+    limits
+        QUOTA=LIMIT pairs, or QUOTA=none to remove one. publish_bytes_per_s, consume_bytes_per_s and connections
+        count per node. queues (with topics) and stored_bytes count per cluster.
+    """
+    try:
+        values = dict(map(_parse_limit, limits))
+        if not values:
+            raise ValueError("pass at least one QUOTA=LIMIT, such as queues=100")
+    except ValueError as error:
+        return usage_error(f"invalid limit: {error}")
+    return _change(holder, values, "set", options)
+
+
+@app.command
+def clear(holder: str, /, *, options: Options = DEFAULT_OPTIONS) -> int:
+    """Remove all quotas of a user or namespace. A user returns to those of default-user.
+
+    Parameters
+    ----------
+    holder
+        user:NAME, namespace:NAME, default-user or default-namespace.
+    """
+    return _change(holder, dict.fromkeys(QUOTAS), "cleared", options)
+
+
+@app.command(name="list")
+@connected
+async def list_(client: Client, *, options: Options = DEFAULT_OPTIONS) -> None:
+    """List the quotas with their current use. Rates and connections are those of the busiest node."""
+    found = list(await client.quotas())
+    if options.json:
+        print_json(found)
+    elif found:
+        rows = [
+            {
+                "holder": f"{each['kind']}:{each['name']}" if each["name"] else f"default-{each['kind']}",
+                "quota": quota,
+                "limit": each["limits"][quota],
+                "used": each["used"][quota],
+                "source": "default-user" if quota in each["inherited"] else "own",
+            }
+            for each in found
+            for quota in QUOTAS
+            if quota in each["limits"]
+        ]
+        print_table(rows, ("holder", "quota", "limit", "used", "source"))
+    else:
+        print("no quotas are set; add one with: plait quota set user:NAME QUOTA=LIMIT")
+
+
+def _change(holder: str, limits: dict[str, int | None], outcome: str, options: Options) -> int:
+    prefix, _, name = holder.partition(":")
+    if holder not in ("default-user", "default-namespace") and not (prefix in ("user", "namespace") and name):
+        return usage_error(
+            f"expected user:NAME, namespace:NAME, default-user or default-namespace, got {holder!r}"
+        )
+    kind: Literal["user", "namespace"] = "user" if prefix.endswith("user") else "namespace"
+
+    async def work(client: Client) -> None:
+        await client.set_quota(kind, name, **limits)
+        emit(options, {outcome: holder}, f"{outcome} the quotas of {holder}")
+
+    return with_client(options, work)
+
+
+def _parse_limit(text: str) -> tuple[str, int | None]:
+    quota, equals, value = text.partition("=")
+    if not equals or quota not in QUOTAS:
+        raise ValueError(f"expected QUOTA=LIMIT with one of {', '.join(QUOTAS)}, got {text!r}")
+    if is_none(value):
+        return quota, None
+    if quota in (CONNECTIONS, QUEUES) and not value.isdecimal():
+        raise ValueError(f"{quota} must be a whole number or none, got {value!r}")
+    return quota, int(value) if value.isdecimal() else parse_size(value)
