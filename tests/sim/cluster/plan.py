@@ -248,6 +248,8 @@ def _with_depth(shape: Shape, layer: str, seed: int) -> Shape:
         return replace(shape, workload="rights")
     if layer == "gateways" and seed % 19 == 18:
         return replace(shape, workload="share groups")
+    if layer == "gateways" and seed % 23 == 22:
+        return replace(shape, workload="quotas")
     if layer == "gateways" and seed % 11 == 10:
         return replace(shape, workload="policies")
     if layer == "gateways":

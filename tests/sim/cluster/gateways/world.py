@@ -24,6 +24,7 @@ from tests.sim.cluster.gateways.kafka_groups import KafkaGroups
 from tests.sim.cluster.gateways.passwords import Passwords
 from tests.sim.cluster.gateways.policies import Policies
 from tests.sim.cluster.gateways.publishing import Fanout, MergedPublishes, OrderedBatches
+from tests.sim.cluster.gateways.quotas import Quotas
 from tests.sim.cluster.gateways.redis_groups import RedisGroups
 from tests.sim.cluster.gateways.rights import Rights
 from tests.sim.cluster.gateways.share_groups import ShareGroups
@@ -42,6 +43,7 @@ WORKLOADS = {
     "merged publishes": MergedPublishes,
     "passwords": Passwords,
     "policies": Policies,
+    "quotas": Quotas,
     "rights": Rights,
     "share groups": ShareGroups,
 }
@@ -106,7 +108,8 @@ class _Checker(ReplicaChecker):
         """Return False, so that the checkers of the SDK's workloads do not get the entry."""
         if super().applied_entry(entry) and isinstance(replica := LIFE.get().replicas.get(self.group), Partition):
             check_time(LIFE.get(), replica.name, entry)
-            self._load.logs[replica.topic.name].apply(entry)
+            if (log := self._load.logs.get(replica.topic.name)) is not None:  # a workload may create others
+                log.apply(entry)
         return False
 
 
