@@ -86,9 +86,8 @@ class KafkaGroups(BrokerService):
         Rejects with BadRequest, LimitReached, or with StaleGeneration or WrongKind and a `reason`.
         """
         _check_heartbeat(heartbeat)
-        session_ms = self._catalogue.definitions.group_configs.of(heartbeat.group).number(
-            "consumer.session.timeout.ms"
-        )
+        configs = self._catalogue.definitions.group_configs.of(heartbeat.group).overrides
+        session_ms = int(configs.get("consumer.session.timeout.ms", 0)) or None
         heartbeat = replace(
             heartbeat, client=heartbeat.client[:MEMBER_CLIENT_CHARACTERS_MAX], session_ms=session_ms
         )

@@ -20,7 +20,7 @@ from tests.chaos.kafka_load import KafkaLoad
 async def test_verdict(tmp_path, autojump_clock, confirmed, classic, consumer, verdict):
     load = KafkaLoad("events", events := Events(tmp_path / "events.txt"))
     load.confirmed[b"one"] = (0, confirmed)
-    for protocol, offsets in (("classic", classic), ("consumer", consumer)):
+    for protocol, offsets in (("classic", classic), ("consumer", consumer), ("share", consumer)):
         load._received[protocol] = {(b"one", (0, offset)) for offset in offsets}
     load._flushed.set()
     with trio.move_on_after(1) as scope:
