@@ -12,6 +12,7 @@ from typing import Any
 
 import cbor2
 
+from cluster.catalogue.group_configs import GroupConfig
 from cluster.catalogue.topics import Topic
 from cluster.consumer_groups.commands import (
     GROUP_COMMAND,
@@ -267,6 +268,7 @@ class Coordinator(Actor):
         find_topic: Callable[[str | int], Topic | None] = lambda key: None,
         has_parity: Callable[[], bool] = lambda: False,
         clock_status: ClockStatus | None = None,
+        configs_of: Callable[[str], GroupConfig] = lambda group: GroupConfig({}),
     ) -> None:
         """`partition_count` takes a topic id, and returns 0 for a deleted topic and None for an unknown one.
 
@@ -285,6 +287,7 @@ class Coordinator(Actor):
         self.shares = ShareMembers(host.clock)
         self.has_parity = has_parity
         self._find_topic = find_topic
+        self._configs_of = configs_of
         self._refusal = refusal
         self._on_leadership = on_leadership
         self.wall_ms = wall_ms
@@ -519,7 +522,9 @@ class Coordinator(Actor):
     def _session_ms(self, key: MemberKey) -> int:
         group = self.state.groups.group(key[0])
         member = group.members.get(key[1]) if group is not None else None
-        return member.session_ms if member is not None else 0
+        if member is None or member.kafka is None:
+            return member.session_ms if member is not None else 0
+        return int(self._configs_of(key[0]).overrides.get("consumer.session.timeout.ms", member.session_ms))
 
     def _renew_session(self, key: MemberKey) -> None:
         session_ms = self._session_ms(key)

@@ -113,6 +113,7 @@ class CoordinatorRegistry:
             self._find_topic,
             lambda: self._catalogue.features >= LEVEL_7,
             self._clock_status,
+            configs_of=self._catalogue.definitions.group_configs.of,
         )
 
     def _find_topic(self, key: str | int) -> Topic | None:

@@ -25,10 +25,10 @@ HEARTBEAT_COMMAND = 166
 JOIN_EPOCH, LEAVE_EPOCH, SUSPEND_EPOCH = 0, -1, -2
 """Epochs with which a member joins, leaves, or stops but keeps its partitions for its instance id."""
 SESSION_MS = 45_000
-"""The default session timeout, which the broker chooses in this protocol."""
+"""The session timeout, which the broker chooses in this protocol."""
 
 
-class Heartbeat(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
+class Heartbeat(msgspec.Struct, frozen=True, array_like=True):
     """None means that a field is unchanged."""
 
     group: str
@@ -46,8 +46,6 @@ class Heartbeat(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True
     topics: list[tuple[int, int]] | None = None
     """(topic id, partition count) of the topics that match the names or the regex. The member's node sets it."""
     log_time_ms: int = 0
-    session_ms: int | None = None
-    """From the group's configs, which need feature level 7. None means SESSION_MS."""
 
 
 class MemberStatus(msgspec.Struct, frozen=True, array_like=True):
@@ -77,8 +75,6 @@ def status_if_unchanged(groups: GroupMembership, heartbeat: Heartbeat) -> Member
         return None
     member, profile = _find(groups, heartbeat)
     if heartbeat.epoch < 0 or heartbeat.topics is not None or _updated(profile, heartbeat) != profile:
-        return None
-    if _session_ms(heartbeat) != member.session_ms:
         return None
     revoked = groups.revoked(heartbeat.group, heartbeat.member)
     if bool(revoked) != bool(profile.revoking_since_ms):
@@ -145,20 +141,14 @@ def _update(
     groups: GroupMembership, heartbeat: Heartbeat, member: Member, profile: KafkaProfile
 ) -> ChangedMembers:
     updated = _updated(profile, heartbeat)
-    if updated == profile and heartbeat.topics is None and _session_ms(heartbeat) == member.session_ms:
+    if updated == profile and heartbeat.topics is None:
         return []
     topics = heartbeat.topics if heartbeat.topics is not None else [(topic, 0) for topic in member.topics]
     return groups.join(_join_command(heartbeat, member.client, topics), updated)[1]
 
 
 def _join_command(heartbeat: Heartbeat, client: str, topics: list[tuple[int, int]]) -> JoinGroup:
-    return JoinGroup(
-        heartbeat.group, heartbeat.member, client, tuple(topics), _session_ms(heartbeat), heartbeat.log_time_ms
-    )
-
-
-def _session_ms(heartbeat: Heartbeat) -> int:
-    return heartbeat.session_ms or SESSION_MS
+    return JoinGroup(heartbeat.group, heartbeat.member, client, tuple(topics), SESSION_MS, heartbeat.log_time_ms)
 
 
 def _updated(profile: KafkaProfile, heartbeat: Heartbeat) -> KafkaProfile:

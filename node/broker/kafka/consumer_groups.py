@@ -86,11 +86,7 @@ class KafkaGroups(BrokerService):
         Rejects with BadRequest, LimitReached, or with StaleGeneration or WrongKind and a `reason`.
         """
         _check_heartbeat(heartbeat)
-        configs = self._catalogue.definitions.group_configs.of(heartbeat.group).overrides
-        session_ms = int(configs.get("consumer.session.timeout.ms", 0)) or None
-        heartbeat = replace(
-            heartbeat, client=heartbeat.client[:MEMBER_CLIENT_CHARACTERS_MAX], session_ms=session_ms
-        )
+        heartbeat = replace(heartbeat, client=heartbeat.client[:MEMBER_CLIENT_CHARACTERS_MAX])
         if heartbeat.epoch == JOIN_EPOCH:
             await self._metadata.read_barrier()
             heartbeat = replace(heartbeat, topics=match(heartbeat.topic_names or [], heartbeat.regex or ""))

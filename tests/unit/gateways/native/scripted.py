@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from types import SimpleNamespace
@@ -98,6 +99,9 @@ class ScriptedBroker:
         for part in (*parts, "transfers", "users"):
             setattr(self, part, ScriptedPart(self, part))
         self.access = AccessControl(Catalogue(), None, lambda: False, LimitLog(LimitCounts(), lambda: 0))
+        self.usage = SimpleNamespace(
+            clock=None, table=self.access.catalogue.definitions.quotas, connections=Counter()
+        )
 
     def __getattr__(self, method: str) -> Callable[..., Promise[Any]]:
         if method.startswith("_"):

@@ -169,6 +169,11 @@ REQUESTS = [
     (users.DeleteAccessKey(1, "u", "k"), "84 186e 01 6175 616b"),
     (permissions.GrantPermissions(1, "u", "n", ["*"], [], []), "87 185f 01 6175 616e 81612a 80 80"),
     (permissions.RevokePermissions(1, "u", "", [], ["*"], [], False), "88 1860 01 6175 60 80 81612a 80 f4"),
+    (
+        permissions.ChangeRights(1, "u", "", [], [], [], ["*"], [], [], True),
+        "8b 18d2 01 6175 60 80 80 80 81612a 80 80 f5",
+    ),
+    (permissions.SetDefaultNamespace(1, "u", "n"), "84 18d3 01 6175 616e"),
     (permissions.CreateNamespace(1, "n", True), "84 1861 01 616e f5"),
     (permissions.ListNamespaces(1), "82 1862 01"),
     (permissions.DeleteNamespace(1, "n"), "83 1863 01 616e"),
