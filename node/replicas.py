@@ -29,7 +29,13 @@ from cluster.model.commands import (
     ResizeTopic,
     SetLiveness,
 )
-from cluster.model.definition_commands import CreateVirtualHost, DeletePolicy, DeleteVirtualHost, PutPolicy
+from cluster.model.definition_commands import (
+    ChangeClusterSettings,
+    CreateVirtualHost,
+    DeletePolicy,
+    DeleteVirtualHost,
+    PutPolicy,
+)
 from cluster.model.redis_key_commands import MoveStrings
 from cluster.model.subscription_commands import SubscriptionCommand
 from cluster.model.topic_settings import ends_with_node, keeps_unmoved
@@ -156,7 +162,7 @@ class Replicas:
             case command if isinstance(command, SubscriptionCommand) and isinstance(value, Topic):
                 if (local := self._topics.get(value.topic_id)) is not None:  # also if only some have a leader
                     self._subscriptions_changed(local.partitions)
-            case PutPolicy() | DeletePolicy():
+            case PutPolicy() | DeletePolicy() | ChangeClusterSettings():
                 await self._policies_changed()
             case CreateVirtualHost() | DeleteVirtualHost() if self._catalogue.definitions.policies:
                 await self._policies_changed()

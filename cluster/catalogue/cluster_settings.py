@@ -17,6 +17,8 @@ from cluster.model.topic_settings import (
     LEASE_MS_MAX,
     LEASE_MS_MIN,
     REPLICAS_MAX,
+    RETENTION_MS_DEFAULT,
+    TOMBSTONE_MS_DEFAULT,
     Check,
     QueueSettings,
     Settings,
@@ -81,6 +83,13 @@ def _number(
 def _limit(unit: str, description: str) -> Any:
     check = integer_check(1, QUANTITY_MAX, unit, optional=True)
     return _setting(None, check, unit, description, "the same setting of the topic or queue")
+
+
+def _kafka_default(name: str, default: Value, unit: str, *, is_limit: bool = False) -> Any:
+    check = integer_check(int(is_limit), QUANTITY_MAX, unit, optional=is_limit)
+    return _setting(
+        default, check, unit, f"The {name} of topics created through Kafka", "the topic or a policy", LEVEL_7
+    )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -167,6 +176,12 @@ class ClusterSettings:
         "records per second", "Publish rate limit per partition, in records"
     )
     max_publish_bytes_per_s: int | None = _limit("bytes per second", "Publish rate limit per partition, in bytes")
+    kafka_retention_ms: int | None = _kafka_default(
+        "retention_ms", RETENTION_MS_DEFAULT, "milliseconds", is_limit=True
+    )
+    kafka_retention_bytes: int | None = _kafka_default("retention_bytes", None, "bytes", is_limit=True)
+    kafka_tombstone_ms: int = _kafka_default("tombstone_ms", TOMBSTONE_MS_DEFAULT, "milliseconds")
+    kafka_compact_lag_ms: int = _kafka_default("compact_lag_ms", 0, "milliseconds")
 
 
 NAMES = tuple(each.name for each in fields(ClusterSettings))

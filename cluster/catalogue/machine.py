@@ -526,6 +526,7 @@ class Catalogue:
         check_features(needed, self.features_supported)
         if isinstance(command, ChangeClusterSettings):
             changed = self.shared_settings.change(command.values, command.reset)
+            self._topics.inherit(self.shared_settings.to_snapshot())
         elif isinstance(command, AccountCommand):
             changed = self.accounts.apply(command)
         elif isinstance(command, CreateVirtualHost | DeleteVirtualHost):
@@ -719,6 +720,7 @@ class Catalogue:
         self.definitions.quotas.restore(sections[0].get("quotas", []) if sections else [])
         if self.definitions.policies:
             self._topics.apply_policies()
+        self._topics.inherit(settings)
         return True
 
 

@@ -5,13 +5,14 @@ Topic ids and group ids are never reused, so a recreated topic is distinct from 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 
 import cbor2
 from msgspec import Struct
 from msgspec.structs import replace
 
 from cluster.catalogue.dead_letter_index import DeadLetterIndex
+from cluster.catalogue.kafka_defaults import INHERITED, with_defaults
 from cluster.model.commands import ChangeTopic, ChangeTopicIf, CreateTopic, DeleteTopic, ResizeTopic
 from cluster.model.names import check_queue_name, check_topic_name, is_internal
 from cluster.model.topic_settings import (
@@ -44,12 +45,12 @@ class Topic(Struct, frozen=True):
     kind: Kind
     name: str
     settings: Settings
-    """The settings in effect, after policies."""
+    """The settings in effect, after policies and cluster defaults."""
     groups: tuple[int, ...]
     """The Raft group of each partition."""
     created_ms: int
     overlay: Overlay | None = None
-    """Set if a policy applies."""
+    """Set if a policy or a cluster default applies."""
 
     @property
     def declared(self) -> Settings:
@@ -80,6 +81,7 @@ class Topics:
         # Topics rarely change, so their snapshot rows are cached.
         self._encoded: dict[int, bytes] = {}
         self._last_settings: Settings | None = None
+        self._kafka_defaults: dict[str, int | None] = {}
         self.overlay_of: Callable[[str, Settings], Overlay | None] = lambda name, declared: None
 
     def get(self, name: str) -> Topic | None:
@@ -196,6 +198,13 @@ class Topics:
         changed = replace(topic, settings=settings, groups=(*topic.groups, *groups), overlay=None)
         return self._store(self._with_policies(changed))
 
+    def inherit(self, cluster_settings: Mapping[str, int | None]) -> None:
+        """Apply the defaults for Kafka topics among the cluster settings that have been set."""
+        defaults = {name: value for name, value in cluster_settings.items() if name in INHERITED}
+        if defaults != self._kafka_defaults:
+            self._kafka_defaults = defaults
+            self.apply_policies()
+
     def apply_policies(self) -> None:
         """Derive the settings in effect again, after a change of policies or namespaces."""
         for topic in list(self._topics.values()):
@@ -208,10 +217,14 @@ class Topics:
 
     def _with_policies(self, topic: Topic) -> Topic:
         old, declared = topic.overlay, topic.declared
-        new = self.overlay_of(topic.name, declared)
+        new = with_defaults(declared, self.overlay_of(topic.name, declared), self._kafka_defaults)
         if new is None or topic.internal or is_restore_marker(topic.name):
             return topic if old is None else replace(topic, settings=declared, overlay=None)
-        if old is not None and old.policies == new.policies:
+        if old is not None and (old.policies, old.sources, old.effective) == (
+            new.policies,
+            new.sources,
+            new.effective,
+        ):
             return topic
         return replace(topic, settings=new.effective, overlay=new)
 
@@ -254,6 +267,7 @@ class Topics:
         """Restore the table from the results of `counters` and `encoded`."""
         self._next_topic_id, self._next_group = next_topic_id, next_group
         self.restore_markers.clear()
+        self._kafka_defaults = {}
         for index in (self._topics, self._by_name, self._by_group, self._encoded, self.exclusive):
             index.clear()
         self._dead_letters.clear()

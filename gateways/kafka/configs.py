@@ -1,4 +1,4 @@
-"""Lists, describes and alters configs. Broker configs are read-only."""
+"""Lists, describes and alters configs."""
 
 from __future__ import annotations
 
@@ -7,10 +7,9 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from gateways.kafka import group_configs
+from gateways.kafka import broker_configs, group_configs
 from gateways.kafka.admin_requests import AdminRequest
 from gateways.kafka.errors import Code, KafkaError
-from gateways.kafka.options import LISTENERS
 from gateways.kafka.schemas.configs import (
     ALTER_CONFIGS,
     DESCRIBE_CONFIGS,
@@ -25,17 +24,8 @@ from plait.wire.errors import InUse
 
 TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP = 2, 4, 8, 16, 32
 """Resource types."""
-TOPIC_SOURCE, BROKER_SOURCE, DEFAULT_SOURCE = 1, 4, 5
+TOPIC_SOURCE, DEFAULT_SOURCE = 1, 5
 SET, DELETE, APPEND, SUBTRACT = range(4)
-BROKER_SYNONYMS = {
-    "log.cleanup.policy": "cleanup.policy",
-    "log.message.timestamp.type": "message.timestamp.type",
-    "log.retention.bytes": "retention.bytes",
-    "log.retention.ms": "retention.ms",
-    "message.max.bytes": "max.message.bytes",
-    "min.insync.replicas": "min.insync.replicas",
-}
-"""Broker configs that give the default of a topic config."""
 
 Changes = Mapping[str, str | None]
 
@@ -76,42 +66,20 @@ async def describe_configs(request: Request) -> Response:
 
 def _topic_entries(request: Request, topic: TopicView) -> list[Response]:
     configs = TopicConfigs(topic, request.broker.limits.max_record_bytes)
-    overrides, entries = configs.overrides(), []
+    overrides, defaults, entries = configs.overrides(), broker_configs.topic_defaults(request), []
     for name, config in sorted(CONFIGS.items()):
         values = [(overrides[name], TOPIC_SOURCE)] if name in overrides else []
+        if config.setting in topic.inherited:
+            values = [(defaults[name], broker_configs.CLUSTER_SOURCE)]
         if values or name != INTERNAL_CONFIG:
             entries.append(_entry(request, name, config.kind, [*values, (configs.default(name), DEFAULT_SOURCE)]))
     return entries
 
 
 def _broker_entries(request: Request, name: str) -> list[Response]:
-    topology, options = request.broker.topology, request.session.options
-    if not name:  # the defaults that were set for all brokers through Kafka's API
-        return []
-    if name != str(topology.node_id):
-        raise KafkaError(
-            Code.INVALID_REQUEST, f"this is broker {topology.node_id}, not {name!r:.100}; ask that one"
-        )
-    defaults = TopicConfigs(None, request.broker.limits.max_record_bytes)
-    listeners = [
-        f"{listener.upper()}://{f'[{each.host}]' if ':' in each.host else each.host}:{each.port}"
-        for listener in LISTENERS
-        for each in topology.endpoints(listener)
-        if each.node_id == topology.node_id
-    ]
-    values = {
-        "advertised.listeners": (Type.LIST, ",".join(listeners)),
-        "auto.create.topics.enable": (Type.BOOLEAN, str(options.auto_create_topics).lower()),
-        "broker.id": (Type.INT, name),
-        "default.replication.factor": (Type.INT, str(topology.default_replicas())),
-        "delete.topic.enable": (Type.BOOLEAN, "true"),
-        "node.id": (Type.INT, name),
-        "num.partitions": (Type.INT, str(options.default_partitions)),
-        **{key: (CONFIGS[config].kind, defaults.default(config)) for key, config in BROKER_SYNONYMS.items()},
-    }
     return [
-        _entry(request, key, kind, [(value, BROKER_SOURCE)]) | {"read_only": True}
-        for key, (kind, value) in sorted(values.items())
+        _entry(request, key, kind, values) | {"read_only": key not in broker_configs.DYNAMIC}
+        for key, (kind, values) in sorted(broker_configs.describe(request, name).items())
     ]
 
 
@@ -136,12 +104,13 @@ async def _alter(request: Request, changes_of: Callable[[TopicConfigs, Sequence[
     admin, broker = AdminRequest(request), request.broker
 
     async def alter(resource: Any) -> None:
-        if resource.resource_type == BROKER:
-            raise KafkaError(Code.INVALID_REQUEST, "broker configs are read-only; use `plait cluster set`")
         if len({each.name for each in resource.configs}) < len(resource.configs):
             raise KafkaError(Code.INVALID_REQUEST, "the request names a config more than once")
         if resource.resource_type == GROUP:
             return await group_configs.alter(request, admin, resource)
+        if resource.resource_type == BROKER:
+            changes = _broker_changes(request, resource.configs)
+            return await broker_configs.alter(request, admin, resource.resource_name, changes)
         while True:
             try:
                 return await change(_find_topic(request, resource), resource.configs)
@@ -159,6 +128,15 @@ async def _alter(request: Request, changes_of: Callable[[TopicConfigs, Sequence[
             await admin.call(lambda: broker.admin.change(topic.name, settings, expected))
 
     return {"responses": await admin.each(request.body.resources, _identify, alter)}
+
+
+def _broker_changes(request: Request, given: Sequence[Any]) -> Changes:
+    if request.api is ALTER_CONFIGS:
+        return dict.fromkeys(broker_configs.defaults(request)) | values_of(given)
+    if any(each.config_operation not in (SET, DELETE) for each in given):
+        raise KafkaError(Code.INVALID_CONFIG, "no broker config that can be changed is a list; set or delete it")
+    values = values_of([each for each in given if each.config_operation == SET])
+    return {each.name: values.get(each.name) for each in given}
 
 
 def values_of(given: Sequence[Any]) -> dict[str, str | None]:

@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import Any
 
 from gateways.kafka.admin_requests import AdminRequest
+from gateways.kafka.broker_configs import CLUSTER_SOURCE, topic_defaults
 from gateways.kafka.configs import DEFAULT_SOURCE, TOPIC_SOURCE, values_of
 from gateways.kafka.errors import Code, KafkaError
 from gateways.kafka.schema import NO_UUID
@@ -33,7 +34,8 @@ async def create_topics(request: Request) -> Response:
             raise exists
         check_new_name(name)
         check_not_internal(name)
-        given = values_of(topic.configs)
+        given, defaults = values_of(topic.configs), topic_defaults(request)
+        sources = dict.fromkeys(defaults, CLUSTER_SOURCE) | dict.fromkeys(given, TOPIC_SOURCE)
         settings = _layout(request, topic) | new_topic_settings(request, given)
         broker.topology.check_settings("topic", name, settings, is_new=True)
         result = {
@@ -42,8 +44,8 @@ async def create_topics(request: Request) -> Response:
             "configs": [
                 {
                     "name": key,
-                    "value": given.get(key) or configs.default(key),
-                    "config_source": TOPIC_SOURCE if key in given else DEFAULT_SOURCE,
+                    "value": given.get(key) or defaults.get(key) or configs.default(key),
+                    "config_source": sources.get(key, DEFAULT_SOURCE),
                 }
                 for key in sorted(CONFIGS)
                 if key != INTERNAL_CONFIG or key in given

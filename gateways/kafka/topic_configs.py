@@ -55,7 +55,7 @@ class Config(Struct, frozen=True):
     show: Callable[[Any], str] = str
 
 
-def _integer(low: int, high: int = LONG_MAX) -> Callable[[str], int]:
+def integer(low: int, high: int = LONG_MAX) -> Callable[[str], int]:
     def parse(text: str) -> int:
         if not re.fullmatch(r"[+-]?\d{1,1000}", text) or not low <= int(text) <= high:
             raise ValueError(f"a whole number from {low} to {high}")
@@ -74,12 +74,12 @@ def _one_of(*choices: str) -> Callable[[str], str]:
 
 
 def _duration(text: str) -> int:
-    return min(_integer(0)(text), QUANTITY_MAX)
+    return min(integer(0)(text), QUANTITY_MAX)
 
 
 def _limit(low: int) -> Callable[[str], int | None]:
     def parse(text: str) -> int | None:
-        value = _integer(low)(text)
+        value = integer(low)(text)
         return None if value < 0 or value > QUANTITY_MAX else max(value, 1)
 
     return parse
@@ -141,7 +141,7 @@ def _described(config: Config, text: str) -> str:
 CONFIGS = {
     "cleanup.policy": Config(Type.LIST, "", _cleanup, "cleanup"),
     "delete.retention.ms": Config(Type.LONG, "", _duration, "tombstone_ms"),
-    "max.message.bytes": Config(Type.INT, "", _integer(0, INT_MAX), "max_record_bytes"),
+    "max.message.bytes": Config(Type.INT, "", integer(0, INT_MAX), "max_record_bytes"),
     "message.timestamp.type": Config(
         Type.STRING, "", _timestamps, "timestamps", {"create": "CreateTime", "append": "LogAppendTime"}.__getitem__
     ),
@@ -149,34 +149,34 @@ CONFIGS = {
     "retention.bytes": Config(Type.LONG, "", _limit(-LONG_MAX - 1), "retention_bytes", _show_limit),
     "retention.ms": Config(Type.LONG, "", _limit(-1), "retention_ms", _show_limit),
     # Read by the node from the attributes
-    INTERNAL_CONFIG: Config(Type.INT, "", _integer(-INT_MAX - 1, INT_MAX)),
-    "max.compaction.lag.ms": Config(Type.LONG, str(LONG_MAX), _integer(1)),
-    "message.timestamp.after.max.ms": Config(Type.LONG, str(LONG_MAX), _integer(0)),
-    "message.timestamp.before.max.ms": Config(Type.LONG, str(LONG_MAX), _integer(0)),
+    INTERNAL_CONFIG: Config(Type.INT, "", integer(-INT_MAX - 1, INT_MAX)),
+    "max.compaction.lag.ms": Config(Type.LONG, str(LONG_MAX), integer(1)),
+    "message.timestamp.after.max.ms": Config(Type.LONG, str(LONG_MAX), integer(0)),
+    "message.timestamp.before.max.ms": Config(Type.LONG, str(LONG_MAX), integer(0)),
     "min.cleanable.dirty.ratio": Config(Type.DOUBLE, str(kafka_configs.DIRTY_RATIO_DEFAULT), _ratio),
-    "segment.bytes": Config(Type.INT, str(kafka_configs.SEGMENT_BYTES_DEFAULT), _integer(14)),
-    "segment.ms": Config(Type.LONG, str(kafka_configs.SEGMENT_MS_DEFAULT), _integer(1)),
+    "segment.bytes": Config(Type.INT, str(kafka_configs.SEGMENT_BYTES_DEFAULT), integer(14)),
+    "segment.ms": Config(Type.LONG, str(kafka_configs.SEGMENT_MS_DEFAULT), integer(1)),
     # Tuning of Kafka's storage and replication
-    "compression.gzip.level": Config(Type.INT, "-1", _integer(-1, 9)),
-    "compression.lz4.level": Config(Type.INT, "9", _integer(1, 17)),
-    "compression.zstd.level": Config(Type.INT, "3", _integer(-131_072, 22)),
+    "compression.gzip.level": Config(Type.INT, "-1", integer(-1, 9)),
+    "compression.lz4.level": Config(Type.INT, "9", integer(1, 17)),
+    "compression.zstd.level": Config(Type.INT, "3", integer(-131_072, 22)),
     "compression.type": Config(
         Type.STRING, "producer", _one_of("producer", "uncompressed", "gzip", "snappy", "lz4", "zstd")
     ),
-    "file.delete.delay.ms": Config(Type.LONG, "60000", _integer(0)),
-    "flush.messages": Config(Type.LONG, str(LONG_MAX), _integer(1)),
-    "flush.ms": Config(Type.LONG, str(LONG_MAX), _integer(0)),
+    "file.delete.delay.ms": Config(Type.LONG, "60000", integer(0)),
+    "flush.messages": Config(Type.LONG, str(LONG_MAX), integer(1)),
+    "flush.ms": Config(Type.LONG, str(LONG_MAX), integer(0)),
     "follower.replication.throttled.replicas": Config(Type.LIST, "", _replicas),
-    "index.interval.bytes": Config(Type.INT, "4096", _integer(0)),
+    "index.interval.bytes": Config(Type.INT, "4096", integer(0)),
     "leader.replication.throttled.replicas": Config(Type.LIST, "", _replicas),
-    "min.insync.replicas": Config(Type.INT, "1", _integer(1)),
+    "min.insync.replicas": Config(Type.INT, "1", integer(1)),
     "preallocate": Config(Type.BOOLEAN, "false", _one_of("true", "false")),
-    "segment.index.bytes": Config(Type.INT, "10485760", _integer(4)),
-    "segment.jitter.ms": Config(Type.LONG, "0", _integer(0)),
+    "segment.index.bytes": Config(Type.INT, "10485760", integer(4)),
+    "segment.jitter.ms": Config(Type.LONG, "0", integer(0)),
     "unclean.leader.election.enable": Config(Type.BOOLEAN, "false", _one_of("true", "false")),
     # Tuning of tiered storage, which has no effect while remote.storage.enable is false
-    "local.retention.bytes": Config(Type.LONG, "-2", _integer(-2)),
-    "local.retention.ms": Config(Type.LONG, "-2", _integer(-2)),
+    "local.retention.bytes": Config(Type.LONG, "-2", integer(-2)),
+    "local.retention.ms": Config(Type.LONG, "-2", integer(-2)),
     "remote.log.copy.disable": Config(Type.BOOLEAN, "false", _one_of("true", "false")),
     "remote.log.delete.on.disable": Config(Type.BOOLEAN, "false", _one_of("true", "false")),
     "remote.storage.enable": Config(Type.BOOLEAN, "false", _one_of("false")),  # as on Kafka without tiered storage

@@ -7,6 +7,8 @@ from typing import Any
 
 from msgspec import Struct
 
+from cluster.catalogue.cluster_settings import validate_change
+from cluster.catalogue.kafka_defaults import inherited
 from cluster.catalogue.subscriptions import Subscription
 from cluster.catalogue.topics import Topic
 from cluster.model.names import check_topic_name
@@ -31,7 +33,9 @@ class TopicView(Struct, frozen=True):
     """The Raft group of each partition."""
     created_ms: int = 0
     declared: Settings | None = None
-    """The settings without policies, if any applies."""
+    """The settings without policies and cluster defaults, if any applies."""
+    inherited: tuple[str, ...] = ()
+    """The settings that have the cluster's default for Kafka topics."""
 
     @property
     def partitions(self) -> int:
@@ -103,6 +107,16 @@ class SessionTopology(GuardedService):
         may_create = is_new and self._guard.may(self._guard.names.qualify(name), "create")
         check_topic_name(self._guard.key("create" if may_create else "configure", name))
         settings_from(kind, settings, self._broker.limits.max_record_bytes)
+
+    def changed_settings(self) -> dict[str, int | None]:
+        """Return the cluster settings that have been set, for a gateway to show those that affect its clients."""
+        self._guard.require_login()
+        return self._guard.catalogue.shared_settings.to_snapshot()
+
+    def check_cluster_settings(self, values: dict[str, Any]) -> None:
+        """Raise PlaitError if the user may not change cluster settings, or `values` are invalid."""
+        self._guard.require_administrator("change cluster settings")
+        validate_change(values, ())
 
     def active_nodes(self) -> dict[int, int]:
         """Return the host of each node that can take new replicas, whether or not it is up."""
@@ -200,5 +214,5 @@ class SessionTopology(GuardedService):
 
 
 def _view(name: str, topic: Topic) -> TopicView:
-    declared = topic.declared if topic.overlay else None
-    return TopicView(name, topic.topic_id, topic.kind, topic.settings, topic.groups, topic.created_ms, declared)
+    overlaid = (topic.declared, inherited(topic.overlay)) if topic.overlay else (None, ())
+    return TopicView(name, topic.topic_id, topic.kind, topic.settings, topic.groups, topic.created_ms, *overlaid)

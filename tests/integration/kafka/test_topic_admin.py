@@ -198,11 +198,11 @@ def test_config_resources_are_topics_and_brokers(admin, raw, name):
     assert raw.call(LIST_CONFIG_RESOURCES, 1, resource_types=[3]).error_code == Code.UNSUPPORTED_VERSION
 
 
-def test_broker_configs_are_read_only(broker, admin):
+def test_a_broker_describes_its_configs(broker, admin):
     configs = result(admin.describe_configs([ConfigResource("broker", "1")]))
     assert configs["auto.create.topics.enable"].value == "true"
     assert configs["advertised.listeners"].value == f"KAFKA://{broker.bootstrap}"
-    assert all(each.is_read_only for each in configs.values())
+    assert configs["num.partitions"].is_read_only
 
 
 def test_each_topic_of_a_request_has_its_own_result(raw, name):

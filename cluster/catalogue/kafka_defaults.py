@@ -1,0 +1,47 @@
+"""Applies the cluster's `kafka_*` settings to the topics that Kafka clients created, like Kafka's broker defaults.
+
+Other topics are left alone, so that a default meant for Kafka cannot delete the records of another protocol.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Any
+
+from cluster.model.kafka_configs import ATTRIBUTE_PREFIX, created_by_kafka
+from cluster.model.topic_settings import Settings, TopicSettings
+from cluster.policies.policy import NO_POLICIES
+from cluster.policies.settings import Overlay
+
+INHERITED = {
+    "kafka_retention_ms": ("retention_ms", "retention.ms"),
+    "kafka_retention_bytes": ("retention_bytes", "retention.bytes"),
+    "kafka_tombstone_ms": ("tombstone_ms", "delete.retention.ms"),
+    "kafka_compact_lag_ms": ("compact_lag_ms", "min.compaction.lag.ms"),
+}
+"""For each cluster setting, the topic setting and the Kafka config that override it."""
+_SOURCE = "cluster setting "
+_UNSET = TopicSettings()
+
+
+def with_defaults(declared: Settings, policies: Overlay | None, defaults: Mapping[str, Any]) -> Overlay | None:
+    """Add the `defaults` for which neither the topic nor a policy has a value to the overlay of its policies."""
+    attributes = declared.attributes or {}
+    if not defaults or not isinstance(declared, TopicSettings) or not created_by_kafka(attributes):
+        return policies
+    if attributes.get(ATTRIBUTE_PREFIX + "cleanup.policy") == "":  # it keeps everything
+        return policies
+    base = policies or Overlay(declared, declared, NO_POLICIES, {})
+    values, sources = {}, dict(base.sources)
+    for name, value in defaults.items():
+        setting, config = INHERITED[name]
+        is_set = ATTRIBUTE_PREFIX + config in attributes or getattr(declared, setting) != getattr(_UNSET, setting)
+        if not is_set and setting not in sources:
+            values[setting], sources[setting] = value, _SOURCE + name
+    return Overlay(declared, replace(base.effective, **values), base.policies, sources) if values else policies
+
+
+def inherited(overlay: Overlay) -> tuple[str, ...]:
+    """Return the topic settings that come from cluster settings."""
+    return tuple(setting for setting, source in overlay.sources.items() if source.startswith(_SOURCE))

@@ -1,0 +1,139 @@
+"""Broker configs. Those with a cluster setting can be changed as defaults for all brokers, and no others can."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+
+from gateways.kafka.admin_requests import AdminRequest
+from gateways.kafka.errors import Code, KafkaError, Scope
+from gateways.kafka.options import LISTENERS
+from gateways.kafka.session import Request
+from gateways.kafka.topic_configs import CONFIGS, LONG_MAX, TopicConfigs, Type, integer
+from plait.wire.errors import PermissionDenied, SettingInvalid
+from plait.wire.setting_limits import QUANTITY_MAX
+
+CLUSTER_SOURCE, BROKER_SOURCE = 3, 4
+SYNONYMS = {
+    "log.cleaner.delete.retention.ms": "delete.retention.ms",
+    "log.cleaner.min.compaction.lag.ms": "min.compaction.lag.ms",
+    "log.cleanup.policy": "cleanup.policy",
+    "log.message.timestamp.type": "message.timestamp.type",
+    "log.retention.bytes": "retention.bytes",
+    "log.retention.ms": "retention.ms",
+    "message.max.bytes": "max.message.bytes",
+    "min.insync.replicas": "min.insync.replicas",
+}
+"""Broker configs that give the default of a topic config."""
+MOVE_RATE = "leader.replication.throttled.rate"
+
+
+def _rate(text: str) -> int | None:
+    return None if (value := integer(0)(text)) > QUANTITY_MAX else value
+
+
+DYNAMIC: dict[str, tuple[str, Type, Callable[[str], int | None]]] = {
+    "log.cleaner.delete.retention.ms": ("kafka_tombstone_ms", Type.LONG, CONFIGS["delete.retention.ms"].parse),
+    "log.cleaner.min.compaction.lag.ms": (
+        "kafka_compact_lag_ms",
+        Type.LONG,
+        CONFIGS["min.compaction.lag.ms"].parse,
+    ),
+    "log.retention.bytes": ("kafka_retention_bytes", Type.LONG, CONFIGS["retention.bytes"].parse),
+    "log.retention.ms": ("kafka_retention_ms", Type.LONG, CONFIGS["retention.ms"].parse),
+    MOVE_RATE: ("move_bytes_per_s", Type.LONG, _rate),
+    "transaction.max.timeout.ms": ("max_transaction_timeout_ms", Type.INT, integer(1)),
+}
+"""The cluster setting, type and parser of each config that can be changed."""
+_INSTEAD = {
+    "auto.create.topics.enable": "start the nodes with --kafka-auto-create-topics",
+    "default.replication.factor": "use `plait cluster set default_replicas=N`, which also changes existing topics",
+    "follower.replication.throttled.rate": f"only the sender is throttled, so set the default {MOVE_RATE}",
+    "log.cleanup.policy": "set cleanup.policy on each topic",
+    "log.message.timestamp.type": "set message.timestamp.type on each topic",
+    "message.max.bytes": "set max.message.bytes on each topic, or start the nodes with --max-record-bytes",
+    "min.insync.replicas": "a majority of the replicas syncs every write",
+    "num.partitions": "start the nodes with --kafka-default-partitions",
+}
+
+
+def defaults(request: Request) -> dict[str, str]:
+    """Return the dynamic configs whose cluster settings have been set."""
+    changed = request.broker.topology.changed_settings()
+    return {
+        name: str(changed[setting]) if changed[setting] is not None else str(LONG_MAX if name == MOVE_RATE else -1)
+        for name, (setting, _, _) in DYNAMIC.items()
+        if setting in changed
+    }
+
+
+def topic_defaults(request: Request) -> dict[str, str]:
+    """Return `defaults` by the names of the topic configs."""
+    return {SYNONYMS[name]: value for name, value in defaults(request).items() if name in SYNONYMS}
+
+
+def describe(request: Request, broker: str) -> dict[str, tuple[Type, list[tuple[str, int]]]]:
+    """Return the type and the (value, source) pairs of each config of a broker, or with "" of all brokers."""
+    found = {name: (DYNAMIC[name][1], [(value, CLUSTER_SOURCE)]) for name, value in defaults(request).items()}
+    for name, (kind, value) in (_static(request, broker) if broker else {}).items():
+        found.setdefault(name, (kind, []))[1].append((value, BROKER_SOURCE))
+    return found
+
+
+def _static(request: Request, broker: str) -> dict[str, tuple[Type, str]]:
+    topology, options = request.broker.topology, request.session.options
+    if broker != str(topology.node_id):
+        raise KafkaError(
+            Code.INVALID_REQUEST, f"this is broker {topology.node_id}, not {broker!r:.100}; ask that one"
+        )
+    topic = TopicConfigs(None, request.broker.limits.max_record_bytes)
+    listeners = [
+        f"{listener.upper()}://{f'[{each.host}]' if ':' in each.host else each.host}:{each.port}"
+        for listener in LISTENERS
+        for each in topology.endpoints(listener)
+        if each.node_id == topology.node_id
+    ]
+    return {
+        "advertised.listeners": (Type.LIST, ",".join(listeners)),
+        "auto.create.topics.enable": (Type.BOOLEAN, str(options.auto_create_topics).lower()),
+        "broker.id": (Type.INT, broker),
+        "default.replication.factor": (Type.INT, str(topology.default_replicas())),
+        "delete.topic.enable": (Type.BOOLEAN, "true"),
+        "node.id": (Type.INT, broker),
+        "num.partitions": (Type.INT, str(options.default_partitions)),
+        **{name: (CONFIGS[config].kind, topic.default(config)) for name, config in SYNONYMS.items()},
+    }
+
+
+async def alter(request: Request, admin: AdminRequest, broker: str, changes: Mapping[str, str | None]) -> None:
+    """Apply `changes`, where None deletes a config.
+
+    Deleting what cannot be set succeeds, because `kafka-reassign-partitions --verify` deletes its throttles.
+    """
+    values = {name: _parse(broker, name, text) for name, text in changes.items() if text is not None}
+    given = {DYNAMIC[name][0]: value for name, value in values.items()}
+    reset = [DYNAMIC[name][0] for name in changes if name in DYNAMIC and name not in values and not broker]
+    try:
+        request.broker.topology.check_cluster_settings(given)
+    except PermissionDenied as error:
+        raise KafkaError(request.code(error, Scope.CLUSTER), request.message(error)) from None
+    except SettingInvalid as error:
+        raise KafkaError(Code.INVALID_CONFIG, f"{', '.join(values)}: {error.message}") from None
+    if (given or reset) and not request.body.validate_only:
+        await admin.call(lambda: request.broker.cluster.change_settings(given, reset))
+
+
+def _parse(broker: str, name: str, text: str) -> int | None:
+    if name not in DYNAMIC:
+        advice = _INSTEAD.get(name, f"the ones that can be changed are {', '.join(DYNAMIC)}")
+        raise KafkaError(
+            Code.INVALID_REQUEST, f"broker config {name!r:.100} has no dynamic setting in Plait; {advice}"
+        )
+    if broker:
+        raise KafkaError(
+            Code.INVALID_REQUEST,
+            f"{name} applies to all nodes; set it with `kafka-configs --entity-type brokers --entity-default`",
+        )
+    try:
+        return DYNAMIC[name][2](text.strip())
+    except ValueError as error:
+        raise KafkaError(Code.INVALID_CONFIG, f"config {name} must be {error}, not {text!r:.100}") from None

@@ -1,0 +1,83 @@
+"""DescribeQuorum and reassignments, on three nodes."""
+
+from confluent_kafka import Producer
+
+from gateways.kafka.errors import Code
+from gateways.kafka.schemas.metadata import METADATA
+from gateways.kafka.schemas.quorum import DESCRIBE_QUORUM
+from gateways.kafka.schemas.reassignments import ALTER_PARTITION_REASSIGNMENTS, LIST_PARTITION_REASSIGNMENTS
+from tests.integration.amqp.broker import wait_until
+from tests.integration.kafka.produce_helpers import read
+
+INVALID = Code.INVALID_REPLICA_ASSIGNMENT
+
+
+def quorum(node, topic="__cluster_metadata"):
+    with node.raw() as raw:
+        response = raw.call(DESCRIBE_QUORUM, 2, topics=[{"topic_name": topic, "partitions": [{}]}])
+    return response.topics[0].partitions[0]
+
+
+def lags(node):
+    found = quorum(node)
+    return {each.replica_id: found.high_watermark - each.log_end_offset for each in found.current_voters}
+
+
+def move(raw, name, replicas, partition=0, **options):
+    topics = [{"name": name, "partitions": [{"partition_index": partition, "replicas": replicas}]}]
+    return (
+        raw.call(ALTER_PARTITION_REASSIGNMENTS, 1, topics=topics, **options).responses[0].partitions[0].error_code
+    )
+
+
+def moving(raw):
+    topics = raw.call(LIST_PARTITION_REASSIGNMENTS, 0).topics
+    return [
+        (each.replicas, each.adding_replicas, each.removing_replicas) for one in topics for each in one.partitions
+    ]
+
+
+def wait_for_placement(raw, name, replicas):
+    def is_placed():
+        partition = raw.call(METADATA, 12, topics=[{"name": name}]).topics[0].partitions[0]
+        return (partition.leader_id, partition.replica_nodes) == (replicas[0], replicas) and not moving(raw)
+
+    wait_until(is_placed)
+
+
+def test_any_node_describes_the_quorum_and_the_lag_of_a_stopped_voter(cluster, name):
+    for node in cluster.nodes:
+        wait_until(lambda node=node: lags(node) == {1: 0, 2: 0, 3: 0})
+    stopped, asked = (node for node in cluster.nodes if node.node_id != quorum(node).leader_id)
+    stopped.kill()
+    with asked.native() as client:
+        client.topic(name)
+    assert lags(asked)[stopped.node_id] > 0
+    times = {each.replica_id: each.last_caught_up_timestamp for each in quorum(asked).current_voters}
+    assert times[stopped.node_id] == -1 < times[quorum(asked).leader_id]
+    assert quorum(asked, name).error_code == Code.UNKNOWN_TOPIC_OR_PARTITION
+
+
+def test_a_partition_moves_under_load_and_a_stuck_move_is_cancelled(cluster, name):
+    with cluster.nodes[0].native() as client, cluster.nodes[0].raw() as raw:
+        topic = client.topic(name, replicas=1)
+        assert [move(raw, name, nodes) for nodes in ([], [1, 1], [9], [-1], [1] * 5_000)] == [INVALID] * 5
+        assert move(raw, name, [1], partition=1) == move(raw, "missing", [1]) == Code.UNKNOWN_TOPIC_OR_PARTITION
+        assert move(raw, name, None) == Code.NO_REASSIGNMENT_IN_PROGRESS
+        assert move(raw, name, [1, 2], allow_replication_factor_change=False) == Code.INVALID_REPLICATION_FACTOR
+
+        producer, sent = Producer({"bootstrap.servers": cluster.bootstrap, "enable.idempotence": True}), []
+        for replicas in ([2], [3, 1], [2, 3, 1], [1]):
+            assert move(raw, name, replicas) == Code.NONE
+            for _ in range(200):
+                sent.append(b"%d" % len(sent))
+                producer.produce(name, sent[-1])
+            wait_for_placement(raw, name, replicas)
+        assert producer.flush(30) == 0
+        assert [each.value for each in read(topic, len(sent))] == sent
+
+        cluster.node(3).kill()
+        assert move(raw, name, [3]) == Code.NONE
+        assert moving(raw) == [([3, 1], [3], [1])]
+        assert move(raw, name, None) == Code.NONE
+        wait_for_placement(raw, name, [1])
