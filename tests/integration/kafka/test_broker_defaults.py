@@ -7,6 +7,7 @@ from confluent_kafka.admin import (
     NewTopic,
 )
 
+from gateways.kafka.configs import DELETE
 from gateways.kafka.errors import Code
 from gateways.kafka.schemas.configs import ALTER_CONFIGS, DESCRIBE_CONFIGS, INCREMENTAL_ALTER_CONFIGS
 from tests.integration.amqp.broker import wait_until
@@ -20,7 +21,8 @@ INHERITED = ConfigSource.DYNAMIC_DEFAULT_BROKER_CONFIG.value
 
 def change(raw, configs, broker="", api=INCREMENTAL_ALTER_CONFIGS, **options):
     entries = [
-        {"name": name, "value": value, "config_operation": value is None} for name, value in configs.items()
+        {"name": name} | ({"config_operation": DELETE} if value is None else {"value": value})
+        for name, value in configs.items()
     ]
     resources = [{"resource_type": 4, "resource_name": broker, "configs": entries}]
     return raw.call(api, 1, resources=resources, **options).responses[0]

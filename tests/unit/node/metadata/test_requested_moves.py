@@ -10,8 +10,6 @@ from cluster.model.move_commands import RequestMove
 from plait.wire.errors import BadRequest, Unavailable
 from tests.unit.node.metadata.controlled_cluster import cluster
 
-pytestmark = pytest.mark.usefixtures("autojump_clock")
-
 
 def upgrade(it):
     for node in (1, 2, 3, 4):
@@ -35,7 +33,7 @@ async def settle(it):
         it.controller.reconcile()
 
 
-async def test_an_uneven_placement_stays_until_the_topic_is_given_a_replication_factor():
+async def test_an_uneven_placement_stays_until_the_topic_is_given_a_replication_factor(autojump_clock):
     async with cluster() as it:
         upgrade(it)
         groups = it.create(8)
@@ -50,7 +48,7 @@ async def test_an_uneven_placement_stays_until_the_topic_is_given_a_replication_
 
 
 @pytest.mark.parametrize("loss", ["dead", "draining"])
-async def test_a_repair_replaces_only_the_lost_node_and_keeps_the_requested_count(loss):
+async def test_a_repair_replaces_only_the_lost_node_and_keeps_the_requested_count(loss, autojump_clock):
     async with cluster() as it:
         upgrade(it)
         (group,) = it.create(1)
