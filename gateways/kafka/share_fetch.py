@@ -1,7 +1,7 @@
 """ShareFetch and ShareAcknowledge, as pull receives and settlements.
 
-A fetch long-polls a single partition directly. With several, it waits until some have records, and divides its
-limits among those.
+A fetch long-polls a single partition directly. With several, it waits until some have records. Those then take
+turns, over as many fetches as their records fill.
 """
 
 from __future__ import annotations
@@ -118,12 +118,17 @@ class _Call:
         while partitions:
             wait_ms = 0 if self._has_failed else max(0, (deadline_ns - self._clock.monotonic_ns()) // NS_PER_MS)
             if len(partitions) == 1:
-                await self._lease(partitions, wait_ms)
+                await self._lease(partitions, dict.fromkeys(partitions, body.max_records), wait_ms)
                 break
-            await self._lease(await self._find_available(partitions, wait_ms), 0)
-            if self._has_records or self._has_failed or self._clock.monotonic_ns() + NS_PER_MS >= deadline_ns:
+            if is_fresh := not self.session.ready:
+                self.session.ready = await self._find_available(partitions, wait_ms)
+            await self._lease(partitions, self.session.take_turns(body.max_records, partitions), 0)
+            if self._has_records or self._has_failed:
                 break
-            await self._clock.sleep_ms(RETRY_MS)
+            if is_fresh:
+                if self._clock.monotonic_ns() + NS_PER_MS >= deadline_ns:
+                    break
+                await self._clock.sleep_ms(RETRY_MS)
         if self._has_failed and not self._has_records:
             await self._clock.sleep_ms(min(ERROR_PAUSE_MS, max(0, body.max_wait_ms)))
 
@@ -173,10 +178,8 @@ class _Call:
     def _lease_ms(self, partition: SharePartition) -> int:
         return self._request.broker.share_groups.lease_ms(self._config, partition.topic)
 
-    async def _find_available(
-        self, partitions: dict[Key, SharePartition], wait_ms: int
-    ) -> dict[Key, SharePartition]:
-        """Return the partitions that have records, as soon as one has, starting at a random one."""
+    async def _find_available(self, partitions: dict[Key, SharePartition], wait_ms: int) -> list[tuple[Key, int]]:
+        """Return the partitions that have records, and how many, as soon as one has. The order is random."""
         first: Promise[None] = Promise()
         probes = {key: self._receive(each, 0, 1, wait_ms) for key, each in partitions.items()}
         try:
@@ -189,19 +192,21 @@ class _Call:
                 if probe.error is not None:
                     self._fail(key, probe.error)
                 elif probe.value is not None and probe.value.available:
-                    found.append(key)
+                    found.append((key, max(1, probe.value.ready)))
         finally:
             for probe in probes.values():
                 probe.abandon()
         self._request.session.env.random.shuffle(found)
-        return {key: partitions[key] for key in found[: self._request.body.max_records]}
+        return found
 
-    async def _lease(self, partitions: dict[Key, SharePartition], wait_ms: int) -> None:
-        body, count = self._request.body, len(partitions)
-        calls = []
-        for index, (key, each) in enumerate(partitions.items()):
-            records = (body.max_records + index) // count
-            calls.append(self._receive(each, records, max(1, body.max_bytes // count), wait_ms))
+    async def _lease(self, partitions: dict[Key, SharePartition], counts: dict[Key, int], wait_ms: int) -> None:
+        """Only the last partition may finish a batch, or a fetch could exceed its limit by a batch for each."""
+        body = self._request.body
+        calls: list[Promise[ReceivedRecords]] = []
+        for key, records in counts.items():
+            each, size_bytes = partitions[key], max(1, body.max_bytes // len(counts))
+            is_batched = body.share_acquire_mode == BATCH_OPTIMIZED and len(calls) == len(counts) - 1
+            calls.append(self._receive(each, records, size_bytes, wait_ms, is_batched))
             calls[-1].then(partial(self._on_leased, key, each))
         try:
             await all_of(calls).wait()
@@ -210,12 +215,12 @@ class _Call:
                 call.abandon()
 
     def _receive(
-        self, partition: SharePartition, records: int, size_bytes: int, wait_ms: int
+        self, partition: SharePartition, records: int, size_bytes: int, wait_ms: int, is_batched: bool = False
     ) -> Promise[ReceivedRecords]:
         request = self._request
         # A queue's messages are jobs, of which a worker must not get more than it asks for.
-        is_batched = partition.subscription and request.body.share_acquire_mode == BATCH_OPTIMIZED
-        name = (BATCHES_REQUEST if is_batched else SHARE_REQUEST) + request.session.env.random.randbytes(12).hex()
+        prefix = BATCHES_REQUEST if is_batched and partition.subscription else SHARE_REQUEST
+        name = prefix + request.session.env.random.randbytes(12).hex()
         options = ReceiveOptions(name, 0, records, self._lease_ms(partition), wait_ms, request.session.client)
         options.partition, options.max_bytes = partition.number, size_bytes
         try:

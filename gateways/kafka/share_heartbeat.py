@@ -15,6 +15,10 @@ from node.broker.kafka.share_groups import Place, ShareMember
 from plait.wire.errors import PlaitError
 
 EPOCH_MAX = (1 << 31) - 1
+SURPLUS_MAX = 3
+"""How many times its share a member may read before it loses partitions. Clients cannot acknowledge the records
+of a partition that they lose, and each member that joins would otherwise shift the partitions of all the others.
+"""
 _REASONS = {"inconsistent_protocol": Code.GROUP_ID_NOT_FOUND, "topic": Code.TOPIC_AUTHORIZATION_FAILED}
 
 
@@ -47,6 +51,11 @@ async def share_group_heartbeat(request: Request) -> Response:
         return {"error_code": code, "error_message": request.message(error)}
     response = {"member_id": member.member, "member_epoch": member.epoch, "heartbeat_interval_ms": interval_ms}
     assignment = [{key: each[key] for key in ("topic_id", "partitions")} for each in assigned(request, places)]
+    before = {each["topic_id"]: each["partitions"] for each in last.assignment} if known else {}
+    for each in assignment:
+        both = {*each["partitions"], *before.get(each["topic_id"], ())}
+        if len(both) <= SURPLUS_MAX * len(each["partitions"]):
+            each["partitions"] = sorted(both)
     if member.epoch >= 0 and (known is None or known.epoch != member.epoch or assignment != last.assignment):
         member = replace(member, epoch=member.epoch % EPOCH_MAX + 1)
         response |= {"member_epoch": member.epoch, "assignment": {"topic_partitions": assignment}}

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 from contextlib import suppress
 from itertools import groupby, islice, repeat
 from typing import Any
@@ -124,7 +124,19 @@ class ShareSession:
         """The partitions to fetch from."""
         self.partitions: dict[Key, SharePartition] = {}
         """Those that are wanted, or that have records which the client may still acknowledge."""
+        self.ready: list[tuple[Key, int]] = []
+        """Those that have not had their turn since they were found to have records, and how many they had."""
         self.is_closed = False
+
+    def take_turns(self, records: int, usable: Container[Key]) -> dict[Key, int]:
+        """Divide a fetch's record limit among the fewest ready partitions that can fill it."""
+        counts = {}
+        while self.ready and records:
+            key, count = self.ready.pop()
+            if key in usable:
+                counts[key] = min(count, records) if self.ready else records
+                records -= counts[key]
+        return counts
 
     def close(self) -> list[Promise[Any] | None]:
         """Requeue the unacknowledged records, as Kafka does."""

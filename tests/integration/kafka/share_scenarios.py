@@ -1,7 +1,14 @@
 """Share group requests that get the same responses from Kafka and from Plait."""
 
 from confluent_kafka import Producer
-from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic
+from confluent_kafka.admin import (
+    AdminClient,
+    AlterConfigOpType,
+    ConfigEntry,
+    ConfigResource,
+    NewPartitions,
+    NewTopic,
+)
 
 from gateways.kafka.errors import Code
 from gateways.kafka.schemas import share_groups as apis
@@ -46,12 +53,17 @@ class Group:
     def configure(self, **configs):
         configure(self.bootstrap, self.name, **configs)
 
-    def publish(self, count):
+    def grow(self, partitions):
+        admin = AdminClient({"bootstrap.servers": self.bootstrap})
+        admin.create_partitions([NewPartitions(self.name, partitions)])[self.name].result(30)
+        wait_until(lambda: len(admin.list_topics(self.name, 30).topics[self.name].partitions) == partitions)
+
+    def publish(self, count, partition=0):
         """Store one batch."""
         producer = Producer({"bootstrap.servers": self.bootstrap, "linger.ms": 5_000})
         producer.list_topics(self.name, 30)
         for number in range(count):
-            producer.produce(self.name, b"%d" % number, partition=0)
+            producer.produce(self.name, b"%d" % number, partition=partition)
         assert producer.flush(30) == 0
 
     def member(self, name="a"):
@@ -98,9 +110,11 @@ class Member:
 
     def call(self, api, acks=(), epoch=None, **fields):
         batches = [{"first_offset": a, "last_offset": b, "acknowledge_types": kinds} for a, b, *kinds in acks]
-        topics = [{"topic_id": self.topic_id, "partitions": [{"acknowledgement_batches": batches}]}]
+        fields.setdefault(
+            "topics", [{"topic_id": self.topic_id, "partitions": [{"acknowledgement_batches": batches}]}]
+        )
         epoch = self.epoch if epoch is None else epoch
-        response = self.raw.call(api, 2, **self._ids, share_session_epoch=epoch, topics=topics, **fields)
+        response = self.raw.call(api, 2, **self._ids, share_session_epoch=epoch, **fields)
         self.epoch += not response.error_code
         return response
 
@@ -145,6 +159,25 @@ def a_fetch_finishes_its_batch_unless_it_limits_records(group):
     group.publish(20)
     assert len(group.member().take(records=5, mode=0)) == 20
     assert len(group.member("b").take(records=5)) == 5
+
+
+@scenario
+def a_fetch_finishes_only_one_batch_of_several_partitions(group):
+    group.grow(4)
+    for partition in range(4):
+        group.publish(20, partition)
+    member, sizes = group.member(), []
+    topics = [{"topic_id": member.topic_id, "partitions": [{"partition_index": each} for each in range(4)]}]
+
+    def fetch():
+        limits = {"max_records": 10, "batch_size": 10, "max_wait_ms": 200, "min_bytes": 1}
+        response = member.call(apis.SHARE_FETCH, topics=topics, **limits)
+        runs = [run for topic in response.responses for each in topic.partitions for run in each.acquired_records]
+        sizes.append(sum(run.last_offset + 1 - run.first_offset for run in runs))
+        return sum(sizes) == 80
+
+    wait_until(fetch)
+    assert max(sizes) == 20
 
 
 @scenario

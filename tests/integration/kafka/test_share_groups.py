@@ -125,6 +125,20 @@ def test_members_expire_after_the_configured_session(group):
     )
 
 
+def test_a_member_seldom_loses_partitions_while_others_join(group):
+    group.grow(60)
+    member, held, losses = group.member("z"), set(range(60)), 0
+    for name in "abcdefghijklmnopqrst":
+        group.member(name)
+        response = member.heartbeat(member.member_epoch)
+        member.member_epoch = response.member_epoch
+        if response.assignment:
+            before, held = held, set(response.assignment.topic_partitions[0].partitions)
+            losses += bool(before - held)
+    assert 1 <= losses <= 2
+    assert len(held) <= 24
+
+
 def test_a_consumer_group_cannot_be_joined_as_a_share_group(group):
     with closing(Consumer({"bootstrap.servers": group.bootstrap, "group.id": group.name})) as consumer:
         consumer.commit(offsets=[TopicPartition(group.name, 0, 0)], asynchronous=False)
