@@ -26,6 +26,10 @@ TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP = 2, 4, 8, 16, 32
 """Resource types."""
 TOPIC_SOURCE, DEFAULT_SOURCE = 1, 5
 SET, DELETE, APPEND, SUBTRACT = range(4)
+_UNSUPPORTED = {
+    BROKER_LOGGER: "Plait has no broker loggers; start the node with --log-level",
+    CLIENT_METRICS: "Plait does not collect client metrics; read them from the clients",
+}
 
 Changes = Mapping[str, str | None]
 
@@ -167,10 +171,8 @@ def _apply_operations(configs: TopicConfigs, operations: Sequence[Any]) -> Chang
 
 def _find_topic(request: Request, resource: Any) -> TopicView:
     if resource.resource_type != TOPIC:
-        raise KafkaError(
-            Code.INVALID_REQUEST,
-            f"only topics, groups and brokers have configs, not resource type {resource.resource_type}",
-        )
+        unknown = f"only topics, groups and brokers have configs, not resource type {resource.resource_type}"
+        raise KafkaError(Code.INVALID_REQUEST, _UNSUPPORTED.get(resource.resource_type, unknown))
     return request.session.state(Topics).find(resource.resource_name)
 
 

@@ -9,7 +9,7 @@ from gateways.kafka.fetch_positions import FetchPositions
 from gateways.kafka.leader_hints import HINTED, add_hint
 from gateways.kafka.schemas.fetch import FETCH
 from gateways.kafka.session import Handlers, Request, Response
-from gateways.kafka.topics import Topics
+from gateways.kafka.topics import Topics, check_partition
 from node.broker import Fetched, FetchOptions, PartitionFetch
 from plait.wire import Buffer
 from plait.wire.batch import BatchBuilder, checksum, read_header
@@ -18,6 +18,8 @@ from plait.wire.errors import PlaitError
 
 FIRST_VERSION_WITH_IDS = 13
 FIRST_VERSION_WITH_HINTS = 16
+DEBUGGING_REPLICA = -2
+"""The replica id with which `kafka-replica-verification` reads each follower's own copy."""
 
 
 async def fetch(request: Request) -> Response:
@@ -28,8 +30,12 @@ async def fetch(request: Request) -> Response:
     topics, positions = request.session.state(Topics), request.session.state(FetchPositions)
     seen: dict[tuple[int, int], PartitionFetch] = {}
     by_id = request.version >= FIRST_VERSION_WITH_IDS
+    any_replica = body.replica_id == DEBUGGING_REPLICA or (
+        body.replica_state is not None and body.replica_state.replica_id == DEBUGGING_REPLICA
+    )
     by_topic = [
-        _resolve(topics, positions, each.topic_id if by_id else each.topic, each, seen) for each in body.topics
+        _resolve(topics, positions, each.topic_id if by_id else each.topic, each, seen, any_replica)
+        for each in body.topics
     ]
     await request.broker.logs.fetch_many([each for fetches in by_topic for each in fetches], options)
     for (topic_id, _), each in seen.items():
@@ -57,6 +63,7 @@ def _resolve(
     key: str | bytes,
     wanted: Any,
     seen: dict[tuple[int, int], PartitionFetch],
+    any_replica: bool,
 ) -> list[PartitionFetch]:
     """Return a topic's fetches, leaving out those that the request repeats."""
     try:
@@ -70,7 +77,10 @@ def _resolve(
         fetches.append(PartitionFetch(topic.name, each.partition, each.fetch_offset, each.partition_max_bytes))
         seen[identity] = fetches[-1]
         try:
-            topics.check_leader(topic, each.partition, each.current_leader_epoch)
+            if any_replica:
+                check_partition(topic, each.partition)
+            else:
+                topics.check_leader(topic, each.partition, each.current_leader_epoch)
             positions.check(topic.topic_id, fetches[-1])
         except (KafkaError, PlaitError) as error:
             fetches[-1].result = error.with_traceback(None)

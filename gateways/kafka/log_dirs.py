@@ -1,8 +1,9 @@
-"""DescribeLogDirs: the size of each replica in this node's data directory."""
+"""DescribeLogDirs and AlterReplicaLogDirs. A node's only log directory is its data directory."""
 
 from __future__ import annotations
 
-from gateways.kafka.schemas.log_dirs import DESCRIBE_LOG_DIRS
+from gateways.kafka.errors import Code
+from gateways.kafka.schemas.log_dirs import ALTER_REPLICA_LOG_DIRS, DESCRIBE_LOG_DIRS
 from gateways.kafka.session import Handlers, Request, Response
 from plait.wire.errors import PlaitError
 
@@ -26,4 +27,21 @@ def describe_log_dirs(request: Request) -> Response:
     return {"results": [{"log_dir": request.session.options.data_directory, "topics": topics}]}
 
 
-HANDLERS: Handlers = {DESCRIBE_LOG_DIRS: describe_log_dirs}
+def alter_replica_log_dirs(request: Request) -> Response:
+    """Accept the data directory, which the rollback file of `kafka-reassign-partitions` names."""
+    refusal = None
+    try:
+        request.broker.topology.check_may_move()
+    except PlaitError as error:
+        refusal = request.code(error)
+    results = []
+    for each in request.body.dirs:
+        is_known = each.path == request.session.options.data_directory
+        code = refusal or (Code.NONE if is_known else Code.LOG_DIR_NOT_FOUND)
+        for topic in each.topics:
+            partitions = [{"partition_index": number, "error_code": code} for number in topic.partitions]
+            results.append({"topic_name": topic.name, "partitions": partitions})
+    return {"results": results}
+
+
+HANDLERS: Handlers = {DESCRIBE_LOG_DIRS: describe_log_dirs, ALTER_REPLICA_LOG_DIRS: alter_replica_log_dirs}

@@ -1,10 +1,18 @@
-"""ListTransactions, DescribeTransactions and DescribeProducers."""
+"""ListTransactions, DescribeTransactions, DescribeProducers and WriteTxnMarkers."""
 
 from __future__ import annotations
 
-from gateways.kafka.errors import Code
-from gateways.kafka.schemas.transactions import DESCRIBE_PRODUCERS, DESCRIBE_TRANSACTIONS, LIST_TRANSACTIONS
+from typing import Any
+
+from gateways.kafka.errors import Code, KafkaError
+from gateways.kafka.schemas.transactions import (
+    DESCRIBE_PRODUCERS,
+    DESCRIBE_TRANSACTIONS,
+    LIST_TRANSACTIONS,
+    WRITE_TXN_MARKERS,
+)
 from gateways.kafka.session import Handlers, Request, Response
+from node.broker import TransactionKey
 from plait.wire.errors import PlaitError
 
 STATE_NAMES = {
@@ -104,7 +112,47 @@ def _producers(request: Request, name: str, number: int) -> Response:
     }
 
 
+async def write_txn_markers(request: Request) -> Response:
+    """Serve `kafka-transactions abort`. Unlike in Kafka, the transaction is aborted in all of its partitions."""
+    markers = []
+    for marker in request.body.markers:
+        code = Code.NONE
+        try:
+            if marker.transaction_result or len(request.body.markers) > 1:
+                raise KafkaError(Code.INVALID_REQUEST)  # only a coordinator would send these
+            await _abort(request, marker)
+        except (KafkaError, PlaitError) as error:
+            code = request.code(error)
+        topics = [
+            {
+                "name": topic.name,
+                "partitions": [{"partition_index": each, "error_code": code} for each in topic.partition_indexes],
+            }
+            for topic in marker.topics
+        ]
+        markers.append({"producer_id": marker.producer_id, "topics": topics})
+    return {"markers": markers}
+
+
+async def _abort(request: Request, marker: Any) -> None:
+    transactions = request.broker.transactions
+    found = next(
+        (each for each in await transactions.names().wait() if each.producer_id == marker.producer_id), None
+    )
+    named = {(topic.name, number) for topic in marker.topics for number in topic.partition_indexes}
+    if (
+        found is None
+        or found.state != "ongoing"
+        or named.isdisjoint((each.name, each.partition) for each in found.partitions)
+    ):
+        raise KafkaError(Code.INVALID_TXN_STATE)
+    if found.epoch != marker.producer_epoch:
+        raise KafkaError(Code.INVALID_PRODUCER_EPOCH)
+    await transactions.end(TransactionKey(found.name, found.producer_id, found.epoch), False).wait()
+
+
 HANDLERS: Handlers = {
+    WRITE_TXN_MARKERS: write_txn_markers,
     LIST_TRANSACTIONS: list_transactions,
     DESCRIBE_TRANSACTIONS: describe_transactions,
     DESCRIBE_PRODUCERS: describe_producers,

@@ -160,3 +160,30 @@ LIST_TRANSACTIONS = Api(
             transaction_state string
     """,
 )
+
+WRITE_TXN_MARKERS = Api(
+    27,
+    "WriteTxnMarkers",
+    "1",
+    flexible=1,
+    scope=Scope.CLUSTER,
+    request="""
+        markers []
+            producer_id int64
+            producer_epoch int16
+            transaction_result bool
+            topics []
+                name string
+                partition_indexes []int32
+            coordinator_epoch int32
+    """,
+    response="""
+        markers []
+            producer_id int64
+            topics []
+                name string
+                partitions []
+                    partition_index int32
+                    error_code int16
+    """,
+)
