@@ -1,11 +1,13 @@
-"""DescribeQuorum and reassignments, on three nodes."""
+"""DescribeQuorum, reassignments and aborts by an operator."""
 
-from confluent_kafka import Producer
+import pytest
+from confluent_kafka import KafkaException, Producer
 
 from gateways.kafka.errors import Code
 from gateways.kafka.schemas.metadata import METADATA
 from gateways.kafka.schemas.quorum import DESCRIBE_QUORUM
 from gateways.kafka.schemas.reassignments import ALTER_PARTITION_REASSIGNMENTS, LIST_PARTITION_REASSIGNMENTS
+from gateways.kafka.schemas.transactions import WRITE_TXN_MARKERS
 from tests.integration.amqp.broker import wait_until
 from tests.integration.kafka.produce_helpers import read
 
@@ -81,3 +83,28 @@ def test_a_partition_moves_under_load_and_a_stuck_move_is_cancelled(cluster, nam
         assert moving(raw) == [([3, 1], [3], [1])]
         assert move(raw, name, None) == Code.NONE
         wait_for_placement(raw, name, [1])
+
+
+def test_only_an_abort_marker_that_matches_ends_a_transaction(broker, raw, name):
+    producer = Producer({"bootstrap.servers": broker.bootstrap, "transactional.id": name, "log_level": 0})
+    producer.init_transactions(30)
+    producer.begin_transaction()
+    producer.produce(name, b"one")
+    assert producer.flush(30) == 0
+
+    def write(partition=0, copies=1, **changes):
+        marker = {"producer_id": found["producer_id"], "producer_epoch": found["epoch"]} | changes
+        marker["topics"] = [{"name": name, "partition_indexes": [partition]}]
+        return (
+            raw.call(WRITE_TXN_MARKERS, 1, markers=[marker] * copies).markers[0].topics[0].partitions[0].error_code
+        )
+
+    with broker.native() as client:
+        found = client.describe_transaction(name)
+        assert write(transaction_result=True) == write(copies=2) == Code.INVALID_REQUEST
+        assert write(partition=1) == write(producer_id=1) == Code.INVALID_TXN_STATE
+        assert write(producer_epoch=9) == Code.INVALID_PRODUCER_EPOCH
+        assert client.describe_transaction(name)["state"] == "ongoing"
+    assert write() == Code.NONE
+    with pytest.raises(KafkaException, match="fenced"):
+        producer.commit_transaction(30)
