@@ -42,7 +42,7 @@ class AmqpGateway(Listener):
     logger_name = "plait.gateways.amqp"
     tls_scheme = "amqps://"
     handshake = "connection.open"
-    allows_slow_readers = True
+    allows_slow_readers = reads_ahead = True
 
     def __init__(self, env: Environment, broker: Broker, host: str, port: int, limits: ListenerLimits) -> None:
         super().__init__(env, host, port, limits, ListenerCounters())

@@ -26,6 +26,9 @@ WRITES_AT_ONCE = 16
 """Maximum socket writes of one connection before other tasks run."""
 THROTTLE_MS_MAX = 60_000
 """Maximum time for which the broker stops reading from a client after throttling one of its publishes."""
+READ_AHEAD_BYTES_MAX = 16 * 1024 * 1024
+FEED_BYTES = 256 * 1024
+"""Maximum buffered input that is parsed at once."""
 PAUSED_HEARTBEAT_S = 0.5
 """Interval of heartbeats sent to a client while backpressure keeps the broker from reading its own."""
 FINAL_ERROR_S = 1.0
@@ -47,6 +50,7 @@ class ConnectionOwner(Protocol):
     counters: ListenerCounters
     tls_scheme: ClassVar[str]
     allows_slow_readers: ClassVar[bool]
+    reads_ahead: ClassVar[bool]
     on_limit: Callable[[LimitReached], None]
 
     def new_session(self, connection: Connection) -> Session: ...
@@ -95,7 +99,7 @@ class Connection:
         self._writer_idle = False
         self._unsent = False
         """Whether the stream holds output that the writer task must send."""
-        self._unread = b""
+        self._unread = bytearray()
         """Input that arrived while the client was throttled."""
         self._throttled_until_ns = 0
         self._buffered_bytes = 0
@@ -245,7 +249,8 @@ class Connection:
             if session.closing:
                 return
             if self._unread:
-                data, self._unread = self._unread, b""
+                data = self._unread[:FEED_BYTES]
+                del self._unread[:FEED_BYTES]
                 self._feed(session, data)
             elif not await self._receive(session):
                 return
@@ -267,7 +272,7 @@ class Connection:
                 def on_data(data: bytes) -> bool:
                     self._silent_checks = 0
                     if session.throttle_ms:
-                        self._unread = data
+                        self._unread += data
                         return False
                     self._feed(session, data)
                     watch_progress()
@@ -298,6 +303,7 @@ class Connection:
             self._account(session.buffered_bytes)
 
     def _account(self, buffered_bytes: int) -> None:
+        buffered_bytes += len(self._unread)
         self._owner.counters.input_bytes_now += buffered_bytes - self._buffered_bytes
         self._buffered_bytes = buffered_bytes
 
@@ -328,6 +334,8 @@ class Connection:
                     self._throttled_until_ns, clock.monotonic_ns() + throttle_ms * 1_000_000
                 )
             if self._throttled_until_ns:
+                if self._owner.reads_ahead:
+                    await self._read_ahead(session)
                 await clock.sleep_until(self._throttled_until_ns)
                 if not session.throttle_ms:
                     self._throttled_until_ns = 0
@@ -339,6 +347,28 @@ class Connection:
                 self._time_sending()
             else:
                 return
+
+    async def _read_ahead(self, session: Session) -> None:
+        """Buffer input until the throttle ends.
+
+        What stays in the client's socket is lost if the client exits, or if it sets a short TCP_USER_TIMEOUT, as
+        Celery does.
+        """
+        owner = self._owner
+        with trio.move_on_after(max(0, self._throttled_until_ns - owner.clock.monotonic_ns()) / 1e9):
+            while (
+                len(self._unread) < READ_AHEAD_BYTES_MAX
+                and owner.counters.input_bytes_now < owner.limits.input_bytes_max // 2
+            ):
+                try:
+                    data = await self._stream.receive_some(FEED_BYTES)
+                except trio.BrokenResourceError:
+                    data = b""
+                if not data:
+                    session.heartbeat_timeout_s = 0  # a failed write would end the connection before its input
+                    return
+                self._unread += data
+                self._account(session.buffered_bytes)
 
     def _send_now(self) -> None:
         """Send buffered output without blocking, and wake the writer task if anything is left to do."""
@@ -415,6 +445,7 @@ class Connection:
                 dropped += len(data)
 
     def _close_session(self) -> None:
+        self._unread.clear()
         self._account(0)
         if self._session is not None:
             self._session.close()

@@ -38,6 +38,8 @@ class Listener(ABC):
     """The name of the protocol's first request, for error messages."""
     allows_slow_readers: ClassVar[bool] = False
     """Whether a client may leave output unread for any time, as long as the session still reads its input."""
+    reads_ahead: ClassVar[bool] = False
+    """Whether to buffer the input of a throttled client, which may never learn that it was lost."""
 
     def __init__(
         self, env: Environment, host: str, port: int, limits: ListenerLimits, counters: ListenerCounters

@@ -24,6 +24,7 @@ from gateways.redis.parser import Parsed, Parser, ProtocolError
 from gateways.redis.replies import Push, Reply, Several, encode
 from gateways.redis.table import Command, CommandTable
 from node.broker import Broker, BrokerSession
+from node.broker.access.meter import PAUSE_MS_MAX
 from node.broker.auth.login import Login
 from plait.wire import Buffer
 from plait.wire.errors import LimitReached, PlaitError, TimedOut
@@ -349,7 +350,7 @@ class Session(PipelinedSession[Parsed, Request]):
         if not self.established or login.principal != self.login.principal:
             broker = BrokerSession(self.node, login.principal, login.principal.namespace)
             try:
-                broker.connect(self.slow_down, slows_reads=True)
+                broker.connect(lambda wait_ms: self.slow_down(min(wait_ms, PAUSE_MS_MAX)), slows_reads=True)
             except LimitReached:
                 login.close()
                 raise

@@ -32,7 +32,9 @@ MESSAGE_BYTES = 64
 WAIT_NS_MAX = 5_000 * NS_PER_MS
 """The longest that a request waits here. It is well below the clients' timeouts."""
 RECHECK_NS = 1_000 * NS_PER_MS
-"""How soon a waiting read notices that its quota was raised."""
+"""How soon a waiting read or a paused connection notices that its quota was raised."""
+PAUSE_MS_MAX = 3_000
+"""The longest pause of a new connection, and of a client that repeats a request if it has no response in 5 s."""
 KEYS_CACHED = 1_024
 
 
@@ -48,6 +50,7 @@ class Meter:
         self._connected: Sequence[Holder] = ()
         self._slow_down: Callable[[int], None] | None = None
         self._slows_reads = False
+        self._paused: tuple[int, str] | None = None  # (until when, the key of the last publish)
         self._rates: dict[tuple[str, str], list[tuple[Holder, Rate]]] = {}  # by (quota, key)
         self._revision = -1
         self._waiting: deque[tuple[int, Promise[None]]] | None = None  # (when, the turn of a publish)
@@ -65,8 +68,13 @@ class Meter:
             self._connected = holders
             usage.connections.update(holders)
         self._slow_down, self._slows_reads = slow_down, slows_reads
+        if self.limits and self._connected:  # or a client could leave its debt behind by reconnecting
+            quotas = (PUBLISH_RATE, CONSUME_RATE) if slows_reads else (PUBLISH_RATE,)
+            if wait_ms := max(self._debt(quota, "")[0] for quota in quotas) // NS_PER_MS:
+                slow_down(min(wait_ms, PAUSE_MS_MAX))
 
     def close(self) -> None:
+        self._paused = None
         self._usage.connections.subtract(self._connected)
         self._connected = ()
 
@@ -121,9 +129,25 @@ class Meter:
         self._count_published([key], size_bytes + MESSAGE_BYTES)
 
     def _count_published(self, keys: Sequence[str], size_bytes: int) -> None:
-        wait_ms = self._count(PUBLISH_RATE, keys, size_bytes) // NS_PER_MS
-        if wait_ms and self._slow_down is not None:
-            self._slow_down(wait_ms)
+        wait_ns = self._count(PUBLISH_RATE, keys, size_bytes)
+        if wait_ns < NS_PER_MS or self._slow_down is None:
+            return
+        if wait_ns > RECHECK_NS and not self._slows_reads:  # a Kafka client must be told the whole time
+            if self._paused is None:
+                self._broker.tasks.spawn("quota pause", self._keep_paused, self._slow_down)
+            self._paused, wait_ns = (self._clock.monotonic_ns() + wait_ns, keys[0]), RECHECK_NS
+        self._slow_down(wait_ns // NS_PER_MS)
+
+    async def _keep_paused(self, slow_down: Callable[[int], None]) -> None:
+        """Prolong a pause in overlapping steps, so that it ends if the quota is raised."""
+        while True:
+            await self._clock.sleep_ms(RECHECK_NS // 4 // NS_PER_MS)
+            until_ns, key = self._paused or (0, "")
+            left_ns = min(until_ns - self._clock.monotonic_ns(), self._debt(PUBLISH_RATE, key)[0], RECHECK_NS)
+            if left_ns < NS_PER_MS:
+                self._paused = None
+                return
+            slow_down(left_ns // NS_PER_MS)
 
     def _pace(self, keys: Sequence[str], size_bytes: int, store: Callable[[], Promise[T]]) -> Promise[T]:
         if self._slow_down is not None:

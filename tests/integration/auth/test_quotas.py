@@ -60,6 +60,17 @@ async def test_a_long_pause_keeps_the_connection(site):
 
 
 @secured
+async def test_a_pause_ends_when_the_quota_is_removed(site):
+    alice = await site.user("alice", **ALL)
+    await site.admin.set_quota("user", "alice", publish_bytes_per_s=1_000)
+    topic = await alice.topic("t")
+    await topic.publish(KB * 50)
+    await trio.sleep(5)
+    await site.admin.set_quota("user", "alice", publish_bytes_per_s=None)
+    assert await seconds(topic.publish(b"next")) < 2
+
+
+@secured
 async def test_a_namespace_rate_is_shared_and_covers_qualified_names(site):
     alice = await site.user("alice", "shop", **ALL)
     await site.admin.set_quota("namespace", "shop", publish_bytes_per_s=10_000)

@@ -11,6 +11,7 @@ from contextlib import closing, contextmanager
 from urllib.error import HTTPError
 from urllib.request import Request, urlopen
 
+import amqp
 import boto3
 import pika
 import pytest
@@ -28,8 +29,8 @@ from tests.integration.auth.logins import ADMIN, password_flags
 from tests.integration.kafka.broker import running_cluster
 
 RATE = 100_000
-BODIES = [b"%04d" % number + b"x" * 4_996 for number in range(32)]
-"""Takes 0.6 s at RATE, after the burst of one second."""
+BODIES = [b"%04d" % number + b"x" * (1_600 if number else 110_000) for number in range(32)]
+"""Takes 0.6 s at RATE, after the burst of one second. The first alone exceeds that, however slow the machine."""
 LISTENERS = [word for flag in ("--kafka", "--sqs", "--redis", "--http") for word in (flag, "127.0.0.1:0")]
 
 pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning")  # pika's blocking connection
@@ -155,6 +156,35 @@ def test_an_amqp_pause_outlasts_the_heartbeat_timeout(tenant):
         channel.confirm_delivery()
         channel.basic_publish("", tenant.name, bytes(4_000))
         assert channel.queue_declare(tenant.name).method.message_count == 1
+
+
+def test_what_an_amqp_client_sent_before_it_left_is_stored(tenant):
+    """Like Celery, it asks for no confirms, and its socket gives up on data that is not taken."""
+    queue = tenant.admin.queue(tenant.name)
+    tenant.limit(publish_bytes_per_s=1_000)
+    connection = amqp.Connection(tenant.broker.ready["amqp"], tenant.name, "password")
+    connection.connect()
+    channel = connection.channel()
+    for _ in range(100):
+        channel.basic_publish(amqp.Message(bytes(100_000)), routing_key=tenant.name)
+    connection.collect()
+    assert queue.backlog().records < 100
+    tenant.limit(publish_bytes_per_s=None)
+    wait_until(lambda: queue.backlog().records == 100)
+
+
+def test_a_redis_command_runs_before_its_client_would_repeat_it(tenant):
+    tenant.limit(publish_bytes_per_s=1_000)
+    with tenant.redis() as client:
+        client.xadd(tenant.name, {"v": bytes(50_000)})
+        assert client.incr(tenant.name + "-count") == 1
+
+
+def test_a_new_connection_pays_its_users_debt(tenant):
+    with tenant.slowed("publish_bytes_per_s"):
+        for _ in range(3):
+            with tenant.redis() as client:
+                client.xadd(tenant.name, {"v": bytes(RATE * 4 // 5)})
 
 
 def test_redis_clients_are_slowed_in_order(tenant):
