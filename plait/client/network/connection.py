@@ -316,9 +316,10 @@ class Connection:
     def unavailable(self, waited_s: float) -> Unavailable:
         """Build the error for when no broker is reachable."""
         where = ", ".join(f"{host}:{port}" for host, port in self._failover.addresses)
-        if (refusal := self._no_majority) is not None:
+        refusal = self._last_error if isinstance(self._last_error, LimitReached) else self._no_majority
+        if refusal is not None:
             message = f"No broker at {where} accepted the connection within {waited_s:.3g} s: {refusal.message}"
-            return Unavailable(message, **refusal.details)
+            return Unavailable(message, **(refusal.details if refusal is self._no_majority else {}))
         cause = f" ({self._last_error})" if self._last_error is not None else ""
         return Unavailable(
             f"No broker answered at {where} within {waited_s:.3g} s{cause}; nothing was done. "

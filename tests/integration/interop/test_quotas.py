@@ -233,7 +233,7 @@ def test_an_http_publish_far_over_the_rate_is_refused(tenant):
 def test_connections_of_all_protocols_count_together(tenant):
     tenant.limit(connections=1)
     with tenant.amqp():
-        with pytest.raises(Unavailable, match="connections=1"), tenant.native(connect_timeout_s=1):
+        with pytest.raises(Unavailable, match=r"accepted.*connections=1"), tenant.native(connect_timeout_s=1):
             pass
         with pytest.raises(pika.exceptions.AMQPConnectionError, match=r"530.*connections=1"):
             tenant.amqp()

@@ -194,7 +194,7 @@ def test_config_resources_are_topics_and_brokers(admin, raw, name):
 
     result(admin.create_topics([NewTopic(name, 1)]))
     assert listed() >= {(2, name), (4, "1")}
-    assert listed(4, 32) == {(4, "1")}
+    assert listed(4, 16) == {(4, "1")}
     assert raw.call(LIST_CONFIG_RESOURCES, 1, resource_types=[3]).error_code == Code.UNSUPPORTED_VERSION
 
 

@@ -8,7 +8,7 @@ from cluster.auth.principal import Principal
 from node.broker import BrokerSession, ProducerEpoch, TransactionKey
 from node.broker.kafka.transactional_producers import Committer
 from node.coordinator.kafka.group_offsets import GroupOffset
-from plait import PermissionDenied
+from plait import PermissionDenied, PlaitError
 from tests.integration.virtual_logins import secured
 
 denied = partial(pytest.raises, PermissionDenied)
@@ -44,4 +44,6 @@ async def test_id_belongs_to_its_user_even_between_transactions(site):
     with denied():
         async with native_bob.transaction("tx"):
             pass
-    assert (await admin.producers.init("tx", 10_000, NEW)).epoch == 1
+    assert (await admin.producers.init("tx", 10_000, NEW)).producer_id != key.producer_id
+    with pytest.raises(PlaitError):
+        await alice.producers.add_partitions(key, [("a", 0)])

@@ -47,7 +47,8 @@ def test_example_runs(source: str, plait_broker: PlaitBroker, tmp_path: Path) ->
 
 def run_as_program(source: str, broker: PlaitBroker) -> None:
     """Run a block against the test broker. It may use top-level await or define main()."""
-    source = source.replace('"127.0.0.1:4150"', f'"{broker.address}", namespace="{broker.namespace}"')
+    namespace = "" if "127.0.0.1:9092" in source else broker.namespace  # Kafka clients cannot choose one
+    source = source.replace('"127.0.0.1:4150"', f'"{broker.address}", namespace="{namespace}"')
     source = source.replace("amqp://guest:guest@127.0.0.1:5672/", broker.amqp_url)
     if "127.0.0.1:9092" in source:
         source = source.replace("127.0.0.1:9092", broker.kafka_address)
