@@ -63,6 +63,8 @@ class Consumer(Struct):
     """Whether a lease of new records goes on to the end of its last batch, even beyond `prefetch`."""
     reserved: int = 0
     """Records that count against `prefetch` although their leases are not in the replicated state yet."""
+    soft_records: int = 0
+    """How many records it has ever got under soft leases."""
     acking: int = 0
     """Leased records that no longer count against `prefetch`, because their acknowledgement is proposed."""
     paused: bool = False

@@ -1,4 +1,4 @@
-"""Soft leases: leases kept only in the leader's memory, for queues with `leases="soft"`.
+"""Soft leases: kept only in the leader's memory, for queues with `leases="soft"` and share groups on topics.
 
 An acknowledgement of a soft lease is logged by offset (ACK_SOFT). The replicated state sees the records as
 unleased, so any other command is preceded by MAKE_DURABLE for the soft leases that it may affect, in the order in
@@ -138,6 +138,7 @@ class SoftLeases:
         # The consumer proxy relies on soft and durable lease ids increasing together in delivery order.
         lease.lease_id = self._last_id = max(self._last_id + 1, self.entry * LEASE_POSITIONS + ENTRY_RANGES_MAX)
         self._hold(lease)
+        grant.consumer.soft_records += grant.records
         self.due_ms = lease.due_ms if self.due_ms is None else min(lease.due_ms, self.due_ms)
         self._deliver_lease(grant.consumer.consumer_id, grant.consumer.subscription, lease.lease_id, runs)
         return True

@@ -407,7 +407,7 @@ class PartitionLeader:
 
     def _on_leadership_confirmed(self, confirmation: int, done: Promise[int]) -> None:
         self.proposals.commands += self._policy.deliver_soft_leases(
-            self._dispatcher, confirmation, leads=done.error is None
+            self._dispatcher, self._state, confirmation, leads=done.error is None
         )
         if not self._stopped:  # no applied entry will trigger the next turn
             self._replica.schedule_turn()

@@ -10,7 +10,7 @@ from functools import partial
 
 from cluster.admission.rates import TokenBucket
 from cluster.model.topic_settings import QueueSettings, Settings
-from node.delivery.lease_owners import is_connection
+from node.delivery.lease_owners import is_connection, is_share_owner
 from node.dispatch.command_chunks import QueuedCommand
 from node.dispatch.consumer import Grant
 from node.dispatch.dispatcher import UNLIMITED_RECORDS, Dispatcher
@@ -101,7 +101,8 @@ class DeliveryPolicy:
             consumer = grant.consumer
             lease_ms = consumer.lease_ms or settings.lease_ms
             records += grant.records
-            if softly and is_connection(consumer.consumer_id):  # a receipt must survive this leader
+            # An SQS receipt must survive this leader.
+            if is_connection(consumer.consumer_id) if softly else _is_soft_share(grant, dispatcher, state):
                 shared = state.shared[consumer.subscription]
                 soft.append(SoftLease(grant, shared, lease_ms, publishes.log_time_ms, grant.records))
             else:
@@ -109,7 +110,9 @@ class DeliveryPolicy:
         self.charge(records)
         return commands, soft
 
-    def deliver_soft_leases(self, dispatcher: Dispatcher, check_id: int, *, leads: bool) -> list[QueuedCommand]:
+    def deliver_soft_leases(
+        self, dispatcher: Dispatcher, state: PartitionState, check_id: int, *, leads: bool
+    ) -> list[QueuedCommand]:
         """Deliver the in-memory leases that waited for this node to confirm that it is still the leader.
 
         Return LEASE commands for those that must be replicated instead, which is all of them unless `leads`.
@@ -118,7 +121,7 @@ class DeliveryPolicy:
         for lease in dispatcher.soft.pop_unconfirmed(check_id):
             if lease.grant.consumer.detached:
                 dispatcher.cancel_grant(lease.grant)
-            elif leads and dispatcher.soft.begin(lease):
+            elif leads and _is_current(lease, state) and dispatcher.soft.begin(lease):
                 dispatcher.on_soft_leased(lease.grant)
             else:
                 commands.append(_lease_command(dispatcher, lease.grant, lease.lease_ms))
@@ -128,6 +131,22 @@ class DeliveryPolicy:
         """Charge records that are about to be leased to the rate limit."""
         if self._bucket is not None and records:
             self._bucket.take(records, self._clock.monotonic_ns())
+
+
+def _is_soft_share(grant: Grant, dispatcher: Dispatcher, state: PartitionState) -> bool:
+    """Return whether a share consumer's lease in a topic needs no log entry. It ends with the term anyway."""
+    consumer, first, last = grant.consumer, grant.ranges[0][0], grant.ranges[-1][1]
+    if state.is_queue or not is_share_owner(consumer.consumer_id) or not dispatcher.soft.is_open:
+        return False
+    shared = state.shared.get(consumer.subscription)
+    if shared is None or last >= state.next_offset or state.compaction:
+        return False
+    return not any(each.overlapping(first, last) for each in shared.uncommitted or ())  # LEASE would skip them
+
+
+def _is_current(lease: SoftLease, state: PartitionState) -> bool:
+    """Return whether its subscription still exists, in a log that has no gaps for LEASE to skip."""
+    return state.shared.get(lease.grant.consumer.subscription) is lease.shared and not state.compaction
 
 
 def _lease_command(dispatcher: Dispatcher, grant: Grant, lease_ms: int) -> QueuedCommand:

@@ -93,6 +93,10 @@ class _Waiting(Struct):
     surplus: list[list[int]] = field(default_factory=list)
     """[lease id, first, last] of leased records that exceed `max_bytes`."""
 
+    @property
+    def is_leasing(self) -> bool:
+        return self.consumer.reserved > self.consumer.soft_records
+
     def collect(self, runs: list[LeasedRun]) -> None:
         """Keep leased records until `max_bytes` is reached. The last record kept may exceed it."""
         for leased in runs:
@@ -188,7 +192,7 @@ class ReceiveHandler:
         woken: defaultdict[str, int] = defaultdict(int)
         for owner, waiting in list(self._waiting.items()):
             request = waiting.request
-            if waiting.consumer.reserved or (_has_records(waiting) and self._dispatcher.is_reading_for(owner)):
+            if waiting.is_leasing or (_has_records(waiting) and self._dispatcher.is_reading_for(owner)):
                 due.append(now_ms + RECHECK_MS)
                 continue
             if waiting.runs:
@@ -229,7 +233,7 @@ class ReceiveHandler:
         self._unpark(owner)
         waiting = self._waiting[owner]
         waiting.collect(runs)
-        is_complete = not (waiting.consumer.reserved or self._dispatcher.is_reading_for(owner))
+        is_complete = not (waiting.is_leasing or self._dispatcher.is_reading_for(owner))
         if runs and is_complete and not waiting.request.promise.abandoned:
             self._finish(waiting)
             if not (self._parked or self._proposals.commands):
@@ -266,8 +270,10 @@ class ReceiveHandler:
         if waiting is not None:
             self._remove(waiting)
             waiting.request.promise.reject(error)
-        if (waiting and waiting.consumer.reserved) or any(
-            shared.leased_by(owner) for shared in self._state.shared.values()
+        if (
+            (waiting and waiting.consumer.reserved)
+            or owner in self._dispatcher.soft.holders()
+            or any(shared.leased_by(owner) for shared in self._state.shared.values())
         ):
             self._release(owner, [*lease_expiry.consumer_gone(owner), list(_UNSEEN)])
 

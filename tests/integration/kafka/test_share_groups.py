@@ -125,6 +125,17 @@ def test_members_expire_after_the_configured_session(group):
     )
 
 
+def test_records_held_from_a_deleted_subscription_are_not_acknowledged_in_its_successor(group, broker):
+    group.publish(3)
+    member = group.member()
+    assert len(member.take()) == 3
+    with broker.native() as client:
+        client.topic(group.name).delete_subscription(group.name)
+    other = group.member("b")
+    assert member.acknowledge((0, 2, ACCEPT)) == Code.INVALID_RECORD_STATE
+    assert other.take() == [(0, 1), (1, 1), (2, 1)]
+
+
 def test_a_member_seldom_loses_partitions_while_others_join(group):
     group.grow(60)
     member, held, losses = group.member("z"), set(range(60)), 0

@@ -61,11 +61,13 @@ class ShareGroups(Workload):
         await broker.share_groups.heartbeat(GROUP, ShareMember(client.name, 1, "", "", None, [TOPIC])).wait()
         request_id = f"{random.choice((BATCHES_REQUEST, SHARE_REQUEST))}{random.getrandbits(64):x}"
         options = ReceiveOptions(request_id, 0, random.randint(1, 9), random.choice((30, 2_000)), 200, client.name)
-        options.partition = 0
+        options.partition, accepted = 0, set(self.accepted)
         received = await broker.receiver.receive(TOPIC, GROUP, options).wait()
         source = broker.cluster_id, received.topic_id
         for lease_id, _, run, _ in received.runs.get(0, []):
             for offset in range(run.first_offset, run.last_offset + 1):
+                if offset in accepted:
+                    self.broken(f"{TOPIC}: {offset} is delivered after it was accepted")
                 action = "ack" if self.healed.is_set() else random.choice(("ack", "return", "reject", "extend"))
                 span_ms, items = 100 if action == "extend" else 0, [(lease_id, offset, offset)]
                 settled = await broker.receiver.settle(TOPIC, GROUP, source, 0, action, span_ms, items).wait()
@@ -74,7 +76,7 @@ class ShareGroups(Workload):
 
     def _on_commands(self, commands: list[list[Any]], results: list[Any]) -> None:
         for command, result in zip(commands, results, strict=True):
-            if command[0] == Command.ACK:
+            if command[0] in (Command.ACK, Command.ACK_SOFT):
                 self.acked += result.records
             elif command[0] == Command.LEASE:
                 window = self.log.state.shared[GROUP].window
