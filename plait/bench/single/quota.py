@@ -45,16 +45,17 @@ def measure_quota(folder: Path, scale: float) -> Iterator[Measurement]:
         for user in ("quiet", "flood"):
             admin.create_user(user, password)
             admin.grant(user, write=user, configure=user)
-        for _ in range(WORKLOAD.quota_rounds):
-            for label, limit in FLOODS.items():
-                admin.set_quota("user", "flood", publish_bytes_per_s=limit or None)
-                flooded = admin.topic("flood")
-                with _flooding(broker.address, password, limit != 0):
-                    began_s, before = time.perf_counter(), _records(admin)
-                    count = max(100, round(WORKLOAD.quota_publishes * scale))
-                    p99s_ms[label].append(anyio.run(_p99_ms, broker.address, password, count))
-                    rates[label].append((_records(admin) - before) / (time.perf_counter() - began_s))
-                admin.delete(flooded.name)
+        # A flood without a quota comes last, because the disk is busy long after it.
+        for label in sorted([*FLOODS] * WORKLOAD.quota_rounds, key=lambda each: FLOODS[each] is None):
+            limit = FLOODS[label]
+            admin.set_quota("user", "flood", publish_bytes_per_s=limit or None)
+            flooded = admin.topic("flood")
+            with _flooding(broker.address, password, limit != 0):
+                began_s, before = time.perf_counter(), _records(admin)
+                count = max(100, round(WORKLOAD.quota_publishes * scale))
+                p99s_ms[label].append(anyio.run(_p99_ms, broker.address, password, count))
+                rates[label].append((_records(admin) - before) / (time.perf_counter() - began_s))
+            admin.delete(flooded.name)
     for label, found in p99s_ms.items():
         note = f"the flood stored {median(rates[label]):,.0f} records/s" if FLOODS[label] != 0 else ""
         yield Measurement(what=f"publish p99, {label}", measured=median(found), unit="ms", note=note)
