@@ -84,7 +84,7 @@ async def create_acls(request: Request) -> Response:
                 raise _refusal(f"there is no user {user!r:.300}; create it before its ACLs")
             await request.broker.permissions.grant(user, Grant(namespaces[user], (), (), (), acls=[rule])).wait()
         except (KafkaError, PlaitError) as error:
-            results.append(_failure(request, error))
+            results.append(request.failure(error))
         else:
             results.append({})
     return {"results": results}
@@ -96,7 +96,7 @@ async def delete_acls(request: Request) -> Response:
         try:
             results.append({"matching_acls": await _delete(request, each)})
         except (KafkaError, PlaitError) as error:
-            results.append(_failure(request, error))
+            results.append(request.failure(error))
     return {"filter_results": results}
 
 
@@ -185,10 +185,6 @@ def _word(numbers: dict[str, int], number: int) -> str:
 
 def _refusal(reason: str) -> KafkaError:
     return KafkaError(Code.INVALID_REQUEST, reason)
-
-
-def _failure(request: Request, error: Exception) -> Response:
-    return {"error_code": request.code(error), "error_message": request.message(error)}
 
 
 HANDLERS: Handlers = {DESCRIBE_ACLS: describe_acls, CREATE_ACLS: create_acls, DELETE_ACLS: delete_acls}

@@ -65,7 +65,7 @@ class AdminRequest:
         pending = zip(items, results, strict=True)
 
         def fail(result: Response, error: Exception) -> None:
-            result |= {"error_code": request.code(error), "error_message": request.message(error)}
+            result |= request.failure(error)
 
         async def work() -> None:
             for item, result in pending:

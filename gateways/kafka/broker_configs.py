@@ -9,6 +9,7 @@ from gateways.kafka.errors import Code, KafkaError, Scope
 from gateways.kafka.options import LISTENERS
 from gateways.kafka.session import Request
 from gateways.kafka.topic_configs import CONFIGS, LONG_MAX, TopicConfigs, Type, integer
+from plait.wire.addresses import join_address
 from plait.wire.errors import PermissionDenied, SettingInvalid
 from plait.wire.setting_limits import QUANTITY_MAX
 
@@ -87,7 +88,7 @@ def _static(request: Request, broker: str) -> dict[str, tuple[Type, str]]:
         )
     topic = TopicConfigs(None, request.broker.limits.max_record_bytes)
     listeners = [
-        f"{listener.upper()}://{f'[{each.host}]' if ':' in each.host else each.host}:{each.port}"
+        f"{listener.upper()}://{join_address(each.host, each.port)}"
         for listener in LISTENERS
         for each in topology.endpoints(listener)
         if each.node_id == topology.node_id

@@ -96,9 +96,7 @@ async def consumer_group_describe(request: Request) -> Response:
         try:
             groups.append({"group_id": name, **await _describe(request, name)})
         except (KafkaError, PlaitError) as error:
-            groups.append(
-                {"group_id": name, "error_code": request.code(error), "error_message": request.message(error)}
-            )
+            groups.append({"group_id": name, **request.failure(error)})
     return {"groups": groups}
 
 

@@ -19,7 +19,7 @@ async def describe_groups(request: Request) -> Response:
         try:
             found = _describe(request, name, await request.broker.classic_groups.describe(name).wait())
         except (KafkaError, PlaitError) as error:
-            found = {"error_code": request.code(error), "error_message": request.message(error)}
+            found = request.failure(error)
         groups.append({"group_id": name, "group_state": "Dead", **found})
     return {"groups": groups}
 

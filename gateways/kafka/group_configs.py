@@ -8,6 +8,7 @@ from typing import Any
 from cluster.catalogue.group_configs import CONFIGS
 from gateways.kafka.admin_requests import AdminRequest
 from gateways.kafka.errors import Code, KafkaError
+from gateways.kafka.schemas.configs import ALTER_CONFIGS
 from gateways.kafka.session import Request
 from gateways.kafka.topic_configs import Type
 from plait.wire.errors import NameInvalid, PermissionDenied
@@ -33,7 +34,7 @@ def describe(request: Request, group: str) -> Iterator[tuple[str, Type, list[tup
 
 async def alter(request: Request, admin: AdminRequest, resource: Any) -> None:
     groups, group = request.broker.share_groups, resource.resource_name
-    values: dict[str, str | None] = {} if request.api.name.startswith("Incremental") else dict.fromkeys(CONFIGS)
+    values: dict[str, str | None] = dict.fromkeys(CONFIGS) if request.api is ALTER_CONFIGS else {}
     for each in resource.configs:
         operation = getattr(each, "config_operation", SET)
         if operation != DELETE and (operation != SET or each.value is None):

@@ -26,9 +26,9 @@ async def describe_credentials(request: Request) -> Response:
     for name, count in names.items():
         found = stored.get(name, {})
         if count > 1:
-            row = _failure(request, KafkaError(Code.DUPLICATE_RESOURCE, f"user {name!r:.300} is named twice"))
+            row = request.failure(KafkaError(Code.DUPLICATE_RESOURCE, f"user {name!r:.300} is named twice"))
         elif not found:
-            row = _failure(request, KafkaError(Code.RESOURCE_NOT_FOUND, f"user {name!r:.300} has no credential"))
+            row = request.failure(KafkaError(Code.RESOURCE_NOT_FOUND, f"user {name!r:.300} has no credential"))
         else:
             infos = [{"mechanism": key, "iterations": found[each]} for key, each in SCRAM.items() if each in found]
             row = {"credential_infos": infos}
@@ -45,7 +45,7 @@ async def alter_credentials(request: Request) -> Response:
         try:
             await _alter(request, name, wanted)
         except (KafkaError, PlaitError) as error:
-            results.append({"user": name, **_failure(request, error)})
+            results.append({"user": name, **request.failure(error)})
         else:
             results.append({"user": name})
     return {"results": results}
@@ -84,10 +84,6 @@ def _verifier(mechanism: str, upsertion: Any) -> str:
     stored_key = hashlib.new(algorithm, hmac.digest(salted, b"Client Key", algorithm)).digest()
     parts = salt, stored_key, hmac.digest(salted, b"Server Key", algorithm)
     return "{}${}:{}${}:{}".format(mechanism, upsertion.iterations, *(b64encode(each).decode() for each in parts))
-
-
-def _failure(request: Request, error: Exception) -> Response:
-    return {"error_code": request.code(error), "error_message": request.message(error)}
 
 
 HANDLERS: Handlers = {

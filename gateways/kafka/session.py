@@ -94,6 +94,10 @@ class Request:
             return error.message[: limits.MESSAGE_CHARACTERS_MAX]
         return "the broker failed on this request; its log has the details"
 
+    def failure(self, error: Exception, scope: Scope | None = None) -> Response:
+        """Return the fields that report an error."""
+        return {"error_code": self.code(error, scope), "error_message": self.message(error)}
+
     def encode(self, response: Response | None) -> list[Buffer]:
         if response is None:
             return []

@@ -127,7 +127,7 @@ async def _outcome(request: Request, work: Awaitable[Response | None], scope: Sc
     try:
         return await work or {}
     except (KafkaError, PlaitError) as error:
-        return {"error_code": request.code(error, scope), "error_message": request.message(error)}
+        return request.failure(error, scope)
 
 
 HANDLERS: Handlers = {

@@ -16,7 +16,7 @@ from gateways.kafka.errors import Code, KafkaError, Scope
 from gateways.kafka.schemas.share_groups import SHARE_ACKNOWLEDGE, SHARE_FETCH
 from gateways.kafka.session import Handlers, Request, Response
 from gateways.kafka.share_sessions import CLOSE_EPOCH, OPEN_EPOCH, Key, SharePartition, ShareSessions
-from gateways.kafka.topics import NO_NODE, Topics
+from gateways.kafka.topics import NO_NODE, Topics, check_partition
 from node.broker import ReceivedRecords, ReceiveOptions
 from node.broker.kafka.share_groups import BATCHES_REQUEST, SHARE_REQUEST
 from plait.wire.batch.sparse import batches_of_runs
@@ -38,11 +38,12 @@ ERROR_PAUSE_MS = 100
 
 async def share_fetch(request: Request) -> Response:
     body = request.body
-    if body.share_session_epoch == OPEN_EPOCH and any(each[1] for each in _listed(body)):
+    listed = _listed(body)
+    if body.share_session_epoch == OPEN_EPOCH and any(batches for _, batches in listed):
         raise KafkaError(Code.INVALID_REQUEST, "the request that opens a share session cannot acknowledge")
-    call = _Call(request, "acknowledge_error")
+    call = _Call(request, listed, "acknowledge_error")
     session = call.session
-    session.wanted |= {key: None for key, _ in _listed(body)}
+    session.wanted |= {key: None for key, _ in listed}
     for topic in body.forgotten_topics_data:
         for number in topic.partitions:
             session.wanted.pop((topic.topic_id, number), None)
@@ -58,7 +59,7 @@ async def share_fetch(request: Request) -> Response:
 async def share_acknowledge(request: Request) -> Response:
     if request.body.share_session_epoch == OPEN_EPOCH:
         raise KafkaError(Code.INVALID_SHARE_SESSION_EPOCH, "only ShareFetch can open a share session")
-    call = _Call(request, "error")
+    call = _Call(request, _listed(request.body), "error")
     call.acknowledge()
     return await call.finish()
 
@@ -74,7 +75,7 @@ def _listed(body: Any) -> list[tuple[Key, Sequence[Any]]]:
 class _Call:
     """One request of a share session."""
 
-    def __init__(self, request: Request, acknowledge_field: str) -> None:
+    def __init__(self, request: Request, listed: list[tuple[Key, Sequence[Any]]], acknowledge_field: str) -> None:
         body = request.body
         self._request = request
         self._clock = request.session.env.clock
@@ -84,7 +85,8 @@ class _Call:
             body.group_id, body.member_id, body.share_session_epoch
         )
         self._acknowledge_field = acknowledge_field
-        self._rows: dict[Key, Response] = {key: {} for key, _ in _listed(body)}
+        self._listed = listed
+        self._rows: dict[Key, Response] = {key: {} for key, _ in listed}
         self._settling: list[tuple[Key, Promise[Any]]] = []
         self._closing: list[Promise[Any] | None] = []
         self._lock_ms: list[int] = []
@@ -94,7 +96,7 @@ class _Call:
         """Start to settle. A node that no longer leads forwards the acknowledgements."""
         body = self._request.body
         may_renew = body.is_renew_ack and self._config.text("share.renew.acknowledge.enable") == "true"
-        for key, batches in _listed(body):
+        for key, batches in self._listed:
             try:
                 if batches:
                     partition = self._partition(key)
@@ -168,8 +170,7 @@ class _Call:
         """Raises KafkaError if the partition does not exist."""
         topic, partition = self._topics.find(key[0]), self.session.partitions.get(key)
         if partition is None:
-            if not 0 <= key[1] < topic.partitions:
-                raise KafkaError(Code.UNKNOWN_TOPIC_OR_PARTITION, f"{topic.name} has no partition {key[1]}")
+            check_partition(topic, key[1])
             partition = SharePartition(self._request.broker, self._request.body.group_id, topic, key[1])
             self.session.partitions[key] = partition
         partition.topic = topic

@@ -10,11 +10,11 @@ from gateways.kafka.classic_groups import group_error_code
 from gateways.kafka.errors import Code
 from gateways.kafka.schemas.share_groups import SHARE_GROUP_HEARTBEAT
 from gateways.kafka.session import Handlers, Request, Response, Session
+from gateways.kafka.share_sessions import EPOCH_MAX
 from gateways.kafka.topics import Topics
 from node.broker.kafka.share_groups import Place, ShareMember
 from plait.wire.errors import PlaitError
 
-EPOCH_MAX = (1 << 31) - 1
 SURPLUS_MAX = 3
 """How many times its share a member may read before it loses partitions. Clients cannot acknowledge the records
 of a partition that they lose, and each member that joins would otherwise shift the partitions of all the others.

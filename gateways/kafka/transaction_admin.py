@@ -96,7 +96,7 @@ def _producers(request: Request, name: str, number: int) -> Response:
     try:
         found = request.broker.producers.of_partition(name, number)
     except PlaitError as error:
-        return {"error_code": request.code(error), "error_message": request.message(error)}
+        return request.failure(error)
     return {
         "active_producers": [
             {
