@@ -559,7 +559,7 @@ class Node:
             environment.clock,
             self._settings.limits,
         )
-        topology = Topology(context, self._announcements, self.store)
+        topology = Topology(context, self._announcements, self.groups)
         return Broker(
             context,
             forwarder,

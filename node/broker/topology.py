@@ -14,9 +14,9 @@ from node.broker.service import BrokerContext, BrokerService, spawned
 from node.coordinator.registry import coordinator_of
 from node.metadata.quorum import Quorum
 from node.raft_groups.announcements import Address, Announcements
+from node.raft_groups.registry import GroupRegistry
 from plait.wire.errors import NotFound
 from replication.runtime.promise import Promise
-from replication.storage.store import Store
 
 
 class Endpoint(Struct, frozen=True):
@@ -31,14 +31,14 @@ class Endpoint(Struct, frozen=True):
 class Topology(BrokerService):
     """Answers without contacting another node, except where it returns a promise (`Broker.topology`)."""
 
-    def __init__(self, context: BrokerContext, announcements: Announcements, store: Store) -> None:
+    def __init__(self, context: BrokerContext, announcements: Announcements, groups: GroupRegistry) -> None:
         super().__init__(context)
         self.node_id = context.metadata.node_id
         self.advertise = announcements.advertise
         self.listeners_opened = announcements.listeners_opened
         self.is_up = announcements.is_up
         self.replicas = context.metadata.leader_hints.nodes_of
-        self._store = store
+        self._groups = groups
         self._announcements = announcements
 
     def refresh(self) -> Promise[None]:
@@ -103,7 +103,7 @@ class Topology(BrokerService):
 
     def replica_bytes(self, group: int) -> int | None:
         """Return the size of a Raft group's log on this node, or None if the node has no replica."""
-        if not self._store.has(group):
+        logs = [self._groups.log_of(group, replica).statistics() for replica in self._groups.replicas_of(group)]
+        if not logs:
             return None
-        statistics = self._store.log(group).statistics()
-        return statistics.segment_bytes + statistics.memory_bytes  # entries in memory are in the WAL
+        return sum(each.segment_bytes + each.memory_bytes for each in logs)  # entries in memory are in the WAL

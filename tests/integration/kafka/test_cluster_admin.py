@@ -4,6 +4,7 @@ import pytest
 from confluent_kafka import KafkaException, Producer
 
 from gateways.kafka.errors import Code
+from gateways.kafka.schemas.log_dirs import DESCRIBE_LOG_DIRS
 from gateways.kafka.schemas.metadata import METADATA
 from gateways.kafka.schemas.quorum import DESCRIBE_QUORUM
 from gateways.kafka.schemas.reassignments import ALTER_PARTITION_REASSIGNMENTS, LIST_PARTITION_REASSIGNMENTS
@@ -37,6 +38,15 @@ def moving(raw):
     return [
         (each.replicas, each.adding_replicas, each.removing_replicas) for one in topics for each in one.partitions
     ]
+
+
+def holders(cluster, name):
+    found = []
+    for node in cluster.nodes:
+        with node.raw() as raw:
+            if raw.call(DESCRIBE_LOG_DIRS, 5, topics=[{"topic": name, "partitions": [0]}]).results[0].topics:
+                found.append(node.node_id)
+    return sorted(found)
 
 
 def wait_for_placement(raw, name, replicas):
@@ -75,6 +85,7 @@ def test_a_partition_moves_under_load_and_a_stuck_move_is_cancelled(cluster, nam
                 sent.append(b"%d" % len(sent))
                 producer.produce(name, sent[-1])
             wait_for_placement(raw, name, replicas)
+        wait_until(lambda: holders(cluster, name) == [1])  # a replica that a move added
         assert producer.flush(30) == 0
         assert [each.value for each in read(topic, len(sent))] == sent
 
