@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
+from cluster.catalogue.cluster_settings import MOVE_BYTES_PER_S_MIN
 from gateways.kafka.admin_requests import AdminRequest
 from gateways.kafka.errors import Code, KafkaError, Scope
 from gateways.kafka.options import LISTENERS
@@ -29,7 +30,14 @@ MOVE_RATE = "leader.replication.throttled.rate"
 
 
 def _rate(text: str) -> int | None:
-    return None if (value := integer(0)(text)) > QUANTITY_MAX else value
+    return None if (value := integer(MOVE_BYTES_PER_S_MIN)(text)) > QUANTITY_MAX else value
+
+
+def _retention(text: str) -> int | None:
+    """Kafka accepts 0 for a topic but not as the default, where it would delete the records of all topics."""
+    if (value := integer(-1)(text)) == 0:
+        raise ValueError("-1 or at least 1")
+    return value if 0 < value <= QUANTITY_MAX else None
 
 
 DYNAMIC: dict[str, tuple[str, Type, Callable[[str], int | None]]] = {
@@ -40,7 +48,7 @@ DYNAMIC: dict[str, tuple[str, Type, Callable[[str], int | None]]] = {
         CONFIGS["min.compaction.lag.ms"].parse,
     ),
     "log.retention.bytes": ("kafka_retention_bytes", Type.LONG, CONFIGS["retention.bytes"].parse),
-    "log.retention.ms": ("kafka_retention_ms", Type.LONG, CONFIGS["retention.ms"].parse),
+    "log.retention.ms": ("kafka_retention_ms", Type.LONG, _retention),
     MOVE_RATE: ("move_bytes_per_s", Type.LONG, _rate),
     "transaction.max.timeout.ms": ("max_transaction_timeout_ms", Type.INT, integer(1)),
 }

@@ -67,6 +67,8 @@ def test_configs_are_checked_together_and_others_are_refused_with_a_reason(tmp_p
         assert change(raw, given, validate_only=True).error_code == Code.NONE
         for bad, reason in (
             ({RETENTION: "soon"}, "must be a whole number"),
+            ({RETENTION: "0"}, "-1 or at least 1"),
+            ({"leader.replication.throttled.rate": "-1"}, "from 65536"),
             ({"transaction.max.timeout.ms": "1"}, "max_transaction_timeout_ms"),
             ({"min.insync.replicas": "2"}, "a majority"),
             ({"num.io.threads": "2"}, "no dynamic setting"),
