@@ -10,6 +10,7 @@ import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, contextmanager
 from dataclasses import dataclass
+from datetime import tzinfo
 from typing import Any, Literal, TypeVar
 
 import anyio
@@ -20,8 +21,10 @@ from plait.client.topics.reader import Position
 from plait.wire.errors import InUse, PlaitError, SettingInvalid, Unavailable
 from plait.wire.filters import Filter
 from plait.wire.native.fields import I31_MAX
+from plait.worker.cron import TIMER_POLICY, Timer
 from plait.worker.handler import Handler
 from plait.worker.runner import Policy, Runner, logger
+from plait.worker.schedule import Schedule
 from plait.worker.sources import QueueSource, Source, SubscriptionSource, default_dead_letter_name
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -113,6 +116,41 @@ class Worker:
         source = SubscriptionSource(topic, name, _dead_letter_name(dead_letter, f"{topic}.{name}"), from_, filter)
         return self._decorator(source, _policy(concurrency, max_attempts, backoff_s, backoff_max_s))
 
+    def cron(
+        self,
+        expression: str,
+        *,
+        timezone: str | tzinfo = "UTC",
+        name: str | None = None,
+        catch_up: bool = False,
+        max_attempts: int = MAX_ATTEMPTS,
+        backoff_s: Duration = BACKOFF_S,
+        backoff_max_s: Duration = BACKOFF_MAX_S,
+        dead_letter: str | Queue | None = None,
+    ) -> Callable[[F], F]:
+        """Run the decorated function at each tick of a cron expression, on one worker at a time.
+
+        Each tick is enqueued once in the queue "cron.NAME", where `name` defaults to the function's. A parameter
+        annotated `datetime` gets the tick's time. Of the ticks missed while no worker ran, only the latest runs,
+        unless `catch_up` is true. See `queue` for the other options.
+
+        Raises SettingInvalid, or ImportError if the extra `cron` is not installed.
+        """
+        schedule = Schedule(expression, timezone)
+        policy = _policy(1, max_attempts, backoff_s, backoff_max_s)
+
+        def register(function: F) -> F:
+            job_name = name or getattr(function, "__name__", None)
+            if not isinstance(job_name, str):
+                raise SettingInvalid(f'The periodic job {function!r} needs a name, such as name="nightly".')
+            job = QueueSource(f"cron.{job_name}", _dead_letter_name(dead_letter, f"cron.{job_name}"), {})
+            timer = Timer(job, schedule, catch_up)
+            self._decorator(job, policy, depth=2)(function)
+            self._decorator(timer.source, TIMER_POLICY)(timer.enqueue_ticks)
+            return function
+
+        return register
+
     async def serve(self, client: Client, *, drain_timeout_s: Duration = DRAIN_TIMEOUT_S) -> None:
         """Run the handlers on asyncio or trio until `stop` is called. Outages are logged and waited out.
 
@@ -193,7 +231,7 @@ class Worker:
         while not self._stopping:  # noqa: ASYNC110 - events are not safe in signal handlers or other threads
             await anyio.sleep(STOP_POLL_S)
 
-    def _decorator(self, source: Source, policy: Policy) -> Callable[[F], F]:
+    def _decorator(self, source: Source, policy: Policy, depth: int = 1) -> Callable[[F], F]:
         def register(function: F) -> F:
             if any(str(each.source) == str(source) for each in self._registrations):
                 raise SettingInvalid(
@@ -201,7 +239,7 @@ class Worker:
                     "To give every handler a copy, use a topic with one subscription for each."
                 )
             # String annotations are resolved at startup, and may name types that are local to the caller.
-            self._registrations.append(_Registration(source, policy, function, sys._getframe(1).f_locals))
+            self._registrations.append(_Registration(source, policy, function, sys._getframe(depth).f_locals))
             return function
 
         return register
