@@ -1,6 +1,5 @@
 """The order service. Run it with `uvicorn service:api`."""
 
-import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
@@ -14,7 +13,7 @@ import plait
 @asynccontextmanager
 async def lifespan(api: FastAPI) -> AsyncIterator[None]:
     # The client retries a refused publish until its deadline, so keep that short for a web request.
-    async with plait.connect(os.environ.get("PLAIT_SERVER", "127.0.0.1:4150"), deadline_s=3) as client:
+    async with plait.connect(deadline_s=3) as client:
         api.state.orders = await client.topic("orders")
         api.state.invoices = await client.queue("invoices", max_backlog_records=10)
         yield

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ssl
 import threading
-from collections.abc import Generator, Mapping, Sequence
+from collections.abc import Callable, Generator, Mapping, Sequence
 from copy import copy
 from types import TracebackType
 from typing import Any, Literal
@@ -16,7 +16,7 @@ from plait.client.destination import Description as Description
 from plait.client.destination import Kind
 from plait.client.destination import Receipt as Receipt
 from plait.client.exchange import Exchange, ExchangeType
-from plait.client.network.address import parse_target
+from plait.client.network.address import from_environment, parse_target
 from plait.client.network.connection import Connection
 from plait.client.network.environment import ClientEnvironment
 from plait.client.network.login import find_login
@@ -530,10 +530,12 @@ class connect:  # noqa: N801 - used like a function: `async with plait.connect(.
     end it with `Client.close`.
 
     - `address`: "host:port" or "plait://host:port", or a list or comma-separated string of them to try in turn.
-      "plaits://host:port" uses TLS and verifies the host name.
+      "plaits://host:port" uses TLS and verifies the host name. The default is PLAIT_SERVER, read when the
+      client connects, or else "127.0.0.1:4150".
     - `user`, `password`: the credentials. They default to those in the address, then to PLAIT_USER and
       PLAIT_PASSWORD or PLAIT_PASSWORD_FILE.
-    - `namespace`: an isolated set of topics and queues. "" and None are the default namespace.
+    - `namespace`: an isolated set of topics and queues. "" is the default namespace. If neither this nor
+      `address` is given, PLAIT_NAMESPACE applies.
     - `name`: the client name shown in the broker's logs.
     - `deadline_s`: seconds for which requests are retried (`math.inf` for no limit). A consumer that is
       disconnected for this long raises Unavailable.
@@ -551,9 +553,9 @@ class connect:  # noqa: N801 - used like a function: `async with plait.connect(.
 
     def __init__(
         self,
-        address: str | Sequence[str] = "127.0.0.1:4150",
+        address: str | Sequence[str] | None = None,
         *,
-        namespace: str | None = "",
+        namespace: str | None = None,
         name: str | None = "",
         deadline_s: Duration = DEADLINE_S,
         connect_timeout_s: Duration = CONNECT_TIMEOUT_S,
@@ -566,18 +568,24 @@ class connect:  # noqa: N801 - used like a function: `async with plait.connect(.
         password: str | None = None,
         outside: ClientEnvironment | None = None,
     ) -> None:
-        target = parse_target(address)
-        self._addresses = target.addresses
-        self._login = find_login(user, password, target.credentials)
         if not isinstance(namespace, str | None) or not isinstance(name, str | None):
             raise BadRequest(f"`namespace` and `name` must be strings, got {namespace!r:.100} and {name!r:.100}.")
-        self._namespace = namespace or ""
-        self._name = name or ""
-        self._deadline_s = seconds(deadline_s)
+        timeout_s = seconds(deadline_s)
         self._connect_timeout_s = seconds(connect_timeout_s)
-        context = tls_context(target.scheme, tls_ca, tls_cert, tls_key, ssl_context)
-        self._environment = with_tls(environment or outside or ClientEnvironment(), context)
         self._client: Client | None = None
+
+        def prepare(address: str | Sequence[str], namespace: str) -> Callable[[], Connection]:
+            target = parse_target(address)
+            login = find_login(user, password, target.credentials)
+            context = tls_context(target.scheme, tls_ca, tls_cert, tls_key, ssl_context)
+            network = with_tls(environment or outside or ClientEnvironment(), context)
+            return lambda: Connection(target.addresses, name or "", namespace, timeout_s, network, login)
+
+        self._new_connection: Callable[[], Connection]
+        if address is None:  # a test may set the variables after the application was imported
+            self._new_connection = lambda: prepare(*from_environment(namespace))()
+        else:
+            self._new_connection = prepare(address, namespace or "")
 
     def __await__(self) -> Generator[Any, None, Client]:
         return self._open_detached().__await__()
@@ -589,7 +597,7 @@ class connect:  # noqa: N801 - used like a function: `async with plait.connect(.
             await client._tasks.wait_for_stop()
 
     async def __aenter__(self) -> Client:
-        client = self._new_client()
+        client = Client(self._new_connection())
         if on_asyncio():
             client._tasks.detach()
         else:
@@ -621,16 +629,9 @@ class connect:  # noqa: N801 - used like a function: `async with plait.connect(.
                 "On trio, a client needs a nursery for its tasks. Use `async with plait.connect(...) as client`, "
                 "or `client = await nursery.start(plait.connect(...).run)`."
             )
-        client = self._new_client()
+        client = Client(self._new_connection())
         client._tasks.detach(client._flush_before_loop_ends)
         return await self._connected(client)
-
-    def _new_client(self) -> Client:
-        return Client(
-            Connection(
-                self._addresses, self._name, self._namespace, self._deadline_s, self._environment, self._login
-            )
-        )
 
     async def _connected(self, client: Client) -> Client:
         try:

@@ -192,16 +192,17 @@ class Worker:
 
     def run(
         self,
-        address: str | Sequence[str] = "127.0.0.1:4150",
+        address: str | Sequence[str] | None = None,
         *,
-        namespace: str | None = "",
+        namespace: str | None = None,
         drain_timeout_s: Duration = DRAIN_TIMEOUT_S,
         backend: Literal["asyncio", "trio"] = "asyncio",
     ) -> None:
         """Connect and `serve` on a new event loop, blocking until the worker stops. Waits for the broker to start.
 
-        In the main thread, SIGTERM or SIGINT calls `stop`, and a second signal ends the process at once. Logs to
-        stderr unless logging is already configured.
+        Without `address`, PLAIT_SERVER and PLAIT_NAMESPACE apply, as in `connect`. In the main thread, SIGTERM or
+        SIGINT calls `stop`, and a second signal ends the process at once. Logs to stderr unless logging is already
+        configured.
         """
         self._handlers()  # report mistakes even while the broker is down
         logging.basicConfig(level=logging.INFO, format=LOG_FORMAT)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -30,6 +31,12 @@ class Target:
     scheme: str
     """SCHEME, TLS_SCHEME, or "" if no address has one."""
     credentials: Credentials | None
+
+
+def from_environment(namespace: str | None) -> tuple[str, str]:
+    """Return the address and the namespace for a client that was given no address."""
+    address = os.environ.get("PLAIT_SERVER") or f"127.0.0.1:{NATIVE_PORT}"
+    return address, os.environ.get("PLAIT_NAMESPACE", "") if namespace is None else namespace
 
 
 def parse_target(address: str | Sequence[str]) -> Target:

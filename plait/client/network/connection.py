@@ -10,8 +10,8 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Callable, Coroutine, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Coroutine, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any, Protocol, TypeVar
 
@@ -51,7 +51,9 @@ FINAL_WRITE_S = 0.5
 CLOSE_S = 1.0
 """Timeout for closing the socket."""
 CONNECT_ATTEMPT_S = 5.0
-"""Timeout for one attempt at the TCP connection and handshake."""
+"""Timeout for each step of a connection attempt: TCP, TLS and each handshake response."""
+CONNECT_STEPS = 5
+"""Limits a whole attempt to this many step timeouts, in case a server sends its response byte by byte."""
 QUIET_S = 10.0
 """The client sends a PING after receiving nothing for this long."""
 DEAD_S = 15.0
@@ -358,10 +360,10 @@ class Connection:
                 exchange = await self.login.begin() if self.login is not None else None
                 client_first = exchange.client_first if exchange is not None else ""
                 core: ConnectionCore[Callback] = ConnectionCore(self.name, self.namespace, client_first)
-                with anyio.fail_after(FAILOVER_CONNECT_ATTEMPT_S if self.can_fail_over else CONNECT_ATTEMPT_S):
+                with self._connect_timeout() as next_step:
                     stream = await self.environment.connect(*address)
                     forking.track(stream)
-                    await self._handshake(stream, core, address, exchange)
+                    await self._handshake(stream, core, address, exchange, next_step)
             except (OSError, TimeoutError, anyio.BrokenResourceError, anyio.EndOfStream, PlaitError) as error:
                 self._record_error(error)
                 self.fatal = self._failover.on_failed_attempt(error)
@@ -378,12 +380,35 @@ class Connection:
                 with anyio.move_on_after(CLOSE_S, shield=True):
                     await stream.aclose()
 
+    @contextmanager
+    def _connect_timeout(self) -> Iterator[Callable[[], None]]:
+        """Time each step separately, so that a silent address fails quickly and a slow one still connects."""
+        first_s = FAILOVER_CONNECT_ATTEMPT_S if self.can_fail_over else CONNECT_ATTEMPT_S
+        step_s = first_s * self._failover.patience
+        if self.incarnation:  # after an outage, a long wait for a dead node would delay recovery
+            step_s = min(step_s, CONNECT_ATTEMPT_S)
+        end_s = anyio.current_time() + CONNECT_STEPS * step_s
+
+        def next_step() -> None:
+            scope.deadline = min(anyio.current_time() + step_s, end_s)
+
+        with anyio.fail_after(step_s) as scope:
+            yield next_step
+
     async def _handshake(
-        self, stream: Stream, core: ConnectionCore[Callback], address: Address, exchange: Exchange | None
+        self,
+        stream: Stream,
+        core: ConnectionCore[Callback],
+        address: Address,
+        exchange: Exchange | None,
+        next_step: Callable[[], None],
     ) -> None:
+        next_step()
         await stream.send(core.outgoing() or b"")
         while core.welcome is None:
+            next_step()
             data = await stream.receive(RECEIVE_BYTES_MAX)
+            next_step()  # deriving the password's keys takes time too
             try:
                 events = core.feed(data)
             except BadRequest as error:

@@ -10,6 +10,7 @@ the client in a busy loop.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 from random import Random
 
@@ -23,6 +24,8 @@ STABLE_S = 2.0
 """A connection that lasts this long resets the redirect backoff."""
 REDIRECT_WAIT_MAX_S = 0.25
 """Maximum delay before following a redirect."""
+PATIENCE_MAX = 16
+"""Maximum factor for the connect timeout of an address that keeps timing out."""
 
 Address = tuple[str, int]
 
@@ -40,6 +43,7 @@ class Failover:
         self._redirects = Backoff(random)
         self._wait_s = 0.0
         self._failed: dict[Address, TlsFailed | None] = {}  # since the last connection
+        self._timeouts: Counter[Address] = Counter()  # likewise
         self._up_since_s: float | None = None
         self._leaderless_since_s: float | None = None
 
@@ -47,6 +51,11 @@ class Failover:
     def has_alternative(self) -> bool:
         """Whether more than one broker address is configured."""
         return len(self.addresses) > 1
+
+    @property
+    def patience(self) -> int:
+        """The factor for the current address's connect timeout. It doubles with each timeout at that address."""
+        return 1 << self._timeouts[self._current]
 
     def next(self) -> tuple[Address, float]:
         """Return the next address and the seconds to wait before connecting."""
@@ -66,12 +75,15 @@ class Failover:
         self._up_since_s = now_s
         self._failures.reset()
         self._failed.clear()
+        self._timeouts.clear()
 
     def on_failed_attempt(self, error: Exception) -> TlsFailed | None:
         """Return the TLS failure that ends reconnection, so that one node's certificate does not.
 
         Every address must have failed: with TlsFailed, or before the first connection in any way.
         """
+        if isinstance(error, TimeoutError) and self.patience < PATIENCE_MAX:
+            self._timeouts[self._current] += 1
         self._failed[self._current] = error if isinstance(error, TlsFailed) else None
         if any(address not in self._failed for address in self.addresses):
             return None
