@@ -85,6 +85,7 @@ if TYPE_CHECKING:
     from plait.wire.filters import Filter as Filter
     from plait.worker.app import Worker as Worker
     from plait.worker.handler import Reject as Reject
+    from plait.worker.hooks import HandlerFailure as HandlerFailure
 
 _EXPORTS = {
     "plait.client.queues.admin": ("RedriveStatus", "Redriven"),
@@ -145,6 +146,7 @@ _EXPORTS = {
     "plait.client.queues.replies": ("RequestFailed",),
     "plait.worker.app": ("Worker",),
     "plait.worker.handler": ("Reject",),
+    "plait.worker.hooks": ("HandlerFailure",),
 }
 _MODULE_OF = {name: home for home, names in _EXPORTS.items() for name in names}
 

@@ -23,6 +23,7 @@ from plait.wire.filters import Filter
 from plait.wire.native.fields import I31_MAX
 from plait.worker.cron import TIMER_POLICY, Timer
 from plait.worker.handler import Handler
+from plait.worker.hooks import Hook, Hooks
 from plait.worker.runner import Policy, Runner, logger
 from plait.worker.schedule import Schedule
 from plait.worker.sources import QueueSource, Source, SubscriptionSource, default_dead_letter_name
@@ -62,6 +63,7 @@ class Worker:
 
     def __init__(self) -> None:
         self._registrations: list[_Registration] = []
+        self._hooks = Hooks()
         self._serving = False
         self._stopping = False
 
@@ -151,17 +153,45 @@ class Worker:
 
         return register
 
+    def on_startup(self, function: F) -> F:
+        """Call the decorated function once the worker is connected, before it takes messages.
+
+        Like every hook, it runs in a thread if it is sync, and may take the client as its last argument if it is
+        async. If it raises, `serve` raises that exception and runs no other hook. Raises SettingInvalid.
+        """
+        self._hooks.startup.append(Hook(function))
+        return function
+
+    def on_shutdown(self, function: F) -> F:
+        """Call the decorated function after the handlers have ended, also if the worker fails or is cancelled.
+
+        These hooks run in reverse order, within 10 seconds in total. Their exceptions are logged.
+        """
+        self._hooks.shutdown.append(Hook(function))
+        return function
+
+    def on_error(self, function: F) -> F:
+        """Call the decorated function with a `HandlerFailure` before a failed message is retried or dead-lettered.
+
+        Its exceptions are logged, and do not affect the message.
+        """
+        self._hooks.error.append(Hook(function, "failure"))
+        return function
+
     async def serve(self, client: Client, *, drain_timeout_s: Duration = DRAIN_TIMEOUT_S) -> None:
         """Run the handlers on asyncio or trio until `stop` is called. Outages are logged and waited out.
 
         After `stop`, running handlers have `drain_timeout_s` seconds to finish. Then, or if this call is
         cancelled, their messages are requeued without using up an attempt.
 
-        Raises SettingInvalid for an unusable handler, InUse if the worker is already running, and permanent errors
-        of the broker, such as WrongKind.
+        Raises SettingInvalid for an unusable handler, InUse if the worker is already running, a startup hook's
+        exception, and permanent errors of the broker, such as WrongKind.
         """
         timeout_s = _check_seconds("drain_timeout_s", drain_timeout_s)
-        runners = [Runner(client, each.source, handler, each.policy) for each, handler in self._handlers()]
+        runners = [
+            Runner(client, each.source, handler, each.policy, self._hooks.error)
+            for each, handler in self._handlers()
+        ]
         if self._serving:
             raise InUse("This worker is already running. Raise `concurrency`, or start another process.")
         failures: list[PlaitError] = []
@@ -175,7 +205,7 @@ class Worker:
 
         self._serving = True
         try:
-            async with anyio.create_task_group() as tasks:
+            async with self._hooks.lifespan(client), anyio.create_task_group() as tasks:
                 for runner in runners:
                     tasks.start_soon(run, runner)
                 await self._wait_for_stop()

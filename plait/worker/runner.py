@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import json
-import logging
 import math
 import traceback
+from collections.abc import Sequence
 from contextlib import closing
 from dataclasses import dataclass
 from typing import Any
@@ -13,7 +13,7 @@ from typing import Any
 import anyio
 
 from plait.client.client import Client
-from plait.client.messages.types import Leased, Message
+from plait.client.messages.types import Leased, Message, Received
 from plait.client.messages.values import JSON
 from plait.client.queues.consumer import Consumer
 from plait.client.queues.replies import error_reply
@@ -21,11 +21,11 @@ from plait.client.runtime.backoff import Backoff
 from plait.wire.errors import BadRequest, LeaseLost, NotFound, PlaitError, RecordTooLarge, Unavailable
 from plait.wire.headers.dead_letters import shorten_error
 from plait.worker.handler import Handler, Reject
+from plait.worker.hooks import HandlerFailure, Hook
+from plait.worker.hooks import logger as logger
 from plait.worker.messages import HandlerMessage, Refusal
 from plait.worker.sources import Declared, QueueSource, Source
 from plait.worker.threads import Threads
-
-logger = logging.getLogger("plait.worker")
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,13 +45,16 @@ class Policy:
 class Runner:
     """Runs a handler on a source's messages until `stop` is called."""
 
-    def __init__(self, client: Client, source: Source, handler: Handler, policy: Policy) -> None:
+    def __init__(
+        self, client: Client, source: Source, handler: Handler, policy: Policy, error_hooks: Sequence[Hook] = ()
+    ) -> None:
         self._client = client
         self._environment = client._connection.environment
         self._source = source
         self._handler = handler
         self._threads = Threads(handler.name, client._connection.timers)
         self._policy = policy
+        self._error_hooks = error_hooks
         self._max_attempts = policy.max_attempts
         self._declared: Declared
         self._stopped = False
@@ -157,6 +160,7 @@ class Runner:
         if attempt > self._max_attempts:
             error = f"No attempts left after {attempt - 1}. It may have crashed the worker or outlasted its lease."
             logger.error("Dead-lettering %s: %s", self._describe(message), error)
+            await self._report(message, attempt - 1, Reject(error), will_retry=False)
             await self._give_up(message, error)
             return
         try:
@@ -206,10 +210,18 @@ class Runner:
         )
         if isinstance(error, Reject) or attempt >= self._max_attempts or delay_s >= self._time_left_s(message):
             logger.error("%s; dead-lettering it", failed, exc_info=error)
+            await self._report(message, attempt, error, will_retry=False)
             await self._give_up(message, _summary(error))
         else:
             logger.warning("%s; retrying in %.3g s", failed, delay_s, exc_info=error)
+            await self._report(message, attempt, error, will_retry=True)
             await message.nack(delay_s)
+
+    async def _report(self, message: Leased, attempt: int, error: BaseException, *, will_retry: bool) -> None:
+        read_only = Received(message._record, message.partition, self._client._connection.namespace)
+        failure = HandlerFailure(error, read_only, str(self._source), attempt, will_retry)
+        for hook in self._error_hooks:
+            await hook.call_or_log(self._client, self._threads, failure)
 
     async def _give_up(self, message: Leased, error: str) -> None:
         await self._source.declare(self._client)  # it may have lost its dead-letter queue
