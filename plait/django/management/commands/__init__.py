@@ -1,0 +1,1 @@
+"""The commands that `plait.django` adds to manage.py."""

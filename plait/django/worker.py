@@ -1,0 +1,93 @@
+"""Runs Django tasks on a `plait.Worker`."""
+
+from __future__ import annotations
+
+import os
+import socket
+from collections.abc import Iterable
+from contextlib import suppress
+from functools import partial
+from traceback import format_exception
+from typing import Any
+
+from django.core.exceptions import ImproperlyConfigured
+from django.db import close_old_connections, reset_queries
+from django.utils import timezone
+from django.utils.module_loading import autodiscover_modules
+
+from plait import blocking
+from plait.django.backend import HANDLER_OPTIONS, PlaitBackend
+from plait.django.framework import InvalidTask, base, normalize_json, signals, task_backends
+from plait.django.messages import TaskCall, find_task
+from plait.worker.app import Worker
+from plait.worker.handler import Reject
+
+
+def create_worker(backend: str = "default", queues: Iterable[str] = (), **options: Any) -> Worker:
+    """Import each installed app's `tasks` module, and return a worker for `queues`, by default all the backend's.
+
+    `options` are those of `Worker.queue`, and override the backend's. Raises ImproperlyConfigured.
+    """
+    found = task_backends[backend]
+    if not isinstance(found, PlaitBackend):
+        raise ImproperlyConfigured(f"TASKS[{backend!r}] must use plait.django.backend.PlaitBackend.")
+    names = set(queues) or found.queues
+    if not names:
+        raise ImproperlyConfigured(f"TASKS[{backend!r}] lists no QUEUES, so name the queues to consume.")
+    if found.queues and (unknown := names - found.queues):
+        raise ImproperlyConfigured(f"Queue {min(unknown)!r} is not among the QUEUES of TASKS[{backend!r}].")
+    autodiscover_modules("tasks")
+    app = Worker()
+    for name in sorted(names):
+        app.queue(name, **found.arguments(*HANDLER_OPTIONS) | options)(_handler(found, name))
+    return app
+
+
+def _handler(backend: PlaitBackend, queue: str) -> Any:
+    def django_task(call: TaskCall, message: blocking.Leased) -> None:
+        task = find_task(call.task)
+        if task is None:  # retried, because a newer worker may have it
+            raise LookupError(f"{call.task!r} is not a task in a module that this worker has imported.")
+        try:
+            task = task.using(
+                priority=call.priority, queue_name=queue, run_after=call.run_after, backend=backend.alias
+            )
+        except InvalidTask as error:
+            raise Reject(str(error)) from error
+        result = call.result(task)
+        # Django counts attempts by these ids, and the broker does not keep the earlier ones.
+        result.worker_ids.extend([""] * (message.deliveries - 1) + [f"{socket.gethostname()}:{os.getpid()}"])
+        reset_queries()  # as Django does around a request
+        close_old_connections()
+        try:
+            _run(type(backend), result)
+        finally:
+            close_old_connections()
+
+    return django_task
+
+
+def _run(sender: type[PlaitBackend], result: base.TaskResult[Any]) -> None:
+    """Make one attempt. A failing signal receiver is logged, so that it cannot repeat a task that succeeded."""
+    update = partial(object.__setattr__, result)  # it is frozen
+    update("status", base.TaskResultStatus.RUNNING)
+    update("started_at", timezone.now())
+    update("last_attempted_at", result.started_at)
+    signals.task_started.send_robust(sender, task_result=result)
+
+    def finish(status: Any) -> None:
+        update("status", status)
+        update("finished_at", timezone.now())
+        signals.task_finished.send_robust(sender, task_result=result)
+
+    context = [base.TaskContext(task_result=result)] if result.task.takes_context else []
+    try:
+        value = result.task.call(*context, *result.args, **result.kwargs)
+    except BaseException as error:
+        path = f"{type(error).__module__}.{type(error).__qualname__}"
+        result.errors.append(base.TaskError(exception_class_path=path, traceback="".join(format_exception(error))))
+        finish(base.TaskResultStatus.FAILED)  # receivers read sys.exc_info()
+        raise
+    with suppress(TypeError, ValueError):  # only receivers see the value, which is no reason to run the task again
+        update("_return_value", normalize_json(value))
+    finish(base.TaskResultStatus.SUCCESSFUL)

@@ -1,0 +1,224 @@
+"""The Tasks backend in a Django project, with manage.py and gunicorn as real processes."""
+
+import json
+import os
+import socket
+import subprocess
+import sys
+import time
+import urllib.request
+from importlib.util import find_spec
+from pathlib import Path
+
+import pytest
+
+import plait.blocking
+
+ROOT = Path(__file__).resolve().parents[3]
+HANG_S = 60
+FRAMEWORK = "django.tasks" if find_spec("django.tasks") else "django_tasks"
+PROJECT = {
+    "settings.py": """
+SECRET_KEY, ROOT_URLCONF, ALLOWED_HOSTS, TIME_ZONE = "test", "urls", ["*"], "Asia/Tokyo"
+INSTALLED_APPS = ["django.contrib.contenttypes", "plait.django", "shop"]
+DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "db"}}
+TASKS = {
+    "default": {
+        "BACKEND": "plait.django.backend.PlaitBackend",
+        "QUEUES": ["default", "mail"],
+        "OPTIONS": {"MAX_ATTEMPTS": 2, "BACKOFF_S": 0.01},
+    },
+    "immediate": {"BACKEND": "FRAMEWORK.backends.immediate.ImmediateBackend"},
+}
+""",
+    "urls.py": "urlpatterns = []",
+    "unimported.py": "open('imported', 'w')",
+    "wsgi.py": """
+import os
+from django.core.wsgi import get_wsgi_application
+from django.http import HttpResponse
+from django.urls import path
+application = get_wsgi_application()
+import urls
+from shop.tasks import echo
+echo.enqueue("master")
+urls.urlpatterns.append(path("", lambda request: HttpResponse(echo.enqueue("child").id)))
+""",
+    "shop/__init__.py": "",
+    "shop/tasks.py": """
+import json, os
+from django.db import connection
+from django.dispatch import receiver
+from FRAMEWORK import signals, task
+import plait
+
+def report(*event):
+    with open("events", "a") as events:
+        events.write(json.dumps(event) + "\\n")
+
+@receiver([signals.task_enqueued, signals.task_started, signals.task_finished])
+def on_signal(task_result, **_):
+    status = task_result.status
+    outcome = task_result.return_value if status == "SUCCESSFUL" else None
+    report(status, task_result.task.name, outcome, *(each.exception_class_path for each in task_result.errors))
+
+@task
+def echo(value):
+    return value
+
+@task(queue_name="mail")
+async def double(*, number):
+    return 2 * number
+
+@task(takes_context=True)
+def flaky(context):
+    was_closed = connection.connection is None
+    connection.cursor().execute("select 1")
+    if context.attempt == 1:
+        raise OSError("once")
+    return [context.attempt, was_closed, context.task_result.task.priority]
+
+@task
+def fail(reject):
+    raise plait.Reject("no") if reject else ValueError("always")
+
+@task
+def not_json():
+    return object()
+""",
+}
+PRELUDE = "import django; django.setup(); from shop.tasks import *; from datetime import *; import pytest\n"
+
+
+class Project:
+    def __init__(self, folder, broker):
+        self.folder, self.processes = folder, []
+        self.variables = {
+            "PYTHONPATH": str(ROOT),
+            "DJANGO_SETTINGS_MODULE": "settings",
+            "PLAIT_SERVER": broker.address,
+            "PLAIT_NAMESPACE": broker.namespace,
+        }
+        (folder / "shop").mkdir()
+        for name, text in {**PROJECT, "events": ""}.items():
+            (folder / name).write_text(text.replace("FRAMEWORK", FRAMEWORK))
+
+    def start(self, *arguments, **options):
+        command, variables = [sys.executable, *arguments], os.environ | self.variables
+        self.processes.append(subprocess.Popen(command, cwd=self.folder, env=variables, **options))
+        return self.processes[-1]
+
+    def run(self, code):
+        assert self.start("-c", PRELUDE + code).wait(HANG_S) == 0
+
+    def events(self, status):
+        lines = (self.folder / "events").read_text().splitlines()
+        return [rest for first, *rest in map(json.loads, lines) if first == status]
+
+
+@pytest.fixture
+def project(tmp_path, plait_broker):
+    yield (project := Project(tmp_path, plait_broker))
+    for process in project.processes:
+        process.terminate()
+        process.wait(HANG_S)
+
+
+@pytest.fixture
+def client(plait_broker):
+    with plait_broker.connect_blocking() as client:
+        yield client
+
+
+def until(condition):
+    deadline_s = time.monotonic() + HANG_S
+    while not condition():
+        assert time.monotonic() < deadline_s
+        time.sleep(0.02)
+
+
+def test_worker_runs_tasks_by_priority_with_retries_and_dead_letters(project, client):
+    project.run("""
+import asyncio
+from django.utils.safestring import mark_safe
+for priority in -100, -1, 0, 1, 10, 100:
+    assert echo.using(priority=priority).enqueue(priority).status == "READY"
+echo.using(run_after=datetime(2100, 1, 1, tzinfo=UTC)).enqueue("later")
+echo.using(run_after=datetime.now(UTC), priority=-100).enqueue(mark_safe("due"))
+asyncio.run(double.aenqueue(number=21))
+flaky.using(priority=7).enqueue(), fail.enqueue(False), fail.enqueue(True), not_json.enqueue()
+""")
+    queue, dead = client.queue("default"), client.queue("default.dead")
+    for path in "os.system", "unimported.task", "shop.tasks.report", "":
+        queue.publish({"id": "1", "task": path, "args": ["touch imported"], "kwargs": {}})
+    queue.publish({"id": "1", "task": "shop.tasks.echo", "args": [1], "kwargs": {}, "priority": 101})
+    queue.publish("not JSON")
+    worker = project.start("-m", "django", "plait_worker")
+    until(lambda: queue.backlog().records == 1 and dead.backlog().records == 8)
+    until(lambda: not client.queue("mail").backlog().records)
+    worker.terminate()
+    assert worker.wait(HANG_S) == 0
+
+    done = project.events("SUCCESSFUL")
+    assert [value for name, value in done if name == "echo"] == [100, 10, 1, 0, -1, -100, "due"]
+    assert {name: value for name, value in done if name != "echo"} == {
+        "double": 42,
+        "flaky": [2, True, 7],
+        "not_json": None,
+    }
+    failed = sorted(error.rpartition(".")[2] for _, _, error in project.events("FAILED"))
+    assert failed == ["OSError", "Reject", "ValueError", "ValueError"]
+    assert (len(project.events("READY")), len(project.events("RUNNING"))) == (13, 14)
+    errors = sorted(each.dead_letter_error.partition(":")[0] for each in dead.peek())
+    assert errors == [*["LookupError"] * 4, *["Reject"] * 3, "ValueError"]
+    assert not (project.folder / "imported").exists()
+    assert [each.until_ms for each in queue.peek()] == [4_102_444_800_000]
+
+
+def test_enqueue_follows_the_configuration_and_refuses_mistakes(project, client, plait_broker):
+    project.run("""
+from django.conf import settings
+from django.core.management import CommandError, call_command
+from django.test import override_settings
+import plait.blocking
+
+result = echo.enqueue("deleted")
+pytest.raises(NotImplementedError, result.refresh)
+pytest.raises(TypeError, echo.enqueue, object())
+pytest.raises(ValueError, echo.enqueue, float("nan"))
+with pytest.raises(Exception, match="cannot find shop.tasks.report"):
+    task(report).enqueue()
+for argument, error in ("other", "not among"), ("--backend=immediate", "must use"), ("--concurrency=0", "1 to"):
+    with pytest.raises(CommandError, match=error):
+        call_command("plait_worker", argument)
+
+def options(**options):
+    return override_settings(TASKS={"default": settings.TASKS["default"] | {"OPTIONS": options}})
+
+with options(ADRESS=""), pytest.raises(Exception, match="Unknown option 'ADRESS'"):
+    echo.enqueue(1)
+plait.blocking.connect().delete("default")
+with override_settings(USE_TZ=False):
+    echo.using(run_after=datetime(2100, 1, 1, 9)).enqueue("naive")
+namespace = os.environ["PLAIT_NAMESPACE"]
+os.environ["PLAIT_NAMESPACE"] += "-variable"
+echo.enqueue("variable")
+with options(ADDRESS=os.environ["PLAIT_SERVER"], NAMESPACE=namespace + "-option"):
+    echo.enqueue("option")
+""")
+    [naive] = client.queue("default").peek()
+    assert (naive.json()["args"], naive.until_ms) == (["naive"], 4_102_444_800_000)
+    for name in "variable", "option":
+        with plait.blocking.connect(plait_broker.address, namespace=f"{plait_broker.namespace}-{name}") as other:
+            assert [each.json()["args"] for each in other.queue("default").peek()] == [[name]]
+            other.delete("default")
+
+
+def test_gunicorn_workers_enqueue_after_the_master_has(project, client):
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        arguments = "--preload", "--workers=2", "--threads=2", f"--bind=fd://{listener.fileno()}"
+        project.start("-m", "gunicorn", *arguments, "wsgi", pass_fds=[listener.fileno()])
+        url = f"http://127.0.0.1:{listener.getsockname()[1]}/"
+        ids = [urllib.request.urlopen(url, timeout=HANG_S).read().decode() for _ in range(10)]
+    first, *rest = [each.json() for each in client.queue("default").peek()]
+    assert (first["args"], [each["id"] for each in rest]) == (["master"], ids)
