@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import socket
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from functools import partial
+from inspect import iscoroutinefunction
 from traceback import format_exception
 from typing import Any
 
+from asgiref.sync import ThreadSensitiveContext, sync_to_async
 from django.core.exceptions import ImproperlyConfigured
-from django.db import close_old_connections, reset_queries
+from django.db import close_old_connections, connections, reset_queries
 from django.utils import timezone
 from django.utils.module_loading import autodiscover_modules
 
@@ -82,7 +85,9 @@ def _run(sender: type[PlaitBackend], result: base.TaskResult[Any]) -> None:
 
     context = [base.TaskContext(task_result=result)] if result.task.takes_context else []
     try:
-        value = result.task.call(*context, *result.args, **result.kwargs)
+        call = partial(result.task.func, *context, *result.args, **result.kwargs)
+        # Task.call would run a coroutine in a thread that is joined at exit, and so outlast the drain timeout.
+        value = asyncio.run(_call_async(call)) if iscoroutinefunction(result.task.func) else call()
     except BaseException as error:
         path = f"{type(error).__module__}.{type(error).__qualname__}"
         result.errors.append(base.TaskError(exception_class_path=path, traceback="".join(format_exception(error))))
@@ -91,3 +96,12 @@ def _run(sender: type[PlaitBackend], result: base.TaskResult[Any]) -> None:
     with suppress(TypeError, ValueError):  # only receivers see the value, which is no reason to run the task again
         update("_return_value", normalize_json(value))
     finish(base.TaskResultStatus.SUCCESSFUL)
+
+
+async def _call_async(call: Callable[[], Awaitable[Any]]) -> Any:
+    """Give the task's ORM calls a thread of their own, as an ASGI request has, and close its connections."""
+    async with ThreadSensitiveContext():
+        try:
+            return await call()
+        finally:
+            await sync_to_async(connections.close_all)()

@@ -46,7 +46,8 @@ urls.urlpatterns.append(path("", lambda request: HttpResponse(echo.enqueue("chil
 """,
     "shop/__init__.py": "",
     "shop/tasks.py": """
-import json, os
+import asyncio, json, os
+from asgiref.sync import sync_to_async
 from django.db import connection
 from django.dispatch import receiver
 from FRAMEWORK import signals, task
@@ -68,7 +69,11 @@ def echo(value):
 
 @task(queue_name="mail")
 async def double(*, number):
-    return 2 * number
+    return await sync_to_async(lambda: connection.cursor().execute("select 2 * %s", [number]).fetchone()[0])()
+
+@task(queue_name="mail")
+async def stuck():
+    await asyncio.Event().wait()
 
 @task(takes_context=True)
 def flaky(context):
@@ -139,13 +144,13 @@ def until(condition):
 
 def test_worker_runs_tasks_by_priority_with_retries_and_dead_letters(project, client):
     project.run("""
-import asyncio
 from django.utils.safestring import mark_safe
 for priority in -100, -1, 0, 1, 10, 100:
     assert echo.using(priority=priority).enqueue(priority).status == "READY"
 echo.using(run_after=datetime(2100, 1, 1, tzinfo=UTC)).enqueue("later")
 echo.using(run_after=datetime.now(UTC), priority=-100).enqueue(mark_safe("due"))
 asyncio.run(double.aenqueue(number=21))
+stuck.enqueue()
 flaky.using(priority=7).enqueue(), fail.enqueue(False), fail.enqueue(True), not_json.enqueue()
 """)
     queue, dead = client.queue("default"), client.queue("default.dead")
@@ -153,9 +158,9 @@ flaky.using(priority=7).enqueue(), fail.enqueue(False), fail.enqueue(True), not_
         queue.publish({"id": "1", "task": path, "args": ["touch imported"], "kwargs": {}})
     queue.publish({"id": "1", "task": "shop.tasks.echo", "args": [1], "kwargs": {}, "priority": 101})
     queue.publish("not JSON")
-    worker = project.start("-m", "django", "plait_worker")
+    worker = project.start("-m", "django", "plait_worker", "--drain-timeout=0.1")
     until(lambda: queue.backlog().records == 1 and dead.backlog().records == 8)
-    until(lambda: not client.queue("mail").backlog().records)
+    until(lambda: ["stuck", None] in project.events("RUNNING"))
     worker.terminate()
     assert worker.wait(HANG_S) == 0
 
@@ -168,9 +173,10 @@ flaky.using(priority=7).enqueue(), fail.enqueue(False), fail.enqueue(True), not_
     }
     failed = sorted(error.rpartition(".")[2] for _, _, error in project.events("FAILED"))
     assert failed == ["OSError", "Reject", "ValueError", "ValueError"]
-    assert (len(project.events("READY")), len(project.events("RUNNING"))) == (13, 14)
+    assert (len(project.events("READY")), len(project.events("RUNNING"))) == (14, 15)
     errors = sorted(each.dead_letter_error.partition(":")[0] for each in dead.peek())
     assert errors == [*["LookupError"] * 4, *["Reject"] * 3, "ValueError"]
+    assert [each.json()["task"] for each in client.queue("mail").peek()] == ["shop.tasks.stuck"]
     assert not (project.folder / "imported").exists()
     assert [each.until_ms for each in queue.peek()] == [4_102_444_800_000]
 
