@@ -98,7 +98,7 @@ class Subscription(Reader):
         ]
 
     def committed(self, request: Commit | MemberCommit) -> None:
-        """Record that a transaction committed `request`, unless a seek has superseded it."""
+        """Record that `request` is committed, unless a seek has superseded it."""
         if request.sought == self._seek_watcher.seek_epoch:
             self._record_committed(list(request.positions))
 
@@ -305,7 +305,7 @@ class Subscription(Reader):
                 if not error.sought:
                     raise
                 return  # a seek takes precedence
-            self._record_committed(part)
+            self.committed(request)
 
     def _changed(self, positions: dict[int, int]) -> list[tuple[int, int]]:
         return [(each, offset) for each, offset in positions.items() if self._committed.get(each) != offset]
@@ -316,14 +316,15 @@ class Subscription(Reader):
         changed = self._changed(positions)[:POSITIONS_MAX]
         if changed and self._connection.up and self._auto_commit is None:
             future = self._auto_commit = Future()
+            request = self._commit_request(changed)
 
             def on_response(reply: Reply) -> None:
                 self._auto_commit = None
                 if not isinstance(reply, PlaitError):
-                    self._record_committed(changed)
+                    self.committed(request)
                 future.resolve(None)
 
-            self._connection.post(self._pinned(self._commit_request(changed)), on_response)
+            self._connection.post(self._pinned(request), on_response)
 
     def _commit_request(self, positions: list[tuple[int, int]]) -> Commit | MemberCommit:
         return Commit(0, self.name, self._name, positions, self._seek_watcher.seek_epoch)
