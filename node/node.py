@@ -63,7 +63,7 @@ from node.metadata.siblings import Siblings
 from node.monitoring.health import CONNECTING, OPENING, REGISTERING, SERVING, Health
 from node.monitoring.resource_monitor import ResourceMonitor
 from node.monitoring.status import StatusService
-from node.partition.context import PartitionContext
+from node.partition.context import PartitionContext, Tap
 from node.raft_groups.announcements import Announcements
 from node.raft_groups.controlled_shutdown import ControlledShutdown
 from node.raft_groups.disk_alarms import DiskAlarms
@@ -137,6 +137,7 @@ class NodeSettings:
     spread_leaders: bool = True
     """Whether to transfer leadership to the preferred leaders."""
     controller: ControllerSettings = field(default_factory=ControllerSettings)
+    tap: Tap | None = None
 
 
 class Node:
@@ -249,7 +250,7 @@ class Node:
             shards=settings.shard.count,
         )
         environment.tasks.spawn("watch", self.watch.run)
-        environment.tasks.spawn("clock", self.clock_monitor.run, self._rewind_if_ahead)
+        environment.tasks.spawn("clock", self.clock_monitor.run, self.rewind_if_ahead)
         self.peers.on_removed = self._on_removed
         health.stage = SERVING
 
@@ -601,6 +602,7 @@ class Node:
             is_restoring=lambda: catalogue.is_restoring,
             dead_letter_router=CatalogueRouter(self.metadata),
             clock_status=self.clock.status,
+            tap=self._settings.tap,
         )
 
     # event handlers
@@ -674,7 +676,7 @@ class Node:
             for partition in self.replicas.all_partitions():
                 partition.update_limits()
 
-    def _rewind_if_ahead(self) -> None:
+    def rewind_if_ahead(self) -> None:
         """Correct the log times of the internal Raft groups that this node leads. Partitions do so when used."""
         metadata, strings = self.metadata, self.replicas.string_replica
         if metadata.catalogue.features < LEVEL_7:

@@ -34,6 +34,7 @@ from plait.config.startup import (
     check_authentication,
     plan_startup,
 )
+from plait.config.testing import check_testing
 from plait.shards.count import joined_shards, shard_count
 from plait.wire.addresses import join_address
 
@@ -43,6 +44,7 @@ if TYPE_CHECKING:
     from node.monitoring.collector import MetricsCollector
     from node.monitoring.health import Health
     from node.node import Node, NodeSettings
+    from plait.serve_testing import Testing
     from plait.shards.link import SupervisorLink
     from replication.runtime.environment import Environment
 
@@ -68,6 +70,10 @@ def serve(settings: Settings) -> int:
     use_server_packages()
     try:
         plan, count = plan_startup(settings), shard_count(settings)
+        check_testing(settings)
+    except OSError as error:
+        exit_codes.print_error(_format_error(error, settings))
+        return exit_codes.FAILED
     except SettingsError as error:
         for name, hint in unknown_variables(os.environ).items():  # a misspelled variable may be the cause
             exit_codes.print_error(f"warning: unknown variable {name} is ignored; {hint}")
@@ -174,7 +180,9 @@ async def _serve(settings: Settings, plan: StartupPlan, link: SupervisorLink | N
             environment = real_environment(
                 settings.data, nursery, dedicated=True, reserved=link.reserved if link else None
             )
-            environment = replace(environment, clock=ClusterClock(environment.clock))  # for the gateways too
+            testing = _set_up_testing(settings, environment, health)
+            system_clock = testing.controls.clock if testing else environment.clock
+            environment = replace(environment, clock=ClusterClock(system_clock))  # for the gateways too
             if link is not None:
                 nursery.start_soon(link.send_heartbeats)
             metrics = MetricsCollector(environment, health)
@@ -189,10 +197,14 @@ async def _serve(settings: Settings, plan: StartupPlan, link: SupervisorLink | N
             waiting = partial(explain_wait, tls.for_clients("native"), health, *plan.addresses.native)
             own = node_settings(settings, plan)
             own = replace(own, shard=link.shard) if link else own
+            if testing is not None:
+                peer_environment, own = testing.for_peers(peer_environment), replace(own, tap=testing.controls)
             node = await _open_node(peer_environment, own, health, signals, waiting)
             if node is None:
                 nursery.cancel_scope.cancel()
                 return
+            if testing is not None:
+                await testing.controls.start(node, testing.is_restart)
             nursery.start_soon(CatchUp(environment.clock, health, node.peers, node.groups).run)
             logging.set_node(node.node_id)
             limits = GatewayLimits(
@@ -264,6 +276,8 @@ async def _serve(settings: Settings, plan: StartupPlan, link: SupervisorLink | N
             routes.broker = node.broker
             console = http and routes.console_url("https" if has_tls else "http", http)
             ready = Ready(node.broker.cluster_id, node.node_id, listening | {"http": http}, console)
+            if testing is not None:
+                testing.serve(routes, gateways, ready)
             if link is None:
                 write_ready_file(settings, ready)
                 print_banner(settings, ready)
@@ -285,6 +299,14 @@ async def _serve(settings: Settings, plan: StartupPlan, link: SupervisorLink | N
             nursery.cancel_scope.cancel()
     if node is not None and node.replaced:
         raise AlreadyExists(node.replaced)
+
+
+def _set_up_testing(settings: Settings, environment: Environment, health: Health) -> Testing | None:
+    if not settings.testing:
+        return None
+    from plait.serve_testing import Testing
+
+    return Testing(settings, environment, health)
 
 
 def _join_host(

@@ -30,7 +30,10 @@ def http_routes(
     environment: Environment, settings: Settings, host: str, tls: bool, metrics: MetricsCollector
 ) -> HttpRoutes:
     policy = ConsolePolicy(
-        settings.console, is_loopback(host, resolve_host), tls or settings.insecure, http_hosts(settings, host)
+        "on" if settings.testing else settings.console,
+        is_loopback(host, resolve_host),
+        tls or settings.insecure,
+        http_hosts(settings, host),
     )
     # Not Environment.random, whose output clients see in message ids and could predict.
     new_secret = partial(os.urandom, TOKEN_BYTES)

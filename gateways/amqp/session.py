@@ -259,6 +259,9 @@ class Session:
         """Take no commands for a while."""
         self.throttle_ms = max(self.throttle_ms, throttle_ms)
 
+    def abort(self) -> None:
+        self._driver.abort()
+
     def hold(self, size_bytes: int) -> None:
         """Count memory against the connection, which stops reading when it holds too much."""
         self._held_bytes += size_bytes

@@ -69,6 +69,7 @@ class ConnectionOwner(Protocol):
 class Connection:
     __slots__ = (
         "_buffered_bytes",
+        "_is_aborted",
         "_last_error",
         "_owner",
         "_reader_wake",
@@ -97,7 +98,7 @@ class Connection:
         self._reader_wake: trio.Event | None = None
         self._writer_wake: trio.Event | None = None
         self._writer_idle = False
-        self._unsent = False
+        self._is_aborted = self._unsent = False
         """Whether the stream holds output that the writer task must send."""
         self._unread = bytearray()
         """Input that arrived while the client was throttled."""
@@ -174,6 +175,11 @@ class Connection:
         self._reading.cancel()
         self.output_ready()
 
+    def abort(self) -> None:
+        self._writer_wake, self._writer_idle = None, False  # nothing more is sent
+        self._is_aborted = True
+        self._reading.cancel()
+
     def on_internal_error(self, error: Exception) -> None:
         self._owner.on_internal_error(self, error)
 
@@ -227,6 +233,8 @@ class Connection:
     async def _serve(self) -> None:
         session = self._session
         assert session is not None, "the handshake creates the session"
+        if self._is_aborted:
+            return
         self._reading = trio.CancelScope()  # the handshake's scope may have been cancelled just as it ended
         async with trio.open_nursery() as nursery:
             flushed = trio.Event()
@@ -235,11 +243,11 @@ class Connection:
                 await self._read(session)
                 if not session.closing and self._owner.answers_after_eof(session):
                     await trio.Event().wait()  # until `session_closing` cancels the read
-            if session.closing:
+            if session.closing and not self._is_aborted:
                 with trio.move_on_after(self._owner.limits.shutdown_flush_s):
                     await flushed.wait()
             nursery.cancel_scope.cancel()
-        if session.closing:
+        if session.closing and not self._is_aborted:
             await self._linger()
 
     async def _read(self, session: Session) -> None:
@@ -398,7 +406,7 @@ class Connection:
         counters = self._owner.counters
         buffer = session.write_buffer
         try:
-            while True:
+            while not self._is_aborted:
                 data = buffer.take()
                 if data or self._unsent:
                     self._unsent = False

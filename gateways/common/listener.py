@@ -150,6 +150,11 @@ class Listener(ABC):
         if connection is not None and connection.connected_ms == connected_ms:
             connection.shut_down(Unavailable(reason))
 
+    def abort_connections(self) -> int:
+        for connection in self._connections.values():
+            connection.abort()
+        return len(self._connections)
+
     def check_heartbeats(self) -> None:
         for connection in self._connections.values():
             connection.check_heartbeat(self.heartbeat_interval_s)

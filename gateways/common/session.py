@@ -24,6 +24,9 @@ class Driver(Protocol):
     def session_closing(self) -> None:
         """Flush the write buffer, then close the connection."""
 
+    def abort(self) -> None:
+        """Close the connection without flushing, as a network failure would."""
+
     def on_internal_error(self, error: Exception) -> None:
         """Log an unexpected exception."""
 

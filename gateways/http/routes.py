@@ -16,13 +16,14 @@ from plait.version import __version__
 from replication.runtime.environment import Environment
 
 if TYPE_CHECKING:
-    from gateways.http.api.router import Api
+    from gateways.http.api.router import Api, Handler
     from node.broker import Broker
 
 METRICS_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 """Prometheus' text exposition format."""
 READ_METHODS = (b"GET", b"HEAD")
 API_PREFIX = "/api/"
+TESTING_PREFIX = b"/api/v1/testing/"
 STATIC_PREFIX = "/static/"
 
 Scrape = Callable[[], Awaitable[bytes]]
@@ -43,6 +44,8 @@ class HttpRoutes:
         """`read_static` returns a file of the console, or None. `new_secret` returns unpredictable bytes."""
         self.broker: Broker | None = None
         """Set while the node serves clients."""
+        self.testing: dict[str, dict[str, Handler]] = {}
+        """The API routes of the test controls."""
         self._env = env
         self._health = health
         self._scrape = scrape
@@ -100,7 +103,7 @@ class HttpRoutes:
         if self._api is None:
             from gateways.http.api.router import Api
 
-            self._api = Api(self._env, self.broker, self._new_secret)
+            self._api = Api(self._env, self.broker, self._new_secret, self.testing)
         return self._api
 
     def _not_serving(self) -> Refusal:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections import OrderedDict
 from typing import Any, cast
 
@@ -13,7 +14,7 @@ from gateways.common.http.responses import Refusal, dated, json_response
 from gateways.common.http.server import HttpListener
 from gateways.common.http.session import HttpSession
 from gateways.common.limits import ListenerLimits
-from gateways.http.routes import READ_METHODS, HttpRoutes
+from gateways.http.routes import READ_METHODS, TESTING_PREFIX, HttpRoutes
 from replication.runtime.environment import Environment, Stream, TlsRequired
 
 CONNECTIONS_MAX = 64
@@ -87,7 +88,8 @@ class HttpGateway(HttpListener):
 
     async def _build_response(self, request: HttpRequest) -> HttpResponse:
         try:
-            with trio.move_on_after(RESPONSE_S):
+            is_control = self._routes.testing and request.target.startswith(TESTING_PREFIX)  # these have their own
+            with trio.move_on_after(math.inf if is_control else RESPONSE_S):
                 return await self._routes.respond(request)
         except Refusal as refusal:
             return refusal.response

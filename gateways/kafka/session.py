@@ -202,7 +202,7 @@ class Session(PipelinedSession[memoryview, Request]):
             self.login.close()
             return
         broker = BrokerSession(self.node, self.login.principal, self.login.principal.namespace)
-        broker.connect(self.slow_down, slows_reads=True)
+        broker.connect(self.slow_down, self.driver.abort, slows_reads=True)
         if self.established:
             self.broker.close()
         self.broker, self.established, self.bare_tokens = broker, True, False

@@ -212,7 +212,7 @@ class Session:
     def establish(self, namespace: str) -> None:
         """Complete the handshake. Raises NameInvalid or LimitReached."""
         opened = BrokerSession(self.node, self.login.principal, namespace, qualified_names=True)
-        opened.connect(self.throttle)
+        opened.connect(self.throttle, self._driver.abort)
         self.broker.close()
         self.broker = opened
         self.established = True

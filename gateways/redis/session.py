@@ -350,7 +350,9 @@ class Session(PipelinedSession[Parsed, Request]):
         if not self.established or login.principal != self.login.principal:
             broker = BrokerSession(self.node, login.principal, login.principal.namespace)
             try:
-                broker.connect(lambda wait_ms: self.slow_down(min(wait_ms, PAUSE_MS_MAX)), slows_reads=True)
+                broker.connect(
+                    lambda wait_ms: self.slow_down(min(wait_ms, PAUSE_MS_MAX)), self.driver.abort, slows_reads=True
+                )
             except LimitReached:
                 login.close()
                 raise

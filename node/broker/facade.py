@@ -93,6 +93,8 @@ class Broker:
         self.overview = ClusterOverview(context)
         self.usage = QuotaUsage(context, self.overview, limits_reached)
         self.usage.reconcile()
+        self.new_meter: Callable[..., object] | None = None
+        """Replaces the `Meter` of new sessions, to inject faults."""
         self.access.listeners[self.usage.reconcile] = None
         self.quotas = QuotaAdmin(context, self.usage, visibility)
         self.admin = TopicAdmin(context, partitioner, self.subscriptions, visibility, self.overview, self.quotas)

@@ -22,13 +22,14 @@ class ClockStatus(Struct):
     jumped_to_ms: int = 0
     grace_until_ns: int = 0
     """The end of the grace period after a large jump forward, in monotonic time."""
+    step_ms: int = STEP_MS
 
     def keeps_until_ns(self, time_ms: int) -> int:
         """Return the monotonic time before which data must not be deleted for a time that has passed, or 0."""
         return self.grace_until_ns if time_ms < self.jumped_to_ms else 0
 
     def must_rewind(self, log_time_ms: int, wall_ms: int) -> bool:
-        return self.is_agreed and log_time_ms > wall_ms + STEP_MS
+        return self.is_agreed and log_time_ms > wall_ms + self.step_ms
 
 
 class ClusterClock:

@@ -26,6 +26,7 @@ from plait.wire.errors import Unavailable
 from plait.wire.headers.dead_letters import Headers
 from plait.wire.queue_arguments import dead_letters_at_most_once
 from replication.group.driver import Group
+from replication.machine.interface import Entry
 from replication.runtime.actor import Actor, ActorTasks, Host
 from replication.runtime.environment import Clock, Tasks
 from replication.runtime.promise import Promise, rejected
@@ -65,6 +66,15 @@ class DeadLetterRouter(Protocol):
 
     async def find_queue(self, group: int) -> str:
         """Like `queue_name`, but waits for a stale catalogue. Raises PlaitError."""
+
+
+class Tap(Protocol):
+    """How the test controls (node/testing/) watch and disturb partitions."""
+
+    def on_applied(self, topic: Topic, partition: int, entry: Entry) -> None: ...
+
+    def split_ack(self, key: str, group: int, command: list[Any]) -> tuple[list[Any], list[Any]] | None:
+        """Return two commands to propose instead of an ack, or None."""
 
 
 @dataclass(slots=True)
@@ -112,6 +122,7 @@ class PartitionContext:
     is_restoring: Callable[[], bool] = lambda: False
     """Returns whether a backup is being restored into the cluster."""
     clock_status: ClockStatus = field(default_factory=ClockStatus)
+    tap: Tap | None = None
     validator: BatchValidator = field(init=False)
     discard_log: DiscardLog = field(init=False)
     stream_cache: EntryCache = field(init=False)

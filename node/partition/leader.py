@@ -13,7 +13,7 @@ from cluster.model.features import LEVEL_6, check_features
 from cluster.model.topic_settings import Settings
 from node.delivery.record_state import EXCUSED
 from node.delivery.subscription import Settled, SharedSubscription
-from node.dispatch.command_chunks import Waiter, ignore_result
+from node.dispatch.command_chunks import Waiter, combine_results, ignore_result
 from node.dispatch.consumer import UNRANKED
 from node.dispatch.dispatcher import Dispatcher
 from node.partition.consuming.ack_delay import AckDelay
@@ -229,6 +229,11 @@ class PartitionLeader:
         else:
             self.set_alarm(now_ns)
 
+    def postpone_polls(self, duration_ms: int) -> None:
+        """Keep the waiting receives from timing out when a test moves the clock."""
+        if self._receives is not None:
+            self._receives.postpone(duration_ms)
+
     def _handle_message(self, message: Any, now_ns: int) -> None:
         match message:
             case Poll():
@@ -279,7 +284,12 @@ class PartitionLeader:
             message.promise.reject(error)
             return
         kind, waiter = message.command[0], message.promise.complete
-        if kind == lease_commands.claim_idle.number:
+        tap, replica = self._context.tap, self._replica
+        if tap is not None and (parts := tap.split_ack(replica.topic.name, replica.group.group, message.command)):
+            both = combine_results(len(parts), waiter)
+            for part, on_result in (*self._dispatcher.soft.split_ack(parts[0], both), (parts[1], both)):
+                self.proposals.add(part, on_result)
+        elif kind == lease_commands.claim_idle.number:
             self._claim(message)
         elif kind in (lease_commands.ack.number, lease_commands.reject.number):
             self._settle(message.command, waiter, now_ns)

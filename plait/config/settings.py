@@ -366,6 +366,20 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True):
             extra={"unit": "seconds", "shape": "DURATION"},
         ),
     ] = 1_800
+    testing: Annotated[
+        bool,
+        Meta(
+            description="Serve test controls over HTTP, which move time, inject faults and delete all data",
+            extra={"shape": ""},
+        ),
+    ] = False
+    testing_definitions: Annotated[
+        str,
+        Meta(
+            description="TOML file of queues, topics and exchanges to create at start and after each reset",
+            extra={"shape": "FILE"},
+        ),
+    ] = ""
     storage: Storage = Storage()
     log: Log = Log()
 

@@ -24,7 +24,9 @@ PREFIX = "/api/v1/"
 Handler = Callable[..., Awaitable[object]]
 """Gets the `Call`, then the path segment for each `*` of its route."""
 
-ROUTES: dict[str, dict[str, Handler]] = {
+Routes = dict[str, dict[str, Handler]]
+
+ROUTES: Routes = {
     "overview": {"GET": resources.overview},
     "nodes": {"GET": resources.nodes},
     "connections": {"GET": connections.search},
@@ -86,7 +88,10 @@ class Credentials(Params, frozen=True):
 
 
 class Api:
-    def __init__(self, env: Environment, broker: Broker, new_secret: Callable[[], bytes]) -> None:
+    def __init__(
+        self, env: Environment, broker: Broker, new_secret: Callable[[], bytes], more_routes: Routes
+    ) -> None:
+        self._routes = ROUTES | more_routes
         self._env = env
         self._broker = broker
         self._logins = Logins(broker, env.clock, new_secret)
@@ -112,7 +117,7 @@ class Api:
     async def _call(self, request: HttpRequest, path: str, query: str) -> object:
         principal = await self._logins.authenticate(request)
         try:
-            handler, arguments = _route(request.method, path)
+            handler, arguments = _route(self._routes, request.method, path)
             parameters = dict(parse_qsl(query, errors="strict"))
         except UnicodeError:
             raise BadRequest("the URL is not valid UTF-8; percent-encode names as UTF-8") from None
@@ -152,9 +157,9 @@ class Api:
             }
 
 
-def _route(method: bytes, path: str) -> tuple[Handler, list[str]]:
+def _route(routes: Routes, method: bytes, path: str) -> tuple[Handler, list[str]]:
     segments = path.removeprefix(PREFIX).split("/")
-    for route, handlers in ROUTES.items():
+    for route, handlers in routes.items():
         parts = route.split("/")
         if len(parts) != len(segments):
             continue

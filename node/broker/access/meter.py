@@ -7,7 +7,7 @@ reading it. Without one, as over HTTP, the next publishes wait here in order. Re
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Sequence, Sized
 from functools import partial
 from operator import itemgetter
 from typing import TypeVar
@@ -20,8 +20,8 @@ from node.broker.facade import Broker
 from node.broker.quotas.rates import Rate
 from plait.wire.batch import packed_headers
 from plait.wire.batch.builder import Headers
-from plait.wire.errors import Overloaded
-from plait.wire.native.pinning import parse_pinned
+from plait.wire.errors import LimitReached, Overloaded
+from plait.wire.native.pinning import unpinned
 from plait.wire.quotas import CONNECTIONS, CONSUME_RATE, PUBLISH_RATE, USER
 from replication.runtime.environment import NS_PER_MS
 from replication.runtime.promise import Promise, rejected, resolved
@@ -46,16 +46,17 @@ class Meter:
         self._guard = guard
         self._usage = broker.usage
         self._clock = broker.usage.clock
-        self.limits = broker.usage.table.limits
+        self.limits: Sized = broker.usage.table.limits
         self._connected: Sequence[Holder] = ()
         self._slow_down: Callable[[int], None] | None = None
+        self._abort: Callable[[], None] | None = None
         self._slows_reads = False
         self._paused: tuple[int, str] | None = None  # (until when, the key of the last publish)
         self._rates: dict[tuple[str, str], list[tuple[Holder, Rate]]] = {}  # by (quota, key)
         self._revision = -1
         self._waiting: deque[tuple[int, Promise[None]]] | None = None  # (when, the turn of a publish)
 
-    def connect(self, slow_down: Callable[[int], None], slows_reads: bool) -> None:
+    def connect(self, slow_down: Callable[[int], None], abort: Callable[[], None], slows_reads: bool) -> None:
         """Count a connection until `close`. Raises LimitReached."""
         user, usage = self._guard.user, self._usage
         # Those who can raise the quota must be able to connect.
@@ -67,7 +68,7 @@ class Meter:
                     raise usage.record(holder.exceeded(CONNECTIONS, limit, "close another connection first"))
             self._connected = holders
             usage.connections.update(holders)
-        self._slow_down, self._slows_reads = slow_down, slows_reads
+        self._slow_down, self._abort, self._slows_reads = slow_down, abort, slows_reads
         if self.limits and self._connected:  # or a client could leave its debt behind by reconnecting
             quotas = (PUBLISH_RATE, CONSUME_RATE) if slows_reads else (PUBLISH_RATE,)
             if wait_ms := max(self._debt(quota, "")[0] for quota in quotas) // NS_PER_MS:
@@ -82,8 +83,8 @@ class Meter:
 
     def publish(self, key: str, size_bytes: int, store: Callable[[], Promise[T]]) -> Promise[T]:
         """Call `store` now, or later in order, unless a quota refuses the publish."""
-        key = _unpinned(key)
-        if error := self._usage.storage_refusal(key):
+        key = unpinned(key)
+        if error := self._refusal(key):
             self._count_published([key], size_bytes)  # or refused publishes could flood the node
             return rejected(error)
         return self._pace([key], size_bytes, store)
@@ -94,7 +95,7 @@ class Meter:
         A destination that may not grow fails the publish, but the others get their copies.
         """
         keys = [target.partitions[0].topic.name for target in plan.targets]
-        refusals = list(map(self._usage.storage_refusal, keys))
+        refusals = list(map(self._refusal, keys))
         error = next(filter(None, refusals), None)
         if error is not None:
             kept = [target for target, refusal in zip(plan.targets, refusals, strict=True) if refusal is None]
@@ -106,7 +107,7 @@ class Meter:
         self, copies: Sequence[tuple[str, int]], store: Callable[[list[int]], list[Promise[int]]]
     ) -> list[Promise[int]]:
         """Like `route`, for (key, size) of copies with their own results. `store` gets the accepted indexes."""
-        refusals = [self._usage.storage_refusal(key) for key, _ in copies]
+        refusals = [self._refusal(key) for key, _ in copies]
         kept = [index for index, refusal in enumerate(refusals) if refusal is None]
         size_bytes = max([size for _, size in copies], default=0) + MESSAGE_BYTES
         started: Promise[dict[int, Promise[int]]] = self._pace(
@@ -122,11 +123,14 @@ class Meter:
     def admit(self, key: str, size_bytes: int) -> None:
         """Count a message of a connection. Raises LimitReached."""
         self.count_message(key, size_bytes)
-        if error := self._usage.storage_refusal(key):
+        if error := self._refusal(key):
             raise error
 
     def count_message(self, key: str, size_bytes: int) -> None:
         self._count_published([key], size_bytes + MESSAGE_BYTES)
+
+    def _refusal(self, key: str) -> LimitReached | None:
+        return self._usage.storage_refusal(key)
 
     def _count_published(self, keys: Sequence[str], size_bytes: int) -> None:
         wait_ns = self._count(PUBLISH_RATE, keys, size_bytes)
@@ -253,7 +257,7 @@ class Meter:
             if wait_ns := rate.add(size_bytes, now_ns):
                 longest_ns = max(longest_ns, wait_ns)
                 for key in keys:
-                    self._usage.record_slowdown(holder, quota, _unpinned(key), now_ns)
+                    self._usage.record_slowdown(holder, quota, unpinned(key), now_ns)
         return longest_ns
 
     def _debt(self, quota: str, key: str) -> tuple[int, Holder, Rate]:
@@ -272,7 +276,7 @@ class Meter:
 
     def _holders(self, key: str) -> tuple[Holder, Holder]:
         """Return the user, and the namespace of a key or else of the session."""
-        namespace = self._usage.table.namespace_of(_unpinned(key) or self._guard.names.prefix)
+        namespace = self._usage.table.namespace_of(unpinned(key) or self._guard.names.prefix)
         return Holder(USER, self._guard.user), namespace
 
 
@@ -287,8 +291,3 @@ class MeteredService(GuardedService):
 def message_bytes(value: bytes | None, key: bytes | None, headers: Headers | bytes) -> int:
     packed = headers if isinstance(headers, bytes) else packed_headers(headers)
     return len(value or b"") + len(key or b"") + len(packed)
-
-
-def _unpinned(key: str) -> str:
-    pinned = parse_pinned(key)
-    return key if pinned is None else pinned.name

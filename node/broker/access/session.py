@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import cast
 
 from cluster.auth.principal import Principal
 from node.broker.access.backup import SessionBackup, SessionTransfers
@@ -60,7 +61,7 @@ class BrokerSession:
         self.cluster_id = broker.cluster_id
         self.names = Namespace(namespace, broker.access.is_registered, qualified_names, self.limits_reached)
         self._guard = guard = Guard(broker.access, principal.user, self.names, monitoring)
-        self.meter = meter = Meter(broker, guard)
+        self.meter = meter = cast(Meter, (broker.new_meter or Meter)(broker, guard))
         self.quotas = SessionQuotas(broker, guard)
         self.admin = SessionAdmin(broker, guard)
         self.backup = SessionBackup(broker, guard)
@@ -98,14 +99,16 @@ class BrokerSession:
         self._control = broker.access
         self._control.listeners[self._guard.reconcile] = None
 
-    def connect(self, slow_down: Callable[[int], None], *, slows_reads: bool = False) -> None:
+    def connect(
+        self, slow_down: Callable[[int], None], abort: Callable[[], None], *, slows_reads: bool = False
+    ) -> None:
         """Count the session as a connection, or close it and raise LimitReached.
 
         `slow_down` gets the milliseconds for which to take no requests, because the client has exceeded a publish
-        quota or, with `slows_reads`, a consume quota.
+        quota or, with `slows_reads`, a consume quota. `abort` drops the connection, for an injected fault.
         """
         try:
-            self.meter.connect(slow_down, slows_reads)
+            self.meter.connect(slow_down, abort, slows_reads)
         except LimitReached:
             self.close()
             raise

@@ -67,10 +67,10 @@ class ClusterOverview(BrokerService):
         context.peers.serve(CHANNEL, self._serve)
 
     @spawned("overview")
-    async def get(self) -> Overview:
-        """Return the overview, which is cached for CACHE_MS or longer."""
+    async def get(self, is_fresh: bool = False) -> Overview:
+        """Return the overview, which is cached for CACHE_MS or longer unless `is_fresh`."""
         async with self._lock:
-            if self._cached is None or self.clock.monotonic_ns() >= self._expires_ns:
+            if is_fresh or self._cached is None or self.clock.monotonic_ns() >= self._expires_ns:
                 began_ns = self.clock.monotonic_ns()
                 self._cached, self.collected_ns = await self._collect(), began_ns
                 partitions = sum(each.partitions for each in self._cached.destinations)

@@ -170,6 +170,12 @@ class ReceiveHandler:
             self._abort(owner, _ended_error())
         request.promise.resolve(None)
 
+    def postpone(self, duration_ms: int) -> None:
+        while (first := self._parked.first_deadline()) is not None:
+            self._unpark(first[1])
+        for waiting in self._waiting.values():
+            waiting.deadline_ms += duration_ms
+
     def offer_credit(self) -> None:
         """Give credit to the requests that have no records yet. Call this before assigning records."""
         for owner, waiting in list(self._waiting.items()):

@@ -42,3 +42,8 @@ def parse_pinned(name: str) -> PinnedName | None:
     """Parse `name@cluster_id:topic_id`, or return None for an ordinary topic name."""
     match = _PINNED.fullmatch(name) if "@" in name else None
     return PinnedName(match[1], match[2], int(match[3])) if match else None
+
+
+def unpinned(name: str) -> str:
+    pinned = parse_pinned(name)
+    return name if pinned is None else pinned.name

@@ -13,7 +13,7 @@ import redis
 from confluent_kafka.admin import AdminClient, NewTopic
 
 import plait
-from plait.pytest_plugin import PlaitBroker, _clean_up
+from plait.pytest_plugin import PlaitBroker
 from tests.integration.sdk.pytest_plugin_helpers import (
     CRASH,
     environment,
@@ -26,7 +26,7 @@ from tests.sampling import sampled
 @pytest.fixture(scope="module", autouse=True)
 def without_leftovers(plait_broker_process):
     """Delete what other modules created outside their tests' namespaces."""
-    _clean_up(plait_broker_process.address, "")
+    plait_broker_process.call("POST", "testing", "reset")
 
 
 def test_each_test_gets_an_empty_namespace(plait_broker: PlaitBroker) -> None:

@@ -1,0 +1,161 @@
+"""The routes of `plait serve --testing`. docs/guides/testing.md describes them."""
+
+from __future__ import annotations
+
+import base64
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from typing import Annotated
+
+from msgspec import Meta
+
+from gateways.common.listener import Listener
+from gateways.http.api.call import Call, Json, Params
+from gateways.http.api.message_fields import split_fields
+from node.broker.overview.results import Destination, Subscription
+from node.testing.controls import Controls
+from node.testing.faults import Fault
+from plait.wire.batch import Record
+from plait.wire.errors import PermissionDenied, TimedOut
+from plait.wire.headers import dead_letters
+
+DEAD_LETTERS_LISTED = 5
+Handler = Callable[..., Awaitable[object]]
+Milliseconds = Annotated[int, Meta(ge=0, le=1 << 53)]
+
+
+class Advance(Params, frozen=True):
+    ms: Milliseconds
+
+
+class Drain(Params, frozen=True):
+    timeout_ms: Milliseconds = 10_000
+    ignore_delayed: bool = False
+
+
+class Reset(Params, frozen=True):
+    namespaces: list[str] | None = None
+
+
+class Isolate(Params, frozen=True):
+    isolated: bool = True
+
+
+class TestingApi:
+    def __init__(self, controls: Controls, listeners: list[Listener]) -> None:
+        self._controls = controls
+        self._listeners = listeners
+
+    def routes(self) -> dict[str, dict[str, Handler]]:
+        routes: dict[str, dict[str, Handler]] = {
+            "status": {"GET": self._status},
+            "time": {"POST": self._advance_time},
+            "faults": {"POST": self._inject, "DELETE": self._clear_faults},
+            "disconnect": {"POST": self._disconnect},
+            "restart": {"POST": self._restart},
+            "isolate": {"POST": self._isolate},
+            "published/*": {"GET": self._published},
+            "drain/*": {"POST": self._drain},
+            "reset": {"POST": self._reset},
+        }
+        return {
+            f"testing/{path}": {
+                method: partial(_as_administrator, handler) for method, handler in handlers.items()
+            }
+            for path, handlers in routes.items()
+        }
+
+    async def _advance_time(self, call: Call) -> Json:
+        await self._controls.advance_time(call.body(Advance).ms)
+        return {"now_ms": call.env.clock.wall_ms()}
+
+    async def _inject(self, call: Call) -> Json:
+        fault = call.body(Fault)
+        fault.namespace, fault.injected = call.broker.names.name, 0
+        self._controls.faults.active.append(fault)
+        return {}
+
+    async def _clear_faults(self, call: Call) -> Json:
+        self._controls.faults.clear()
+        return {}
+
+    async def _disconnect(self, call: Call) -> Json:
+        return {"dropped": sum(each.abort_connections() for each in self._listeners)}
+
+    async def _restart(self, call: Call) -> Json:
+        self._controls.restart()
+        return {}
+
+    async def _isolate(self, call: Call) -> Json:
+        await self._controls.peer_network.set_isolated(call.body(Isolate).isolated)
+        return {}
+
+    async def _published(self, call: Call, name: str) -> Json:
+        key = self._controls.find(call.broker.names.name, name)
+        messages = [{"partition": number} | _message(record) for number, record in self._controls.published(key)]
+        return {"messages": messages, "forgotten": self._controls.journal.forgotten.get(key, 0)}
+
+    async def _drain(self, call: Call, name: str) -> Json:
+        body, namespace = call.body(Drain), call.broker.names.name
+        if left := await self._controls.wait_until_drained(namespace, name, body.timeout_ms, body.ignore_delayed):
+            raise TimedOut(f"{name} was not drained within {body.timeout_ms / 1_000:g} s: {left}")
+        return {}
+
+    async def _reset(self, call: Call) -> Json:
+        await self._controls.reset(call.body(Reset).namespaces)
+        return {}
+
+    async def _status(self, call: Call) -> Json:
+        controls, rows = self._controls, []
+        for each in await controls.destinations():
+            name = each.name.removeprefix(call.broker.names.prefix)
+            readers: Sequence[Destination | Subscription] = each.subscriptions or [each]
+            for reader in readers:
+                subscription = "" if reader is each else reader.name
+                unacked = await controls.unacked(each.name, subscription, each.partitions) if reader.leased else []
+                row = {"name": name, "subscription": subscription.removeprefix(call.broker.names.prefix)}
+                figures = {
+                    field: getattr(reader, field) for field in ("backlog", "leased", "delayed", "consumers")
+                }
+                rows.append(row | figures | {"unacked": [*map(_message, unacked)]})
+        return {
+            "now_ms": call.env.clock.wall_ms(),
+            "advanced_ms": controls.clock.offset_ms,
+            "faults": controls.faults.active,
+            "backlogs": rows,
+            "dead_letters": self._dead_letters(call.broker.names.prefix),
+        }
+
+    def _dead_letters(self, prefix: str) -> list[Json]:
+        found: list[Json] = []
+        for key in sorted({batch.key for batch in self._controls.journal.batches.values()}):
+            dead = [each for _, each in self._controls.published(key) if dead_letters.REASON in dict(each.headers)]
+            if dead:
+                latest = [*map(_message, dead[-DEAD_LETTERS_LISTED:])]
+                found.append({"name": key.removeprefix(prefix), "count": len(dead), "latest": latest})
+        return found
+
+
+async def _as_administrator(handler: Handler, call: Call, *arguments: str) -> object:
+    if not call.broker.topology.is_administrator:
+        raise PermissionDenied("only administrators may use the test controls")
+    return await handler(call, *arguments)
+
+
+def _message(record: Record) -> Json:
+    headers, properties = split_fields(record.headers)
+    return {
+        "offset": record.offset,
+        "timestamp_ms": record.timestamp_ms,
+        "key": _text(record.key),
+        "body": _text(record.value),
+        "headers": {name: _text(value) for name, value in headers},
+        "properties": {name: _text(value) for name, value in properties},
+    }
+
+
+def _text(data: bytes | None) -> str | Json | None:
+    try:
+        return None if data is None else data.decode()
+    except UnicodeDecodeError:
+        return {"base64": base64.b64encode(data or b"").decode()}

@@ -1,0 +1,91 @@
+"""Creates the definitions of a test broker, and deletes what tests have added."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from contextlib import suppress
+from typing import Any
+
+from msgspec import Struct
+
+from node.broker.exchanges.admin import BindingInfo, ExchangeInfo
+from node.broker.facade import Broker
+from node.broker.namespace import Namespace
+from node.redis_strings.operations import Operation
+from plait.wire.errors import InUse, NotFound, PlaitError
+
+STRINGS_PER_STEP = 500
+
+
+class Binding(Struct, forbid_unknown_fields=True):
+    queue: str
+    routing_key: str = ""
+    arguments: dict[str, Any] = {}
+
+
+class Exchange(Struct, forbid_unknown_fields=True):
+    type: str = "direct"
+    bindings: list[Binding] = []
+
+
+class Definitions(Struct, forbid_unknown_fields=True):
+    """Queues and topics have their settings, by name."""
+
+    queues: dict[str, dict[str, Any]] = {}
+    topics: dict[str, dict[str, Any]] = {}
+    exchanges: dict[str, Exchange] = {}
+
+
+async def create(broker: Broker, definitions: Definitions) -> None:
+    """Raises PlaitError, which names the definition."""
+    what = ""
+    try:
+        for kind, table in (("queue", definitions.queues), ("topic", definitions.topics)):
+            for name, settings in table.items():
+                what = f"{kind} {name!r}"
+                await broker.admin.create(kind, name, settings).wait()
+        for name, exchange in definitions.exchanges.items():
+            what = f"exchange {name!r}"
+            await broker.exchanges.declare("", ExchangeInfo(name, exchange.type)).wait()
+            for each in exchange.bindings:
+                binding = BindingInfo(name, each.queue, "queue", each.routing_key, each.arguments)
+                await broker.exchanges.bind("", binding, "").wait()
+    except PlaitError as error:
+        raise type(error)(f"{what} of --testing-definitions was not created: {error.message}") from None
+
+
+async def delete(broker: Broker, namespaces: Collection[str] | None) -> None:
+    """Empty and delete some namespaces, or all. Users and cluster settings stay."""
+    catalogue = broker.access.catalogue
+    tables = catalogue.definitions
+    everything = {"", *(host.namespace for host in tables.hosts.all())}
+    for namespace in sorted(everything if namespaces is None else namespaces, reverse=True):
+        names = Namespace(namespace, broker.access.is_registered, False)
+        topics = [each for each in catalogue.topics() if not each.internal and names.has(each.name)]
+        for deleting in [broker.admin.delete(each.name, each.topic_id) for each in topics]:
+            with suppress(NotFound):  # the queue of a closed connection may have deleted itself
+                await deleting.wait()
+        if not namespace:
+            await _empty_default_namespace(broker)
+        elif broker.access.is_registered(namespace):
+            with suppress(InUse, NotFound):  # a client of the test is still running
+                await broker.permissions.delete_namespace(namespace).wait()
+
+
+async def _empty_default_namespace(broker: Broker) -> None:
+    tables = broker.access.catalogue.definitions
+    for exchange in await broker.exchanges.names("").wait():
+        if exchange.name and not exchange.name.startswith("amq."):  # which are built in
+            with suppress(NotFound):
+                await broker.exchanges.delete("", exchange.name, False).wait()
+    for policy in tables.policies.all(tables.hosts.name_of("")):
+        await broker.policies.delete("", policy.name, policy.operator).wait()
+    for holder, limits in list(tables.quotas.limits.items()):
+        await broker.quotas.change(holder.kind, holder.name, dict.fromkeys(limits)).wait()
+    for group in tables.group_configs.names():
+        await broker.share_groups.configure(group, dict.fromkeys(tables.group_configs.of(group).overrides)).wait()
+    cursor = None
+    while cursor != 0:
+        cursor, names = await broker.strings.scan(cursor or 0, STRINGS_PER_STEP)
+        if names:
+            await broker.strings.run([Operation("delete", names)])

@@ -1,0 +1,150 @@
+"""The operations behind the HTTP routes of `plait serve --testing`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+import trio
+from msgspec import Struct, field
+
+from cluster.catalogue.topics import Topic
+from node.broker.overview.results import Destination
+from node.node import Node
+from node.partition.browse.cursor import PeekQuery
+from node.testing import clock, contents
+from node.testing.duplicates import Duplicates
+from node.testing.faults import Fault, Faults
+from node.testing.faulty_meter import FaultyMeter
+from node.testing.isolation import IsolatingNetwork
+from node.testing.journal import Journal
+from plait.wire.batch import Record
+from plait.wire.errors import NotFound, PlaitError
+from replication.machine.interface import Entry
+from replication.runtime.environment import NS_PER_MS, Environment
+
+POLL_MS = 20
+"""Also how long a queue must stay drained, so that a publish without a confirmation can arrive."""
+UNACKED_LISTED = 5
+
+
+class Kept(Struct):
+    """What lasts through a restart that a test asks for."""
+
+    offset_ms: int = 0
+    faults: list[Fault] = []
+    journal: Journal = field(default_factory=Journal)
+
+
+class Controls:
+    """Implements `Tap`. The node must get `clock` and `peer_network`. Call `start` before clients can connect."""
+
+    node: Node
+    peer_network: IsolatingNetwork
+
+    def __init__(
+        self,
+        environment: Environment,
+        definitions: contents.Definitions,
+        kept: Kept,
+        restart: Callable[[Kept], None],
+    ) -> None:
+        """`restart` replaces the process, shortly after it has returned."""
+        self.clock = clock.MovableClock(environment.clock, kept.offset_ms)
+        self.faults = Faults(kept.faults)
+        self.journal = kept.journal
+        self._definitions = definitions
+        self._restart = restart
+        self._duplicates = Duplicates(self.faults)
+        self._moving_time = trio.Lock()
+
+    async def start(self, node: Node, is_restart: bool) -> None:
+        self.node = node
+        node.broker.new_meter = partial(FaultyMeter, self.faults)
+        self._duplicates.install(node.broker)
+        if not is_restart:
+            await contents.create(node.broker, self._definitions)
+
+    def on_applied(self, topic: Topic, partition: int, entry: Entry) -> None:
+        self.journal.add(topic, partition, entry)
+
+    def split_ack(self, key: str, group: int, command: list[Any]) -> tuple[list[Any], list[Any]] | None:
+        return self._duplicates.split_ack(key, group, command)
+
+    async def advance_time(self, duration_ms: int) -> None:
+        async with self._moving_time:
+            await clock.advance(self.node, self.clock, duration_ms)
+
+    async def reset(self, namespaces: Collection[str] | None) -> None:
+        self.faults.clear()
+        self._duplicates.clear()
+        await contents.delete(self.node.broker, namespaces)
+        async with self._moving_time:
+            await clock.rewind(self.node, self.clock)
+        self.journal.clear()
+        if namespaces is None or "" in namespaces:
+            await contents.create(self.node.broker, self._definitions)
+
+    def restart(self) -> None:
+        self._restart(Kept(self.clock.offset_ms, self.faults.active, self.journal))
+
+    def find(self, namespace: str, name: str) -> str:
+        """Return the key of a name in the namespace, or else in the default one. Raises NotFound."""
+        for key in (f"{namespace}.{name}" if namespace else name, name):
+            if self.node.metadata.catalogue.topic(key) is not None or self.journal.has(key):
+                return key
+        raise NotFound(f"there is no queue or topic {name!r:.300}")
+
+    def published(self, key: str) -> list[tuple[int, Record]]:
+        """Return (partition, record) in the order of storing, without open and aborted transactions."""
+        hidden = {each.group.group: each.state.transactions for each in self.node.replicas.all_partitions()}
+
+        def is_visible(group: int, offset: int) -> bool:
+            transactions = hidden.get(group)
+            return transactions is None or not (offset in transactions.aborted or offset in transactions.held)
+
+        return list(self.journal.records(key, is_visible))
+
+    async def destinations(self) -> list[Destination]:
+        return (await self.node.broker.overview.get(is_fresh=True).wait()).destinations
+
+    async def unacked(self, key: str, subscription: str, partitions: int) -> list[Record]:
+        """Return the first leased messages of a queue or shared subscription."""
+        found: list[Record] = []
+        query = PeekQuery(subscription, "offset", 0, 0, UNACKED_LISTED, "leased", "", None, 0, (1 << 63) - 1)
+        for number in range(partitions):
+            with suppress(PlaitError):
+                page = await self.node.broker.reader.peek(key, number, query).wait()
+                found += [Record(m.offset, m.timestamp_ms, m.key, m.value, m.headers) for m in page.messages]
+        return found[:UNACKED_LISTED]
+
+    async def wait_until_drained(self, namespace: str, name: str, timeout_ms: int, ignores_delayed: bool) -> str:
+        """Return "", or after the timeout what is left."""
+        until_ns, drained_at = self.clock.monotonic_ns() + timeout_ms * NS_PER_MS, None
+        while True:
+            found = {each.name: each for each in await self.destinations()}
+            destination = found.get(f"{namespace}.{name}") or found.get(name)
+            left = _left(destination, ignores_delayed) if destination else "it does not exist"
+            counts = None if left or destination is None else (destination.published, destination.consumed)
+            if (counts is not None and counts == drained_at) or self.clock.monotonic_ns() >= until_ns:
+                return left
+            drained_at = counts
+            await self.clock.sleep_ms(POLL_MS)
+
+
+def _left(destination: Destination, ignores_delayed: bool) -> str:
+    if destination.backlog is None or destination.unavailable_partitions:
+        return "a partition has no leader"
+    if destination.kind == "topic" and destination.records and not destination.subscriptions:
+        return "it has messages, but no consumer group or subscription"
+    left = []
+    for each in destination.subscriptions if destination.kind == "topic" else [destination]:
+        backlog = (each.backlog or 0) - ((each.delayed or 0) if ignores_delayed else 0)
+        if backlog or each.dead_letters:
+            figures = f"backlog {each.backlog}, unacked {each.leased or 0}, delayed {each.delayed or 0}"
+            waiting = f", dead letters on their way {each.dead_letters}" if each.dead_letters else ""
+            reader = "" if each is destination else f"{each.name} has "
+            left.append(f"{reader}{figures}{waiting}, consumers {each.consumers or 0}")
+    return "; ".join(left)

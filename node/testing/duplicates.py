@@ -1,0 +1,160 @@
+"""The duplicate fault: delivers a message again after its consumer has acknowledged it, but only once.
+
+A lease is requeued instead. A consumer that stores its position is moved back by one message, as after a lost
+commit. Transactions are left alone, since they promise no duplicates.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any
+
+from msgspec.structs import replace
+
+from cluster.consumer_groups.kafka.consumer_protocol import Heartbeat, MemberStatus
+from node.broker.facade import Broker
+from node.broker.kafka.classic_groups import Caller
+from node.broker.redis.stream_groups import OnRead, StreamGroupHandle
+from node.coordinator.kafka.group_offsets import GroupOffset
+from node.state.commands import leases
+from node.testing.faults import Faults
+from plait.wire.native.pinning import unpinned
+from replication.runtime.promise import Promise, all_of
+
+Commit = Callable[..., Promise[None]]
+
+
+class Duplicates:
+    def __init__(self, faults: Faults) -> None:
+        self._faults = faults
+        self._requeued: set[tuple[int, str, int]] = set()  # (Raft group, subscription, offset)
+        self._repeated: dict[tuple[Any, ...], int] = {}  # up to which position a reader has had its duplicates
+        self._lost_commits: dict[tuple[str, str], dict[tuple[int, int], int]] = {}  # by (Kafka group, member)
+
+    def clear(self) -> None:
+        for table in (self._requeued, self._repeated, self._lost_commits):
+            table.clear()
+
+    def split_ack(self, key: str, group: int, command: list[Any]) -> tuple[list[Any], list[Any]] | None:
+        """Return what is left of an ack, and the command that requeues its other records, if there are any."""
+        if command[0] not in (leases.ack.number, leases.ack_delivered.number) or not self._faults.has("duplicate"):
+            return None
+        kind, subscription, items = command
+        acked, requeued = [], []
+        for lease_id, first, last in items:
+            for offset in range(first, last + 1):
+                if (group, subscription, offset) not in self._requeued and self._faults.strike("duplicate", key):
+                    self._requeued.add((group, subscription, offset))
+                    requeued.append([lease_id, offset, offset])
+                else:
+                    acked.append([lease_id, offset, offset])
+        return ([kind, subscription, acked], leases.release(subscription, requeued)) if requeued else None
+
+    def install(self, broker: Broker) -> None:
+        """Wrap the operations with which consumers store their positions."""
+        self._broker = broker
+        wrappers: list[tuple[object, str, Callable[..., Any]]] = [
+            (broker.offsets, "commit", self._commit_stream),
+            (broker.groups, "commit", self._commit_group),
+            (broker.kafka_groups, "commit", self._commit_kafka),
+            (broker.kafka_groups, "heartbeat", self._heartbeat),
+            (broker.classic_groups, "heartbeat", self._classic_heartbeat),
+            (broker.stream_groups, "open", self._open_redis_group),
+        ]
+        for service, name, wrapper in wrappers:
+            setattr(service, name, partial(wrapper, getattr(service, name)))
+
+    def _strike(self, key: str, reader: tuple[Any, ...], position: int) -> bool:
+        if position <= self._repeated.get((key, *reader), 0) or not self._faults.strike("duplicate", key):
+            return False
+        self._repeated[(key, *reader)] = position
+        return True
+
+    # The SDK's readers follow a seek.
+
+    def _commit_stream(
+        self, commit: Commit, subscription: str, key: str, positions: Sequence[tuple[int, int]], *rest: int
+    ) -> Promise[None]:
+        return self._commit_or_seek(partial(commit, subscription, key), subscription, key, positions, *rest)
+
+    def _commit_group(
+        self, commit: Commit, group: str, member: str, generation: int, key: str, *rest: Any
+    ) -> Promise[None]:
+        return self._commit_or_seek(partial(commit, group, member, generation, key), group, key, *rest)
+
+    def _commit_or_seek(
+        self, commit: Commit, name: str, key: str, positions: Sequence[tuple[int, int]], *rest: int
+    ) -> Promise[None]:
+        key = unpinned(key)
+        back = {number: at - 1 for number, at in positions if self._strike(key, (name, number), at)}
+        committed = commit([(number, back.get(number, at)) for number, at in positions], *rest)
+        seek = partial(self._broker.subscriptions.seek, key, name, False)
+        return committed.and_then(
+            lambda _: all_of([seek(number, at, None) for number, at in back.items()]).map(lambda _: None)
+        )
+
+    # A Kafka consumer reads its group's offsets only when it gets a partition.
+
+    def _commit_kafka(
+        self, commit: Commit, group: str, member: str, generation: int, instance: Any, offsets: list[GroupOffset]
+    ) -> Promise[None]:
+        lost, stored = self._lost_commits.get((group, member), {}), []
+        for each in offsets:
+            topic, place = (
+                self._broker.access.catalogue.topic_by_id(each.topic_id),
+                (each.topic_id, each.partition),
+            )
+            if topic is not None and place in lost:  # it will get these again too
+                self._repeated[topic.name, group, place] = each.offset
+            elif topic is not None and member and self._strike(topic.name, (group, place), each.offset):
+                lost[place] = each.offset - 1
+                self._lost_commits[group, member] = lost
+            stored.append(replace(each, offset=min(each.offset, lost.get(place, each.offset))))
+        return commit(group, member, generation, instance, stored)
+
+    def _classic_heartbeat(self, heartbeat: Commit, group: str, caller: Caller) -> Promise[None]:
+        if (group, caller.member_id) not in self._lost_commits:
+            return heartbeat(group, caller)
+        removed = self._broker.classic_groups.leave(group, [(caller.member_id, caller.instance_id)])
+        removed.then(partial(self._forget_member, group, caller.member_id))
+        return removed.and_then(lambda _: heartbeat(group, caller))
+
+    def _heartbeat(
+        self, heartbeat: Callable[..., Promise[MemberStatus]], request: Heartbeat, match: Any
+    ) -> Promise[MemberStatus]:
+        if (request.group, request.member) not in self._lost_commits:
+            return heartbeat(request, match)
+        removed = heartbeat(replace(request, epoch=-1), match)
+        removed.then(partial(self._forget_member, request.group, request.member))
+        return removed if request.epoch < 0 else removed.and_then(lambda _: heartbeat(request, match))
+
+    def _forget_member(self, group: str, member: str, _: object) -> None:
+        self._lost_commits.pop((group, member), None)
+
+    # Redis
+
+    def _open_redis_group(
+        self,
+        open_group: Callable[..., StreamGroupHandle],
+        stream: Callable[[], str],
+        group: bytes,
+        on_read: OnRead,
+    ) -> StreamGroupHandle:
+        handle = open_group(stream, group, on_read)
+        if self._faults.has("duplicate"):
+            setattr(handle, "ack", partial(self._ack_redis, handle.ack, handle, stream, group))  # noqa: B010
+        return handle
+
+    async def _ack_redis(
+        self, ack: Any, handle: StreamGroupHandle, stream: Callable[[], str], group: bytes, ids: Sequence[int]
+    ) -> Any:
+        """Move the group back first, so that it never looks drained."""
+        key = unpinned(stream())
+        groups = (await self._broker.stream_groups.describe(key)).groups
+        last_id = next((each.last_id for each in groups if each.name == group), 0)
+        first = next((each for each in sorted(ids) if each <= last_id and self._strike(key, (group,), each)), None)
+        if first is not None:
+            self._repeated[key, group] = last_id
+            await handle.set_id(first - 1, None)
+        return await ack(ids)

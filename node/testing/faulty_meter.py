@@ -1,0 +1,103 @@
+"""Injects faults into publishes and deliveries at the session's meter, which every protocol passes."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence, Sized
+from functools import partial
+from typing import TypeVar
+
+from node.broker.access.guard import Guard
+from node.broker.access.meter import Meter
+from node.broker.consume.attachment import Attachment
+from node.broker.facade import Broker
+from node.testing.faults import Faults
+from plait.wire.errors import LimitReached, OutcomeUnknown, Unavailable
+from plait.wire.native.pinning import unpinned
+from plait.wire.quotas import NAMESPACE, STORED_BYTES, quota_reason
+from replication.runtime.promise import Promise, rejected, spawn
+
+T = TypeVar("T")
+CLOSE_MS = 50
+"""Time for a dropped connection to close, so that its client gets no response."""
+
+
+class FaultyMeter(Meter):
+    """An HTTP request has no connection to drop. It gets the error that leaves its client in the same doubt."""
+
+    def __init__(self, faults: Faults, broker: Broker, guard: Guard) -> None:
+        super().__init__(broker, guard)
+        self.limits = _Either(faults, self.limits)
+        self._faults = faults
+        self._is_dropped = False
+        """Later publishes of a dropped connection must not overtake the one that failed."""
+
+    def admit(self, key: str, size_bytes: int) -> None:
+        """The entry is stored in this turn, and its reply comes too late for a dropped connection."""
+        super().admit(key, size_bytes)
+        self._throttle([key])
+        if self._is_dropped or self._faults.strike("disconnect", key):
+            self._drop()
+            raise _DISCONNECTED()
+        if self._faults.strike("lose_confirmation", key):
+            self._drop()
+
+    def count_consumed(self, key: str, size_bytes: int) -> bool:
+        if size_bytes and self._slows_reads and self._faults.strike("disconnect", key):  # Kafka and Redis
+            self._drop()
+        return super().count_consumed(key, size_bytes)
+
+    def count_delivered(self, key: str, size_bytes: int, attachment: Attachment | None) -> None:
+        if size_bytes and self._faults.strike("disconnect", key):
+            self._drop()
+        super().count_delivered(key, size_bytes, attachment)
+
+    def _refusal(self, key: str) -> LimitReached | None:
+        if self._faults.strike("refuse", key):  # as for a full quota, which each protocol reports as permanent
+            cause = f"an injected fault refused the publish; nothing was stored in {key}"
+            return LimitReached(cause, reason=quota_reason(NAMESPACE, STORED_BYTES))
+        return super()._refusal(key)
+
+    def _pace(self, keys: Sequence[str], size_bytes: int, store: Callable[[], Promise[T]]) -> Promise[T]:
+        keys, paced = [unpinned(key) for key in keys], partial(super()._pace, keys, size_bytes, store)
+        if self._is_dropped or self._faults.strike("disconnect", *keys):
+            self._drop()
+            return rejected(_DISCONNECTED())
+        if self._faults.strike("lose_confirmation", *keys):
+            return spawn(self._broker.tasks, "fault", self._lose(paced()))
+        if wait_ms := self._throttle(keys):
+            return spawn(self._broker.tasks, "fault", self._clock.sleep_ms(wait_ms)).and_then(lambda _: paced())
+        return paced()
+
+    async def _lose(self, stored: Promise[T]) -> T:
+        await stored.wait()
+        self._drop()
+        await self._clock.sleep_ms(CLOSE_MS)
+        raise OutcomeUnknown("an injected fault lost the confirmation; the publish may or may not be stored")
+
+    def _throttle(self, keys: Sequence[str]) -> int:
+        """Pause the connection. Without one, return how long the request must wait."""
+        fault = self._faults.strike("throttle", *keys)
+        if fault is not None and self._slow_down is None:
+            return fault.delay_ms
+        if fault is not None and self._slow_down is not None:
+            self._slow_down(fault.delay_ms)
+        return 0
+
+    def _drop(self) -> None:
+        if self._abort is not None:
+            self._is_dropped = True
+            self._abort()
+
+
+_DISCONNECTED = partial(Unavailable, "an injected fault dropped the connection; nothing was stored")
+
+
+class _Either:
+    """Is not empty while there are faults or quotas, so that callers use the meter."""
+
+    def __init__(self, faults: Faults, limits: Sized) -> None:
+        self._faults = faults
+        self._limits = limits
+
+    def __len__(self) -> int:
+        return len(self._faults.active) + len(self._limits)

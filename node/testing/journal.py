@@ -1,0 +1,55 @@
+"""Remembers what was published, including messages that have since left their queue."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+
+from msgspec import Struct, field
+
+from cluster.catalogue.topics import Topic
+from node.records.entries import KIND_BATCH, batch_of
+from plait.wire.batch import Record, iterate
+from replication.machine.interface import Entry
+
+BYTES_MAX = 256 << 20
+"""Beyond this, the oldest batches are forgotten."""
+BATCH_OVERHEAD_BYTES = 300
+
+
+class Batch(Struct, array_like=True):
+    key: str
+    partition: int
+    count: int
+    data: bytes
+
+
+class Journal(Struct):
+    batches: dict[tuple[int, int], Batch] = field(default_factory=dict)
+    """By (Raft group, first offset), oldest first. A restart applies some entries again."""
+    forgotten: dict[str, int] = field(default_factory=dict)
+    size_bytes: int = 0
+
+    def add(self, topic: Topic, partition: int, entry: Entry) -> None:
+        place = topic.groups[partition], entry.base_offset
+        if entry.kind != KIND_BATCH or topic.internal or place in self.batches:
+            return
+        self.batches[place] = batch = Batch(
+            topic.name, partition, entry.record_count, bytes(batch_of(entry.payload))
+        )
+        self.size_bytes += len(batch.data) + BATCH_OVERHEAD_BYTES
+        while self.size_bytes > BYTES_MAX:
+            oldest = self.batches.pop(next(iter(self.batches)))
+            self.size_bytes -= len(oldest.data) + BATCH_OVERHEAD_BYTES
+            self.forgotten[oldest.key] = self.forgotten.get(oldest.key, 0) + oldest.count
+
+    def records(self, key: str, is_visible: Callable[[int, int], bool]) -> Iterator[tuple[int, Record]]:
+        """Yield (partition, record). `is_visible` gets the Raft group and first offset of each batch."""
+        for place, batch in list(self.batches.items()):
+            if batch.key == key and is_visible(*place):
+                yield from ((batch.partition, record) for record in iterate(batch.data))
+
+    def has(self, key: str) -> bool:
+        return any(batch.key == key for batch in self.batches.values())
+
+    def clear(self) -> None:
+        self.batches, self.forgotten, self.size_bytes = {}, {}, 0

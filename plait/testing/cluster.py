@@ -1,0 +1,127 @@
+"""The value of the `plait_cluster` fixture."""
+
+from __future__ import annotations
+
+import random
+import socket
+import time
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from plait.testing.broker import wait_until_drained
+from plait.testing.process import LISTENERS, POLL_S, BrokerProcess
+
+if TYPE_CHECKING:
+    import plait
+    import plait.blocking
+
+NODES = 3
+PORTS = range(10_000, 32_000)
+"""Below the ports of outgoing connections, so that none takes a port of a node that is down."""
+
+
+class ClusterNode:
+    """One node. Its addresses stay the same when it restarts."""
+
+    def __init__(self, cluster: PlaitCluster, process: BrokerProcess) -> None:
+        self._cluster = cluster
+        self.address = process.address
+        self.amqp_url = f"amqp://guest:guest@{process.amqp_address}/%2F"
+        self.kafka_address = process.kafka_address
+        self.sqs_url = f"http://{process.sqs_address}"
+        self.redis_url = f"redis://{process.redis_address}"
+        self.process = process
+        self.is_isolated = False
+
+    def kill(self) -> None:
+        """End the process with SIGKILL."""
+        self.process.kill()
+        self.is_isolated = False
+
+    def restart(self) -> None:
+        """Kill the node if it runs, and start it. Wait until it serves clients, if it can have a majority."""
+        self.kill()
+        self.process.start()
+        if 2 * len(self._cluster.reachable()) > NODES:
+            self.process.wait_until_ready()
+
+    def isolate(self) -> None:
+        """Cut the node off from the others. Clients can still reach it."""
+        self._set_isolated(True)
+
+    def reconnect(self) -> None:
+        self._set_isolated(False)
+
+    def _set_isolated(self, is_isolated: bool) -> None:
+        self.process.call("POST", "testing", "isolate", isolated=is_isolated)
+        self.is_isolated = is_isolated
+
+
+class PlaitCluster:
+    """Three nodes that only this test uses. Its clients use the default namespace."""
+
+    def __init__(self, folder: Path, timeout_s: float) -> None:
+        free = _free_addresses()
+        peers = [next(free) for _ in range(NODES)]
+        self.nodes: list[ClusterNode] = []
+        for number, peer in enumerate(peers, 1):
+            addresses = {name: next(free) for name in LISTENERS} | {"peer": peer}
+            process = BrokerProcess(
+                folder / f"node-{number}", timeout_s, addresses, f"--initial={','.join(peers)}"
+            )
+            self.nodes.append(ClusterNode(self, process))
+        self.address = ",".join(each.address for each in self.nodes)
+        self.kafka_address = ",".join(each.kafka_address for each in self.nodes)
+        self._timeout_s = timeout_s
+
+    def connect(self, **options: Any) -> plait.connect:
+        """Connect for use with `async with`. Takes the options of `plait.connect`."""
+        import plait
+
+        return plait.connect(self.address, **options)
+
+    def connect_blocking(self, **options: Any) -> plait.blocking.connect:
+        import plait.blocking
+
+        return plait.blocking.connect(self.address, **options)
+
+    def reachable(self) -> list[ClusterNode]:
+        """Return the nodes that are neither killed nor isolated."""
+        return [each for each in self.nodes if each.process.is_running and not each.is_isolated]
+
+    def leader(self, name: str, partition: int = 0) -> ClusterNode:
+        """Return the leader of a queue's or topic's partition, after any election. Raises NotFound or TimedOut."""
+        import plait.blocking
+
+        deadline_s = time.monotonic() + self._timeout_s
+        with plait.blocking.connect(self._asked().address) as client:
+            while time.monotonic() < deadline_s:
+                with suppress(plait.Unavailable):
+                    partitions = client.describe(name).details["partitions_detail"]
+                    if not 0 <= partition < len(partitions):
+                        raise plait.NotFound(f"{name} has no partition {partition}")
+                    leader: int | None = partitions[partition].get("leader")
+                    if leader and self.nodes[leader - 1] in self.reachable():
+                        return self.nodes[leader - 1]
+                time.sleep(POLL_S)
+        raise plait.TimedOut(f"partition {partition} of {name} got no leader within {self._timeout_s:g} s")
+
+    def wait_until_drained(self, name: str, timeout_s: float = 30, *, ignore_delayed: bool = False) -> None:
+        """Wait until every message is acknowledged or dead-lettered, or fail the test with what is left."""
+        __tracebackhide__ = True
+        wait_until_drained(self._asked(), "", name, timeout_s, ignore_delayed)
+
+    def _asked(self) -> BrokerProcess:
+        if 2 * len(nodes := self.reachable()) < NODES:
+            raise RuntimeError("the cluster has no majority; restart or reconnect a node first")
+        nodes[0].process.wait_until_ready()
+        return nodes[0].process
+
+
+def _free_addresses() -> Iterator[str]:
+    for port in random.SystemRandom().sample(PORTS, len(PORTS)):  # tests may have seeded `random`
+        with suppress(OSError):
+            socket.create_server(("127.0.0.1", port)).close()
+            yield f"127.0.0.1:{port}"

@@ -1,0 +1,39 @@
+"""The report of a failed test, and the plugin's options."""
+
+import re
+
+from tests.integration.sdk.pytest_plugin_helpers import run_pytest
+
+FAILING = """
+import os
+import plait.blocking
+import pytest
+
+@pytest.mark.plait_faults(disconnect=0)
+def test_fails(plait_broker):
+    assert "PLAIT_USER" not in os.environ
+    with plait.blocking.connect() as client:
+        client.queue("failed")
+        queue = client.queue("orders", dead_letter="failed")
+        queue.publish_many(["bad", "slow\\x1b[2J", "waiting"])
+        queue.receive(max_messages=1)[0].reject(error="no such customer")
+        queue.receive(max_messages=1)
+    plait_broker.advance_time(1)  # also waits for the dead letter
+    plait_broker.wait_until_drained("orders", 0)
+"""
+
+
+def test_it_lists_backlogs_unacked_messages_dead_letters_and_the_seed(tmp_path):
+    (tmp_path / "test_it.py").write_text(FAILING)
+    output = run_pytest(tmp_path, PLAIT_USER="developer").stdout
+    assert "orders was not drained within 0 s: backlog 2, unacked 1" in output
+    assert re.search(r"repeat these faults with --plait-seed=\d+", output)
+    assert "'orders': backlog 2, unacked 1, delayed 0" in output
+    assert r"unacked, offset 1: 'slow\x1b[2J'" in output
+    assert "'rejected' in 'orders', error 'no such customer': 'bad'" in output
+
+
+def test_the_start_timeout_is_an_option(tmp_path):
+    (tmp_path / "test_it.py").write_text(FAILING)
+    output = run_pytest(tmp_path, PYTEST_ADDOPTS="--plait-start-timeout=0.001").stdout
+    assert "did not start within 0.001 s; raise --plait-start-timeout" in output
