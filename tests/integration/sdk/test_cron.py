@@ -148,3 +148,19 @@ def test_jobs_need_distinct_names():
         app.cron(YEARLY, name="job")(print)
     with pytest.raises(plait.SettingInvalid, match="needs a name"):
         app.cron(YEARLY)(partial(print))
+
+
+async def test_advance_time_fires_a_daily_job_and_applies_a_changed_schedule(client, plait_broker):
+    ticks = []
+    now = plait_broker.advance_time(0)
+    plait_broker.advance_time((12 - now.hour) % 24 * 3_600)
+    noon = plait_broker.advance_time(0).replace(minute=0, second=0, microsecond=0)
+    async with serving(client, recording(ticks, "0 3 * * *")):
+        await idle(client)
+        plait_broker.advance_time(timedelta(days=1))
+        await idle(client)
+    async with serving(client, recording(ticks, "0 14 * * *")):
+        for hours in 2, 20:
+            plait_broker.advance_time(timedelta(hours=hours))
+            await idle(client)
+    assert ticks == [noon + timedelta(hours=15), noon + timedelta(hours=26)]
