@@ -27,6 +27,7 @@ from plait.client.queues.queue import Queue
 from plait.client.transaction import Transaction
 from plait.version import __version__
 from plait.wire.reply_queues import REPLY_PREFIX
+from plait.worker.cron import TimerSource
 from plait.worker.runner import Runner
 from plait.worker.sources import SubscriptionSource
 
@@ -257,6 +258,8 @@ def _client_span(operation: str, destination: Callable[[Any], str]) -> Callable[
 def _process(original: Method) -> Method:
     async def process(self: Runner, message: Leased) -> None:
         source = self._source
+        if isinstance(source, TimerSource):  # each timer message leads to the next, so its trace would not end
+            return await original(self, message)
         names = (source.topic, source.name) if isinstance(source, SubscriptionSource) else (source.name, "")
         token = context.attach(context.Context())  # a span around `serve` is not the parent of every message
         try:

@@ -209,6 +209,9 @@ class Talk:
     def reading_resumed(self) -> None:
         self.events.append("resumed")
 
+    def abort(self) -> None:
+        raise AssertionError("only an injected fault drops a connection")
+
     def session_closing(self) -> None:
         self.events.append("closing")
 
