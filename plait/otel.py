@@ -259,7 +259,8 @@ def _process(original: Method) -> Method:
     async def process(self: Runner, message: Leased) -> None:
         source = self._source
         if isinstance(source, TimerSource):  # each timer message leads to the next, so its trace would not end
-            return await original(self, message)
+            await original(self, message)
+            return
         names = (source.topic, source.name) if isinstance(source, SubscriptionSource) else (source.name, "")
         token = context.attach(context.Context())  # a span around `serve` is not the parent of every message
         try:

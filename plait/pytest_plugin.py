@@ -24,6 +24,9 @@ __all__ = ["BrokerProcess", "PlaitBroker", "PlaitCluster"]
 MARKER = "plait_faults"
 MARKED_FAULTS = {"duplicate": 1.0, "disconnect": 0.1}
 """The marker's default rates."""
+DROPPING = ("disconnect", "lose_confirmation")
+MARKED_DROPS_MAX = 20
+"""Clients pause before they reconnect, so more would make a large test take minutes."""
 CLIENT_VARIABLES = ("USER", "PASSWORD", "PASSWORD_FILE", "TLS_CA", "TLS_CLIENT_CERT", "TLS_CLIENT_KEY")
 _STATUS = pytest.StashKey[tuple[BrokerProcess, str]]()
 """Where to ask for the state of a test's broker: a process and a namespace."""
@@ -98,7 +101,7 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None]:
             pytest.fail(f"the marker {MARKER} needs the fixture plait_broker", pytrace=False)
         rates: dict[Any, float] = {**MARKED_FAULTS, **marker.kwargs}
         for kind in sorted(rates.keys() - {"seed"}):
-            broker.inject(kind, rate=rates[kind])
+            broker.inject(kind, rate=rates[kind], times=MARKED_DROPS_MAX if kind in DROPPING else None)
     return (yield)
 
 

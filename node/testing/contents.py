@@ -82,6 +82,17 @@ async def _empty_default_namespace(broker: Broker) -> None:
         await broker.policies.delete("", policy.name, policy.operator).wait()
     for holder, limits in list(tables.quotas.limits.items()):
         await broker.quotas.change(holder.kind, holder.name, dict.fromkeys(limits)).wait()
+    for (
+        listed
+    ) in await broker.classic_groups.coordinated_here().wait():  # or the next test's members wait for them
+        if (
+            listed.is_classic
+            and listed.state != "Empty"
+            and (found := await broker.classic_groups.describe(listed.name).wait())
+        ):
+            await broker.classic_groups.leave(
+                found.name, [(each.member_id, None) for each in found.members]
+            ).wait()
     for group in tables.group_configs.names():
         await broker.share_groups.configure(group, dict.fromkeys(tables.group_configs.of(group).overrides)).wait()
     cursor = None

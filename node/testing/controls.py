@@ -90,12 +90,13 @@ class Controls:
     def restart(self) -> None:
         self._restart(Kept(self.clock.offset_ms, self.faults.active, self.journal))
 
-    def find(self, namespace: str, name: str) -> str:
-        """Return the key of a name in the namespace, or else in the default one. Raises NotFound."""
-        for key in (f"{namespace}.{name}" if namespace else name, name):
-            if self.node.metadata.catalogue.topic(key) is not None or self.journal.has(key):
-                return key
-        raise NotFound(f"there is no queue or topic {name!r:.300}")
+    def find(self, namespace: str, name: str) -> list[str]:
+        """Return the keys of a name in the namespace and in the default one. Raises NotFound."""
+        catalogue = self.node.metadata.catalogue
+        keys = [key for key in _keys(namespace, name) if catalogue.topic(key) is not None or self.journal.has(key)]
+        if not keys:
+            raise NotFound(f"there is no queue or topic {name!r:.300}; for an exchange or SNS topic, name a queue")
+        return keys
 
     def published(self, key: str) -> list[tuple[int, Record]]:
         """Return (partition, record) in the order of storing, without open and aborted transactions."""
@@ -124,14 +125,18 @@ class Controls:
         """Return "", or after the timeout what is left."""
         until_ns, drained_at = self.clock.monotonic_ns() + timeout_ms * NS_PER_MS, None
         while True:
-            found = {each.name: each for each in await self.destinations()}
-            destination = found.get(f"{namespace}.{name}") or found.get(name)
-            left = _left(destination, ignores_delayed) if destination else "it does not exist"
-            counts = None if left or destination is None else (destination.published, destination.consumed)
+            found = [each for each in await self.destinations() if each.name in _keys(namespace, name)]
+            left = "; ".join(filter(None, (_left(each, ignores_delayed) for each in found)))
+            left = left if found else "there is no such queue or topic"
+            counts = None if left else [(each.published, each.consumed) for each in found]
             if (counts is not None and counts == drained_at) or self.clock.monotonic_ns() >= until_ns:
                 return left
             drained_at = counts
             await self.clock.sleep_ms(POLL_MS)
+
+
+def _keys(namespace: str, name: str) -> list[str]:
+    return [f"{namespace}.{name}", name] if namespace else [name]
 
 
 def _left(destination: Destination, ignores_delayed: bool) -> str:

@@ -39,7 +39,7 @@ class PublishedMessage:
 
 
 class PlaitBroker:
-    """A broker with an empty namespace. Controls look for a name there, and then in the default namespace."""
+    """A broker with an empty namespace. A name in a control means that name there and in the default namespace."""
 
     def __init__(self, process: BrokerProcess, namespace: str, seed: int) -> None:
         self.address = process.address

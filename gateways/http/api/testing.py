@@ -91,9 +91,12 @@ class TestingApi:
         return {}
 
     async def _published(self, call: Call, name: str) -> Json:
-        key = self._controls.find(call.broker.names.name, name)
-        messages = [{"partition": number} | _message(record) for number, record in self._controls.published(key)]
-        return {"messages": messages, "forgotten": self._controls.journal.forgotten.get(key, 0)}
+        controls = self._controls
+        keys = controls.find(call.broker.names.name, name)
+        messages = [
+            {"partition": number} | _message(each) for key in keys for number, each in controls.published(key)
+        ]
+        return {"messages": messages, "forgotten": sum(controls.journal.forgotten.get(key, 0) for key in keys)}
 
     async def _drain(self, call: Call, name: str) -> Json:
         body, namespace = call.body(Drain), call.broker.names.name

@@ -141,11 +141,28 @@ def test_inspection_skips_uncommitted_messages_and_keeps_bytes(plait_broker):
         plait_broker.published("missing")
 
 
+def test_an_empty_namesake_hides_nothing(stack, plait_broker):
+    Native(stack, plait_broker)
+    Kafka(stack, plait_broker).send("one")
+    assert bodies(plait_broker) == ["one"]
+    with pytest.raises(pytest.fail.Exception, match="no consumer"):
+        plait_broker.wait_until_drained(NAME, 0)
+
+
+def test_a_reset_removes_a_consumer_that_was_left_open(stack, plait_broker, plait_broker_process):
+    for body in "ab":
+        client = Kafka(stack, plait_broker)
+        client.group = {"heartbeat.interval.ms": 10_000}
+        client.send(body)
+        assert wait_until(client.poll) == [body]
+        plait_broker_process.call("POST", "testing", "reset")
+
+
 def test_waiting_says_what_is_left(plait_broker):
     with plait_broker.connect_blocking() as client:
         client.queue(NAME).publish("later", delay_s=60)
         client.topic("events").publish("unread")
     plait_broker.wait_until_drained(NAME, ignore_delayed=True)
-    for name, left in ((NAME, "backlog 1, unacked 0, delayed 1"), ("events", "no consumer"), ("x", "not exist")):
+    for name, left in ((NAME, "backlog 1, unacked 0, delayed 1"), ("events", "no consumer"), ("x", "no such")):
         with pytest.raises(pytest.fail.Exception, match=left):
             plait_broker.wait_until_drained(name, 0)

@@ -99,6 +99,7 @@ class ScriptedBroker:
         for part in (*parts, "transfers", "users"):
             setattr(self, part, ScriptedPart(self, part))
         self.access = AccessControl(Catalogue(), None, lambda: False, LimitLog(LimitCounts(), lambda: 0))
+        self.new_meter = None
         self.usage = SimpleNamespace(
             clock=None, table=self.access.catalogue.definitions.quotas, connections=Counter()
         )
