@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     import plait
     import plait.blocking
 
+Duration = timedelta | float
 FaultKind = Literal["duplicate", "lose_confirmation", "refuse", "throttle", "disconnect"]
 
 
@@ -86,19 +87,24 @@ class PlaitBroker:
 
         return plait.blocking.connect(self.address, **self._in_namespace(options))
 
-    def advance_time(self, duration: timedelta | float) -> datetime:
+    def advance_time(self, duration: Duration) -> datetime:
         """Move the broker's clock by a timedelta or seconds. Return its new time once the effects are done."""
-        seconds = duration.total_seconds() if isinstance(duration, timedelta) else duration
-        return datetime.fromtimestamp(self._call("POST", "time", ms=round(seconds * 1_000))["now_ms"] / 1_000, UTC)
+        return datetime.fromtimestamp(self._call("POST", "time", ms=_ms(duration))["now_ms"] / 1_000, UTC)
 
     def inject(
-        self, kind: FaultKind, name: str = "", *, rate: float = 1, times: int | None = None, delay_s: float = 0.5
+        self,
+        kind: FaultKind,
+        name: str = "",
+        *,
+        rate: float = 1,
+        times: int | None = None,
+        delay_s: Duration = 0.5,
     ) -> None:
         """Make a fault hit a fraction `rate` of the messages of a queue or topic, or of all, until the test ends.
 
         `times` limits how often it does. `delay_s` is the pause of a throttle.
         """
-        fault = {"kind": kind, "name": name, "rate": rate, "times": times, "delay_ms": round(delay_s * 1_000)}
+        fault = {"kind": kind, "name": name, "rate": rate, "times": times, "delay_ms": _ms(delay_s)}
         self._call("POST", "faults", seed=self.seed, **fault)
 
     def clear_faults(self) -> None:
@@ -120,7 +126,7 @@ class PlaitBroker:
             warnings.warn(f"the first {found['forgotten']} messages of {name} are forgotten", stacklevel=2)
         return [_message(**each) for each in found["messages"]]
 
-    def wait_until_drained(self, name: str, timeout_s: float = 30, *, ignore_delayed: bool = False) -> None:
+    def wait_until_drained(self, name: str, timeout_s: Duration = 30, *, ignore_delayed: bool = False) -> None:
         """Wait until every message is acknowledged or dead-lettered, or fail the test with what is left."""
         __tracebackhide__ = True
         wait_until_drained(self._process, self.namespace, name, timeout_s, ignore_delayed)
@@ -134,16 +140,20 @@ class PlaitBroker:
 
 
 def wait_until_drained(
-    process: BrokerProcess, namespace: str, name: str, timeout_s: float, ignore_delayed: bool
+    process: BrokerProcess, namespace: str, name: str, timeout_s: Duration, ignore_delayed: bool
 ) -> None:
     from plait.wire.errors import TimedOut
 
     __tracebackhide__ = True
-    body = {"timeout_ms": round(timeout_s * 1_000), "ignore_delayed": ignore_delayed}
+    body = {"timeout_ms": _ms(timeout_s), "ignore_delayed": ignore_delayed}
     try:
         process.call("POST", "testing", "drain", name, namespace=namespace, **body)
     except TimedOut as error:
         raise pytest.fail.Exception(error.message) from None
+
+
+def _ms(duration: Duration) -> int:
+    return round(1_000 * (duration.total_seconds() if isinstance(duration, timedelta) else duration))
 
 
 def _message(body: Any, key: Any, headers: Any, properties: Any, **place: int) -> PublishedMessage:

@@ -10,7 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from plait.testing.broker import wait_until_drained
+from plait.testing.broker import Duration, wait_until_drained
 from plait.testing.process import LISTENERS, POLL_S, BrokerProcess
 
 if TYPE_CHECKING:
@@ -108,7 +108,7 @@ class PlaitCluster:
                 time.sleep(POLL_S)
         raise plait.TimedOut(f"partition {partition} of {name} got no leader within {self._timeout_s:g} s")
 
-    def wait_until_drained(self, name: str, timeout_s: float = 30, *, ignore_delayed: bool = False) -> None:
+    def wait_until_drained(self, name: str, timeout_s: Duration = 30, *, ignore_delayed: bool = False) -> None:
         """Wait until every message is acknowledged or dead-lettered, or fail the test with what is left."""
         __tracebackhide__ = True
         wait_until_drained(self._asked(), "", name, timeout_s, ignore_delayed)

@@ -42,18 +42,24 @@ class BrokerProcess:
     """A broker that exits with pytest. Call `start`, then `wait_until_ready`."""
 
     process: subprocess.Popen[bytes]
+    address: str
+    """The native protocol's address, as "host:port"."""
+    amqp_address: str
+    kafka_address: str
+    sqs_address: str
+    redis_address: str
 
     def __init__(self, folder: Path, timeout_s: float, addresses: Mapping[str, str], *flags: str) -> None:
         """`addresses` are by listener. The others get free ports."""
         self.timeout_s = timeout_s
         self._folder = folder
+        self._log = folder / "broker.log"
         self._flags = flags
         self._set_addresses(dict.fromkeys(LISTENERS, "127.0.0.1:0") | dict(addresses))
 
     def _set_addresses(self, addresses: dict[str, str]) -> None:
         self._addresses = addresses
         self.address = addresses["native"]
-        """The native protocol's address, as "host:port"."""
         self.http_address = addresses["http"]
         self.amqp_address = addresses["amqp"]
         self.kafka_address = addresses["kafka"]
@@ -70,7 +76,7 @@ class BrokerProcess:
         flags += ["--max-record-bytes=1MiB", *self._flags]  # AMQP would raise the default
         path = os.pathsep.join(filter(None, (str(Path(__file__).parents[2]), os.environ.get("PYTHONPATH"))))
         variables = {name: value for name, value in os.environ.items() if not name.startswith("PLAIT_")}
-        with (folder / "broker.log").open("ab") as output:
+        with self._log.open("ab") as output:
             self.process = subprocess.Popen(
                 [sys.executable, "-c", _CHILD, str(os.getpid()), "serve", *flags],
                 stdin=subprocess.DEVNULL,
@@ -122,7 +128,7 @@ class BrokerProcess:
         return result
 
     def _tail(self) -> str:
-        return (self._folder / "broker.log").read_bytes()[-LOG_TAIL_BYTES:].decode(errors="replace")
+        return self._log.read_bytes()[-LOG_TAIL_BYTES:].decode(errors="replace")
 
 
 def wait_for(condition: Callable[[], object], timeout_s: float) -> bool:

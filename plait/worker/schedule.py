@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta, tzinfo
 from itertools import takewhile
-from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from plait.wire.errors import SettingInvalid
 
@@ -52,6 +51,8 @@ class Schedule:
 
 
 def _zone(timezone: str | tzinfo) -> tzinfo:
+    from zoneinfo import ZoneInfo, ZoneInfoNotFoundError  # workers without periodic jobs need not load it
+
     if isinstance(timezone, tzinfo):
         return timezone
     try:

@@ -3,6 +3,7 @@
 import time
 from collections import Counter
 from contextlib import suppress
+from datetime import timedelta
 
 import pytest
 
@@ -165,4 +166,4 @@ def test_waiting_says_what_is_left(plait_broker):
     plait_broker.wait_until_drained(NAME, ignore_delayed=True)
     for name, left in ((NAME, "backlog 1, unacked 0, delayed 1"), ("events", "no consumer"), ("x", "no such")):
         with pytest.raises(pytest.fail.Exception, match=left):
-            plait_broker.wait_until_drained(name, 0)
+            plait_broker.wait_until_drained(name, timedelta(0))

@@ -118,8 +118,7 @@ async def test_refused_resize_stores_no_offsets(plait_broker: PlaitBroker) -> No
 async def test_cli_follows_added_partitions(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         await (await client.topic("events")).publish(b"first")
-    name = f"{plait_broker.namespace}.events"
-    command = [sys.executable, "-m", "plait", "consume", name, "--max", "4", "--server", plait_broker.address]
+    command = [sys.executable, "-m", "plait", "consume", "events", "--max", "4"]
     async with await anyio.open_process(command, stdin=subprocess.DEVNULL, stderr=None) as process:
         output = BufferedByteReceiveStream(process.stdout)
         assert await output.receive_until(b"\n", 100) == b"first"

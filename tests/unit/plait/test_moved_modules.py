@@ -33,9 +33,9 @@ def test_an_unknown_module_is_not_found():
         import_module("plait.client.missing")
 
 
-def test_outside_is_an_alias_of_environment():
+async def test_outside_is_an_alias_of_environment():
     environment = ClientEnvironment()
-    assert plait.connect(outside=environment)._environment is environment
+    assert plait.connect(outside=environment)._new_connection().environment is environment
 
 
 def test_a_program_with_old_names_and_its_own_error_details_passes_mypy(tmp_path):
