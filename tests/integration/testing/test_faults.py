@@ -100,7 +100,7 @@ def test_clients_continue_after_a_disconnect_and_a_restart(stack, plait_broker):
         disturb()
         for client in clients:
             client.send(body)
-    assert bodies(plait_broker) == ["a", "b"]
+    assert bodies(plait_broker) == ["a", "b", "a", "b"]  # one client in each namespace
     assert plait_broker.advance_time(0) >= now
     with pytest.raises(plait.LimitReached, match="injected"):
         clients[0].client.queue("other").publish("x")
