@@ -15,7 +15,9 @@ try:
     from opentelemetry import context, propagate, trace
     from opentelemetry.trace import Link, Span, SpanKind
 except ModuleNotFoundError as error:
-    raise ModuleNotFoundError("Tracing needs OpenTelemetry: pip install 'plait[otel]'", name=error.name) from error
+    raise ModuleNotFoundError(
+        "Tracing needs OpenTelemetry: pip install opentelemetry-api", name=error.name
+    ) from error
 
 from plait import blocking
 from plait.client.destination import Destination

@@ -17,7 +17,7 @@ class Schedule:
         try:
             from cronsim import CronSim, CronSimError
         except ImportError as error:
-            raise ImportError("Periodic jobs need the package cronsim. Run: pip install 'plait[cron]'") from error
+            raise ImportError("Periodic jobs need the package cronsim. Run: pip install cronsim") from error
         if not isinstance(expression, str):
             raise SettingInvalid(f'Expected a cron expression, as in @app.cron("0 3 * * *"), got {expression!r}.')
         self.expression = expression

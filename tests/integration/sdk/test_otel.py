@@ -223,4 +223,4 @@ def test_instrumenting_twice_traces_once_and_can_be_undone(client, traces):
 def test_sdk_works_without_opentelemetry():
     code = "import sys; sys.modules['opentelemetry'] = None; from plait import *; import plait.otel"
     stderr = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True).stderr
-    assert stderr.endswith("Tracing needs OpenTelemetry: pip install 'plait[otel]'\n")
+    assert stderr.endswith("Tracing needs OpenTelemetry: pip install opentelemetry-api\n")

@@ -62,5 +62,5 @@ def test_invalid_schedule(expression, timezone, error):
 
 def test_missing_extra_is_named(monkeypatch):
     monkeypatch.setitem(sys.modules, "cronsim", None)
-    with pytest.raises(ImportError, match=r"plait\[cron\]"):
+    with pytest.raises(ImportError, match="pip install cronsim"):
         Schedule("* * * * *", "UTC")
