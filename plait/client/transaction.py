@@ -249,8 +249,14 @@ class Transaction:
         await self._join()
         for accumulator in self._accumulators.values():
             accumulator.flush()
+        if any(message.deliveries > 1 for message in self._acks):
+            # The publishes may be refused again, and the broker requeues a locked message without a retry delay.
+            await self._wait_for_publishes()
         await self._lock_acks()
         await self._stage_offsets()
+        await self._wait_for_publishes()
+
+    async def _wait_for_publishes(self) -> None:
         for accumulator in self._accumulators.values():
             for batch in accumulator.unacknowledged():
                 await batch.future.wait_done()
@@ -373,7 +379,11 @@ class Transaction:
     def _close(self) -> None:
         self._ended = True
         for message in self._acks:
-            message.lease.tracker.settle(message.lease, message.offset, "return")
+            if isinstance(message, Leased) and message.keep_after_abort():
+                self._acked = [each for each in self._acked if each is not message]
+            else:
+                message.lease.tracker.settle(message.lease, message.offset, "return")
+        self._acks = []
         for accumulator in self._accumulators.values():
             accumulator.close()
 

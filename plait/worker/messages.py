@@ -29,11 +29,22 @@ class Refusal(NamedTuple):
 class HandlerMessage(Leased):
     """Records `nack` and `reject` when they are called, so that a forgotten `await` cannot end in an ack."""
 
-    __slots__ = ("refusal",)
+    __slots__ = ("refusal", "was_aborted")
 
     def __init__(self, message: Leased) -> None:
         super().__init__(message._record, message.lease)
         self.refusal: Refusal | None = None
+        self.was_aborted = False
+        """Whether a transaction that was to acknowledge the message has aborted."""
+
+    @property
+    def is_unsettled(self) -> bool:
+        return not self._settled
+
+    def keep_after_abort(self) -> bool:
+        """The worker settles it, so that the handler's backoff and error apply."""
+        self._settled, self.was_aborted = False, True
+        return True
 
     def nack(self, delay_s: Duration = 0, *, up_to: bool = False) -> Coroutine[Any, Any, None]:
         return self._refuse(partial(super().nack, delay_s, up_to=up_to))()

@@ -172,10 +172,12 @@ class Runner:
                 raise
             await self._on_failure(message, attempt, error)  # the handler awaited a cancelled asyncio task
         else:
-            if message.refusal is None:
-                await self._on_success(message, attempt, result)
-            else:
+            if message.refusal is not None:
                 await self._on_refusal(message, attempt, message.refusal)
+            elif message.was_aborted and message.is_unsettled:
+                await message.nack(self._policy.delay_s(attempt, self._environment.random.random()))
+            else:
+                await self._on_success(message, attempt, result)
 
     async def _attempt(self, message: Leased) -> int:
         """Return the number of this attempt, not counting deliveries lost through no fault of the message."""

@@ -238,6 +238,10 @@ class Leased(Received):
         self._settled = True
         return True
 
+    def keep_after_abort(self) -> bool:
+        """Return whether the message's owner settles it, if a transaction aborts before sending its ack."""
+        return False
+
     def mark_requeued(self) -> None:
         """Record that an aborted transaction requeued the message, so that settling it raises LeaseLost."""
         self._settled = lost_settlement(self.lease, self._record.offset, "ack")

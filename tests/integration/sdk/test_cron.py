@@ -164,3 +164,40 @@ async def test_advance_time_fires_a_daily_job_and_applies_a_changed_schedule(cli
             plait_broker.advance_time(timedelta(hours=hours))
             await idle(client)
     assert ticks == [noon + timedelta(hours=15), noon + timedelta(hours=26)]
+
+
+async def test_refused_ticks_back_off_and_are_caught_up(client, plait_broker):
+    ticks = []
+    await stopped_since(client, NEW_YEAR.year - 3)
+    timers = await client.queue("cron.job.timer")
+    plait_broker.inject("refuse", "cron.job")
+    async with serving(client, recording(ticks, YEARLY, catch_up=True)):
+        while not await timers.peek(state="delayed"):  # noqa: ASYNC110
+            await anyio.sleep(0.01)
+        plait_broker.clear_faults()
+        await until(lambda: len(ticks) == 3)
+    assert ticks[-1] == NEW_YEAR
+
+
+async def test_aborted_transaction_of_a_handler_is_retried_and_names_its_error(client, plait_broker):
+    app, results = plait.Worker(), await client.queue("results")
+
+    @app.queue("jobs", max_attempts=3, backoff_s=0.01)
+    async def handle(message: plait.Leased) -> None:
+        async with client.transaction("jobs") as transaction:
+            await transaction.ack(message)
+            if message.text == "refused":
+                await transaction.publish(results, "result")
+            elif message.text == "aborted" and message.deliveries == 1:
+                await transaction.abort()  # returning must not acknowledge it
+            else:
+                handled.append(message.deliveries)
+
+    handled = []
+    await (await client.queue("jobs")).publish_many(["refused", "aborted"])
+    plait_broker.inject("refuse", "results")
+    async with serving(client, app), (await client.queue("jobs.dead")).consume() as dead:
+        message = await anext(dead)
+        await until(lambda: handled)
+    assert (message.text, handled) == ("refused", [2])
+    assert "refuse" in message.dead_letter_error

@@ -27,6 +27,7 @@ PLUMBING = {
         "reserve_settlement",
         "lease",
         "settle_elsewhere",
+        "keep_after_abort",
         "mark_requeued",
         "came_back",
         "take_ready",
