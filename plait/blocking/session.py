@@ -17,7 +17,7 @@ from plait.blocking.portal import Portal
 from plait.client import client as source
 from plait.client.network.connection import closed_error
 from plait.client.runtime.event_loop import is_orderly
-from plait.wire.errors import Closed
+from plait.wire.errors import Closed, Unavailable
 
 _open: dict[ProcessClient, None] = {}
 """The clients to close at exit. A forked child keeps those of its parent here, so that it never finalizes them."""
@@ -79,6 +79,7 @@ class Session:
         self._connect = connect
         self._clients: dict[int, ProcessClient] = {}
         self._locks: dict[int, threading.RLock] = {}
+        self._failure: Unavailable | None = None
 
     def __reduce__(self) -> NoReturn:
         raise TypeError(
@@ -93,10 +94,17 @@ class Session:
 
     def current(self) -> ProcessClient:
         """Return this process's client, connecting if needed. Raises Closed or the errors of `plait.connect`."""
+        earlier = self._failure
         with self.lock:
             client = self._clients.get(os.getpid())
             if client is None and not self.closed:
-                client = self._clients[os.getpid()] = ProcessClient(self._connect())
+                if self._failure is not None and self._failure is not earlier:  # or the threads' timeouts add up
+                    raise Unavailable(self._failure.message)
+                try:
+                    client = self._clients[os.getpid()] = ProcessClient(self._connect())
+                except Unavailable as error:
+                    self._failure = Unavailable(error.message)  # without the traceback, which refers to self
+                    raise
                 weakref.finalize(self, client.close_soon).atexit = False
             if client is None or self.closed:
                 self.close()  # another thread may have closed the session while this one connected

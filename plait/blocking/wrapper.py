@@ -55,6 +55,7 @@ class Wrapped(Generic[I]):
                     f"This {type(self).__name__} belongs to the parent process; nothing was done. Create a new "
                     "one after the fork."
                 )
+            self._session.current()  # outside the lock, so that waiting threads share a failure
             with self._session.lock:
                 if self._inherited:
                     self._bind(self._reopen())

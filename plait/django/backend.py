@@ -12,6 +12,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.utils import timezone
 
 from plait import blocking
+from plait.client.client import DEADLINE_S
 from plait.client.messages.delivery import DeliveryOptions
 from plait.client.messages.values import JSON
 from plait.django.framework import BaseTaskBackend, InvalidTask, base, signals
@@ -30,7 +31,7 @@ class _Publisher:
 
     def __init__(self, arguments: dict[str, Any], variables: dict[str, str]) -> None:
         self.configuration = arguments, variables
-        self._client = blocking.connect(**arguments)
+        self._client = blocking.connect(**arguments, connect_timeout_s=arguments.get("deadline_s", DEADLINE_S))
         self._queues: dict[str, blocking.Queue] = {}
 
     def publish(self, name: str, value: str, options: DeliveryOptions) -> None:

@@ -24,7 +24,7 @@ class TaskCall:
 
     def encode(self) -> str:
         """Use `json`, which accepts subclasses of `str` such as Django's SafeString. Raises ValueError for NaN."""
-        return json.dumps(vars(self), default=datetime.isoformat, allow_nan=False)
+        return json.dumps(vars(self), default=datetime.isoformat, allow_nan=False, ensure_ascii=False)
 
     def result(self, task: base.Task[..., Any]) -> base.TaskResult[Any]:
         """Return the result of a call that has not started. Raises TypeError unless the arguments are JSON."""

@@ -19,9 +19,11 @@ from django.utils import timezone
 from django.utils.module_loading import autodiscover_modules
 
 from plait import blocking
+from plait.client.client import Client
 from plait.django.backend import HANDLER_OPTIONS, PlaitBackend
 from plait.django.framework import InvalidTask, base, normalize_json, signals, task_backends
 from plait.django.messages import TaskCall, find_task
+from plait.wire.errors import SettingInvalid
 from plait.worker.app import Worker
 from plait.worker.handler import Reject
 
@@ -41,6 +43,16 @@ def create_worker(backend: str = "default", queues: Iterable[str] = (), **option
         raise ImproperlyConfigured(f"Queue {min(unknown)!r} is not among the QUEUES of TASKS[{backend!r}].")
     autodiscover_modules("tasks")
     app = Worker()
+    if (namespace := found.options.get("NAMESPACE")) is not None:
+
+        @app.on_startup
+        async def check_namespace(client: Client) -> None:
+            if client._connection.namespace != namespace:
+                raise SettingInvalid(
+                    f"TASKS[{backend!r}] enqueues in the namespace {namespace!r}, but this worker is connected to "
+                    f"another. Pass --namespace {namespace!r}."
+                )
+
     for name in sorted(names):
         app.queue(name, **found.arguments(*HANDLER_OPTIONS) | options)(_handler(found, name))
     return app

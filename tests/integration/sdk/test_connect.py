@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import socket
+import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import anyio
 import pytest
 
 import plait
+from plait.blocking import session
 
 
 @pytest.fixture
@@ -62,3 +65,24 @@ def test_invalid_server_variable_is_refused(monkeypatch):
     monkeypatch.setenv("PLAIT_SERVER", "127.0.0.1:port")
     with pytest.raises(plait.BadRequest, match="is not HOST:PORT"):
         plait.blocking.connect().list()
+
+
+def test_threads_that_wait_for_a_failing_connection_share_its_error(monkeypatch):
+    attempts, waiting = [], threading.Semaphore(0)
+    lock = session.Session.lock.fget
+
+    def fail(connect):
+        attempts.append(connect)
+        for _ in range(4 if len(attempts) == 1 else 0):
+            waiting.acquire()
+        raise plait.Unavailable("down")
+
+    monkeypatch.setattr(session, "ProcessClient", fail)
+    monkeypatch.setattr(session.Session, "lock", property(lambda self: (waiting.release(), lock(self))[1]))
+    client = plait.blocking.connect()
+    with ThreadPoolExecutor(4) as threads:
+        errors = [each.exception() for each in [threads.submit(client.queue, "jobs") for _ in range(4)]]
+    assert ([type(each) for each in errors], len(attempts)) == ([plait.Unavailable] * 4, 1)
+    with pytest.raises(plait.Unavailable):
+        client.queue("jobs")
+    assert len(attempts) == 2

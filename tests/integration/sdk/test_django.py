@@ -192,6 +192,8 @@ result = echo.enqueue("deleted")
 pytest.raises(NotImplementedError, result.refresh)
 pytest.raises(TypeError, echo.enqueue, object())
 pytest.raises(ValueError, echo.enqueue, float("nan"))
+pytest.raises(ValueError, echo.enqueue, os.fsdecode(b"caf\\xe9"))
+echo.enqueue(chr(0x44F) * 200_000)
 with pytest.raises(Exception, match="cannot find shop.tasks.report"):
     task(report).enqueue()
 for argument, error in ("other", "not among"), ("--backend=immediate", "must use"), ("--concurrency=0", "1 to"):
@@ -202,6 +204,14 @@ def options(**options):
     return override_settings(TASKS={"default": settings.TASKS["default"] | {"OPTIONS": options}})
 
 with options(ADRESS=""), pytest.raises(Exception, match="Unknown option 'ADRESS'"):
+    echo.enqueue(1)
+with options(NAMESPACE="shop"), pytest.raises(plait.SettingInvalid, match="Pass --namespace 'shop'"):
+    from plait.django.worker import create_worker
+    create_worker().run()
+import socket
+(closed := socket.socket()).bind(("127.0.0.1", 0))
+address = "%s:%d" % closed.getsockname()
+with options(ADDRESS=address, DEADLINE_S=0.2), pytest.raises(plait.Unavailable, match=r"0\\.2 s"):
     echo.enqueue(1)
 plait.blocking.connect().delete("default")
 with override_settings(USE_TZ=False):
