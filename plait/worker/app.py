@@ -194,7 +194,7 @@ class Worker:
         ]
         if self._serving:
             raise InUse("This worker is already running. Raise `concurrency`, or start another process.")
-        failures: list[PlaitError] = []
+        failures: list[BaseException] = []
 
         async def run(runner: Runner) -> None:
             try:
@@ -203,18 +203,31 @@ class Worker:
                 failures.append(error)
                 self.stop()
 
-        self._serving = True
+        async def drain_on_stop() -> None:
+            await self._wait_for_stop()
+            logger.info("Stopping; waiting for %d running handlers", sum(each.running for each in runners))
+            for runner in runners:
+                runner.stop()
+            draining.deadline = anyio.current_time() + timeout_s
+
+        self._serving, has_started = True, False
+        draining = anyio.CancelScope()
         try:
-            async with self._hooks.lifespan(client), anyio.create_task_group() as tasks:
-                for runner in runners:
-                    tasks.start_soon(run, runner)
-                await self._wait_for_stop()
-                logger.info("Stopping; waiting for %d running handlers", sum(each.running for each in runners))
-                for runner in runners:
-                    runner.stop()
-                tasks.cancel_scope.deadline = anyio.current_time() + timeout_s
-            if tasks.cancel_scope.cancelled_caught:
+            async with anyio.create_task_group() as watcher:
+                watcher.start_soon(drain_on_stop)
+                try:
+                    with draining:
+                        async with self._hooks.lifespan(client), anyio.create_task_group() as tasks:
+                            has_started = True
+                            for runner in runners:
+                                tasks.start_soon(run, runner)
+                except (Exception, SystemExit) as error:  # raised below, without an exception group around it
+                    failures.append(error)
+                watcher.cancel_scope.cancel()
+            if draining.cancelled_caught and has_started:
                 logger.warning("Handlers were still running after %g s; their messages were requeued", timeout_s)
+            elif draining.cancelled_caught:
+                logger.warning("A startup hook was abandoned after %g s", timeout_s)
         finally:
             self._serving = self._stopping = False
         if failures:

@@ -112,3 +112,17 @@ def test_unusable_hooks_are_refused():
         app.on_error(lambda: None)
     with pytest.raises(plait.SettingInvalid, match="is a generator"):
         app.on_shutdown(generator)
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_stop_abandons_a_hanging_startup_hook(plait_broker, is_async, caplog):
+    app, release = worker_with_handler(), threading.Event()
+
+    async def hang():
+        app.stop()
+        await anyio.sleep_forever()
+
+    app.on_startup(hang if is_async else lambda: (app.stop(), release.wait()))
+    app.run(drain_timeout_s=0.01)
+    release.set()
+    assert "A startup hook was abandoned" in caplog.text
