@@ -314,9 +314,9 @@ class Partition(Actor):
         completed: list[tuple[Waiter, Any]] = []
         is_corrected = False
         for entry in entries:
-            results = self.state.apply(entry)
             if self._context.tap is not None:
-                self._context.tap.on_applied(self.topic, self.number, entry)
+                self._context.tap.before_apply(self.topic, self.number, entry, self.state.transactions)
+            results = self.state.apply(entry)
             self.retention.release_pending |= entry.kind == KIND_COMMANDS
             if leader is not None:
                 completed.extend(leader.proposals.pop_applied(entry, results))

@@ -22,6 +22,7 @@ from node.raft_groups.leader_hints import LeaderHints
 from node.records.redis.entry_cache import EntryCache
 from node.records.validation import BatchValidator
 from node.state.routed_dead_letters import Route
+from node.state.transactions import Transactions
 from plait.wire.errors import Unavailable
 from plait.wire.headers.dead_letters import Headers
 from plait.wire.queue_arguments import dead_letters_at_most_once
@@ -71,7 +72,7 @@ class DeadLetterRouter(Protocol):
 class Tap(Protocol):
     """How the test controls (node/testing/) watch and disturb partitions."""
 
-    def on_applied(self, topic: Topic, partition: int, entry: Entry) -> None: ...
+    def before_apply(self, topic: Topic, partition: int, entry: Entry, transactions: Transactions) -> None: ...
 
     def split_ack(self, key: str, group: int, command: list[Any]) -> tuple[list[Any], list[Any]] | None:
         """Return two commands to propose instead of an ack, or None."""

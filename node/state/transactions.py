@@ -151,7 +151,17 @@ _NO_FENCES = Fences()
 
 
 class Transactions:
-    __slots__ = ("_dedup", "_fences", "_is_queue", "_shared", "aborted", "held", "held_records", "open")
+    __slots__ = (
+        "_dedup",
+        "_fences",
+        "_is_queue",
+        "_shared",
+        "aborted",
+        "held",
+        "held_records",
+        "on_aborted",
+        "open",
+    )
 
     def __init__(self, is_queue: bool, shared: Mapping[str, SharedSubscription], dedup: DedupTable) -> None:
         """Keep `shared` as a live view of the partition's subscriptions.
@@ -168,6 +178,8 @@ class Transactions:
         """Offsets published by open transactions."""
         self.held_records = 0
         """The number of offsets in `held`."""
+        self.on_aborted: Callable[[int, int], None] | None = None
+        """Tells the test controls the first and last offset of aborted records."""
         self._fences = _NO_FENCES
         self._shared = shared
         self._dedup = dedup
@@ -337,6 +349,8 @@ class Transactions:
         return max(self._fences.last_ended(producer_id), -1 if transaction is None else transaction.epoch)
 
     def _mark_aborted(self, first: int, last: int) -> None:
+        if self.on_aborted is not None:
+            self.on_aborted(first, last)
         if not self._is_queue:
             self.aborted.add(first, last)
 

@@ -14,6 +14,7 @@ from cluster.catalogue.topics import Topic
 from node.broker.overview.results import Destination
 from node.node import Node
 from node.partition.browse.cursor import PeekQuery
+from node.state.transactions import Transactions
 from node.testing import clock, contents
 from node.testing.duplicates import Duplicates
 from node.testing.faults import Fault, Faults
@@ -67,7 +68,8 @@ class Controls:
         if not is_restart:
             await contents.create(node.broker, self._definitions)
 
-    def on_applied(self, topic: Topic, partition: int, entry: Entry) -> None:
+    def before_apply(self, topic: Topic, partition: int, entry: Entry, transactions: Transactions) -> None:
+        transactions.on_aborted = partial(self.journal.abort, topic.groups[partition])
         self.journal.add(topic, partition, entry)
 
     def split_ack(self, key: str, group: int, command: list[Any]) -> tuple[list[Any], list[Any]] | None:
@@ -104,7 +106,7 @@ class Controls:
 
         def is_visible(group: int, offset: int) -> bool:
             transactions = hidden.get(group)
-            return transactions is None or not (offset in transactions.aborted or offset in transactions.held)
+            return transactions is None or offset not in transactions.held
 
         return list(self.journal.records(key, is_visible))
 

@@ -21,6 +21,7 @@ class Batch(Struct, array_like=True):
     partition: int
     count: int
     data: bytes
+    is_aborted: bool = False
 
 
 class Journal(Struct):
@@ -42,10 +43,16 @@ class Journal(Struct):
             self.size_bytes -= len(oldest.data) + BATCH_OVERHEAD_BYTES
             self.forgotten[oldest.key] = self.forgotten.get(oldest.key, 0) + oldest.count
 
+    def abort(self, group: int, first: int, last: int) -> None:
+        while first <= last:
+            if batch := self.batches.get((group, first)):
+                batch.is_aborted = True
+            first += batch.count if batch else 1
+
     def records(self, key: str, is_visible: Callable[[int, int], bool]) -> Iterator[tuple[int, Record]]:
         """Yield (partition, record). `is_visible` gets the Raft group and first offset of each batch."""
         for place, batch in list(self.batches.items()):
-            if batch.key == key and is_visible(*place):
+            if batch.key == key and not batch.is_aborted and is_visible(*place):
                 yield from ((batch.partition, record) for record in iterate(batch.data))
 
     def has(self, key: str) -> bool:

@@ -128,11 +128,13 @@ def test_the_marker_repeats_every_message(plait_broker):
     assert len(seen) == 20
 
 
-def test_inspection_skips_uncommitted_messages_and_keeps_bytes(plait_broker):
+@pytest.mark.parametrize("kind", ["topic", "queue"])
+def test_inspection_skips_uncommitted_messages_and_keeps_bytes(plait_broker, kind):
     with plait_broker.connect_blocking() as client:
-        topic = client.topic(NAME)
+        topic = getattr(client, kind)(NAME)
         with suppress(KeyError), client.transaction("t") as transaction:
-            transaction.publish(topic, "aborted")
+            for _ in range(4):  # full batches are stored before the commit
+                transaction.publish(topic, "aborted" * 100_000)
             raise KeyError
         topic.publish(b"\xff", key="k")
         topic.publish({"id": 1})
