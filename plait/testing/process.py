@@ -19,7 +19,7 @@ LOG_TAIL_BYTES = 4_000
 LISTENERS = ("native", "http", "amqp", "kafka", "sqs", "redis", "rabbitmq_api")
 
 _CHILD = """
-import ctypes, os, signal, sys, threading, time
+import os, sys, threading, time
 parent = int(sys.argv.pop(1))
 
 def exit_with_parent():
@@ -27,12 +27,8 @@ def exit_with_parent():
         time.sleep(0.2)
     os._exit(1)
 
-try:
-    ctypes.CDLL(None).prctl(1, signal.SIGKILL)  # PR_SET_PDEATHSIG
-except (OSError, AttributeError):  # only Linux has prctl
-    threading.Thread(target=exit_with_parent, daemon=True).start()
-if os.getppid() != parent:
-    sys.exit("the tests are over already")
+# PR_SET_PDEATHSIG would end the broker with the thread that started it.
+threading.Thread(target=exit_with_parent, daemon=True).start()
 from plait.cli.main import main
 sys.exit(main())
 """

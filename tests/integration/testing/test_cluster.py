@@ -1,6 +1,7 @@
 """The `plait_cluster` fixture."""
 
 import os
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -26,8 +27,8 @@ def test_messages_survive_a_killed_and_an_isolated_leader(plait_cluster):
             node.kill()
         with pytest.raises(RuntimeError, match="no majority"):
             plait_cluster.leader("orders")
-        for node in plait_cluster.nodes:
-            node.restart()
+        with ThreadPoolExecutor() as threads:  # the nodes must outlive these threads
+            list(threads.map(lambda node: node.restart(), plait_cluster.nodes))
         with queue.consume() as messages:
             for expected in "012":
                 message = next(messages)
