@@ -88,8 +88,7 @@ def plait_cluster(pytestconfig: pytest.Config) -> Iterator[PlaitCluster]:
             with _variables(cluster.address, ""):
                 yield cluster
         finally:
-            for node in cluster.nodes:
-                node.kill()
+            cluster.close()
 
 
 @pytest.hookimpl(wrapper=True)

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import random
 import socket
+import sys
 import time
-from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -18,8 +17,6 @@ if TYPE_CHECKING:
     import plait.blocking
 
 NODES = 3
-PORTS = range(10_000, 32_000)
-"""Below the ports of outgoing connections, so that none takes a port of a node that is down."""
 
 
 class ClusterNode:
@@ -63,11 +60,11 @@ class PlaitCluster:
     """Three nodes that only this test uses. Its clients use the default namespace."""
 
     def __init__(self, folder: Path, timeout_s: float) -> None:
-        free = _free_addresses()
-        peers = [next(free) for _ in range(NODES)]
+        self._reservations: list[socket.socket] = []
+        peers = [self._reserve() for _ in range(NODES)]
         self.nodes: list[ClusterNode] = []
         for number, peer in enumerate(peers, 1):
-            addresses = {name: next(free) for name in LISTENERS} | {"peer": peer}
+            addresses = {name: self._reserve() for name in LISTENERS} | {"peer": peer}
             process = BrokerProcess(
                 folder / f"node-{number}", timeout_s, addresses, f"--initial={','.join(peers)}"
             )
@@ -75,6 +72,24 @@ class PlaitCluster:
         self.address = ",".join(each.address for each in self.nodes)
         self.kafka_address = ",".join(each.kafka_address for each in self.nodes)
         self._timeout_s = timeout_s
+        if sys.platform != "linux":  # elsewhere, a node cannot listen on a reserved port
+            self._release_ports()
+
+    def _reserve(self) -> str:
+        """Bind a port that a node can listen on, but that no other program gets while the node is down."""
+        self._reservations.append(reservation := socket.socket())
+        reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        reservation.bind(("127.0.0.1", 0))
+        return f"127.0.0.1:{reservation.getsockname()[1]}"
+
+    def _release_ports(self) -> None:
+        for each in self._reservations:
+            each.close()
+
+    def close(self) -> None:
+        for node in self.nodes:
+            node.kill()
+        self._release_ports()
 
     def connect(self, **options: Any) -> plait.connect:
         """Connect for use with `async with`. Takes the options of `plait.connect`."""
@@ -118,10 +133,3 @@ class PlaitCluster:
             raise RuntimeError("the cluster has no majority; restart or reconnect a node first")
         nodes[0].process.wait_until_ready()
         return nodes[0].process
-
-
-def _free_addresses() -> Iterator[str]:
-    for port in random.SystemRandom().sample(PORTS, len(PORTS)):  # tests may have seeded `random`
-        with suppress(OSError):
-            socket.create_server(("127.0.0.1", port)).close()
-            yield f"127.0.0.1:{port}"

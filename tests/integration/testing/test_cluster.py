@@ -1,6 +1,7 @@
 """The `plait_cluster` fixture."""
 
 import os
+import socket
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -15,6 +16,8 @@ def test_messages_survive_a_killed_and_an_isolated_leader(plait_cluster):
         queue.publish("0")
         first = plait_cluster.leader("orders")
         first.kill()
+        with socket.socket() as other, pytest.raises(OSError, match="in use"):
+            other.bind(("127.0.0.1", int(first.kafka_address.rpartition(":")[2])))
         queue.publish("1")
         assert plait_cluster.leader("orders") is not first
         first.restart()
