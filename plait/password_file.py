@@ -25,3 +25,10 @@ def read_password(file: BinaryIO, source: str) -> str:
         with suppress(UnicodeDecodeError):  # the exception holds the password
             return data.decode("utf-8-sig")
     raise BadRequest(f"{source} must contain a password of 1 to {PASSWORD_BYTES_MAX:,} bytes in UTF-8")
+
+
+def space_warning(password: str, source: str) -> str:
+    """Return a warning for a new password that has spaces which its owner may not have seen, or ""."""
+    if password == password.strip():
+        return ""
+    return f"warning: {source} begins or ends with a space or an empty line, which is part of the password"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from plait.config.exit_codes import print_error
 from plait.config.settings import Settings, SettingsError
 
 
@@ -13,11 +14,14 @@ def admin_password_hash(settings: Settings) -> str:
         return ""
     import secrets
 
-    from plait.password_file import read_password_file
+    from plait.password_file import read_password_file, space_warning
     from plait.wire.errors import BadRequest
     from plait.wire.passwords import SALT_BYTES, hash_password
 
     try:
-        return hash_password(read_password_file(settings.admin_password_file), secrets.token_bytes(SALT_BYTES))
+        password = read_password_file(settings.admin_password_file)
+        if warning := space_warning(password, settings.admin_password_file):
+            print_error(warning)
+        return hash_password(password, secrets.token_bytes(SALT_BYTES))
     except BadRequest as error:
         raise SettingsError(f"setting admin_password_file: {error.message}") from None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from plait.config.exit_codes import print_error
 from plait.config.settings import Settings, SettingsError
 
 SECRET_CHARACTERS_MIN = 16
@@ -25,11 +26,14 @@ def cluster_secret(settings: Settings) -> bytes:
 def _read(path: str) -> str:
     try:
         with open(path, encoding="utf-8") as file:
-            return file.read(SECRET_CHARACTERS_MAX + 16)  # allow for a trailing newline
+            text = file.read(SECRET_CHARACTERS_MAX + 16)  # allow for a trailing newline
     except OSError as error:
         raise SettingsError(f"cannot read the cluster secret from {path}: {error.strerror}") from None
     except UnicodeDecodeError:  # the exception's message would leak part of the secret
-        raise SettingsError(f"the cluster secret in {path} is not text; {_GENERATE_HINT}") from None
+        raise SettingsError(f"the cluster secret in {path} is not text in UTF-8; {_GENERATE_HINT}") from None
+    if text.startswith("\N{BYTE ORDER MARK}"):
+        print_error(f"warning: {path} begins with a byte order mark, which is part of the secret on this node")
+    return text
 
 
 def _validate(text: str, source: str) -> bytes:

@@ -17,7 +17,8 @@ from typing import Annotated, Any, Literal, get_args, get_origin, get_type_hints
 import msgspec
 from msgspec import Meta, Struct
 
-from plait.config.values import BOOLEANS, format_size, parse_seconds, parse_size
+from plait.config.paths import expand_home
+from plait.config.values import BOOLEANS, UTF16_MARKS, format_size, parse_seconds, parse_size
 from plait.wire.addresses import PORT_MAX, split_address
 
 VARIABLE_PREFIX = "PLAIT_"
@@ -534,11 +535,14 @@ def _from_file(path: str, known: Sequence[Field]) -> Found:
     import tomllib  # imported lazily to keep startup fast
 
     try:
-        with open(path, "rb") as file:
-            document = tomllib.load(file)
+        with open(expand_home(path), "rb") as file:
+            data = file.read()
+        document = tomllib.loads(data.decode("utf-16" if data.startswith(UTF16_MARKS) else "utf-8-sig"))
     except OSError as error:
         raise SettingsError(f"cannot read the settings file {path}: {error.strerror}") from None
-    except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
+    except UnicodeDecodeError as error:
+        raise SettingsError(f"{path} is not TOML: byte {error.start} is not UTF-8; save it as UTF-8") from None
+    except tomllib.TOMLDecodeError as error:
         raise SettingsError(f"{path} is not TOML: {error}") from None
     return _from_table(path, document, (), {field.path: field for field in known})
 
@@ -565,6 +569,8 @@ def _from_table(
 
 def _convert(field: Field, value: Any, source: str) -> Any:
     try:
+        if isinstance(value, list) and field.shape.endswith(",..."):
+            value = ",".join(msgspec.convert(value, list[str]))
         if isinstance(value, str):
             return msgspec.convert(_parse_text(field, value), field.type, strict=False)
         return msgspec.convert(value, field.type)
@@ -590,6 +596,8 @@ def _parse_text(field: Field, text: str) -> object:
         if word != "auto" and not (word.isdecimal() and 1 <= int(word) <= SHARDS_MAX):
             raise ValueError(f"expected auto or a number from 1 to {SHARDS_MAX}")
         return word if word == "auto" else int(word)
+    if field.shape in ("FILE", "DIR"):
+        return expand_home(text)
     if field.is_switch:
         return BOOLEANS.get(word, text)
     return CHOICE_ALIASES.get(word, word) if field.choices else text

@@ -30,6 +30,8 @@ SIZE_UNITS = {"": 1, "b": 1} | {
 }
 SIZE = re.compile(rf"\s*{NUMBER}\s*([A-Za-z]*)\s*")
 
+UTF16_MARKS = (b"\xff\xfe", b"\xfe\xff")
+"""The byte order marks with which Windows PowerShell, among others, begins a text file."""
 BOOLEANS = {"true": True, "yes": True, "on": True, "false": False, "no": False, "off": False}
 
 

@@ -18,6 +18,7 @@ from plait.cli.common.options import ClusterOptions, Flag, Options
 from plait.cli.common.output import print_json, print_line
 from plait.cli.common.session import report_error, usage_error, with_client
 from plait.config import exit_codes
+from plait.config.paths import expand_home
 from plait.wire.errors import NotFound, OutcomeUnknown, PlaitError, TimedOut, Unavailable
 
 COUNTED = {
@@ -56,6 +57,7 @@ def backup(
     skip_unavailable
         Leave out the messages of partitions whose nodes are down, instead of failing.
     """
+    directory = Path(expand_home(str(directory)))
     if options.namespace:
         return usage_error(NO_NAMESPACE)
     manifest = None
@@ -98,6 +100,7 @@ def restore(
     allow_anonymous
         Restore the backup of a cluster that required logins into one that does not.
     """
+    directory = Path(expand_home(str(directory)))
     if options.namespace and not check:
         return usage_error(NO_NAMESPACE)
     try:

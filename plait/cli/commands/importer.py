@@ -15,6 +15,7 @@ from plait.cli.common.output import print_json, print_table
 from plait.cli.common.session import CLIENT_NAME, usage_error, with_client
 from plait.cli.rabbitmq.importer import Importer
 from plait.config import exit_codes
+from plait.config.paths import expand_home
 from plait.rabbitmq_definitions import parse_definitions
 
 app = App(name="import", help="Import another broker's definitions.")
@@ -35,7 +36,9 @@ def rabbitmq(
         Output of `rabbitmqctl export_definitions`, or - for standard input.
     """
     try:
-        definitions = parse_definitions(sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes())
+        definitions = parse_definitions(
+            sys.stdin.buffer.read() if file == "-" else Path(expand_home(file)).read_bytes()
+        )
     except (OSError, ValueError) as error:
         return usage_error(f"cannot import {file}: {error}")
 

@@ -30,6 +30,7 @@ from plait.client.messages.values import Value
 from plait.client.publishing.accumulator import BATCH_BYTES
 from plait.client.publishing.record_rules import RecordRules
 from plait.config import exit_codes
+from plait.config.paths import expand_home
 from plait.wire.headers.delivery import GROUP, ONCE, PRIORITY
 
 STANDARD_INPUT = "-"
@@ -268,7 +269,7 @@ def _warn_unknown(names: list[str], number: int, warned: set[str]) -> None:
 def _open_input(path: str | None) -> int:
     if path is None or path == STANDARD_INPUT:
         return sys.stdin.fileno()
-    return os.open(path, os.O_RDONLY | getattr(os, "O_BINARY", 0))  # Windows defaults to text mode
+    return os.open(expand_home(path), os.O_RDONLY | getattr(os, "O_BINARY", 0))  # Windows defaults to text mode
 
 
 def _size(descriptor: int) -> int | None:

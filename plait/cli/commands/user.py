@@ -15,7 +15,9 @@ from plait.cli.commands.permissions import grant, print_users, revoke, set_names
 from plait.cli.common.options import DEFAULT_OPTIONS, Flag, Options
 from plait.cli.common.output import emit, print_json
 from plait.cli.common.session import connected, usage_error, with_client
-from plait.password_file import read_password, read_password_file
+from plait.config.exit_codes import print_error
+from plait.config.paths import expand_home
+from plait.password_file import read_password, read_password_file, space_warning
 
 app = App(name="user", help="Manage users and their permissions.")
 app.command(grant)
@@ -144,7 +146,10 @@ def _with_new_password(options: Options, path: str | None, work: Callable[[Clien
 
 def _new_password(path: str | None) -> str:
     if path is not None and path != "-":
-        return read_password_file(path)
+        password = read_password_file(expand_home(path))
+        if warning := space_warning(password, path):
+            print_error(warning)
+        return password
     if not sys.stdin.isatty():
         return read_password(sys.stdin.buffer, "stdin")
     try:

@@ -18,6 +18,7 @@ import trio
 
 from plait import Leased, Message, PeekedMessage, Received
 from plait.config.escaping import escape_json
+from plait.config.values import UTF16_MARKS
 from plait.wire.batch.builder import check_timestamp
 
 READ_BYTES = 1 << 18
@@ -48,12 +49,20 @@ class LineReader:
             if len(self._partial) > LINE_BYTES_MAX:
                 raise LineInvalid(f"line {self._number} is longer than {LINE_BYTES_MAX:,} bytes: split it")
             if others:
-                lines = [bytes(self._partial), *others[:-1]]
+                lines = [self._line(), *others[:-1]]
                 self._partial = bytearray(others[-1])
                 self._number += len(lines)
                 return [line.removesuffix(b"\r") for line in lines]
-        last, self._partial = self._partial, bytearray()
-        return [bytes(last)] if last else None
+        last, self._partial = self._line(), bytearray()
+        return [last] if last else None
+
+    def _line(self) -> bytes:
+        """Return `_partial`, without the byte order mark of a file."""
+        if self._number > 1:
+            return bytes(self._partial)
+        if self._partial.startswith(UTF16_MARKS):
+            raise LineInvalid("line 1 begins with the byte order mark of UTF-16: save the file as UTF-8")
+        return bytes(self._partial.removeprefix(codecs.BOM_UTF8))
 
     async def _read(self) -> bytes:
         try:
