@@ -29,6 +29,9 @@ class RoutingAttributes:
     def get(self, owner: Owner) -> Mapping[str, str]:
         return self._values.get(owner, {})
 
+    def values_of(self, attribute: str) -> list[str]:
+        return [values[attribute] for values in self._values.values() if attribute in values]
+
     def merged(self, owner: Owner, changes: Mapping[str, str | None], scale: int = 1) -> dict[str, str]:
         """Return the attributes after `changes`, in which None removes one. Raises LimitReached."""
         values = {

@@ -243,6 +243,7 @@ tests:
       - {series: 'plait_subscription_stuck{job="plait",instance="a",topic="t",subscription="jobs",kind="stream",reason="no_consumers"}', values: 1x60}
       - {series: 'plait_subscription_consumed_records_total{job="plait",instance="a",topic="t",subscription="jobs",kind="stream"}', values: 7x60}
       - {series: 'plait_subscription_stuck{job="plait",instance="a",topic="t",subscription="held",kind="stream",reason="paused"}', values: 1x60}
+      - {series: 'plait_subscription_stuck{job="plait",instance="a",topic="t",subscription="alone",kind="stream",reason="no_members"}', values: 1x60}
       - {series: 'plait_subscription_stuck{job="plait",instance="a",topic="t",subscription="busy",kind="stream",reason="prefetch_full"}', values: 1x60}
       - {series: 'plait_subscription_consumed_records_total{job="plait",instance="a",topic="t",subscription="busy",kind="stream"}', values: 0+9x60}
     alert_rule_test:
@@ -252,7 +253,7 @@ tests:
           - exp_labels: {severity: warning, job: plait, topic: t, subscription: jobs, kind: stream, reason: no_consumers}
             exp_annotations:
               summary: "Subscription jobs of t is stuck (no_consumers)."
-              description: "The web console says what to do."
+              description: "`plait subscription describe` says what to do."
 
   - interval: 1m
     # The alert keeps its start time when another node takes over reporting.
@@ -287,3 +288,23 @@ tests:
             exp_annotations:
               summary: "Subscription jobs of t is over an hour behind."
               description: "Add consumers, or delete the subscription if it is no longer used."
+
+  - interval: 1m
+    # A dead-letter queue has only its own alert, with or without a consumer. A retry queue has none.
+    input_series:
+      - {series: 'plait_dead_letter_queue_records{job="plait",instance="a",queue="dead"}', values: 3x60}
+      - {series: 'plait_queue_stuck{job="plait",instance="a",queue="dead",reason="dead_letters"}', values: 1x60}
+      - {series: 'plait_queue_oldest_message_age_seconds{job="plait",instance="a",queue="dead"}', values: 4000x60}
+      - {series: 'plait_dead_letter_queue_records{job="plait",instance="a",queue="redriven"}', values: 3x2 stale}
+      - {series: 'plait_queue_stuck{job="plait",instance="a",queue="retry",reason="retry_delay"}', values: 1x60}
+      - {series: 'plait_queue_oldest_message_age_seconds{job="plait",instance="a",queue="retry"}', values: 4000x60}
+    alert_rule_test:
+      - alertname: PlaitDeadLetters
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: plait, queue: dead}
+            exp_annotations:
+              summary: "Dead-letter queue dead holds messages."
+              description: "`plait queue peek` shows why they failed. Fix the cause, then run `plait queue redrive`."
+      - {alertname: PlaitQueueStuck, eval_time: 30m, exp_alerts: []}
+      - {alertname: PlaitQueueMessageOld, eval_time: 30m, exp_alerts: []}

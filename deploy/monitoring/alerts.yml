@@ -143,7 +143,7 @@ groups:
 
       - alert: PlaitQueueStuck
         expr: |
-          max by (job, queue, reason) (plait_queue_stuck{reason!~"paused|delayed|rate_limited|backpressure"})
+          max by (job, queue, reason) (plait_queue_stuck{reason!~"paused|delayed|rate_limited|backpressure|dead_letters|retry_delay"})
           unless on (job, queue) rate(plait_queue_consumed_records_total[5m]) > 0
         for: 15m
         labels: {severity: warning}
@@ -153,18 +153,27 @@ groups:
 
       - alert: PlaitSubscriptionStuck
         expr: |
-          max by (job, topic, subscription, kind, reason) (plait_subscription_stuck{reason!~"paused|delayed|rate_limited|backpressure"})
+          max by (job, topic, subscription, kind, reason) (plait_subscription_stuck{reason!~"paused|delayed|rate_limited|backpressure|no_members"})
           unless on (job, topic, subscription, kind) rate(plait_subscription_consumed_records_total[5m]) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "Subscription {{ $labels.subscription }} of {{ $labels.topic }} is stuck ({{ $labels.reason }})."
-          description: "The web console says what to do."
+          description: "`plait subscription describe` says what to do."
+
+      - alert: PlaitDeadLetters
+        expr: max by (job, queue) (plait_dead_letter_queue_records) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Dead-letter queue {{ $labels.queue }} holds messages."
+          description: "`plait queue peek` shows why they failed. Fix the cause, then run `plait queue redrive`."
 
       - alert: PlaitQueueMessageOld
         expr: |
           max by (job, queue) (plait_queue_oldest_message_age_seconds) > 3600
-          unless on (job, queue) plait_queue_stuck{reason=~"paused|delayed"}
+          unless on (job, queue) plait_queue_stuck{reason=~"paused|delayed|retry_delay"}
+          unless on (job, queue) plait_dead_letter_queue_records
         for: 5m
         labels: {severity: warning}
         annotations:

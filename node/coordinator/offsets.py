@@ -406,6 +406,11 @@ class OffsetStore:
         """Return the sorted ids of all topics that have committed offsets."""
         return sorted({topic_id for topics in self._topics.values() for topic_id in topics})
 
+    def committed_ms(self, subscription: str) -> int:
+        """Return the log time of a subscription's latest commit, or 0."""
+        topics = self._topics.get(subscription, {}).values()
+        return max((time_ms for each in topics for _, time_ms in each.values()), default=0)
+
     def subscriptions(self, topic_id: int) -> list[str]:
         """Return the sorted names of the subscriptions that have committed offsets in a topic."""
         return sorted(name for name, topics in self._topics.items() if topic_id in topics)

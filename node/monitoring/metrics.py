@@ -150,6 +150,9 @@ def _backlog_metrics(noun: str, backlog: str, labels: tuple[str, ...]) -> Backlo
 
 QUEUE = _backlog_metrics("queue", "backlog", ("queue",))
 SUBSCRIPTION = _backlog_metrics("subscription", "lag", ("topic", "subscription", "kind"))
+DEAD_LETTER_QUEUE = Metric(
+    "dead_letter_queue_records", "gauge", "Cluster-wide: records in a dead-letter queue that has any.", ("queue",)
+)
 GROUP_LAG = Metric(
     "group_lag_records", "gauge", "Cluster-wide: lag of a native or Kafka group over all its topics.", ("group",)
 )

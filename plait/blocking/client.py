@@ -35,6 +35,7 @@ class Client(Wrapped[source.Client]):
     describe_group = call(source.Client.describe_group)
     list = call(source.Client.list)
     diagnose = call(source.Client.diagnose)
+    overview = call(source.Client.overview)
     cluster_status = call(source.Client.cluster_status)
     resize = call(source.Client.resize)
     change = call(source.Client.change)

@@ -24,7 +24,7 @@ from plait.client.network.tasks import BackgroundTasks
 from plait.client.network.tls import FilePath, tls_context, with_tls
 from plait.client.publishing.accumulator import Accumulator
 from plait.client.publishing.pool import AccumulatorPool
-from plait.client.queues.admin import delete, list_descriptions
+from plait.client.queues.admin import delete, list_descriptions, read_overview
 from plait.client.queues.queue import Backlog as Backlog
 from plait.client.queues.queue import Queue as Queue
 from plait.client.queues.replies import Replies
@@ -198,6 +198,15 @@ class Client:
     async def diagnose(self, name: str) -> Sequence[dict[str, str]]:
         """Return `Description.stuck` as of about a second ago. Unlike `describe`, this needs no quorum."""
         return (await self._connection.request(lambda: Diagnose(0, name), Listed)).items
+
+    async def overview(self, kind: str = "") -> Sequence[dict[str, Any]]:
+        """List the figures of queues, topics, subscriptions and groups as of `time_ms`, about a second ago.
+
+        Each has a `kind` ("queue", "topic", "shared", "stream", "redis" or "group"), `name`, `topic` (of a
+        subscription), the totals `published` and `consumed`, `backlog`, `leased`, `consumers`, `oldest_age_ms` and
+        `stuck`. A figure is None if it is unknown or does not apply. This needs no quorum.
+        """
+        return await read_overview(self._connection, kind)
 
     async def list(self, kind: Kind | None = None) -> Sequence[Description]:
         """List the namespace's topics and queues, or only those of `kind`, sorted by name."""

@@ -1,13 +1,14 @@
-"""Handlers for queue administration: CLAIM, PURGE, REDRIVE, REDRIVES and DIAGNOSE."""
+"""Handlers for queue administration: CLAIM, PURGE, REDRIVE, REDRIVES, DIAGNOSE and OVERVIEW."""
 
 from __future__ import annotations
 
 from gateways.native.handlers.declaration import handles
 from gateways.native.session import Session
 from node.broker import NO_LIMIT, RedriveSpec
+from node.broker.overview.pages import page_of
 from plait.wire import Buffer
 from plait.wire.native import responses
-from plait.wire.native.requests.queue_admin import Claim, Diagnose, Purge, Redrive, Redrives
+from plait.wire.native.requests.queue_admin import Claim, Diagnose, Overview, Purge, Redrive, Redrives
 
 
 @handles(Claim)
@@ -46,3 +47,9 @@ def redrives(session: Session, request: Redrives, _: memoryview) -> None:
 @handles(Diagnose)
 def diagnose(session: Session, request: Diagnose, _: memoryview) -> None:
     session.reply(request.correlation, session.broker.overview.diagnose(request.name))
+
+
+@handles(Overview)
+def overview(session: Session, request: Overview, _: memoryview) -> None:
+    page = session.broker.overview.get().map(lambda found: page_of(found, request.kind, request.offset))
+    session.reply(request.correlation, page)

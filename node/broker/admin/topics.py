@@ -17,9 +17,9 @@ from cluster.model.topic_settings import QueueSettings, settings_from
 from node.broker.catalogue_visibility import CatalogueVisibility
 from node.broker.consume.subscriptions import TopicSubscriptions
 from node.broker.overview.collector import ClusterOverview
-from node.broker.overview.stuck import explain, explain_stats
+from node.broker.overview.stuck import explain, explain_stats, with_purpose
 from node.broker.quotas.admin import QuotaAdmin
-from node.broker.results import SubscriptionInfo, TopicInfo
+from node.broker.results import Stuck, SubscriptionInfo, TopicInfo
 from node.broker.service import BrokerContext, BrokerService, spawned
 from node.coordinator.registry import coordinator_groups
 from node.monitoring.totals import in_slices
@@ -93,6 +93,7 @@ class TopicAdmin(BrokerService):
         warning = missing_dead_letter(self._catalogue, topic.settings)
         shared = QUEUE_SUBSCRIPTION if topic.kind == "queue" else None
         stuck = [] if local else explain_stats(topic, stats, shared, await self._quotas.reached(topic.name))
+        stuck = await self._with_purpose(topic, stuck)
         return replace(convert(describe_topic(topic, stats) | warning, TopicInfo), stuck=stuck or UNSET)
 
     @spawned("resize")
@@ -211,11 +212,20 @@ class TopicAdmin(BrokerService):
             if each["kind"] == "shared" and each["subscription"] in shared:
                 each |= missing_dead_letter(self._catalogue, shared[each["subscription"]].settings)
         groups = [] if stats[0].partition["failure"] else await self._stream_groups(topic)
+        unread = await self._overview.unread(topic.name) if any(each.get("lag_records") for each in found) else {}
         described = []
         for info in [*convert(found, list[SubscriptionInfo]), *groups]:
             stuck = explain_stats(topic, stats, info.subscription if info.kind == "shared" else None)
+            stuck = await self._with_purpose(topic, stuck)
+            if info.kind == "stream" and info.lag_records:
+                stuck += unread.get(info.subscription, ())
             described.append(replace(info, stuck=[*stuck, *(info.stuck or ())] or UNSET))
         return described
+
+    async def _with_purpose(self, topic: Topic, reasons: list[Stuck]) -> list[Stuck]:
+        if topic.kind != "queue" or all(each.code != "no_consumers" for each in reasons):
+            return reasons
+        return with_purpose(reasons, (await self._overview.dead_letter_queues.codes()).get(topic.name, ""))
 
     async def _stream_groups(self, topic: Topic) -> list[SubscriptionInfo]:
         if topic.kind != "topic" or len(topic.groups) > 1 or self._catalogue.features < LEVEL_6:

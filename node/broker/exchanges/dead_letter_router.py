@@ -29,11 +29,11 @@ class CatalogueRouter:
         settings = topic.settings if topic is not None else None
         if not isinstance(settings, QueueSettings) or settings.dead_letter_exchange is None:
             raise Unavailable(f"{queue} no longer has a dead-letter exchange")
-        name = _owner(self._catalogue, queue)[1]
+        name = exchange_owner(self._catalogue, queue)[1]
         return Route(settings.dead_letter_exchange, settings.dead_letter_routing_key, name)
 
     def match(self, queue: str, exchange: str, routing_keys: Sequence[str], headers: Headers) -> list[Topic]:
-        namespace = _owner(self._catalogue, queue)[0]
+        namespace = exchange_owner(self._catalogue, queue)[0]
         found = find_destinations(self._catalogue, namespace, exchange, routing_keys, dict(headers))
         return [] if found is None else found.topics
 
@@ -57,7 +57,7 @@ def exchange_leads_to(catalogue: Catalogue, source: Topic, queue: str) -> bool:
     settings = source.settings
     if not isinstance(settings, QueueSettings) or settings.dead_letter_exchange is None:
         return False
-    namespace = _owner(catalogue, source.name)[0]
+    namespace = exchange_owner(catalogue, source.name)[0]
     if settings.dead_letter_exchange == DEFAULT_EXCHANGE:
         local, key = _names(catalogue, namespace), settings.dead_letter_routing_key
         return local.has(queue) if key is None else local.qualify(key) == queue
@@ -77,7 +77,7 @@ def exchange_leads_to(catalogue: Catalogue, source: Topic, queue: str) -> bool:
     return False
 
 
-def _owner(catalogue: Catalogue, key: str) -> tuple[str, str]:
+def exchange_owner(catalogue: Catalogue, key: str) -> tuple[str, str]:
     """Return the namespace of a queue's dead-letter exchange, and the queue's name there."""
     topic = catalogue.topic(key)
     if namespace := getattr(topic and topic.settings, EXCHANGE_NAMESPACE, None):

@@ -38,6 +38,7 @@ async def put_backlogs(page: Page, overviews: ClusterOverview) -> None:
                 subscriptions.append(((each.name, found.name, kind), found))
     page.put(metrics.UNAVAILABLE, sum(each.unavailable_partitions for each in overview.destinations))
     _put_rows(page, metrics.QUEUE, queues)
+    _put_dead_letter_queues(page, [each for each in overview.destinations if each.is_dead_letter_queue])
     _put_rows(page, metrics.SUBSCRIPTION, subscriptions)
     for group in nlargest(ROWS_MAX, overview.groups, key=lambda group: group.lag or 0):
         _put(page, metrics.GROUP_LAG, group.lag, group.name)
@@ -59,7 +60,17 @@ def _put_rows(page: Page, family: metrics.BacklogMetrics, rows: list[Row]) -> No
             page.put(family.stuck, 1, *labels, code)
     if rest := [found for _, found in rows[shown:]]:
         _put(page, family.backlog, total(found.backlog for found in rest), *other)
-        _put(page, family.age, _seconds(largest(found.oldest_age_ms for found in rest)), *other)
+        awaited = [each for each in rest if not (isinstance(each, Destination) and each.is_dead_letter_queue)]
+        _put(page, family.age, _seconds(largest(found.oldest_age_ms for found in awaited)), *other)
+
+
+def _put_dead_letter_queues(page: Page, queues: list[Destination]) -> None:
+    filled = [(each.name, each.backlog) for each in queues if each.backlog]
+    shown = dict(nlargest(ROWS_MAX, (each for each in filled if each[0] != OTHER), key=lambda each: each[1]))
+    for name, records in shown.items():
+        page.put(metrics.DEAD_LETTER_QUEUE, records, name)
+    if rest := sum(records for name, records in filled if name not in shown):
+        page.put(metrics.DEAD_LETTER_QUEUE, rest, OTHER)
 
 
 def _put(page: Page, metric: Metric, value: float | None, *labels: str) -> None:

@@ -15,7 +15,14 @@ from msgspec import msgpack
 
 from cluster.catalogue.machine import COORDINATOR_TOPIC
 from cluster.model.features import LEVEL_7
-from node.broker.overview.leader_reports import LEVEL_6_FIELDS, GroupReport, LeaderReports, PartitionReport
+from node.broker.overview.dead_letter_queues import DeadLetterQueues
+from node.broker.overview.leader_reports import (
+    LEVEL_6_FIELDS,
+    LEVEL_6_GROUP_FIELDS,
+    GroupReport,
+    LeaderReports,
+    PartitionReport,
+)
 from node.broker.overview.results import ConnectionDetails, ConnectionInfo, Group, GroupOffset, Overview, total
 from node.broker.overview.rows import build_destination, group_offsets, sum_traffic
 from node.broker.overview.stuck import NO_MAJORITY
@@ -61,6 +68,7 @@ class ClusterOverview(BrokerService):
         self._local = LeaderReports(
             self._catalogue, context.replicas, context.peers, context.clock, context.metadata.node_id
         )
+        self.dead_letter_queues = DeadLetterQueues(self._catalogue, context.clock)
         self._lock = trio.Lock()
         self._cached: Overview | None = None
         self.collected_ns = self._expires_ns = 0
@@ -124,6 +132,17 @@ class ClusterOverview(BrokerService):
         found = await self._ask(self._peers.nodes_up(), "readers", topic_id, list[str])
         return {name for names in found.values() for name in names}
 
+    async def unread(self, topic: str) -> dict[str, list[Stuck]]:
+        """Return "no_consumers" for each stream subscription of a topic that has it in a recent overview."""
+        recent = await self.recent(PEER_TIMEOUT_MS)
+        rows = [each for each in recent[0].destinations if each.name == topic] if recent else []
+        return {
+            each.name: [reason for reason in each.stuck if reason.code == "no_consumers"]
+            for row in rows
+            for each in row.subscriptions
+            if each.kind == "stream"
+        }
+
     def _lacks_quorum(self, group: int) -> bool:
         """Return whether this node cannot reach a majority of a Raft group's replicas."""
         nodes = self._nodes(group)
@@ -156,7 +175,8 @@ class ClusterOverview(BrokerService):
         partitions = {group: report for each in leaders.values() for group, report in each.items()}
         silent = set(up).difference(leaders)
         destinations, positions = [], defaultdict[str, list[GroupOffset]](list)
-        traffic = {}
+        traffic, purposes = {}, await self.dead_letter_queues.codes()
+        reasons = defaultdict[str, dict[str, Stuck]](dict)
         listed = sorted((each for each in catalogue.topics() if not each.internal), key=lambda each: each.name)
         async for topic in in_slices(self.clock, listed):
             outages = [self._outage(group, silent) for group in topic.groups if group not in partitions]
@@ -167,13 +187,18 @@ class ClusterOverview(BrokerService):
                 traffic[topic.name] = counted
             shared = catalogue.subscriptions.of_topic(topic.topic_id)
             replicas, reading = len(self._nodes(topic.groups[0])), readers.get(topic.topic_id, ())
-            destinations.append(build_destination(topic, replicas, reports, outages, shared, reading, complete))
+            purpose = purposes.get(topic.name, "")
+            row = build_destination(topic, replicas, reports, outages, shared, reading, complete, time_ms, purpose)
+            destinations.append(row)
+            for subscription in row.subscriptions:
+                if subscription.kind in ("group", "stream"):
+                    reasons[subscription.name] |= {each.code: each for each in subscription.stuck}
             for group in reading:
                 positions[group.name] += group_offsets(topic, reports, group)
         return Overview(
             time_ms,
             destinations,
-            [_group(each, positions[each.name]) for each in groups],
+            [_group(each, positions[each.name], reasons[each.name]) for each in groups],
             [node.node_id for node in catalogue.nodes() if node.node_id not in leaders],
             complete,
             traffic,
@@ -236,9 +261,12 @@ class ClusterOverview(BrokerService):
         result = await self._handle(head[0], msgpack.decode(payload))
         if head[0] == "partitions" and self._catalogue.features < LEVEL_7:
             result = {group: report[:LEVEL_6_FIELDS] for group, report in result.items()}
+        if head[0] == "groups" and self._catalogue.features < LEVEL_7:
+            result = {group: [each[:LEVEL_6_GROUP_FIELDS] for each in found] for group, found in result.items()}
         return [], [msgpack.encode(result)]
 
 
-def _group(report: GroupReport, offsets: list[GroupOffset]) -> Group:
+def _group(report: GroupReport, offsets: list[GroupOffset], reasons: dict[str, Stuck]) -> Group:
     topics, lag = list(dict.fromkeys(each.topic for each in offsets)), total(each.lag for each in offsets)
-    return Group(report.name, report.protocol, report.state, report.members, topics, lag, offsets)
+    stuck = [each for code, each in reasons.items() if code != "no_members" or "no_consumers" not in reasons]
+    return Group(report.name, report.protocol, report.state, report.members, topics, lag, offsets, stuck)

@@ -35,6 +35,8 @@ class GroupReport(NamedTuple):
     members: int
     offsets: dict[int, dict[int, int]]
     """Committed offsets by topic id and partition. A subscribed topic may have none."""
+    committed_ms: int = 0
+    """The log time of the latest commit, for a group without members."""
 
 
 class PartitionReport(NamedTuple):
@@ -53,6 +55,7 @@ class PartitionReport(NamedTuple):
     traffic: Traffic | None = None
 
 
+LEVEL_6_GROUP_FIELDS = GroupReport._fields.index("committed_ms")
 LEVEL_6_FIELDS = PartitionReport._fields.index("limits")
 """Older nodes refuse a report with more fields."""
 
@@ -133,10 +136,12 @@ class LeaderReports:
                 is_kafka = any(member.kafka for member in assigned.members.values())
                 offsets = {topic_id: {} for topic_id in assigned.partitions} | offsets
                 protocol = "kafka" if is_kafka else "native"
-                yield GroupReport(name, protocol, assigned.state, len(assigned.members), offsets)
+                committed_ms = 0 if assigned.members else stored.committed_ms(name)
+                yield GroupReport(name, protocol, assigned.state, len(assigned.members), offsets, committed_ms)
             elif (classic := state.classic.group(name)) is not None and classic.members:
                 topics = filter(None, map(self._catalogue.topic, classic.topics))
                 offsets = {topic.topic_id: {} for topic in topics} | offsets
                 yield GroupReport(name, "kafka", classic.state, len(classic.members), offsets)
             elif offsets:
-                yield GroupReport(name, "kafka" if stored.is_kafka_group(name) else "native", "Empty", 0, offsets)
+                protocol = "kafka" if stored.is_kafka_group(name) else "native"
+                yield GroupReport(name, protocol, "Empty", 0, offsets, stored.committed_ms(name))

@@ -57,6 +57,7 @@ class Destination(Struct, frozen=True):
     subscriptions: list[Subscription]
     dead_letters: int | None
     """Dead letters that have not reached their queue yet. A queue's backlog excludes them."""
+    is_dead_letter_queue: bool = False
 
 
 class GroupOffset(Struct, frozen=True):
@@ -79,6 +80,8 @@ class Group(Struct, frozen=True):
     topics: list[str]
     lag: int | None
     offsets: list[GroupOffset]
+    stuck: list[Stuck] = []
+    """The reasons of its subscriptions, one for each code."""
 
 
 class Traffic(NamedTuple):

@@ -7,8 +7,8 @@ from collections.abc import Iterable, Sequence
 from cluster.catalogue.topics import Topic
 from node.broker.overview.leader_reports import GroupReport, PartitionReport
 from node.broker.overview.results import Destination, GroupOffset, Subscription, Traffic, largest, total
-from node.broker.overview.stuck import explain, is_paused
-from node.partition.delivery_report import DeliveryReport
+from node.broker.overview.stuck import DEAD_LETTERS, UNREAD, explain, is_paused, with_purpose
+from node.partition.delivery_report import POLLED_MS, DeliveryReport
 from node.state.machine import QUEUE_SUBSCRIPTION
 
 Reports = Sequence[PartitionReport | None]
@@ -23,8 +23,13 @@ def build_destination(
     shared: Iterable[str],
     groups: Iterable[GroupReport],
     groups_complete: bool,
+    time_ms: int,
+    purpose: str,
 ) -> Destination:
-    """`outages` are the codes of the partitions without a report, and `shared` names the shared subscriptions."""
+    """`outages` are the codes of the partitions without a report, and `shared` names the shared subscriptions.
+
+    `purpose` is the queue's code from `DeadLetterQueues`, if it has one.
+    """
     present = [each for each in reports if each is not None]
     paused = is_paused(topic)
     codes = [*outages, *["disk_full"] * any(each.disk_full for each in present), *["paused"] * paused]
@@ -37,7 +42,8 @@ def build_destination(
     for group in groups:
         committed = group.offsets[topic.topic_id]
         lags = [each and _lag(each, committed.get(n, 0), group.members) for n, each in enumerate(reports)]
-        rows.append(_subscription(group.name, "group" if group.members else "stream", reports, lags, codes))
+        kind = "group" if group.members else "stream"
+        rows.append(_subscription(group.name, kind, reports, lags, codes + _unattended(group, lags, time_ms)))
     for name, report in sorted(present[0].redis.items()) if present else ():
         rows.append(_subscription(name.decode(errors="backslashreplace"), "redis", present[:1], [report], codes))
     available = len(present) == len(reports)
@@ -61,8 +67,9 @@ def build_destination(
         paused=paused,
         unavailable_partitions=len(reports) - len(present),
         under_replicated_partitions=sum([each.under_replicated for each in present]),
-        stuck=rows[0].stuck if is_queue else explain(codes),
+        stuck=with_purpose(rows[0].stuck, purpose) if is_queue else explain(codes),
         subscriptions=[] if is_queue else rows,
+        is_dead_letter_queue=purpose == DEAD_LETTERS,
     )
 
 
@@ -87,6 +94,15 @@ def group_offsets(topic: Topic, reports: Reports, group: GroupReport) -> list[Gr
 def _lag(partition: PartitionReport, offset: int, members: int) -> DeliveryReport:
     lag = max(0, partition.end - max(offset, partition.start))
     return DeliveryReport(lag, 0, 0, members, partition.ages_ms.get(offset, 0), [])
+
+
+def _unattended(group: GroupReport, lags: Sequence[DeliveryReport | None], time_ms: int) -> list[str]:
+    """Return the codes for lag without members. Only its commits show a reader that joins no group."""
+    ages_ms = [each.oldest_age_ms or 0 for each in lags if each is not None and each.backlog]
+    if group.members or not ages_ms:
+        return []
+    is_unread = min(time_ms - group.committed_ms, max(ages_ms)) >= POLLED_MS
+    return ["no_consumers", UNREAD] if is_unread else ["no_members"]
 
 
 def _subscription(

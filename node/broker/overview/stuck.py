@@ -15,6 +15,16 @@ from node.partition.describe import PartitionStats
 
 NO_MAJORITY = "no_majority"
 """A code that accompanies "no_quorum" if the cluster as a whole has no majority."""
+DEAD_LETTERS = "dead_letters"
+RETRY_DELAY = "retry_delay"
+UNREAD = "unread"
+"""A code that accompanies "no_consumers" for a consumer group or stream subscription."""
+_UNREAD = Stuck(
+    "no_consumers",
+    f"No consumers: records wait, but there are no members, "
+    f"and no offset was committed for {POLLED_MS // 1000} s.",
+    "Start a consumer. If none is needed any more, delete the subscription or group.",
+)
 _RECOVER = "Start the nodes that `plait cluster status` shows as missing. If they are lost, use `plait recover`."
 _STALLED = f"{STALLED_MS // 1000} s"
 _STALLS = frozenset({"prefetch_full", "blocked_group", "unacknowledged", "redelivering", "open_transaction"})
@@ -55,6 +65,25 @@ _REASONS = (
         "no_consumers",
         f"No consumers: messages wait, but no consumer is attached or has polled for {POLLED_MS // 1000} s.",
         "Start a consumer.",
+    ),
+    Stuck(
+        "no_members",
+        f"No members: records wait, but they or the last commit are less than {POLLED_MS // 1000} s old.",
+        "A reader outside a group may be at work. Otherwise start a consumer.",
+        "info",
+    ),
+    Stuck(
+        DEAD_LETTERS,
+        "Dead letters: this dead-letter queue holds messages that failed or expired elsewhere.",
+        "See why with `plait queue peek`. Fix the cause, then send them back with `plait queue redrive`, "
+        "or discard them with `plait queue purge`.",
+        "info",
+    ),
+    Stuck(
+        RETRY_DELAY,
+        "Retry delay: dead letters wait here until their TTL ends, and then move on to another queue.",
+        "Wait until they expire.",
+        "info",
     ),
     Stuck(
         "idle_consumers",
@@ -135,9 +164,18 @@ def explain(codes: Iterable[str], consumers: int = 0) -> list[Stuck]:
         if each.code in found
         for cause in causes[each.code].values()
     ]
+    if UNREAD in found:
+        reasons = [_UNREAD if each.code == _UNREAD.code else each for each in reasons]
     if NO_MAJORITY in found:
         return [replace(each, advice=_RECOVER) if each.code == "no_quorum" else each for each in reasons]
     return reasons
+
+
+def with_purpose(reasons: list[Stuck], purpose: str) -> list[Stuck]:
+    """Replace "no_consumers" in a queue that needs none. `purpose` is its code from `DeadLetterQueues`, or ""."""
+    if not purpose:
+        return reasons
+    return [explain([purpose])[0] if each.code == "no_consumers" else each for each in reasons]
 
 
 def is_paused(topic: Topic) -> bool:

@@ -14,7 +14,7 @@ from plait.client.network.connection import Connection
 from plait.wire.errors import NotFound, SettingInvalid, Unavailable
 from plait.wire.native.features import CLAIM_RANGES_MAX, FEATURE_ID, FEATURE_PAGES
 from plait.wire.native.requests.core import Delete, Describe, ListNames
-from plait.wire.native.requests.queue_admin import Claim, Purge, Redrive, Redrives
+from plait.wire.native.requests.queue_admin import Claim, Overview, Purge, Redrive, Redrives
 from plait.wire.native.responses import Described, Empty, Listed
 
 CLAIM_RECORDS = 100
@@ -71,6 +71,18 @@ async def list_descriptions(connection: Connection, kind: str) -> list[dict[str,
             return list(found.values())
         found |= {item["name"]: item for item in items}  # a name that was recreated meanwhile comes twice
         after_id = items[-1]["id"]
+
+
+async def read_overview(connection: Connection, kind: str) -> list[dict[str, Any]]:
+    found: dict[tuple[str, str | None, str], dict[str, Any]] = {}
+    offset = 0
+    while True:
+        page = (await connection.request(partial(Overview, 0, kind, offset), Described)).description
+        for row in page["rows"]:  # a row can come twice if the broker collects again between two pages
+            found[row["kind"], row["topic"], row["name"]] = row | {"time_ms": page["time_ms"]}
+        offset += len(page["rows"])
+        if not page["more"]:
+            return list(found.values())
 
 
 def _topic_id(connection: Connection, found: Mapping[str, Any]) -> int:

@@ -31,7 +31,7 @@ ALLOWED_BY = {
     "CHANGE_RIGHTS SET_DEFAULT_NAMESPACE CREATE_ACCESS_KEY LIST_ACCESS_KEYS DELETE_ACCESS_KEY",
 }
 """Request types by the users who may send them. The users "all" and "admin" also have the single rights."""
-FILTERED = {"LIST", "GROUPS", "EXCHANGES", "TRANSACTIONS", "QUOTAS"}
+FILTERED = {"LIST", "GROUPS", "EXCHANGES", "TRANSACTIONS", "QUOTAS", "OVERVIEW"}
 NO_RESOURCE = {"HELLO", "AUTHENTICATE", "PING", "SETTLE", "FLOW", "CANCEL", "CLAIM", "END_POLL"}
 """These concern only the connection, or a consumer that CONSUME has attached."""
 SAMPLES = (

@@ -1,4 +1,4 @@
-"""Queue administration requests: claim, purge, redrive and diagnose."""
+"""Queue administration requests: claim, purge, redrive, diagnose and overview."""
 
 from collections.abc import Sequence
 from typing import Annotated
@@ -70,3 +70,11 @@ class Diagnose(Request):
     """List the reasons why a queue or topic is stuck. It needs no quorum."""
 
     name: str
+
+
+@request(181, "OVERVIEW", read_only=True)
+class Overview(Request):
+    """Get a page of figures for queues, topics, subscriptions and groups. It needs no quorum."""
+
+    kind: str
+    offset: Annotated[int, U31]

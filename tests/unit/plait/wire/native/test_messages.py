@@ -195,6 +195,7 @@ REQUESTS = [
     (queue_admin.Redrive(25, "d", "t", "", "q", 0), "87 1839 1819 6164 6174 60 6171 00"),
     (queue_admin.Redrives(26, "d", True), "84 183a 181a 6164 f5"),
     (queue_admin.Diagnose(1, "q"), "83 18b4 01 6171"),
+    (queue_admin.Overview(1, "q", 2), "84 18b5 01 6171 02"),
     (backup.BackupDefinitions(1), "82 18aa 01"),
     (backup.BackupOffsets(1, 2, "g"), "84 18ab 01 02 6167"),
     (backup.BackupDefinitions(1, False), "83 18aa 01 f4"),
