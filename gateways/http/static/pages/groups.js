@@ -4,6 +4,7 @@ import { Chart } from "../components/chart.js";
 import { nameColumn, topicColumn } from "../components/columns.js";
 import { Failure, Loaded } from "../components/failure.js";
 import { ListPage } from "../components/list.js";
+import { Status, StuckReasons } from "../components/status.js";
 import { numberColumn, Table } from "../components/table.js";
 import { apiUrl } from "../lib/api.js";
 import { count, protocol, text, time } from "../lib/format.js";
@@ -13,6 +14,7 @@ import { record } from "../lib/series.js";
 
 const COLUMNS = [
   nameColumn("groups"),
+  { title: "Status", style: "wrap", cell: (row) => html`<${Status} of=${{ ...row, backlog: row.lag }} />` },
   { title: "Protocol", sort: "protocol", cell: (row) => protocol(row.protocol) },
   { title: "State", sort: "state", cell: (row) => text(row.state) },
   { title: "Topics", cell: (row) => text(row.topics.join(", ")) },
@@ -42,6 +44,7 @@ export const Groups = () => html`
   <${ListPage}
     name="groups"
     title="Consumer groups"
+    canBeStuck
     columns=${COLUMNS}
     empty="No consumer groups yet. Redis groups are listed under Subscriptions."
   />
@@ -56,6 +59,7 @@ function Details({ group, points }) {
   ];
   return html`
     <${Failure} error=${group.detail_error} />
+    <${StuckReasons} reasons=${group.stuck} />
     <${Stats} items=${stats} />
     <${Chart} title="Lag" points=${points} lines=${{ lag: "Lag" }} />
     ${
