@@ -1,6 +1,6 @@
-"""Searches names for policy patterns with RE2, which takes linear time and gives every replica the same result.
+"""Searches names for policy patterns in linear time, with the same result on every replica.
 
-RE2 has no lookaround. One at a fixed position is the same as a second search, so those are translated.
+RE2's syntax has no lookaround. One at a fixed position is the same as a second search, so those are translated.
 """
 
 from __future__ import annotations
@@ -9,33 +9,40 @@ import re
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import lru_cache
-from typing import Any
+from typing import NamedTuple
 
+from cluster.policies.regex import TOKEN, Regex, compile_regex
 from plait.wire.errors import SettingInvalid
 
 PATTERN_CHARACTERS_MAX = 1_000
 INSTRUCTIONS_MAX = 5_000
 """Maximum size of a compiled pattern, which bounds the time per character of a name."""
+COMPILED_MAX = 4_096
+"""Expressions that stay compiled, because each change of a policy builds a new set."""
 
 Alternative = dict[str, bool]
 """RE2 expressions, and whether each must be found in the name or must not."""
 
-_TOKEN = re.compile(r"\\Q.*?(?:\\E|$)|\\.|\[\^?\]?(?:\[:\w+:\]|\\.|[^]\\])*\]|.", re.DOTALL)
 _LITERAL = re.compile(r"\\[^A-Za-z0-9]|[^\\^$*+?{}()\[|]")
+_FLAGS = re.compile(r"\(\?[\w-]*\)")
 _WITHOUT = re.compile(r"\^\((?:\?:)?\(\?!(.*)\)\.\)([*+])\$")
 """The idiom `^((?!word).)*$`."""
+
+
+class _Compiled(NamedTuple):
+    regex: Regex
+    required_text: str
 
 
 def check_pattern(pattern: str) -> None:
     """Raises SettingInvalid."""
     if len(pattern) > PATTERN_CHARACTERS_MAX:
         raise SettingInvalid(f"a policy's pattern has at most {PATTERN_CHARACTERS_MAX:,} characters")
-    if sum(_compile(each).programsize for terms in _translate(pattern) for each in terms) > INSTRUCTIONS_MAX:
-        raise SettingInvalid(f"pattern {pattern!r:.100} is too complex; use fewer or smaller repetitions")
+    _translate(pattern)
 
 
 class PatternSet:
-    """Searches a name for many patterns in one pass. An invalid pattern matches nothing."""
+    """Searches a name for many patterns. An invalid pattern matches nothing."""
 
     def __init__(self, patterns: Sequence[str]) -> None:
         numbers: dict[str, int] = {}
@@ -49,11 +56,16 @@ class PatternSet:
                     if needed:
                         entry = index, needed, found.keys() - needed
                         self._alternatives.setdefault(max(needed), []).append(entry)
-        self._search = _searcher(list(numbers))
+        self._by_text: dict[str, list[tuple[int, Callable[[str], bool]]]] = {}
+        for expression, number in numbers.items():
+            regex, text = _compile(expression)
+            self._by_text.setdefault(text, []).append((number, regex.matches))
 
     def matching(self, name: str) -> frozenset[int]:
         """Return the indexes of the patterns that are found in `name`."""
-        found = set(self._search(name.encode(errors="replace")) or ())
+        name = name.encode(errors="replace").decode()
+        possible = filter(name.__contains__, self._by_text)
+        found = {number for text in possible for number, matches in self._by_text[text] if matches(name)}
         return frozenset(
             index
             for number in found
@@ -62,22 +74,7 @@ class PatternSet:
         )
 
 
-def _searcher(expressions: list[str]) -> Callable[[bytes], list[int] | None]:
-    import re2
-
-    try:
-        combined = re2.Set.SearchSet(_options())
-        for each in expressions:
-            combined.Add(each)
-        combined.Compile()
-    except re2.error:  # they do not fit in one automaton
-        compiled = list(map(_compile, expressions))
-        return lambda name: [number for number, each in enumerate(compiled) if each.search(name)]
-    search: Callable[[bytes], list[int] | None] = combined.Match
-    return search
-
-
-@lru_cache(maxsize=1_024)
+@lru_cache(maxsize=COMPILED_MAX)
 def _translate(pattern: str) -> list[Alternative]:
     """Return alternatives of which one holds exactly if `pattern` is found. Raises SettingInvalid."""
     alternatives = [{pattern: True}]
@@ -90,9 +87,8 @@ def _translate(pattern: str) -> list[Alternative]:
             else:
                 branches[-1].append(atom)
         alternatives = [{flags + each: wanted for each, wanted in _terms(atoms).items()} for atoms in branches]
-    for terms in alternatives:
-        for each in terms:
-            _compile(each)
+    if sum(_compile(each).regex.size for terms in alternatives for each in terms) > INSTRUCTIONS_MAX:
+        raise _too_complex(pattern)
     return alternatives
 
 
@@ -100,7 +96,7 @@ def _atoms(pattern: str) -> list[str]:
     """Split a pattern into characters, escapes, classes and outermost groups."""
     atoms: list[str] = []
     depth = 0
-    for token in _TOKEN.findall(pattern):
+    for token in TOKEN.findall(pattern):
         if depth > 0:
             atoms[-1] += token
         else:
@@ -116,7 +112,7 @@ def _terms(atoms: list[str]) -> Alternative:
         group = atoms.pop(-2)
         terms.append((f"(?:{group[4:]}$", group[3] == "="))
     at = 1
-    while atoms[:1] == ["^"] and at < len(atoms) and "".join(atoms[at + 1 : at + 2]) not in ("*", "+", "?", "{"):
+    while atoms[:1] == ["^"] and at < len(atoms) and not _is_repeated(atoms, at):
         if atoms[at].startswith(("(?!", "(?=")):
             group = atoms.pop(at)
             terms.append((f"{''.join(atoms[:at])}(?:{group[3:]}", group[2] == "="))
@@ -129,22 +125,38 @@ def _terms(atoms: list[str]) -> Alternative:
     return found if all(found[each] == wanted for each, wanted in terms) else dict.fromkeys(found, False)
 
 
-def _compile(expression: str) -> Any:
-    import re2  # only clusters with policies need it
-
+@lru_cache(maxsize=COMPILED_MAX)
+def _compile(expression: str) -> _Compiled:
+    """Raises SettingInvalid."""
     try:
-        return re2.compile(expression.encode(), _options())
-    except (re2.error, UnicodeError) as error:
-        reason = error.args[0].decode(errors="replace") if isinstance(error.args[0], bytes) else error
+        regex = compile_regex(expression, INSTRUCTIONS_MAX)
+    except OverflowError:
+        raise _too_complex(expression) from None
+    except ValueError as error:
         raise SettingInvalid(
-            f"pattern {expression!r:.100} is not a supported regular expression: {reason}; use RE2's syntax, "
+            f"pattern {expression!r:.100} is not a supported regular expression: {error}; use RE2's syntax, "
             "with a lookahead only after ^ and literal text, and a lookbehind only before the final $"
         ) from None
+    return _Compiled(regex, _required_text(expression))
 
 
-def _options() -> Any:
-    import re2
+def _too_complex(pattern: str) -> SettingInvalid:
+    return SettingInvalid(f"pattern {pattern!r:.100} is too complex; use fewer or smaller repetitions")
 
-    options = re2.Options()
-    options.log_errors = False
-    return options
+
+def _required_text(expression: str) -> str:
+    """Return text that every match contains. Looking for it is much faster than a search."""
+    atoms = _atoms(expression)
+    if any(atom == "|" or _FLAGS.fullmatch(atom) or atom.startswith(r"\Q") for atom in atoms):
+        return ""
+    runs = [""]
+    for at, atom in enumerate(atoms):
+        if atom != "." and _LITERAL.fullmatch(atom) and not _is_repeated(atoms, at):
+            runs[-1] += atom[-1]
+        else:
+            runs.append("")
+    return max(runs, key=len)
+
+
+def _is_repeated(atoms: list[str], at: int) -> bool:
+    return "".join(atoms[at + 1 : at + 2]).startswith(("*", "+", "?", "{"))

@@ -1,7 +1,7 @@
 """Batch compression codecs: gzip, snappy, lz4 and zstd. Each library is imported on first use.
 
 Decompression yields bounded chunks, and stops at `max_bytes`. The libraries were chosen by measurement: isal
-is 12 times as fast as zlib, and cramjam is used only for snappy.
+is 12 times as fast as zlib, and cramjam does not stream zstd.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from plait.wire.errors import BatchInvalid
 ZSTD_WINDOW_BYTES_MAX = 128 << 20
 """Maximum zstd window, which level 22 uses. The decoder touches no more of it than it has decoded."""
 CHUNK_BYTES = 1 << 20
-"""Maximum size of a decompressed chunk of gzip or lz4 data."""
+"""Maximum size of a decompressed chunk of gzip data."""
 SNAPPY_BLOCK_BYTES_MAX = 65 << 20
 """Maximum decompressed size of a snappy block, which cannot be decoded in parts."""
 SNAPPY_BLOCK_BYTES = 32 << 10
@@ -25,6 +25,8 @@ FRAMES_MAX = 16
 """Maximum gzip members or lz4 frames per batch. Limited because each needs a new decoder."""
 SNAPPY_BLOCK_BYTES_MIN = 1 << 10
 """Assumed minimum average size of a snappy block, which bounds the number of blocks."""
+LZ4_BLOCK_BYTES_MIN = 64
+"""The same for an lz4 block."""
 ZSTD_READ_BYTES = 256 << 10
 """Read size for zstd streams."""
 ZSTD_WHOLE_BYTES_MAX = 16 << 20
@@ -168,36 +170,31 @@ def _unsnap_block(data: bytes, max_bytes: int) -> bytes:
 
 
 def _lz4(data: bytes) -> bytes:
-    import lz4.frame
-
-    return bytes(lz4.frame.compress(data, block_size=lz4.frame.BLOCKSIZE_MAX64KB, block_linked=False))
+    return b"".join(_lz4_chunks([data]))
 
 
 def _lz4_chunks(chunks: Iterable[bytes]) -> Iterator[bytes]:
-    import lz4.frame
+    from cramjam import lz4
 
-    stream = lz4.frame.LZ4FrameCompressor(block_size=lz4.frame.BLOCKSIZE_MAX64KB, block_linked=False)
-    yield stream.begin()
-    yield from map(stream.compress, chunks)
-    yield stream.flush()
+    stream = lz4.Compressor(level=0, content_checksum=False, block_linked=False)
+    for data in chunks:
+        stream.compress(data)
+        yield bytes(stream.flush())
+    yield bytes(stream.finish())
 
 
 def _unlz4(data: bytes, max_bytes: int) -> Iterator[bytes]:
-    import lz4.frame
+    from plait.wire.batch.lz4_frames import read_frame
 
     rest = memoryview(data)
     for _ in range(FRAMES_MAX):
-        context, has_ended = lz4.frame.create_decompression_context(), False
-        while not has_ended:
-            try:
-                chunk, used, has_ended = lz4.frame.decompress_chunk(context, rest, min(max_bytes + 1, CHUNK_BYTES))
-            except RuntimeError as error:
-                raise _damaged("lz4", error) from None
-            if not (chunk or used or has_ended):
-                raise _damaged("lz4", "it ends too early")
-            yield chunk
-            rest = rest[used:]
-        if not rest:
+        try:
+            size = yield from read_frame(rest, max_bytes // LZ4_BLOCK_BYTES_MIN + FRAMES_MAX)
+        except ValueError as error:
+            raise _damaged("lz4", error) from None
+        except OverflowError:
+            raise _too_large(max_bytes) from None
+        if not (rest := rest[size:]):
             return
     raise _damaged("lz4", f"it has over {FRAMES_MAX} frames")
 

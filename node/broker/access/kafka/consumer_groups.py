@@ -7,6 +7,7 @@ from collections.abc import Callable
 from msgspec.structs import replace
 
 from cluster.consumer_groups.kafka.consumer_protocol import Heartbeat, MemberStatus
+from cluster.policies.regex import compile_regex
 from node.broker.access.guard import Guard, GuardedService
 from node.broker.facade import Broker
 from node.coordinator.kafka.group_offsets import FetchedOffsets, GroupOffset
@@ -15,7 +16,7 @@ from plait.wire.errors import BadRequest, NotFound, PermissionDenied
 from replication.runtime.promise import Promise
 
 REGEX_CHARACTERS_MAX = 2_000
-REGEX_MEMORY_BYTES_MAX = 256 * 1024
+REGEX_SIZE_MAX = 30_000
 
 
 class SessionKafkaGroups(GuardedService):
@@ -100,19 +101,12 @@ class SessionKafkaGroups(GuardedService):
 
 
 def _compile(regex: str) -> Callable[[str], object]:
-    """Compile with RE2, as Kafka does. Its time is linear, so a client's pattern cannot block the node."""
-    import re2  # only regex subscriptions need it
-
     if len(regex) > REGEX_CHARACTERS_MAX:
         raise BadRequest(
             f"the regular expression has {len(regex):,} characters; use at most {REGEX_CHARACTERS_MAX:,}",
             reason="regex",
         )
-    options = re2.Options()
-    options.max_mem, options.log_errors, options.never_capture = REGEX_MEMORY_BYTES_MAX, False, True
     try:
-        matches: Callable[[str], object] = re2.compile(regex, options).fullmatch
-    except re2.error as error:
-        cause = error.args[0].decode(errors="replace") if isinstance(error.args[0], bytes) else error
-        raise BadRequest(f"{regex!r:.100} is not a valid RE2 expression: {cause}", reason="regex") from None
-    return matches
+        return compile_regex(regex, REGEX_SIZE_MAX, whole=True).matches
+    except (ValueError, OverflowError) as error:
+        raise BadRequest(f"{regex!r:.100} is not a valid RE2 expression: {error}", reason="regex") from None

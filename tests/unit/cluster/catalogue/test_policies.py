@@ -21,7 +21,7 @@ from plait.wire.queue_arguments import parse_declaration
 from tests.unit.cluster.logged_catalogue import CatalogueHarness, modern
 
 PATTERNS = [
-    *("", ".*", "^a", "b$", r"^a\.b$", "a|^b", "(?i)^A", "[(?!]"),
+    *("", ".*", "^a", "b$", r"^a\.b$", "a|^b", "(?i)^A", "[(?!]", "ab{0}", "^a{2}b?"),
     *(r"^(?!a\.).*", "^(?!a|b)", "^(?!.*b$).+", "^(?=a)(?!ab).*b", r"^a\.(?!b)", "^(?!a)b|a$", "(?i)^(?!A)"),
     *(
         "^((?!ab).)*$",
@@ -46,7 +46,7 @@ def test_patterns_find_what_a_backtracking_engine_finds():
         assert found == {each for each in PATTERNS if re.search(each, name)}, name
 
 
-def test_patterns_that_do_not_fit_in_one_automaton_still_match():
+def test_many_large_patterns_match():
     patterns = PatternSet([f"^{number}:[a-z]{{1,900}}[0-9]{{0,900}}" for number in range(300)])
     assert patterns.matching("17:q") == {17}
 

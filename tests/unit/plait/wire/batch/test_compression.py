@@ -7,7 +7,6 @@ import struct
 import tracemalloc
 
 import cramjam
-import lz4.frame
 import pytest
 import zstandard
 from isal import igzip
@@ -71,7 +70,7 @@ BOMBS = {
     "snappy": [
         XERIAL + struct.pack(">i", len(block)) + block for block in [bytes(cramjam.snappy.compress_raw(ZEROS))]
     ],
-    "lz4": [lz4.frame.compress(ZEROS, store_size=True), lz4.frame.compress(ZEROS, store_size=False)],
+    "lz4": [compress("lz4", ZEROS), bytes(cramjam.lz4.compress(ZEROS, level=0))],
     "zstd": [zstandard.ZstdCompressor().compress(ZEROS), zstd_stream(ZEROS)],
 }
 del ZEROS
