@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from plait.config import exit_codes
+from plait.config.paths import expand_home
 from plait.serve import use_server_packages
 from plait.shards.count import FOLDER as SHARDS
 from plait.shards.count import IDENTITY_FILES, shard_folder, stored_shards
@@ -69,7 +70,7 @@ def recover(
     from replication.machine.interface import NewerVersion
     from replication.storage.damage import StorageFailed
 
-    hosts = [data, *merged]
+    data, *merged = hosts = [Path(expand_home(str(each))) for each in (data, *merged)]
     for number, folder in enumerate(hosts):
         if folder.resolve() in (each.resolve() for each in hosts[:number]):
             raise RecoveryFailed(f"{folder} was given twice; --merge takes the directories of other survivors")

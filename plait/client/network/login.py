@@ -12,6 +12,7 @@ from typing import Any
 import anyio
 
 from plait.client.network.address import Credentials
+from plait.config.paths import expand_home
 from plait.password_file import read_password_file
 from plait.wire.errors import AuthenticationFailed, BadRequest
 from plait.wire.passwords import ITERATIONS_MAX, MECHANISM, Keys, derive_keys, normalize
@@ -44,7 +45,7 @@ def _password_from_environment() -> str:
     password, path = os.environ.get("PLAIT_PASSWORD", ""), os.environ.get("PLAIT_PASSWORD_FILE", "")
     if password and path:
         raise BadRequest("PLAIT_PASSWORD and PLAIT_PASSWORD_FILE are both set: remove one.")
-    return read_password_file(path) if path else password
+    return read_password_file(expand_home(path)) if path else password
 
 
 class Login:

@@ -12,6 +12,7 @@ import anyio
 from plait.client.network.address import SCHEME, TLS_SCHEME
 from plait.client.network.environment import ClientEnvironment, Stream
 from plait.client.network.sockets import RECEIVE_BYTES_MAX
+from plait.config.paths import expand_home
 from plait.wire.addresses import join_address
 from plait.wire.errors import BadRequest, TlsFailed
 from plait.wire.tls import TlsCodec, explain, load_certificate
@@ -45,6 +46,7 @@ def tls_context(
     ca = ca or os.environ.get("PLAIT_TLS_CA") or None
     if not (cert or key):
         cert, key = os.environ.get("PLAIT_TLS_CLIENT_CERT"), os.environ.get("PLAIT_TLS_CLIENT_KEY")
+    ca, cert, key = (expand_home(os.fspath(each)) if each else None for each in (ca, cert, key))
     if key and not cert:
         raise BadRequest(f"The key {key} has no certificate: set `tls_cert` or PLAIT_TLS_CLIENT_CERT too.")
     try:
