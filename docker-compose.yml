@@ -3,14 +3,7 @@
 #   plait --server 127.0.0.1:4150 publish jobs "hello"
 #   plait --server 127.0.0.1:4350 consume jobs --max 1
 #
-# The nodes advertise 127.0.0.1:4150, :4250 and :4350, and clients on the host can connect to any of them.
-# Clients inside the Compose network use node1:4150, node2:4250 or node3:4350. They cannot reach the advertised
-# addresses, so they stay on one node, which forwards their requests.
-# RabbitMQ clients use 127.0.0.1:5672, :5772 or :5872 on the host, and port 5672 of any node inside the network.
-# RabbitMQ's management API is on 127.0.0.1:15672, :15772 or :15872, and on port 15672 inside the network.
-# Kafka clients use 127.0.0.1:9092, :9192 or :9292 on the host, and port 19092 of any node inside the network.
-# SQS and SNS clients use 127.0.0.1:9324, :9424 or :9524 on the host, and port 9324 of any node inside the network.
-# Redis clients use 127.0.0.1:6379, :6479 or :6579 on the host, and port 6379 of any node inside the network.
+# The console is at http://127.0.0.1:4152/. docs/operations/deployment.md lists the ports of each protocol.
 #
 # Clients are not authenticated, so the ports are published on loopback only. The default cluster secret is for
 # evaluation: set PLAIT_CLUSTER_SECRET in the environment or in .env to replace it.
@@ -50,6 +43,7 @@ x-settings: &settings
   PLAIT_RABBITMQ_API: 0.0.0.0:15672
   PLAIT_HTTP_HOSTS: node1,node2,node3
   PLAIT_HTTP: 0.0.0.0:4152
+  PLAIT_CONSOLE: "on"
   PLAIT_INSECURE: "true"
 
 services:
@@ -64,6 +58,7 @@ services:
       PLAIT_SERVER: 127.0.0.1:${NODE1_PORT:-4150}
     ports:
       - "127.0.0.1:${NODE1_PORT:-4150}:${NODE1_PORT:-4150}"
+      - "127.0.0.1:${NODE1_HTTP_PORT:-4152}:4152"
       - "127.0.0.1:${NODE1_AMQP_PORT:-5672}:5672"
       - "127.0.0.1:${NODE1_KAFKA_PORT:-9092}:9092"
       - "127.0.0.1:${NODE1_SQS_PORT:-9324}:9324"
@@ -82,6 +77,7 @@ services:
       PLAIT_SERVER: 127.0.0.1:${NODE2_PORT:-4250}
     ports:
       - "127.0.0.1:${NODE2_PORT:-4250}:${NODE2_PORT:-4250}"
+      - "127.0.0.1:${NODE2_HTTP_PORT:-4252}:4152"
       - "127.0.0.1:${NODE2_AMQP_PORT:-5772}:5672"
       - "127.0.0.1:${NODE2_KAFKA_PORT:-9192}:9092"
       - "127.0.0.1:${NODE2_SQS_PORT:-9424}:9324"
@@ -100,6 +96,7 @@ services:
       PLAIT_SERVER: 127.0.0.1:${NODE3_PORT:-4350}
     ports:
       - "127.0.0.1:${NODE3_PORT:-4350}:${NODE3_PORT:-4350}"
+      - "127.0.0.1:${NODE3_HTTP_PORT:-4352}:4152"
       - "127.0.0.1:${NODE3_AMQP_PORT:-5872}:5672"
       - "127.0.0.1:${NODE3_KAFKA_PORT:-9292}:9092"
       - "127.0.0.1:${NODE3_SQS_PORT:-9524}:9324"

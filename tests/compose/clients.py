@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 import sys
-from urllib.request import urlopen
+from urllib.request import Request, urlopen
 from uuid import uuid4
 
 import boto3
@@ -21,6 +21,7 @@ from tests.compose.services import Service, read_services
 
 HOST = "127.0.0.1"
 TIMEOUT_S = 60
+PAGES = [("http", "/"), ("http", "/api/v1/queues"), ("rabbitmq_api", "/api/overview")]
 
 
 def native(sender: int, receiver: int, name: str, body: bytes) -> bytes:
@@ -93,8 +94,11 @@ def check_ports(services: list[Service]) -> None:
     """Publish through each service and consume through the next, so that every port does both."""
     for sender, receiver in zip(services, [*services[1:], services[0]], strict=True):
         ports = sender.host_ports()
-        if http := ports.pop("http", None):
-            urlopen(f"http://{HOST}:{http}/healthz", timeout=TIMEOUT_S).close()
+        for listener, path in PAGES:
+            guest = {"Authorization": "Basic Z3Vlc3Q6Z3Vlc3Q="} if listener == "rabbitmq_api" else {}
+            urlopen(Request(f"http://{HOST}:{ports[listener]}{path}", headers=guest), timeout=TIMEOUT_S).close()
+            print(f"-- {sender.name} (port {ports[listener]}) serves {path}", flush=True)
+        ports = {name: port for name, port in ports.items() if name not in dict(PAGES)}
         assert set(ports) == set(ROUND_TRIPS), f"{sender.name} publishes {list(ports)}, not {list(ROUND_TRIPS)}"
         for protocol, round_trip in ROUND_TRIPS.items():
             source, target = ports[protocol], receiver.host_ports()[protocol]

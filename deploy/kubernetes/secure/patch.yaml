@@ -7,6 +7,13 @@
 - {op: add, path: /spec/template/spec/containers/0/args/-, value: --peer-tls-cert=/run/plait/peer-tls/tls.crt}
 - {op: add, path: /spec/template/spec/containers/0/args/-, value: --peer-tls-key=/run/plait/peer-tls/tls.key}
 - {op: add, path: /spec/template/spec/containers/0/args/-, value: --peer-tls-ca=/run/plait/peer-tls/ca.crt}
+# For the CLI in the pod
+- op: add
+  path: /spec/template/spec/containers/0/env/-
+  value: {name: PLAIT_SERVER, value: "plaits://$(POD_NAME).plait-nodes.$(POD_NAMESPACE).svc:4150"}
+- {op: add, path: /spec/template/spec/containers/0/env/-, value: {name: PLAIT_TLS_CA, value: /run/plait/tls/ca.crt}}
+- {op: add, path: /spec/template/spec/containers/0/env/-, value: {name: PLAIT_USER, value: admin}}
+- {op: add, path: /spec/template/spec/containers/0/env/-, value: {name: PLAIT_PASSWORD_FILE, value: /run/plait/admin/password}}
 - {op: add, path: /spec/template/metadata/annotations/prometheus.io~1scheme, value: https}
 - op: add
   path: /spec/template/spec/containers/0/volumeMounts/-

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shutil
 import subprocess
+import sys
 from contextlib import ExitStack
 from copy import deepcopy
 
@@ -44,7 +46,8 @@ def compose(secrets):
         f"/run/secrets/{name}": str(secrets / override["secrets"][name]["file"].removeprefix("secrets/"))
         for name in service["secrets"]
     }
-    return load([], {name: mounted.get(value, value) for name, value in variables.items()})
+    variables = {name: mounted.get(value, compose_helpers.filled(value)) for name, value in variables.items()}
+    return load([], variables), variables
 
 
 def kubernetes(secrets):
@@ -71,21 +74,27 @@ def kubernetes(secrets):
     documented = {
         "plait-cluster": {"secret": "cluster-secret"},
         "plait-admin": {"password": "admin-password"},
-        "plait-tls": {"tls.crt": "server.pem", "tls.key": "server.key"},
+        "plait-tls": {"tls.crt": "server.pem", "tls.key": "server.key", "ca.crt": "ca.pem"},
         "plait-peer-tls": {"tls.crt": "peer.pem", "tls.key": "peer.key", "ca.crt": "peer-ca.pem"},
     }
     mounts = {mount["name"]: mount["mountPath"] for mount in container["volumeMounts"]}
-    command = "\n".join(container["args"]).replace("$(POD_NAME)", "plait-0").replace("$(POD_NAMESPACE)", "shop")
+    variables = [f"{each['name']}={each['value']}" for each in container["env"] if "value" in each]
+    command = (
+        "\n".join([*container["args"], *variables])
+        .replace("$(POD_NAME)", "plait-0")
+        .replace("$(POD_NAMESPACE)", "shop")
+    )
     for volume in pod["volumes"]:
         for key, file in documented[volume["secret"]["secretName"]].items():
             command = command.replace(f"{mounts[volume['name']]}/{key}", str(secrets / file))
-    return load(command.splitlines(), {})
+    lines, count = command.splitlines(), len(container["args"])
+    return load(lines[:count], {}), dict(line.split("=") for line in lines[count:])
 
 
 def systemd(secrets):
     text = (ROOT / "deploy/systemd/plait-secure.toml").read_text()
     (secrets / "plait.toml").write_text(text.replace('"/etc/plait', f'"{secrets}'))
-    return load(["--config", str(secrets / "plait.toml")], {})
+    return load(["--config", str(secrets / "plait.toml")], {}), {}
 
 
 SETUPS = pytest.mark.parametrize("setup", [compose, kubernetes, systemd])
@@ -93,7 +102,7 @@ SETUPS = pytest.mark.parametrize("setup", [compose, kubernetes, systemd])
 
 @SETUPS
 def test_setup_needs_no_insecure_flag(setup, secrets):
-    settings = setup(secrets)
+    settings, _ = setup(secrets)
     plan = plan_startup(settings)
     assert not settings.insecure
     assert plan.client_certificate
@@ -104,7 +113,7 @@ def test_setup_needs_no_insecure_flag(setup, secrets):
 @pytest.mark.verify
 @SETUPS
 def test_cluster_runs_on_loopback_with_the_setups_security_settings(setup, secrets, tmp_path):
-    settings = setup(secrets)
+    settings, variables = setup(secrets)
     security = [field for field in fields() if re.search("tls|secret|password", field.key)]
     flags = [f"{field.flag}={value}" for field in security if (value := getattr(settings, field.key))]
     peers = [f"127.0.0.1:{free_port()}" for _ in range(3)]
@@ -119,6 +128,11 @@ def test_cluster_runs_on_loopback_with_the_setups_security_settings(setup, secre
             client.queue("jobs").publish(b"hello")
         with plait.blocking.connect(login + last, tls_ca=secrets / "ca.pem") as client:
             assert [each.name for each in client.list()] == ["jobs"]
+        if variables:  # those that `exec ... plait` gets
+            scheme, _, address = variables["PLAIT_SERVER"].partition("://")
+            assert address in ("127.0.0.1:4150", "plait-0.plait-nodes.shop.svc:4150")
+            variables = os.environ | variables | {"PLAIT_SERVER": f"{scheme}://{first}"}
+            subprocess.run([sys.executable, "-m", "plait", "cluster", "status"], env=variables, check=True)
         with pytest.raises(plait.AuthenticationFailed):
             plait.blocking.connect(first, tls_ca=secrets / "ca.pem").list()
         wait_until(lambda: page(f"http://{brokers[0].address('http')}/readyz")[0] == 200, "readiness")

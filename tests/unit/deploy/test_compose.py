@@ -37,6 +37,7 @@ def test_each_node_is_an_initial_member_at_its_advertised_address(number: int, n
     assert found.native_advertised == ("127.0.0.1", 4050 + 100 * number)
     assert COMPOSE["services"][node]["ports"] == [
         f"127.0.0.1:${{NODE{number}_PORT:-{found.native_advertised[1]}}}:${{NODE{number}_PORT:-{found.native[1]}}}",
+        f"127.0.0.1:${{NODE{number}_HTTP_PORT:-{4052 + 100 * number}}}:4152",
         f"127.0.0.1:${{NODE{number}_AMQP_PORT:-{5572 + 100 * number}}}:5672",
         f"127.0.0.1:${{NODE{number}_KAFKA_PORT:-{8992 + 100 * number}}}:9092",
         f"127.0.0.1:${{NODE{number}_SQS_PORT:-{9224 + 100 * number}}}:9324",
