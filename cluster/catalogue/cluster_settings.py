@@ -20,9 +20,9 @@ from cluster.model.topic_settings import (
     RETENTION_MS_DEFAULT,
     TOMBSTONE_MS_DEFAULT,
     Check,
+    IntegerCheck,
     QueueSettings,
     Settings,
-    integer_check,
 )
 from cluster.placement.placer import REPLICAS_DEFAULT
 from plait.wire.errors import SettingInvalid
@@ -77,16 +77,16 @@ def _number(
     overridden_by: str = "",
     since: int = LEVEL_3,
 ) -> Any:
-    return _setting(default, integer_check(low, high, unit), unit, description, overridden_by, since)
+    return _setting(default, IntegerCheck(low, high, unit), unit, description, overridden_by, since)
 
 
 def _limit(unit: str, description: str) -> Any:
-    check = integer_check(1, QUANTITY_MAX, unit, optional=True)
+    check = IntegerCheck(1, QUANTITY_MAX, unit, optional=True)
     return _setting(None, check, unit, description, "the same setting of the topic or queue")
 
 
 def _kafka_default(name: str, default: Value, unit: str, *, is_limit: bool = False) -> Any:
-    check = integer_check(int(is_limit), QUANTITY_MAX, unit, optional=is_limit)
+    check = IntegerCheck(int(is_limit), QUANTITY_MAX, unit, optional=is_limit)
     return _setting(
         default, check, unit, f"The {name} of topics created through Kafka", "the topic or a policy", LEVEL_7
     )
@@ -121,7 +121,7 @@ class ClusterSettings:
     )
     move_bytes_per_s: int | None = _setting(
         MOVE_BYTES_PER_S_DEFAULT,
-        integer_check(MOVE_BYTES_PER_S_MIN, QUANTITY_MAX, "bytes per second", optional=True),
+        IntegerCheck(MOVE_BYTES_PER_S_MIN, QUANTITY_MAX, "bytes per second", optional=True),
         "bytes per second",
         "Rate limit per node for copying data to new replicas; existing replicas are not throttled",
     )
@@ -164,7 +164,7 @@ class ClusterSettings:
     )
     share_lease_ms: int | None = _setting(
         None,
-        integer_check(LEASE_MS_MIN, LEASE_MS_MAX, "milliseconds", optional=True),
+        IntegerCheck(LEASE_MS_MIN, LEASE_MS_MAX, "milliseconds", optional=True),
         "milliseconds",
         "Lease of a Kafka share consumer on a topic's records, in place of the topic's lease_ms",
         "the group config share.record.lock.duration.ms",

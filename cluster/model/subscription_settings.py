@@ -1,6 +1,6 @@
 """Settings of shared subscriptions.
 
-Only the settings in `_CHANGEABLE` can change. Subscribing again with different values fails, except that the start
+Only the settings in `CHANGEABLE` can change. Subscribing again with different values fails, except that the start
 position is ignored.
 """
 
@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field, fields
-from typing import Any
+from typing import Any, Literal
 
 from cluster.model.features import LEVEL_5, LEVEL_7
-from cluster.model.topic_settings import Check, check_optional_queue, integer_check
+from cluster.model.topic_settings import Check, IntegerCheck, check_optional_queue
 from plait.wire.errors import AlreadyExists, SettingInvalid
 from plait.wire.filters import Filter, filter_from
 from plait.wire.setting_limits import DELIVERIES_MAX, QUANTITY_MAX
@@ -20,7 +20,7 @@ Start = str | int
 """Where a subscription starts: "beginning", "end", or an offset."""
 _CREATION_ONLY = ("start", "start_ms")
 """Settings that apply only when the subscription is created."""
-_CHANGEABLE = ("max_deliveries", "dead_letter", "isolation", "max_leased")
+CHANGEABLE = ("max_deliveries", "dead_letter", "isolation", "max_leased", "paused")
 ISOLATION_LEVELS = READ_UNCOMMITTED, READ_COMMITTED = "read_uncommitted", "read_committed"
 
 
@@ -54,22 +54,24 @@ def _setting(default: Any, check: Check, since: int = LEVEL_5) -> Any:
 class SubscriptionSettings:
     start: Start = _setting("beginning", _start)  # noqa: RUF009 - returns a field()
     """The start position in existing partitions. Partitions added later are read from the beginning."""
-    start_ms: int | None = _setting(None, integer_check(0, QUANTITY_MAX, "milliseconds", optional=True))
+    start_ms: int | None = _setting(None, IntegerCheck(0, QUANTITY_MAX, "milliseconds", optional=True))
     """Start at the first record at or after this Unix time. Overrides `start`."""
     durable: bool = _setting(True, _boolean)
     """If false, the subscription is deleted when its last consumer leaves."""
-    max_deliveries: int | None = _setting(None, integer_check(1, DELIVERIES_MAX, "deliveries", optional=True))
+    max_deliveries: int | None = _setting(None, IntegerCheck(1, DELIVERIES_MAX, "deliveries", optional=True))
     """Deliveries after which a record is dead-lettered or discarded. None means unlimited."""
     dead_letter: str | None = _setting(None, check_optional_queue)
     """The dead-letter queue. If None, failed records are discarded."""
     filter: Filter | None = _setting(None, _filter)  # noqa: RUF009 - returns a field()
     """If set, only matching records are delivered and the rest are skipped."""
-    isolation: str | None = _setting(None, _isolation, LEVEL_7)
+    isolation: Literal["read_uncommitted", "read_committed"] | None = _setting(None, _isolation, LEVEL_7)
     """The isolation level of a Kafka share group, whose subscriptions have one. With "read_committed", an open
     transaction holds back later records too. Without a level, it holds back only its own.
     """
-    max_leased: int | None = _setting(None, integer_check(1, QUANTITY_MAX, "records", optional=True), LEVEL_7)
+    max_leased: int | None = _setting(None, IntegerCheck(1, QUANTITY_MAX, "records", optional=True), LEVEL_7)
     """Maximum unacknowledged records per partition."""
+    paused: bool = _setting(False, _boolean, LEVEL_7)
+    """A paused subscription keeps its backlog but delivers nothing."""
 
 
 _CHECKS: dict[str, Check] = {each.name: each.metadata["check"] for each in fields(SubscriptionSettings)}
@@ -102,9 +104,9 @@ def subscription_settings_changed(
 ) -> SubscriptionSettings:
     """Return a copy of the settings with `given` applied. Raises SettingInvalid."""
     for name in given:
-        if name not in _CHANGEABLE:
+        if name not in CHANGEABLE:
             raise SettingInvalid(
-                f"only {', '.join(_CHANGEABLE)} of a subscription can be changed, not {name!r:.100}; "
+                f"only {', '.join(CHANGEABLE)} of a subscription can be changed, not {name!r:.100}; "
                 "nothing was changed"
             )
     return subscription_settings_from(non_default_settings(existing) | dict(given))
@@ -116,7 +118,7 @@ def check_same(name: str, existing: SubscriptionSettings, given: Mapping[str, An
     for key in given:
         current, other = getattr(existing, key), getattr(requested, key)
         if key not in _CREATION_ONLY and current != other:
-            fix = "change it with `plait subscription set`" if key in _CHANGEABLE else "choose another name"
+            fix = "change it with `plait subscription set`" if key in CHANGEABLE else "choose another name"
             raise AlreadyExists(
                 f"subscription {name} exists with other settings: {key} is {current!r}, not {other!r}; "
                 f"nothing was changed: leave it out, or {fix}"

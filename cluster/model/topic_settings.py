@@ -84,20 +84,26 @@ Check = Callable[[str, Any], Any]
 Attributes = Mapping[str, str | int | bool]
 
 
-def integer_check(low: int, high: int, unit: str, *, optional: bool = False) -> Check:
-    """Build a validator for an integer setting. If `optional`, None is also valid."""
+@dataclass(frozen=True, slots=True)
+class IntegerCheck:
+    """The validator of an integer setting. If `optional`, None is also valid."""
 
-    def check(name: str, value: Any) -> Any:
-        if value is None and optional:
+    low: int
+    high: int
+    unit: str
+    optional: bool = False
+
+    def __call__(self, name: str, value: Any) -> Any:
+        if value is None and self.optional:
             return None
         # True and 1.0 equal 1, but are probably mistakes.
         if type(value) is not int:
-            raise SettingInvalid(f"setting {name} must be a whole number of {unit}, not {value!r}")
-        if not low <= value <= high:
-            raise SettingInvalid(f"setting {name} must be between {low:,} and {high:,} {unit}, not {value:,}")
+            raise SettingInvalid(f"setting {name} must be a whole number of {self.unit}, not {value!r}")
+        if not self.low <= value <= self.high:
+            raise SettingInvalid(
+                f"setting {name} must be between {self.low:,} and {self.high:,} {self.unit}, not {value:,}"
+            )
         return value
-
-    return check
 
 
 def _one_of(choices: tuple[str, ...]) -> Check:
@@ -163,35 +169,36 @@ def _setting(default: Any, check: Check, since: int = FIRST_FEATURE) -> Any:
 class TopicSettings:
     """Settings of a topic, which keeps records until retention or compaction removes them."""
 
-    partitions: int = _setting(1, integer_check(1, PARTITIONS_MAX, "partitions"))
-    replicas: int | None = _setting(None, integer_check(1, REPLICAS_MAX, "replicas", optional=True))
+    partitions: int = _setting(1, IntegerCheck(1, PARTITIONS_MAX, "partitions"))
+    """The number of partitions, which can only grow. Order holds within one."""
+    replicas: int | None = _setting(None, IntegerCheck(1, REPLICAS_MAX, "replicas", optional=True))
     """The replication factor. None uses the cluster default, capped at the number of nodes."""
     retention_ms: int | None = _setting(
-        RETENTION_MS_DEFAULT, integer_check(1, QUANTITY_MAX, "milliseconds", optional=True)
+        RETENTION_MS_DEFAULT, IntegerCheck(1, QUANTITY_MAX, "milliseconds", optional=True)
     )
     """Age at which records are deleted. None keeps them forever."""
-    retention_bytes: int | None = _setting(None, integer_check(1, QUANTITY_MAX, "bytes", optional=True))
+    retention_bytes: int | None = _setting(None, IntegerCheck(1, QUANTITY_MAX, "bytes", optional=True))
     """Partition size above which the oldest records are deleted."""
     cleanup: Cleanup = _setting("delete", _one_of(CLEANUPS), LEVEL_5)  # noqa: RUF009 - returns a field()
     """The cleanup policy: retention by age and size, compaction by key, or both."""
-    tombstone_ms: int = _setting(TOMBSTONE_MS_DEFAULT, integer_check(0, QUANTITY_MAX, "milliseconds"), LEVEL_5)
+    tombstone_ms: int = _setting(TOMBSTONE_MS_DEFAULT, IntegerCheck(0, QUANTITY_MAX, "milliseconds"), LEVEL_5)
     """How long a tombstone is kept after compaction has removed the records it replaces."""
-    compact_lag_ms: int = _setting(0, integer_check(0, QUANTITY_MAX, "milliseconds"), LEVEL_5)
+    compact_lag_ms: int = _setting(0, IntegerCheck(0, QUANTITY_MAX, "milliseconds"), LEVEL_5)
     """Age below which records are not compacted."""
-    max_record_bytes: int | None = _setting(None, integer_check(1, RECORD_BYTES_MAX, "bytes", optional=True))
+    max_record_bytes: int | None = _setting(None, IntegerCheck(1, RECORD_BYTES_MAX, "bytes", optional=True))
     """The record size limit. None uses the broker's limit."""
-    lease_ms: int = _setting(LEASE_MS_DEFAULT, integer_check(LEASE_MS_MIN, LEASE_MS_MAX, "milliseconds"))
+    lease_ms: int = _setting(LEASE_MS_DEFAULT, IntegerCheck(LEASE_MS_MIN, LEASE_MS_MAX, "milliseconds"))
     """Default lease duration for consumers of shared subscriptions."""
-    max_deliveries: int | None = _setting(None, integer_check(1, DELIVERIES_MAX, "deliveries", optional=True))
+    max_deliveries: int | None = _setting(None, IntegerCheck(1, DELIVERIES_MAX, "deliveries", optional=True))
     """Ignored on a topic, and kept only to read older data. Set it on each subscription instead."""
     dead_letter: str | None = _setting(None, check_optional_queue)
     """Ignored on a topic, and kept only to read older data. Set it on each subscription instead."""
     max_publish_bytes_per_s: int | None = _setting(
-        None, integer_check(1, QUANTITY_MAX, "bytes per second", optional=True)
+        None, IntegerCheck(1, QUANTITY_MAX, "bytes per second", optional=True)
     )
     """Publish rate limit per partition."""
     max_publish_records_per_s: int | None = _setting(
-        None, integer_check(1, QUANTITY_MAX, "records per second", optional=True)
+        None, IntegerCheck(1, QUANTITY_MAX, "records per second", optional=True)
     )
     """Publish rate limit per partition."""
     timestamps: Timestamps = _setting("create", _one_of(TIMESTAMPS), LEVEL_6)  # noqa: RUF009 - returns a field()
@@ -204,19 +211,22 @@ class TopicSettings:
 class QueueSettings:
     """Settings of a queue, which keeps records until they are acknowledged."""
 
-    partitions: int = _setting(1, integer_check(1, PARTITIONS_MAX, "partitions"))
-    replicas: int | None = _setting(None, integer_check(1, REPLICAS_MAX, "replicas", optional=True))
+    partitions: int = _setting(1, IntegerCheck(1, PARTITIONS_MAX, "partitions"))
+    """The number of partitions, which can only grow. Order holds within one."""
+    replicas: int | None = _setting(None, IntegerCheck(1, REPLICAS_MAX, "replicas", optional=True))
     """The replication factor. None uses the cluster default, capped at the number of nodes."""
-    max_record_bytes: int | None = _setting(None, integer_check(1, RECORD_BYTES_MAX, "bytes", optional=True))
+    max_record_bytes: int | None = _setting(None, IntegerCheck(1, RECORD_BYTES_MAX, "bytes", optional=True))
     """The record size limit. None uses the broker's limit."""
-    lease_ms: int = _setting(LEASE_MS_DEFAULT, integer_check(LEASE_MS_MIN, LEASE_MS_MAX, "milliseconds"))
+    lease_ms: int = _setting(LEASE_MS_DEFAULT, IntegerCheck(LEASE_MS_MIN, LEASE_MS_MAX, "milliseconds"))
+    """How long a consumer may hold a message before it is requeued (visibility timeout)."""
     leases: Leases = _setting("durable", _one_of(LEASES), LEVEL_5)  # noqa: RUF009 - returns a field()
     """Whether a delivery is replicated before it is sent ("durable") or at first only the leader knows ("soft").
     """
-    max_deliveries: int | None = _setting(None, integer_check(1, DELIVERIES_MAX, "deliveries", optional=True))
-    max_backlog_records: int | None = _setting(None, integer_check(1, QUANTITY_MAX, "records", optional=True))
+    max_deliveries: int | None = _setting(None, IntegerCheck(1, DELIVERIES_MAX, "deliveries", optional=True))
+    """Deliveries after which a message is dead-lettered or discarded. None means unlimited."""
+    max_backlog_records: int | None = _setting(None, IntegerCheck(1, QUANTITY_MAX, "records", optional=True))
     """Backlog limit per partition."""
-    max_backlog_bytes: int | None = _setting(None, integer_check(1, QUANTITY_MAX, "bytes", optional=True))
+    max_backlog_bytes: int | None = _setting(None, IntegerCheck(1, QUANTITY_MAX, "bytes", optional=True))
     """Backlog limit per partition."""
     overflow: Overflow = _setting("refuse", _one_of(OVERFLOWS))  # noqa: RUF009 - returns a field()
     """Overflow policy when the backlog is full."""
@@ -231,28 +241,28 @@ class QueueSettings:
     """The routing key for `dead_letter_exchange`. None keeps each message's own routing keys."""
     dead_letter_namespace: str | None = _setting(None, _optional_short_text, LEVEL_6)
     """Set by the broker for a queue in an unregistered namespace, which the queue's key does not identify."""
-    delay_ms: int = _setting(0, integer_check(0, DURATION_MS_MAX, "milliseconds"), LEVEL_4)
+    delay_ms: int = _setting(0, IntegerCheck(0, DURATION_MS_MAX, "milliseconds"), LEVEL_4)
     """Default delivery delay, which a message can override."""
     message_ttl_ms: int | None = _setting(
-        None, integer_check(0, DURATION_MS_MAX, "milliseconds", optional=True), LEVEL_4
+        None, IntegerCheck(0, DURATION_MS_MAX, "milliseconds", optional=True), LEVEL_4
     )
     """Message TTL, which a message can shorten. None means no expiry."""
     expired: Expired = _setting("drop", _one_of(EXPIRED), LEVEL_4)  # noqa: RUF009 - returns a field()
     """Whether expired messages are dropped or dead-lettered."""
     dedup_window_ms: int = _setting(
-        DEDUP_WINDOW_MS_DEFAULT, integer_check(1, DEDUP_WINDOW_MS_MAX, "milliseconds"), LEVEL_4
+        DEDUP_WINDOW_MS_DEFAULT, IntegerCheck(1, DEDUP_WINDOW_MS_MAX, "milliseconds"), LEVEL_4
     )
     """How long a deduplication id is remembered."""
     max_publish_bytes_per_s: int | None = _setting(
-        None, integer_check(1, QUANTITY_MAX, "bytes per second", optional=True)
+        None, IntegerCheck(1, QUANTITY_MAX, "bytes per second", optional=True)
     )
     """Publish rate limit per partition."""
     max_publish_records_per_s: int | None = _setting(
-        None, integer_check(1, QUANTITY_MAX, "records per second", optional=True)
+        None, IntegerCheck(1, QUANTITY_MAX, "records per second", optional=True)
     )
     """Publish rate limit per partition."""
     max_deliver_records_per_s: int | None = _setting(
-        None, integer_check(1, QUANTITY_MAX, "records per second", optional=True), LEVEL_5
+        None, IntegerCheck(1, QUANTITY_MAX, "records per second", optional=True), LEVEL_5
     )
     """Delivery rate limit per partition, shared by all consumers."""
     paused: bool = _setting(False, check_boolean, LEVEL_5)
@@ -262,15 +272,15 @@ class QueueSettings:
     auto_delete: bool = _setting(False, check_boolean, LEVEL_5)
     """Delete the queue when its last consumer leaves."""
     expires_ms: int | None = _setting(
-        None, integer_check(1, DURATION_MS_MAX, "milliseconds", optional=True), LEVEL_5
+        None, IntegerCheck(1, DURATION_MS_MAX, "milliseconds", optional=True), LEVEL_5
     )
     """Delete the queue after it has been unused for this long."""
     exclusive: str | None = _setting(None, _connection, LEVEL_5)
     """The id of the owning connection. The queue is deleted when it closes. Clients pass True for their own."""
-    max_priority: int = _setting(PRIORITY_MAX, integer_check(0, PRIORITY_MAX, "levels"), LEVEL_6)
+    max_priority: int = _setting(PRIORITY_MAX, IntegerCheck(0, PRIORITY_MAX, "levels"), LEVEL_6)
     """A message with a higher priority is delivered as if it had this one. With 0, priorities are ignored."""
     max_age_ms: int | None = _setting(
-        None, integer_check(1, DURATION_MS_MAX, "milliseconds", optional=True), LEVEL_6
+        None, IntegerCheck(1, DURATION_MS_MAX, "milliseconds", optional=True), LEVEL_6
     )
     """Age at which messages are discarded, even if delayed or leased. A change also applies to stored messages."""
     attributes: Attributes | None = _setting(None, _attributes, LEVEL_6)  # noqa: RUF009 - returns a field()

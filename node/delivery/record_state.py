@@ -108,10 +108,12 @@ class Rules(NamedTuple):
     """See `SubscriptionSettings.isolation`."""
     max_leased: int = 0
     """The leader leases no more records at a time. 0 means unlimited."""
+    paused: bool = False
+    """Whether the leader leases nothing to a topic's subscription. A queue's pause is not replicated here."""
 
     def encoded(self) -> list[int | str]:
         """Return the fields, without those of feature level 7 while they are unused."""
-        return list(self if self.isolation or self.max_leased else self[:3])
+        return list(self if self.paused else self[:5] if self.isolation or self.max_leased else self[:3])
 
 
 OVERFLOW = 1

@@ -50,7 +50,7 @@ class LeaseSelector:
                 undelivered -= last - first + 1
         fresh = min(undelivered, self._capacity()) if undelivered > 0 else 0
         self.is_limited = undelivered > 0 and not fresh
-        return self._within_max_leased(shared.window.ready.count + fresh)
+        return self._within_rules(shared.window.ready.count + fresh)
 
     def choose(self, limit: int, next_offset: int, ranges_max: int = ENTRY_RANGES_MAX) -> list[Range]:
         """Reserve up to `limit` records below `next_offset`, as at most `ranges_max` normalized ranges.
@@ -59,7 +59,7 @@ class LeaseSelector:
         include uncommitted batches, because the lease follows them in the log.
         """
         shared = self._shared
-        next_offset, limit = self._end(next_offset), self._within_max_leased(limit)
+        next_offset, limit = self._end(next_offset), self._within_rules(limit)
         if not limit:
             return []
         plain = shared.window.ready.has_default_priority_only
@@ -112,8 +112,11 @@ class LeaseSelector:
             return end if first_open is None else min(end, first_open)
         return end
 
-    def _within_max_leased(self, records: int) -> int:
-        window, limit = self._shared.window, self._shared.rules.max_leased
+    def _within_rules(self, records: int) -> int:
+        window, rules = self._shared.window, self._shared.rules
+        if rules.paused:
+            return 0
+        limit = rules.max_leased
         return max(0, min(records, limit - window.leased_count - window.reserved.count)) if limit else records
 
     def _choose_head(self, next_offset: int) -> list[Range]:

@@ -55,6 +55,8 @@ def report_delivery(partition: Partition, name: str, now_ms: int) -> DeliveryRep
         problem = partition.subscription_sync.dead_letter_problem(subscribed.subscription_id)
     idle_ms = now_ms - shared.history.last_settled_ms()
     stuck = [PROGRESS] if idle_ms < STALLED_MS else []
+    if shared.rules.paused:
+        stuck.append("paused")
     if dead_letters and problem:
         stuck.append(f"dead_letters_blocked {problem}")
     if not backlog:

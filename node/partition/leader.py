@@ -397,7 +397,9 @@ class PartitionLeader:
                 self._dispatcher.deliver_lease(name, subscription, *result)
             message.promise.complete(result)
 
-        lease_ms, limit = lease_ms or self._replica.topic.settings.lease_ms, 0 if self._policy.paused else limit
+        shared = self._state.shared.get(subscription)
+        is_paused = self._policy.paused or (shared is not None and shared.rules.paused)
+        lease_ms, limit = lease_ms or self._replica.topic.settings.lease_ms, 0 if is_paused else limit
         self.proposals.add(
             lease_commands.claim_idle(subscription, name, lease_ms, ranges, idle_ms, limit, counts), on_claimed
         )

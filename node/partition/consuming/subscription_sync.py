@@ -287,7 +287,8 @@ class SubscriptionSync:
 def _rules_of(subscription: Subscription) -> list[Any]:
     settings = subscription.settings
     limit, dead_letters = settings.max_deliveries or 0, settings.dead_letter is not None
-    return Rules(limit, dead_letters, False, settings.isolation or "", settings.max_leased or 0).encoded()
+    isolation, max_leased = settings.isolation or "", settings.max_leased or 0
+    return Rules(limit, dead_letters, False, isolation, max_leased, settings.paused).encoded()
 
 
 def _offset_of(start: str | int) -> int:
