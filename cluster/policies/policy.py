@@ -30,22 +30,34 @@ APPLY_TO: dict[str, tuple[Target, ...]] = {
 class _Values(Struct, frozen=True):
     description: str
     has: Callable[[Any], bool]
+    schema: dict[str, Any]
+    """As JSON Schema."""
 
 
-def _integers(low: int) -> _Values:
-    return _Values(f"a whole number from {low}", lambda value: type(value) is int and low <= value < 2**63)
+def _integers(low: int, unit: str = "") -> _Values:
+    schema = {"type": "integer", "minimum": low, "x-unit": unit}
+    return _Values(f"a whole number from {low}", lambda value: type(value) is int and low <= value < 2**63, schema)
 
 
 def _one_of(*choices: object) -> _Values:
     listing = ", ".join(map(str, choices))
-    return _Values(f"one of {listing}", lambda value: type(value) is type(choices[0]) and value in choices)
+    return _Values(
+        f"one of {listing}",
+        lambda value: type(value) is type(choices[0]) and value in choices,
+        {"enum": [*choices]},
+    )
 
 
 _NAMES = _Values(
     f"text of at most {NAME_BYTES_MAX} bytes",
     lambda value: type(value) is str and len(value.encode()) <= NAME_BYTES_MAX,
+    {"type": "string"},
 )
-_AGES = _Values("an age such as 7D or 30m", lambda value: type(value) is str and bool(interval_ms(value)))
+_AGES = _Values(
+    "an age such as 7D or 30m",
+    lambda value: type(value) is str and bool(interval_ms(value)),
+    {"type": "string", "description": "Such as 7D or 30m."},
+)
 _LOCATORS = _one_of("client-local", "balanced", "random", "least-leaders", "min-masters")
 
 
@@ -57,19 +69,22 @@ class _Key(Struct, frozen=True):
 
 
 KEYS = {
-    "message-ttl": _Key(_integers(0), _QUEUES, True),
-    "expires": _Key(_integers(1), _QUEUES, True),
+    "message-ttl": _Key(_integers(0, "milliseconds"), _QUEUES, True),
+    "expires": _Key(_integers(1, "milliseconds"), _QUEUES, True),
     "max-length": _Key(_integers(0), _QUEUES, True),
-    "max-length-bytes": _Key(_integers(0), _ALL, True),
+    "max-length-bytes": _Key(_integers(0, "bytes"), _ALL, True),
     "overflow": _Key(_one_of("drop-head", "reject-publish", "reject-publish-dlx"), _QUEUES, True),
-    "delivery-limit": _Key(_Values("a whole number", _integers(-(2**63)).has), ("quorum",), True),
+    "delivery-limit": _Key(
+        _Values("a whole number", _integers(-(2**63)).has, {"type": "integer"}), ("quorum",), True
+    ),
     "dead-letter-exchange": _Key(_NAMES, _QUEUES),
     "dead-letter-routing-key": _Key(_NAMES, _QUEUES),
     "dead-letter-strategy": _Key(_one_of("at-most-once", "at-least-once"), ("quorum",)),
-    "consumer-timeout": _Key(_integers(0), _ALL),
+    "consumer-timeout": _Key(_integers(0, "milliseconds"), _ALL),
     "max-age": _Key(_AGES, ("stream",)),
     "alternate-exchange": _Key(_NAMES, _ALL),
-    # These tune RabbitMQ's storage and placement, and have no effect here.
+}
+IGNORED_KEYS = {
     "queue-mode": _Key(_one_of("default", "lazy"), ("classic",)),
     "queue-version": _Key(_one_of(1, 2), _ALL, True),
     "queue-leader-locator": _Key(_LOCATORS, _ALL),
@@ -81,6 +96,8 @@ KEYS = {
     "stream-max-segment-size-bytes": _Key(_integers(0), ("stream",)),
     "stream-filter-size-bytes": _Key(_integers(16), _ALL),
 }
+"""These tune RabbitMQ's storage and placement, and have no effect here."""
+KEYS |= IGNORED_KEYS
 
 
 class Policy(Struct, frozen=True):

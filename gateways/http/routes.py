@@ -6,17 +6,20 @@ A failed health check responds with status 503 and the reasons. The console's mo
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from gateways.common.http.messages import HttpRequest, HttpResponse, split_target
 from gateways.common.http.policy import ConsolePolicy, check_origin
 from gateways.common.http.responses import Refusal, json_response, method_not_allowed, response
+from gateways.http.history import INTERVAL_MS, History
 from node.monitoring.health import Health
 from plait.version import __version__
+from plait.wire.errors import PlaitError
 from replication.runtime.environment import Environment
 
 if TYPE_CHECKING:
-    from gateways.http.api.router import Api, Handler
+    from gateways.http.api.router import Api
     from node.broker import Broker
 
 METRICS_TYPE = "text/plain; version=0.0.4; charset=utf-8"
@@ -44,7 +47,7 @@ class HttpRoutes:
         """`read_static` returns a file of the console, or None. `new_secret` returns unpredictable bytes."""
         self.broker: Broker | None = None
         """Set while the node serves clients."""
-        self.testing: dict[str, dict[str, Handler]] = {}
+        self.testing: Any = {}
         """The API routes of the test controls."""
         self._env = env
         self._health = health
@@ -52,6 +55,7 @@ class HttpRoutes:
         self._policy = policy
         self._read_static = read_static
         self._new_secret = new_secret
+        self._history = History(env.clock)
         self._api: Api | None = None
         self._handlers: dict[str, Callable[[], Awaitable[HttpResponse]]] = {
             "/": self._index,
@@ -66,6 +70,14 @@ class HttpRoutes:
             return ""
         host, _, port = address.rpartition(":")
         return f"{scheme}://{'localhost' if host in ('0.0.0.0', '[::]') else host}:{port}/"
+
+    async def keep_history(self) -> None:
+        """Sample the figures for the console's charts, until cancelled."""
+        while True:
+            await self._env.clock.sleep_ms(INTERVAL_MS)
+            if self.broker is not None and not self._policy.why_disabled(self._login_required):
+                with suppress(PlaitError):  # the node is stopping
+                    await self._history.sample_if_due(self.broker)
 
     @property
     def _login_required(self) -> bool:
@@ -103,7 +115,7 @@ class HttpRoutes:
         if self._api is None:
             from gateways.http.api.router import Api
 
-            self._api = Api(self._env, self.broker, self._new_secret, self.testing)
+            self._api = Api(self._env, self.broker, self._history, self._new_secret, self.testing)
         return self._api
 
     def _not_serving(self) -> Refusal:

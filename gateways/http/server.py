@@ -49,6 +49,12 @@ class HttpGateway(HttpListener):
         self._routes = routes
         self._tasks = env.tasks
 
+    async def run(self) -> None:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._routes.keep_history, name="http history")
+            await super().run()
+            nursery.cancel_scope.cancel()
+
     def new_session(self, connection: Connection) -> HttpSession:
         client = self.clients.get(connection.number)
         if client is None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar
 
 import msgspec
@@ -9,12 +10,15 @@ from msgspec import Struct
 
 from gateways.common.http.messages import HttpRequest
 from gateways.http.api.validation import explain
+from gateways.http.history import History
 from node.broker import BrokerSession, TopicView
 from plait.wire.errors import BadRequest, NotFound
 from replication.runtime.environment import Environment
 
 T = TypeVar("T")
 Json = dict[str, Any]
+PREFIX = "/api/v1/"
+BODY_METHODS = ("POST", "PUT", "PATCH")
 INTEGER_MAX = (1 << 53) - 1
 """The largest integer that JavaScript reads exactly. Larger ones are sent as strings."""
 
@@ -23,12 +27,28 @@ class Params(msgspec.Struct, forbid_unknown_fields=True, frozen=True):
     """The base of query parameters and request bodies. A misspelled name is an error."""
 
 
+class Endpoint(Struct, frozen=True):
+    handler: Callable[..., Awaitable[object]]
+    """Gets the `Call`, then the path segment for each `{name}` of its route."""
+    summary: str
+    response: Any
+    request: type | None = None
+    """The type of the body for BODY_METHODS, and otherwise of the query parameters."""
+    is_public: bool = False
+    """If set, no login is needed, and the handler gets only the `HttpRequest`."""
+
+
+Routes = dict[str, dict[str, Endpoint]]
+"""By path and method."""
+
+
 class Call(Struct, frozen=True):
     env: Environment
     broker: BrokerSession
     http: HttpRequest
     parameters: dict[str, str]
     """The query parameters, without `namespace`."""
+    history: History
 
     @property
     def client(self) -> str:

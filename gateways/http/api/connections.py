@@ -2,11 +2,36 @@
 
 from __future__ import annotations
 
-from gateways.http.api.call import Call, Json, fields_of
+from typing import Annotated
+
+from msgspec import Meta
+
+from gateways.http.api.call import Call, Json, Params, fields_of
 from gateways.http.api.listing import page_of
 from node.broker.overview.results import ConnectionInfo, ConsumerInfo
+from plait.wire.errors import NotFound
 
 SEARCHED = ("node", "protocol", "user", "address", "client_name")
+
+
+class CloseConnection(Params, frozen=True):
+    """Names a listed connection. A restarted node uses ids again, so `connected_ms` is needed too."""
+
+    node: int
+    protocol: str
+    id: int
+    connected_ms: int
+    reason: Annotated[str, Meta(max_length=200, description="Sent to the client if its protocol allows.")] = ""
+
+
+async def close(call: Call) -> Json:
+    request = call.body(CloseConnection)
+    wanted = request.node, request.protocol, request.id, request.connected_ms
+    for each in await call.broker.overview.connections().wait():
+        if (each.node, each.protocol, each.id, each.connected_ms) == wanted:
+            await call.broker.overview.close_connection(each, request.reason or "closed by an operator").wait()
+            return {}
+    raise NotFound(f"node {request.node} reports no such connection; it may have closed already")
 
 
 async def search(call: Call) -> Json:

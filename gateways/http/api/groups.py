@@ -14,14 +14,23 @@ async def search(call: Call) -> Json:
     return page_of(call, rows, found.time_ms, complete=found.groups_complete)
 
 
-async def describe(call: Call, name: str) -> Json:
-    row = await find_row(
+async def find_group(call: Call, name: str) -> Json:
+    return await find_row(
         call,
         "group",
         name,
         lambda found: [each for each in found.groups if each.name == name],
         lambda found: found.groups_complete,
     )
+
+
+async def delete(call: Call, name: str) -> Json:
+    await call.broker.classic_groups.delete(name).wait()
+    return {}
+
+
+async def describe(call: Call, name: str) -> Json:
+    row = await find_group(call, name)
     members, error = await try_detail(call, _members(call, name)) if row["members"] else ([], None)
     return row | {"members_detail": members, "detail_error": error}
 

@@ -10,6 +10,7 @@ from msgspec.structs import asdict
 from gateways.http.api.call import Call, Json, Params, fields_of
 from gateways.http.api.listing import is_stuck, page_of
 from gateways.http.api.lookup import find_row, try_detail
+from node.broker.auth.access_control import RIGHTS
 from node.broker.overview.results import Overview, Subscription, total
 
 
@@ -62,6 +63,7 @@ async def destination(call: Call, name: str, *, kind: str) -> Json:
     return _with_subscriptions(row, await call.broker.overview.get().wait()) | {
         "rights": call.broker.topology.rights(name),
         "settings": info and info.settings,
+        "setting_sources": info and (info.setting_sources or {}),
         "partitions_detail": info and info.partitions_detail,
         "discarded": info and (info.discarded or {}),
         "detail_error": error,
@@ -74,17 +76,21 @@ async def subscriptions(call: Call) -> Json:
     return page_of(call, rows, found.time_ms, ("topic", "name"), complete=_lists_all_subscriptions(found))
 
 
-async def subscription(call: Call, topic: str, name: str) -> Json:
+async def find_subscription(call: Call, topic: str, name: str) -> Json:
     kind = call.query(SubscriptionQuery).kind
-    await call.find("topic", topic)
 
     def select(found: Overview) -> list[object]:
         rows = (each for row in found.destinations if row.name == topic for each in row.subscriptions)
         return [each for each in rows if each.name == name and kind in ("", _kind(each.kind))]
 
     row = await find_row(call, "subscription", name, select, _lists_all_subscriptions)
+    return row | {"kind": _kind(row["kind"])}
+
+
+async def subscription(call: Call, topic: str, name: str) -> Json:
+    await call.find("topic", topic)
+    row = await find_subscription(call, topic, name)
     infos, error = await try_detail(call, call.broker.admin.subscriptions(topic).wait())
-    row["kind"] = _kind(row["kind"])
     same = (each for each in infos or () if (each.subscription, each.kind) == (name, row["kind"]))
     rights = call.broker.topology.rights(topic)
     return row | {"topic": topic, "rights": rights, "detail": next(same, None), "detail_error": error}
@@ -98,7 +104,7 @@ async def exchange(call: Call, name: str) -> Json:
     service = call.broker.exchanges
     info = await service.describe(name, local=True).wait()
     bindings = await service.bindings(name, local=True).wait() if service.may(name, "read") else None
-    return asdict(info) | {"bindings": bindings}
+    return asdict(info) | {"bindings": bindings, "rights": [each for each in RIGHTS if service.may(name, each)]}
 
 
 def _lists_all_subscriptions(found: Overview) -> bool:

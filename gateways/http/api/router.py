@@ -3,63 +3,27 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from contextlib import closing
 from functools import partial
+from typing import Any
 from urllib.parse import parse_qsl, unquote
 
 from cluster.auth.principal import Principal
 from gateways.common.http.logins import Logins
 from gateways.common.http.messages import HttpRequest, HttpResponse
 from gateways.common.http.responses import Refusal, json_response, method_not_allowed
-from gateways.http.api import actions, browse, connections, groups, resources
-from gateways.http.api.call import Call, Json, Params, decode_body, to_json
+from gateways.http.api.call import PREFIX, Call, Endpoint, Json, Params, Routes, decode_body, to_json
+from gateways.http.api.endpoints import ROUTES
+from gateways.http.api.openapi import describe
+from gateways.http.api.responses import Empty, Session
+from gateways.http.history import History
 from node.broker import Broker, BrokerSession
 from plait.version import __version__
 from plait.wire import errors
 from plait.wire.errors import AuthenticationFailed, BadRequest, PlaitError
 from replication.runtime.environment import Environment
 
-PREFIX = "/api/v1/"
-Handler = Callable[..., Awaitable[object]]
-"""Gets the `Call`, then the path segment for each `*` of its route."""
-
-Routes = dict[str, dict[str, Handler]]
-
-ROUTES: Routes = {
-    "overview": {"GET": resources.overview},
-    "nodes": {"GET": resources.nodes},
-    "connections": {"GET": connections.search},
-    "queues": {"GET": partial(resources.destinations, kind="queue")},
-    "queues/*": {"GET": partial(resources.destination, kind="queue")},
-    "queues/*/messages": {"GET": browse.peek, "POST": partial(actions.publish, kind="queue")},
-    "queues/*/messages/*/*": {"GET": browse.queue_message},
-    "queues/*/pending": {"GET": browse.pending},
-    "queues/*/consumers": {"GET": connections.consumers},
-    "queues/*/pause": {"POST": partial(actions.set_paused, paused=True)},
-    "queues/*/resume": {"POST": partial(actions.set_paused, paused=False)},
-    "queues/*/purge": {"POST": actions.purge},
-    "queues/*/redrive": {
-        "GET": partial(actions.redrive_progress, stop=False),
-        "POST": actions.redrive,
-        "DELETE": partial(actions.redrive_progress, stop=True),
-    },
-    "topics": {"GET": partial(resources.destinations, kind="topic")},
-    "topics/*": {"GET": partial(resources.destination, kind="topic")},
-    "topics/*/messages": {"GET": browse.read_topic, "POST": partial(actions.publish, kind="topic")},
-    "topics/*/messages/*/*": {"GET": browse.topic_message},
-    "topics/*/subscriptions/*": {"GET": resources.subscription},
-    "topics/*/subscriptions/*/messages": {"GET": browse.peek},
-    "topics/*/subscriptions/*/messages/*/*": {"GET": browse.subscription_message},
-    "topics/*/subscriptions/*/pending": {"GET": browse.pending},
-    "topics/*/subscriptions/*/consumers": {"GET": connections.consumers},
-    "subscriptions": {"GET": resources.subscriptions},
-    "groups": {"GET": groups.search},
-    "groups/*": {"GET": groups.describe},
-    "exchanges": {"GET": resources.exchanges},
-    "exchanges/*": {"GET": resources.exchange},
-    "exchanges/*/messages": {"POST": actions.publish_to_exchange},
-}
 STATUSES: dict[type[PlaitError], int] = {
     errors.AuthenticationFailed: 401,
     errors.PermissionDenied: 403,
@@ -89,11 +53,22 @@ class Credentials(Params, frozen=True):
 
 class Api:
     def __init__(
-        self, env: Environment, broker: Broker, new_secret: Callable[[], bytes], more_routes: Routes
+        self, env: Environment, broker: Broker, history: History, new_secret: Callable[[], bytes], more: Routes
     ) -> None:
-        self._routes = ROUTES | more_routes
+        public = partial(Endpoint, is_public=True)
+        own = {
+            "openapi.json": {"GET": public(self._openapi, "Get this description", Json)},
+            "session": {
+                "GET": public(self._session, "Describe the login", Session),
+                "POST": public(self._log_in, "Log in, and get a bearer token", Session, Credentials),
+                "DELETE": public(self._log_out, "End the bearer token", Empty),
+            },
+        }
+        self._routes = own | ROUTES | _declared(more)
+        self._description: Json = {}
         self._env = env
         self._broker = broker
+        self._history = history
         self._logins = Logins(broker, env.clock, new_secret)
 
     async def respond(self, request: HttpRequest, path: str, query: str) -> HttpResponse:
@@ -106,39 +81,46 @@ class Api:
                 "a POST request needs the header Content-Type: application/json; with curl, use --json '{}'",
             )
         try:
-            if path == f"{PREFIX}session":
-                result: object = await self._session(request)
-            else:
-                result = await self._call(request, path, query)
+            return json_response(200, await self._call(request, path, query))
         except PlaitError as error:
             raise _refusal(error) from None
-        return json_response(200, to_json(result))
 
-    async def _call(self, request: HttpRequest, path: str, query: str) -> object:
-        principal = await self._logins.authenticate(request)
+    async def _call(self, request: HttpRequest, path: str, query: str) -> Any:
         try:
-            handler, arguments = _route(self._routes, request.method, path)
+            endpoint, arguments = _route(self._routes, request.method, path)
             parameters = dict(parse_qsl(query, errors="strict"))
         except UnicodeError:
             raise BadRequest("the URL is not valid UTF-8; percent-encode names as UTF-8") from None
+        if endpoint.is_public:
+            return await endpoint.handler(request)
+        principal = await self._logins.authenticate(request)
+        self._history.note_request()
         namespace = parameters.pop("namespace", "")
         with closing(BrokerSession(self._broker, principal, namespace, qualified_names=True)) as session:
+            call = Call(self._env, session, request, parameters, self._history)
             try:
-                return await handler(Call(self._env, session, request, parameters), *arguments)
+                return to_json(await endpoint.handler(call, *arguments))
             except PlaitError as error:
                 raise session.names.error(error) from None
 
+    async def _openapi(self, request: HttpRequest) -> Json:
+        if not self._description:
+            self._description = await self._env.tasks.offload("http", partial(describe, self._routes))
+        return self._description
+
+    async def _log_in(self, request: HttpRequest) -> Json:
+        if not self._broker.auth.required:
+            return await self._session(request)
+        credentials = decode_body(request, Credentials)
+        principal, token = await self._logins.log_in(request, credentials.user, credentials.password)
+        self._broker.access.log_action(principal.user, "log in over HTTP", source=request.peer_host)
+        return self._describe_session(principal) | {"token": token}
+
+    async def _log_out(self, request: HttpRequest) -> Json:
+        self._logins.log_out(request)
+        return {}
+
     async def _session(self, request: HttpRequest) -> Json:
-        if request.method == b"POST" and self._broker.auth.required:
-            credentials = decode_body(request, Credentials)
-            principal, token = await self._logins.log_in(request, credentials.user, credentials.password)
-            self._broker.access.log_action(principal.user, "log in over HTTP", source=request.peer_host)
-            return self._describe_session(principal) | {"token": token}
-        if request.method == b"DELETE":
-            self._logins.log_out(request)
-            return {}
-        if request.method not in (b"GET", b"HEAD", b"POST"):
-            raise method_not_allowed(request.method, ["GET", "POST", "DELETE"])
         try:
             return self._describe_session(await self._logins.authenticate(request))
         except AuthenticationFailed:
@@ -157,20 +139,26 @@ class Api:
             }
 
 
-def _route(routes: Routes, method: bytes, path: str) -> tuple[Handler, list[str]]:
+def _declared(routes: Any) -> Routes:
+    return {
+        path.replace("*", "{name}"): {method: Endpoint(each, path, Json) for method, each in handlers.items()}
+        for path, handlers in routes.items()
+    }
+
+
+def _route(routes: Routes, method: bytes, path: str) -> tuple[Endpoint, list[str]]:
     segments = path.removeprefix(PREFIX).split("/")
-    for route, handlers in routes.items():
+    for route, endpoints in routes.items():
         parts = route.split("/")
         if len(parts) != len(segments):
             continue
         pairs = list(zip(parts, segments, strict=True))
-        if all(segment and part in ("*", segment) for part, segment in pairs):
-            handler = handlers.get("GET" if method == b"HEAD" else method.decode())
-            if handler is None:
-                raise method_not_allowed(method, list(handlers))
-            return handler, [_name(segment) for part, segment in pairs if part == "*"]
-    lists = ", ".join(PREFIX + route for route in ROUTES if "/" not in route)
-    raise Refusal(404, "not_found", f"there is no endpoint {path:.300}; start at one of {lists}")
+        if all(segment and (part == segment or part[0] == "{") for part, segment in pairs):
+            endpoint = endpoints.get("GET" if method == b"HEAD" else method.decode())
+            if endpoint is None:
+                raise method_not_allowed(method, list(endpoints))
+            return endpoint, [_name(segment) for part, segment in pairs if part[0] == "{"]
+    raise Refusal(404, "not_found", f"there is no endpoint {path:.300}; {PREFIX}openapi.json lists them")
 
 
 def _name(segment: str) -> str:

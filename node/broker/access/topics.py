@@ -176,6 +176,14 @@ class SessionSubscriptions(GuardedService):
         self._guard.log("seek", key, subscription=name)
         return self._broker.subscriptions.seek(key, name, shared, partition, start, start_ms)
 
+    async def reset_offsets(self, topic: str, name: str, offsets: list[tuple[int, int]]) -> None:
+        """Set the (partition, offset) pairs of a group without members. Raises PlaitError."""
+        key, name = self._guard.key("read", topic), self._guard.group_key(name)
+        self._guard.log("reset offsets", key, group=name)
+        # Unlike a seek, a commit is refused if a member has joined. The seek then moves readers that never join.
+        await self._broker.offsets.commit(name, key, offsets).wait()
+        await self._broker.subscriptions.seek_offsets(key, name, offsets).wait()
+
     def position(self, topic: str, name: str, known: int, wait_ms: int) -> Promise[Position]:
         key, name = self._guard.key("read", topic), self._guard.names.qualify(name)
         return self._guard.watch_poll(key, self._broker.subscriptions.position(key, name, known, wait_ms))

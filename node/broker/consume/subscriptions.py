@@ -130,6 +130,11 @@ class TopicSubscriptions(BrokerService):
         await self._set_offsets(topic, subscription, positions)
         return positions
 
+    @spawned("seek")
+    async def seek_offsets(self, name: str, subscription: str, offsets: Sequence[tuple[int, int]]) -> None:
+        """Move a stream subscription to (partition, offset) pairs that the caller has checked."""
+        await self._set_offsets(await self._resolver.find_or_refresh(name, "topic"), subscription, offsets)
+
     def position(self, topic: str, name: str, known: int, wait_ms: int) -> Promise[Position]:
         """Return a stream subscription's offsets, waiting up to `wait_ms` for a seek newer than epoch `known`."""
         return self._spawn_cancellable("position", self._position(topic, name, known, wait_ms))

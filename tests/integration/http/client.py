@@ -50,6 +50,15 @@ class Api:
     def post(self, path, **body):
         return self._ok("POST", path, body)
 
+    def patch(self, path, **body):
+        return self._ok("PATCH", path, body)
+
+    def put(self, path, **body):
+        return self._ok("PUT", path, body)
+
+    def delete(self, path):
+        return self._ok("DELETE", path, None)
+
     def get_when(self, path, condition):
         deadline_s = time.monotonic() + WAIT_S
         while not condition(found := self.get(path)):

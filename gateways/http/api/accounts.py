@@ -1,0 +1,120 @@
+"""Users, their permissions, and quotas."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from msgspec import UNSET, Meta, UnsetType
+
+from cluster.auth.accounts import ADMINISTRATOR, IMPERSONATOR, MONITORING
+from gateways.http.api.call import Call, Json, Params, fields_of
+from gateways.http.api.destinations import Name
+from gateways.http.api.listing import page_of
+from gateways.http.api.settings_schema import QuotaLimits
+from node.broker.access.policies import POLICYMAKER
+from node.broker.auth.permissions import Grant, UserPermissions
+from plait.wire.errors import AlreadyExists, NotFound
+from plait.wire.quotas import KINDS
+
+Password = Annotated[str, Meta(min_length=1, extra_json_schema={"format": "password"})]
+Tags = Annotated[
+    list[str], Meta(description=f"Any of {ADMINISTRATOR}, {MONITORING}, {POLICYMAKER}, {IMPERSONATOR}.")
+]
+
+
+class CreateUser(Params, frozen=True):
+    name: Name
+    password: Password
+    tags: Tags = []  # noqa: RUF012 - msgspec copies it
+
+
+class ChangeUser(Params, frozen=True):
+    password: Annotated[Password, Meta(description="A new one closes the user's connections.")] | UnsetType = UNSET
+    default_namespace: Annotated[str, Meta(description="For clients that name none.")] | UnsetType = UNSET
+    tags: Tags | UnsetType = UNSET
+
+
+class SetPermissions(Params, frozen=True):
+    """A pattern matches a whole name. It is a glob such as orders.*, or a regular expression after re:"""
+
+    namespace: Annotated[str, Meta(description="Empty for the default namespace.")] = ""
+    read: Annotated[tuple[str, ...], Meta(description="Consume, browse and purge.")] = ()
+    write: Annotated[tuple[str, ...], Meta(description="Publish.")] = ()
+    configure: Annotated[tuple[str, ...], Meta(description="Create, change and delete.")] = ()
+    view: Annotated[tuple[str, ...], Meta(description="See figures and settings, but no messages.")] = ()
+    group: Annotated[tuple[str, ...], Meta(description="Reserve these consumer groups for the user.")] = ()
+    create: Annotated[tuple[str, ...], Meta(description="Create, but not change or delete.")] = ()
+
+
+class SetQuotas(Params, frozen=True):
+    kind: Annotated[str, Meta(extra_json_schema={"enum": [*KINDS]})]
+    name: Annotated[str, Meta(description="Empty: the default for all users, or the default namespace.")] = ""
+    limits: QuotaLimits = {}  # noqa: RUF012 - msgspec copies it
+
+
+async def users(call: Call) -> Json:
+    return page_of(call, [*map(_json, await call.broker.users.names().wait())], call.env.clock.wall_ms())
+
+
+async def user(call: Call, name: str) -> Json:
+    return _json(await _find(call, name))
+
+
+async def create_user(call: Call) -> Json:
+    request = call.body(CreateUser)
+    if any(each.name == request.name for each in await call.broker.users.names().wait()):
+        raise AlreadyExists(f"user {request.name!r:.300} exists; choose another name")
+    await call.broker.users.put(request.name, password=request.password, tags=request.tags).wait()
+    return {}
+
+
+async def change_user(call: Call, name: str) -> Json:
+    request = call.body(ChangeUser)
+    found = await _find(call, name)
+    if request.default_namespace is not UNSET:
+        await call.broker.permissions.set_default_namespace(name, request.default_namespace).wait()
+    if request.password or request.tags is not UNSET:
+        tags = found.tags if request.tags is UNSET else request.tags
+        await call.broker.users.put(name, password=request.password or None, tags=tags).wait()
+    return {}
+
+
+async def delete_user(call: Call, name: str) -> Json:
+    await call.broker.users.delete(name).wait()
+    return {}
+
+
+async def set_permissions(call: Call, name: str) -> Json:
+    """Grants before it revokes, so that a consumer whom both the old and the new patterns allow stays attached."""
+    wanted = fields_of(call.body(SetPermissions))
+    namespace, service = wanted.pop("namespace"), call.broker.permissions
+    old = next((each for each in (await _find(call, name)).permissions if each.namespace == namespace), None)
+    if any(wanted.values()):
+        await service.grant(name, Grant(namespace, **wanted)).wait()
+    if old is not None:
+        extra = {right: [each for each in getattr(old, right) if each not in wanted[right]] for right in wanted}
+        if (everything := not any(wanted.values())) or any(extra.values()):
+            await service.revoke(name, Grant(namespace, **extra), everything).wait()
+    return {}
+
+
+async def quotas(call: Call) -> Json:
+    return page_of(call, await call.broker.quotas.with_use().wait(), call.env.clock.wall_ms(), ("kind", "name"))
+
+
+async def set_quotas(call: Call) -> Json:
+    request = call.body(SetQuotas)
+    await call.broker.quotas.change(request.kind, request.name, request.limits).wait()
+    return {}
+
+
+async def _find(call: Call, name: str) -> UserPermissions:
+    for each in await call.broker.users.names().wait():
+        if each.name == name:
+            return each
+    raise NotFound(f"there is no user {name!r:.300}")
+
+
+def _json(found: UserPermissions) -> Json:
+    """Include the fields that the native protocol omits while they are empty."""
+    return fields_of(found) | {"permissions": [*map(fields_of, found.permissions)]}

@@ -1,0 +1,134 @@
+"""Creates, changes and deletes queues, topics and subscriptions."""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal
+
+from msgspec import Meta, Struct
+
+from gateways.http.api.call import Call, Json, Params
+from gateways.http.api.settings_schema import (
+    GATEWAY_SETTINGS,
+    QueueValues,
+    SubscriptionChanges,
+    SubscriptionValues,
+    TopicValues,
+)
+from node.broker.results import SubscriptionInfo, TopicInfo
+from plait.wire.errors import SettingInvalid
+
+Name = Annotated[str, Meta(min_length=1)]
+ALL_PARTITIONS = -1
+
+
+class CreateQueue(Params, frozen=True):
+    name: Name
+    settings: QueueValues = {}  # noqa: RUF012 - msgspec copies it
+
+
+class CreateTopic(Params, frozen=True):
+    name: Name
+    settings: TopicValues = {}  # noqa: RUF012 - msgspec copies it
+
+
+class CreateSubscription(Params, frozen=True):
+    name: Name
+    settings: SubscriptionValues = {}  # noqa: RUF012 - msgspec copies it
+
+
+class ChangeQueue(Params, frozen=True):
+    settings: QueueValues
+
+
+class ChangeTopic(Params, frozen=True):
+    settings: TopicValues
+
+
+class ChangeSubscription(Params, frozen=True):
+    settings: SubscriptionChanges
+
+
+class DeleteSubscription(Params, frozen=True):
+    kind: Literal["shared", "stream"] = "shared"
+
+
+class Configured(Struct, frozen=True):
+    name: str
+    settings: Json
+    warnings: list[str]
+
+
+async def create(call: Call, *, kind: str) -> Configured:
+    request = call.body(CreateQueue) if kind == "queue" else call.body(CreateTopic)
+    return _configured(await call.broker.admin.create(kind, request.name, _offered(request.settings)).wait())
+
+
+async def change(call: Call, name: str, *, kind: str) -> Configured:
+    """`partitions` and `replicas` are changed last, in a step of their own."""
+    settings = _offered((call.body(ChangeQueue) if kind == "queue" else call.body(ChangeTopic)).settings)
+    size: Json = {each: settings.pop(each) for each in ("partitions", "replicas") if each in settings}
+    call.broker.topology.check_settings((await call.find(kind, name)).kind, name, size)
+    admin, steps = call.broker.admin, []
+    if settings:
+        steps.append(await admin.change(name, settings).wait())
+    if size:
+        replicas = size.get("replicas", 0)
+        replicas = call.broker.topology.default_replicas() if replicas is None else replicas
+        steps.append(await admin.resize(name, size.get("partitions", 0), replicas).wait())
+    return _configured(*steps or [await admin.describe(name, local=True).wait()])
+
+
+async def delete(call: Call, name: str, *, kind: str) -> Json:
+    await call.broker.admin.delete(name, (await call.find(kind, name)).topic_id).wait()
+    return {}
+
+
+async def create_subscription(call: Call, topic: str) -> Configured:
+    request = call.body(CreateSubscription)
+    await call.find("topic", topic)
+    return _configured(await call.broker.subscriptions.subscribe(topic, request.name, request.settings).wait())
+
+
+async def change_subscription(call: Call, topic: str, name: str) -> Configured:
+    settings = call.body(ChangeSubscription).settings
+    await call.find("topic", topic)
+    return _configured(await call.broker.subscriptions.change(topic, name, settings).wait())
+
+
+async def delete_subscription(call: Call, topic: str, name: str) -> Json:
+    is_shared = call.query(DeleteSubscription).kind == "shared"
+    await call.find("topic", topic)
+    await call.broker.subscriptions.unsubscribe(topic, name, is_shared).wait()
+    return {}
+
+
+async def pause_subscription(call: Call, topic: str, name: str, *, paused: bool) -> Json:
+    call.body(Params)
+    await call.find("topic", topic)
+    await call.broker.subscriptions.change(topic, name, {"paused": paused}).wait()
+    return {"paused": paused}
+
+
+async def purge_subscription(call: Call, topic: str, name: str) -> Json:
+    call.body(Params)
+    await call.find("topic", topic)
+    before = await call.broker.admin.subscriptions(topic).wait()
+    await call.broker.subscriptions.seek(topic, name, True, ALL_PARTITIONS, "end", None).wait()
+    return {"purged": sum(each.backlog_records or 0 for each in before if each.subscription == name)}
+
+
+def _offered(settings: Json) -> Json:
+    for name in GATEWAY_SETTINGS:
+        if name in settings:
+            raise SettingInvalid(f"setting {name} belongs to a messaging protocol; leave it out")
+    return settings
+
+
+def _configured(*steps: TopicInfo | SubscriptionInfo) -> Configured:
+    warnings = [text for each in steps for text in getattr(each, "warnings", None) or ()]
+    if any(each.dead_letter_missing for each in steps):
+        warnings.append("the dead-letter queue does not exist yet; create it")
+    last = steps[-1]
+    return Configured(
+        last.name if isinstance(last, TopicInfo) else last.subscription, last.settings or {}, warnings
+    )

@@ -1,0 +1,137 @@
+"""The API's routes. The router and the OpenAPI description both come from this table."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any
+
+from cluster.policies.policy import Policy
+from gateways.http.api import (
+    accounts,
+    actions,
+    browse,
+    charts,
+    connections,
+    destinations,
+    groups,
+    offset_reset,
+    resources,
+    responses,
+    routing,
+)
+from gateways.http.api.call import Endpoint, Params, Routes
+from gateways.http.api.destinations import Configured
+from gateways.http.api.listing import ListQuery
+from gateways.http.api.responses import Empty, Paused, Points, Purged, page
+from node.broker.exchanges.admin import ExchangeInfo
+from node.broker.overview.results import ConnectionInfo
+from node.broker.quotas.admin import QuotaInfo
+from node.broker.results import ClusterStatus
+
+QUEUE = "queues/{queue}"
+TOPIC = "topics/{topic}"
+SUBSCRIPTION = f"{TOPIC}/subscriptions/{{subscription}}"
+MESSAGE = "messages/{partition}/{offset}"
+_HISTORY = "Get the figures of the last 30 minutes"
+
+# One operation a line, as (method, path, handler, summary, response, and the query or body).
+# fmt: off
+_TABLE: list[tuple[Any, ...]] = [
+    ("GET", "overview", resources.overview, "Get the totals", responses.Totals),
+    ("GET", "overview/history", charts.overview, _HISTORY, Points),
+    ("GET", "nodes", resources.nodes, "Get the status of all nodes", ClusterStatus),
+    ("GET", "connections", connections.search, "List client connections", page(ConnectionInfo), ListQuery),
+    ("POST", "connections/close", connections.close, "Close a connection", Empty, connections.CloseConnection),
+    *(
+        row
+        for kind, path, new, changed in (
+            ("queue", QUEUE, destinations.CreateQueue, destinations.ChangeQueue),
+            ("topic", TOPIC, destinations.CreateTopic, destinations.ChangeTopic),
+        )
+        for row in (
+            ("GET", f"{kind}s", partial(resources.destinations, kind=kind), f"List {kind}s",
+             page(responses.Destination), ListQuery),
+            ("POST", f"{kind}s", partial(destinations.create, kind=kind),
+             f"Create a {kind}, unless an equal one exists", Configured, new),
+            ("GET", path, partial(resources.destination, kind=kind), f"Describe a {kind}",
+             responses.DestinationDetail),
+            ("PATCH", path, partial(destinations.change, kind=kind), "Change settings", Configured, changed),
+            ("DELETE", path, partial(destinations.delete, kind=kind), f"Delete a {kind} and its messages", Empty),
+            ("GET", f"{path}/history", partial(charts.destination, kind=kind), _HISTORY, Points),
+            ("GET", f"{path}/bindings", partial(routing.bindings_to, kind=kind),
+             f"List the bindings to a {kind}", routing.Bindings),
+            ("POST", f"{path}/messages", partial(actions.publish, kind=kind), "Publish a message",
+             responses.Published, actions.Publish),
+        )
+    ),
+    *(
+        row
+        for path, message in ((QUEUE, browse.queue_message), (SUBSCRIPTION, browse.subscription_message))
+        for row in (
+            ("GET", f"{path}/messages", browse.peek, "Browse messages", responses.Messages, browse.QueueQuery),
+            ("GET", f"{path}/{MESSAGE}", message, "Get a message and its history", responses.Trace),
+            ("GET", f"{path}/pending", browse.pending, "List leased offsets", responses.Leases, browse.PageQuery),
+            ("GET", f"{path}/consumers", connections.consumers, "List consumers", page(responses.Consumer),
+             ListQuery),
+        )
+    ),
+    ("POST", f"{QUEUE}/pause", partial(actions.set_paused, paused=True), "Pause deliveries", Paused, Params),
+    ("POST", f"{QUEUE}/resume", partial(actions.set_paused, paused=False), "Resume deliveries", Paused, Params),
+    ("POST", f"{QUEUE}/purge", actions.purge, "Delete the waiting messages", Purged, actions.Purge),
+    ("GET", f"{QUEUE}/redrive", partial(actions.redrive_progress, stop=False), "Get the progress of a redrive",
+     responses.Redrive),
+    ("POST", f"{QUEUE}/redrive", actions.redrive, "Move dead letters back", responses.Redrive, actions.Redrive),
+    ("DELETE", f"{QUEUE}/redrive", partial(actions.redrive_progress, stop=True), "Stop a redrive",
+     responses.Redrive),
+    ("GET", f"{TOPIC}/messages", browse.read_topic, "Browse messages", responses.Records, browse.TopicQuery),
+    ("GET", f"{TOPIC}/{MESSAGE}", browse.topic_message, "Get a message", responses.OneRecord),
+    ("GET", "subscriptions", resources.subscriptions, "List subscriptions", page(responses.Subscription),
+     ListQuery),
+    ("POST", f"{TOPIC}/subscriptions", destinations.create_subscription, "Create a shared subscription",
+     Configured, destinations.CreateSubscription),
+    ("GET", SUBSCRIPTION, resources.subscription, "Describe a subscription", responses.SubscriptionDetail,
+     resources.SubscriptionQuery),
+    ("PATCH", SUBSCRIPTION, destinations.change_subscription, "Change settings", Configured,
+     destinations.ChangeSubscription),
+    ("DELETE", SUBSCRIPTION, destinations.delete_subscription, "Delete a subscription", Empty,
+     destinations.DeleteSubscription),
+    ("GET", f"{SUBSCRIPTION}/history", charts.subscription, _HISTORY, Points, resources.SubscriptionQuery),
+    ("POST", f"{SUBSCRIPTION}/pause", partial(destinations.pause_subscription, paused=True), "Pause deliveries",
+     Paused, Params),
+    ("POST", f"{SUBSCRIPTION}/resume", partial(destinations.pause_subscription, paused=False),
+     "Resume deliveries", Paused, Params),
+    ("POST", f"{SUBSCRIPTION}/purge", destinations.purge_subscription,
+     "Skip the backlog, including leased messages", Purged, Params),
+    ("GET", "groups", groups.search, "List consumer groups", page(responses.Group), ListQuery),
+    ("GET", "groups/{group}", groups.describe, "Describe a consumer group", responses.GroupDetail),
+    ("DELETE", "groups/{group}", groups.delete, "Delete a group without members, and its offsets", Empty),
+    ("GET", "groups/{group}/history", charts.group, _HISTORY, Points),
+    ("POST", "groups/{group}/reset-offsets", offset_reset.reset, "Reset the offsets of a group without members",
+     offset_reset.OffsetChanges, offset_reset.ResetOffsets),
+    ("GET", "exchanges", resources.exchanges, "List exchanges", page(ExchangeInfo), ListQuery),
+    ("POST", "exchanges", routing.create_exchange, "Create an exchange, unless an equal one exists", Empty,
+     routing.CreateExchange),
+    ("GET", "exchanges/{exchange}", resources.exchange, "Describe an exchange", responses.ExchangeDetail),
+    ("DELETE", "exchanges/{exchange}", routing.delete_exchange, "Delete an exchange and its bindings", Empty),
+    ("POST", "exchanges/{exchange}/messages", actions.publish_to_exchange, "Publish a message", responses.Routed,
+     actions.PublishToExchange),
+    ("POST", "bindings", routing.bind, "Add a binding, unless it exists", Empty, routing.Binding),
+    ("POST", "bindings/delete", routing.unbind, "Remove a binding, if it exists", Empty, routing.Binding),
+    ("GET", "policies", routing.policies, "List policies", page(Policy), ListQuery),
+    ("POST", "policies", routing.set_policy, "Create or replace a policy", Empty, routing.SetPolicy),
+    ("DELETE", "policies/{policy}", routing.delete_policy, "Delete a policy", Empty, routing.PolicyKind),
+    ("GET", "users", accounts.users, "List users", page(responses.User), ListQuery),
+    ("POST", "users", accounts.create_user, "Create a user", Empty, accounts.CreateUser),
+    ("GET", "users/{user}", accounts.user, "Describe a user", responses.User),
+    ("PATCH", "users/{user}", accounts.change_user, "Change a user", Empty, accounts.ChangeUser),
+    ("DELETE", "users/{user}", accounts.delete_user, "Delete a user and close its connections", Empty),
+    ("PUT", "users/{user}/permissions", accounts.set_permissions, "Replace the permissions in one namespace",
+     Empty, accounts.SetPermissions),
+    ("GET", "quotas", accounts.quotas, "List quotas and their use", page(QuotaInfo), ListQuery),
+    ("PATCH", "quotas", accounts.set_quotas, "Set quotas, or remove them with null", Empty, accounts.SetQuotas),
+]
+# fmt: on
+
+ROUTES: Routes = {}
+for _method, _path, *_endpoint in _TABLE:
+    ROUTES.setdefault(_path, {})[_method] = Endpoint(*_endpoint)

@@ -1,0 +1,189 @@
+"""The types of the responses that handlers assemble from the broker's results, for the OpenAPI description."""
+
+from __future__ import annotations
+
+from typing import Any, Generic, Literal, TypeVar
+
+from msgspec import UNSET, Struct, UnsetType, defstruct
+from msgspec.structs import fields
+
+from gateways.http.api.call import Json
+from node.broker import results
+from node.broker.auth.permissions import UserPermissions
+from node.broker.exchanges.admin import BindingInfo, ExchangeInfo
+from node.broker.overview import results as overview
+
+T = TypeVar("T")
+
+
+def _variant(name: str, base: Any, *without: str, **more: Any) -> Any:
+    """Return a struct like `base`, without some fields and with `more`. Only UNSET ones are optional."""
+    kept = [
+        (each.name.removesuffix("_"), each.type, *([UNSET] if each.default is UNSET else []))
+        for each in fields(base)
+        if each.name not in without and each.name not in more
+    ]
+    return defstruct(name, [*kept, *more.items()], kw_only=True, module=__name__)
+
+
+class Empty(Struct):
+    pass
+
+
+class Error(Struct):
+    error: str
+    code: str | UnsetType = UNSET
+
+
+class Page(Struct, Generic[T]):
+    """If `complete` is false, items may be missing because a node did not report."""
+
+    items: list[T]
+    total: int
+    offset: int
+    limit: int
+    time_ms: int
+    complete: bool
+
+
+class Session(Struct):
+    """Without a login where one is required, only the first three fields are present."""
+
+    login_required: bool
+    user: str | None
+    version: str
+    administrator: bool | UnsetType = UNSET
+    namespaces: list[str] | UnsetType = UNSET
+    cluster_id: str | UnsetType = UNSET
+    node: int | UnsetType = UNSET
+    token: str | UnsetType = UNSET
+
+
+class Totals(Struct):
+    """`backlog` is that of queues, and `lag` that of subscriptions. A total is null if a part is unknown."""
+
+    time_ms: int
+    missing_nodes: list[int]
+    queues: int
+    topics: int
+    subscriptions: int | None
+    groups: int | None
+    backlog: int | None
+    lag: int | None
+    stuck: int
+    published: int | None
+    consumed: int | None
+    leased: int | None
+    consumers: int | None
+    size_bytes: int | None
+    dead_letters: int | None
+    unavailable_partitions: int
+    under_replicated_partitions: int
+
+
+class Point(Struct):
+    time_ms: int
+    published: int | UnsetType | None = UNSET
+    consumed: int | UnsetType | None = UNSET
+    backlog: int | UnsetType | None = UNSET
+    leased: int | UnsetType | None = UNSET
+    lag: int | UnsetType | None = UNSET
+
+
+class Points(Struct):
+    points: list[Point]
+
+
+_DETAIL = {"time_ms": int, "detail_error": Error | None}
+Destination = _variant("Destination", overview.Destination, subscriptions_complete=bool)
+DestinationDetail = _variant(
+    "DestinationDetail",
+    Destination,
+    rights=list[str],
+    settings=Json | None,
+    setting_sources=dict[str, str] | None,
+    partitions_detail=list[results.PartitionInfo] | None,
+    discarded=dict[str, int] | None,
+    **_DETAIL,
+)
+Subscription = _variant("TopicSubscription", overview.Subscription, topic=str)
+SubscriptionDetail = _variant(
+    "SubscriptionDetail", Subscription, rights=list[str], detail=results.SubscriptionInfo | None, **_DETAIL
+)
+Group = _variant("Group", overview.Group, "offsets")
+Member = _variant("Member", results.GroupMember, assignment=dict[str, list[int]])
+GroupDetail = _variant("GroupDetail", overview.Group, members_detail=list[Member] | None, **_DETAIL)  # type: ignore[valid-type]  # built at run time
+ExchangeDetail = _variant("ExchangeDetail", ExchangeInfo, bindings=list[BindingInfo] | None, rights=list[str])
+User = _variant("User", UserPermissions)
+Client = _variant("Client", overview.ConnectionInfo, "consumers")
+Consumer = _variant("Consumer", Client, prefetch=int | None, ids=list[str])
+
+
+class Holder(Struct):
+    connection: Client | UnsetType | None = UNSET  # type: ignore[valid-type]  # built at run time
+
+
+class Published(Struct):
+    partition: int
+    offset: int
+
+
+class Routed(Struct):
+    """The number of copies that were stored."""
+
+    routed: int
+
+
+class Paused(Struct):
+    paused: bool
+
+
+class Purged(Struct):
+    purged: int
+
+
+class Bytes(Struct):
+    encoding: Literal["text", "base64"]
+    data: str
+    size_bytes: int
+    truncated: bool
+
+
+class Header(Struct):
+    name: str
+    value: Bytes | None
+
+
+class Record(Struct):
+    partition: int
+    offset: int
+    timestamp_ms: int
+    key: Bytes | None
+    value: Bytes | None
+    headers: list[Header]
+    headers_omitted: int | UnsetType = UNSET
+
+
+def _merged(name: str, *bases: Any) -> Any:
+    """Return a struct with the fields of all `bases`. Of two with one name, the last counts."""
+    found = {each.name: (each.name, each.type, each.default) for base in bases for each in fields(base)}
+    return defstruct(name, [*found.values()], kw_only=True, module=__name__)
+
+
+def _list(name: str, field: str, item: Any, **more: Any) -> Any:
+    return _variant(name, Empty, **{field: list[item]}, **more)
+
+
+Message = _merged("Message", results.PeekedMessage, Record, Holder)
+Records = _list("Records", "messages", Record, after=str | None)
+Messages = _list("Messages", "messages", Message, after=str | None)
+OneRecord = _variant("OneRecord", Empty, message=Record)
+_Event = _merged("Event", results.TraceEvent, Holder)
+Trace = _variant("Trace", results.MessageTrace, message=Message | None, events=list[_Event])  # type: ignore[valid-type]  # built at run time
+_Lease = _variant("LeasedRange", _merged("Lease", results.PendingRange, Holder), partition=int)
+Leases = _list("Leases", "ranges", _Lease, after=str | None)
+Redrive = _list("Redrives", "partitions", _variant("RedriveProgress", results.RedriveProgress))
+
+
+def page(item: Any) -> Any:
+    return Page[item]

@@ -1,0 +1,94 @@
+"""Exchanges, bindings and policies."""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal
+
+from msgspec import Meta, Struct
+
+from cluster.exchanges.table import TYPES
+from cluster.policies.policy import APPLY_TO, Policy
+from gateways.http.api.call import Call, Json, Params, fields_of
+from gateways.http.api.destinations import Name
+from gateways.http.api.listing import page_of
+from gateways.http.api.settings_schema import PolicyDefinition
+from node.broker.exchanges.admin import BindingInfo, ExchangeInfo
+from plait.wire.errors import NotFound
+
+Arguments = Annotated[Json, Meta(description='A JSON object, as in AMQP, such as {"x-match": "any"}.')]
+
+
+class CreateExchange(Params, frozen=True):
+    name: Name
+    type: Annotated[str, Meta(extra_json_schema={"enum": [*TYPES]})] = "direct"
+    durable: bool = True
+    auto_delete: Annotated[bool, Meta(description="Delete the exchange when its last binding is removed.")] = False
+    internal: Annotated[bool, Meta(description="Accept messages only from other exchanges.")] = False
+    arguments: Annotated[Json, Meta(description='Such as {"alternate-exchange": "unrouted"}.')] = {}  # noqa: RUF012
+
+
+class Binding(Params, frozen=True):
+    source: Annotated[Name, Meta(description="The exchange to route from.")]
+    destination: Name
+    to: Annotated[Literal["queue", "exchange"], Meta(description="A topic counts as a queue.")] = "queue"
+    routing_key: str = ""
+    arguments: Arguments = {}  # noqa: RUF012 - msgspec copies it
+
+
+class Bindings(Struct, frozen=True):
+    bindings: list[BindingInfo]
+
+
+class PolicyKind(Params, frozen=True):
+    operator: bool = False
+
+
+class SetPolicy(Params, frozen=True, kw_only=True):
+    name: Name
+    pattern: Annotated[str, Meta(description="A regular expression that is searched for in names.")]
+    apply_to: Annotated[str, Meta(extra_json_schema={"enum": [*APPLY_TO]})] = "all"
+    priority: Annotated[int, Meta(description="Of the policies that match, the highest applies.")] = 0
+    operator: Annotated[bool, Meta(description="An operator policy also caps other policies.")] = False
+    definition: PolicyDefinition
+
+
+async def create_exchange(call: Call) -> Json:
+    await call.broker.exchanges.declare(ExchangeInfo(**fields_of(call.body(CreateExchange)))).wait()
+    return {}
+
+
+async def delete_exchange(call: Call, name: str) -> Json:
+    await call.broker.exchanges.describe(name).wait()  # deleting a missing one would succeed, as in AMQP
+    await call.broker.exchanges.delete(name).wait()
+    return {}
+
+
+async def bind(call: Call) -> Json:
+    await call.broker.exchanges.bind(BindingInfo(**fields_of(call.body(Binding)))).wait()
+    return {}
+
+
+async def unbind(call: Call) -> Json:
+    await call.broker.exchanges.unbind(BindingInfo(**fields_of(call.body(Binding)))).wait()
+    return {}
+
+
+async def bindings_to(call: Call, name: str, *, kind: str) -> Bindings:
+    await call.find(kind, name)
+    return Bindings([*call.broker.exchanges.find_bindings(None, "queue", name)])
+
+
+async def policies(call: Call) -> Json:
+    return page_of(call, call.broker.policies.list(), call.env.clock.wall_ms())
+
+
+async def set_policy(call: Call) -> Json:
+    await call.broker.policies.put(Policy(**fields_of(call.body(SetPolicy)))).wait()
+    return {}
+
+
+async def delete_policy(call: Call, name: str) -> Json:
+    operator = call.query(PolicyKind).operator
+    if not await call.broker.policies.delete(name, operator).wait():
+        raise NotFound(f"there is no {'operator policy' if operator else 'policy'} {name!r:.300}")
+    return {}

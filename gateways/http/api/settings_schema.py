@@ -1,0 +1,74 @@
+"""JSON Schemas of settings, derived from their declarations. The console builds its forms from them.
+
+The broker validates settings itself, so the request types here accept any object.
+"""
+
+from __future__ import annotations
+
+import ast
+import inspect
+from collections.abc import Collection
+from dataclasses import fields
+from itertools import pairwise
+from typing import Annotated, Any, get_type_hints
+
+import msgspec
+from msgspec import Meta
+
+from cluster.model import subscription_settings
+from cluster.model.subscription_settings import SubscriptionSettings
+from cluster.model.topic_settings import SUBSCRIPTION_ONLY, IntegerCheck, QueueSettings, TopicSettings
+from cluster.policies.policy import IGNORED_KEYS, KEYS
+from gateways.http.api.call import Json
+from plait.wire.quotas import QUOTAS
+
+GATEWAY_SETTINGS = ("exclusive", "dead_letter_namespace", "attributes")
+"""Settings that belong to a client's connection or protocol, which the API neither offers nor accepts."""
+
+
+def _descriptions(settings: type) -> dict[str, str]:
+    """Return the docstring of each field, which Python keeps only in the source."""
+    try:
+        [declaration] = ast.parse(inspect.getsource(settings)).body
+    except OSError:  # installed without source files
+        return {}
+    return {
+        ast.unparse(field.target): " ".join(ast.literal_eval(following.value).split()).replace("None", "none")
+        for field, following in pairwise(ast.iter_child_nodes(declaration))
+        if isinstance(field, ast.AnnAssign) and isinstance(following, ast.Expr)
+    }
+
+
+def _properties(settings: type, omitted: Collection[str] = ()) -> Json:
+    hints, descriptions, found = get_type_hints(settings), _descriptions(settings), {}
+    for field in fields(settings):
+        if field.name not in omitted:
+            schema = msgspec.json.schema(Json | None if field.name == "filter" else hints[field.name])
+            if isinstance(check := field.metadata["check"], IntegerCheck):
+                schema |= {"minimum": check.low, "maximum": check.high, "x-unit": check.unit}
+            description = descriptions.get(field.name, "").replace(". none", ". None")
+            found[field.name] = schema | {"default": field.default, "description": description}
+    return found
+
+
+def _object(properties: Json) -> Meta:
+    return Meta(extra_json_schema={"properties": properties, "additionalProperties": False})
+
+
+def _quota(name: str) -> Json:
+    unit = "bytes per second" if name.endswith("_bytes_per_s") else name.rpartition("_")[2]
+    return msgspec.json.schema(int | None) | {"minimum": 0, "default": None, "x-unit": unit}
+
+
+_SUBSCRIPTION = _properties(SubscriptionSettings)
+QueueValues = Annotated[dict[str, Any], _object(_properties(QueueSettings, GATEWAY_SETTINGS))]
+TopicValues = Annotated[dict[str, Any], _object(_properties(TopicSettings, GATEWAY_SETTINGS + SUBSCRIPTION_ONLY))]
+SubscriptionValues = Annotated[dict[str, Any], _object(_SUBSCRIPTION)]
+SubscriptionChanges = Annotated[
+    dict[str, Any], _object({name: _SUBSCRIPTION[name] for name in subscription_settings.CHANGEABLE})
+]
+PolicyDefinition = Annotated[
+    dict[str, Any],
+    _object({name: key.values.schema | {"deprecated": name in IGNORED_KEYS} for name, key in KEYS.items()}),
+]
+QuotaLimits = Annotated[dict[str, Any], _object({name: _quota(name) for name in QUOTAS})]
