@@ -19,6 +19,7 @@ from plait.wire.errors import PlaitError
 from replication.runtime.environment import Environment
 
 if TYPE_CHECKING:
+    from gateways.http.api.call import Routes
     from gateways.http.api.router import Api
     from node.broker import Broker
 
@@ -47,7 +48,7 @@ class HttpRoutes:
         """`read_static` returns a file of the console, or None. `new_secret` returns unpredictable bytes."""
         self.broker: Broker | None = None
         """Set while the node serves clients."""
-        self.testing: Any = {}
+        self.testing: Routes = {}
         """The API routes of the test controls."""
         self._env = env
         self._health = health

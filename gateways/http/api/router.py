@@ -64,7 +64,7 @@ class Api:
                 "DELETE": public(self._log_out, "End the bearer token", Empty),
             },
         }
-        self._routes = own | ROUTES | _declared(more)
+        self._routes = own | ROUTES | more
         self._description: Json = {}
         self._env = env
         self._broker = broker
@@ -137,13 +137,6 @@ class Api:
                 "cluster_id": session.cluster_id,
                 "node": session.topology.node_id,
             }
-
-
-def _declared(routes: Any) -> Routes:
-    return {
-        path.replace("*", "{name}"): {method: Endpoint(each, path, Json) for method, each in handlers.items()}
-        for path, handlers in routes.items()
-    }
 
 
 def _route(routes: Routes, method: bytes, path: str) -> tuple[Endpoint, list[str]]:

@@ -10,7 +10,7 @@ from typing import Annotated
 from msgspec import Meta
 
 from gateways.common.listener import Listener
-from gateways.http.api.call import Call, Json, Params
+from gateways.http.api.call import Call, Endpoint, Json, Params, Routes
 from gateways.http.api.message_fields import split_fields
 from node.broker.overview.results import Destination, Subscription
 from node.testing.controls import Controls
@@ -46,24 +46,25 @@ class TestingApi:
         self._controls = controls
         self._listeners = listeners
 
-    def routes(self) -> dict[str, dict[str, Handler]]:
-        routes: dict[str, dict[str, Handler]] = {
-            "status": {"GET": self._status},
-            "time": {"POST": self._advance_time},
-            "faults": {"POST": self._inject, "DELETE": self._clear_faults},
-            "disconnect": {"POST": self._disconnect},
-            "restart": {"POST": self._restart},
-            "isolate": {"POST": self._isolate},
-            "published/*": {"GET": self._published},
-            "drain/*": {"POST": self._drain},
-            "reset": {"POST": self._reset},
+    def routes(self) -> Routes:
+        def control(handler: Handler, summary: str, body: type | None = None) -> Endpoint:
+            return Endpoint(partial(_as_administrator, handler), summary, Json, body)
+
+        routes = {
+            "status": {"GET": control(self._status, "Get the time, faults, backlogs and dead letters")},
+            "time": {"POST": control(self._advance_time, "Advance the clock", Advance)},
+            "faults": {
+                "POST": control(self._inject, "Inject a fault", Fault),
+                "DELETE": control(self._clear_faults, "Clear all faults"),
+            },
+            "disconnect": {"POST": control(self._disconnect, "Drop all connections", Params)},
+            "restart": {"POST": control(self._restart, "Restart the node", Params)},
+            "isolate": {"POST": control(self._isolate, "Cut the node off from its peers", Isolate)},
+            "published/{name}": {"GET": control(self._published, "List what was published")},
+            "drain/{name}": {"POST": control(self._drain, "Wait until there is no backlog", Drain)},
+            "reset": {"POST": control(self._reset, "Delete what tests have created", Reset)},
         }
-        return {
-            f"testing/{path}": {
-                method: partial(_as_administrator, handler) for method, handler in handlers.items()
-            }
-            for path, handlers in routes.items()
-        }
+        return {f"testing/{path}": endpoints for path, endpoints in routes.items()}
 
     async def _advance_time(self, call: Call) -> Json:
         await self._controls.advance_time(call.body(Advance).ms)
