@@ -23,6 +23,7 @@ from plait.cli.commands.resource import (
     parse_setting,
     warn_missing_dead_letter_queue,
 )
+from plait.cli.commands.subscription_admin import pause, purge, resume
 from plait.cli.common.filter_options import FilterFlags
 from plait.cli.common.options import (
     DEFAULT_OPTIONS,
@@ -42,6 +43,9 @@ from plait.client.queues.browse import Browsable
 from plait.client.topics.shared_subscription import SharedOptions
 
 app = App(name="subscription", help="Manage the subscriptions of a topic.")
+app.command(pause)
+app.command(resume)
+app.command(purge)
 COLUMNS = (
     "subscription",
     "kind",
