@@ -93,5 +93,6 @@ def measure(
 
 
 def _medians(results: list[Result]) -> Result:
-    columns = zip(*map(astuple, results), strict=True)
-    return Result(*(None if None in column else statistics.median(column) for column in columns))
+    *columns, _ = zip(*map(astuple, results), strict=True)
+    medians = (None if None in column else statistics.median(column) for column in columns)
+    return Result(*medians, rates=tuple(each.rate for each in results if each.rate))

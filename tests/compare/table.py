@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from decimal import Decimal
 
 
 @dataclass(frozen=True)
@@ -17,6 +18,8 @@ class Result:
     """Per node."""
     cores: float = 0
     """CPU time per second, summed over all nodes."""
+    rates: tuple[float, ...] = ()
+    """Of each round."""
 
 
 @dataclass(frozen=True)
@@ -36,13 +39,13 @@ def workload_row(title: str, nodes: int, plait: Result, peer: Result) -> str:
         title,
         str(nodes),
         _pair(plait.rate, peer.rate),
-        f"**{plait.rate / peer.rate:.2f}**" if plait.rate and peer.rate else "-",
+        f"**{_number(plait.rate / peer.rate)}**{_spread(plait, peer)}" if plait.rate and peer.rate else "-",
         _pair(plait.p50_s, peer.p50_s, 1e3),
         _pair(plait.p99_s, peer.p99_s, 1e3),
         _pair(plait.cpu_s, peer.cpu_s, 1e6)
         if plait.rate
         else f"{_pair(plait.cores, peer.cores, 100)} % of a core",
-        f"{plait.cpu_s / peer.cpu_s:.2f}" if plait.cpu_s and peer.cpu_s else "-",
+        _number(plait.cpu_s / peer.cpu_s) if plait.cpu_s and peer.cpu_s else "-",
         _pair(plait.memory_bytes, peer.memory_bytes, 1e-6),
     )
 
@@ -56,9 +59,9 @@ def startup_row(title: str, nodes: int, plait: Startup, peer: Startup) -> str:
         f"Plait / {title}",
         str(nodes),
         _pair(plait.elapsed_s, peer.elapsed_s),
-        f"{plait.elapsed_s / peer.elapsed_s:.2f}",
+        _number(plait.elapsed_s / peer.elapsed_s),
         _pair(plait.idle_bytes, peer.idle_bytes, 1e-6),
-        f"{plait.idle_bytes / peer.idle_bytes:.2f}",
+        _number(plait.idle_bytes / peer.idle_bytes),
     )
 
 
@@ -69,7 +72,14 @@ def _pair(plait: float | None, peer: float | None, scale: float = 1) -> str:
 
 
 def _number(value: float) -> str:
-    return f"{value:,.{0 if value >= 10 else 1 if value >= 1 else 2}f}"
+    """Round to two significant digits, because no more repeat between runs."""
+    return f"{Decimal(f'{value:.1e}'):,f}"
+
+
+def _spread(plait: Result, peer: Result) -> str:
+    """Return the lowest and highest ratio of a round to the peer's neighbouring round."""
+    ratios = [ours / theirs for ours, theirs in zip(plait.rates, peer.rates, strict=False)]
+    return f" ({_number(min(ratios))} to {_number(max(ratios))})" if len(ratios) > 1 else ""
 
 
 def _header(*titles: str) -> str:

@@ -100,6 +100,11 @@ def test_cpu_time_includes_grandchildren(tmp_path):
 
 def test_row_gives_plait_first_and_its_ratio_to_the_peer():
     row = table.workload_row(
-        "One", 3, Result(3000, 0.0005, 0.002, 1e-4, 4e7), Result(2000, 0.001, 0.02, 4e-4, 12e7)
+        "One",
+        3,
+        Result(3040, 0.0005, 0.002, 1e-4, 4e7, 0, (2000, 3040)),
+        Result(1996, 0.001, 0.02, 4e-4, 123e6, 0, (2100, 1996)),
     )
-    assert row == "| One | 3 | 3,000 / 2,000 | **1.50** | 0.50 / 1.0 | 2.0 / 20 | 100 / 400 | 0.25 | 40 / 120 |"
+    assert row == (
+        "| One | 3 | 3,000 / 2,000 | **1.5** (0.95 to 1.5) | 0.50 / 1.0 | 2.0 / 20 | 100 / 400 | 0.25 | 40 / 120 |"
+    )
