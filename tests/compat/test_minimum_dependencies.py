@@ -48,3 +48,20 @@ def test_broker_sdk_and_cli_work_with_minimum_versions(tmp_path):
         assert "--max-deliveries" in installed.run("plait", "queue", "create", "--help")
         assert "plait_ready 1" in broker.get("/metrics")
         broker.stop()
+
+
+@pytest.mark.verify
+@pytest.mark.parametrize("python", ["3.11", "3.15"])
+@pytest.mark.parametrize(
+    "platforms", [("manylinux_2_28", "manylinux_2_17", "manylinux2014"), ("musllinux_1_2", "musllinux_1_1")]
+)
+def test_every_dependency_has_a_wheel(tmp_path, python, platforms):
+    names = [each.partition("==")[0] for each in minimum_versions()]
+    flags = [
+        "--only-binary=:all:",
+        f"--python-version={python}",
+        *(f"--platform={each}_x86_64" for each in platforms),
+    ]
+    command = [sys.executable, "-m", "pip", "download", "--dest", tmp_path, "-c", ROOT / "constraints.txt"]
+    subprocess.run([*command, *flags, *names], check=True)
+    assert len(list(tmp_path.glob("*.whl"))) >= len(names)
