@@ -14,7 +14,7 @@ from typing import Any, ClassVar, TypeVar
 import msgspec
 
 from gateways.amqp.errors import AmqpError, Code
-from gateways.amqp.tables import MALFORMED, decode_table, encode_table, long, read_long, read_short, short
+from plait.wire.amqp.tables import MALFORMED, decode_table, encode_table, long, read_long, read_short, short
 
 _INTEGERS = {letter: Struct(">" + letter) for letter in "BHIQ"}
 _ID = Struct(">HH")

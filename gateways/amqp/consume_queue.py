@@ -12,10 +12,10 @@ from gateways.amqp.consume_unacked import Item
 from gateways.amqp.consumers import CONSUMER_TIMEOUT, PREFETCH_GROWN_MAX, Consumer, Consumers, integer_argument
 from gateways.amqp.errors import AmqpError, Code
 from gateways.amqp.message import envelope_of
-from gateways.amqp.properties import with_headers
 from gateways.amqp.queues import locked
 from gateways.amqp.scope import Scope
 from node.broker import Attachment, ConsumerOptions, LeasedRun, ReceivedRecords, ReceiveOptions
+from plait.wire.amqp.properties import with_headers
 from plait.wire.batch.records import Record, iterate_run
 from plait.wire.errors import InUse, NotFound, PlaitError, WrongKind
 from plait.wire.queue_arguments import effective_argument

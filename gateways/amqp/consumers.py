@@ -14,7 +14,7 @@ from gateways.amqp import frames, methods
 from gateways.amqp.channel import Channel, ChannelState
 from gateways.amqp.consume_unacked import Delivery, Item, Unacked
 from gateways.amqp.errors import AmqpError, Code
-from gateways.amqp.tables import Table
+from plait.wire.amqp.tables import Table
 from replication.runtime.promise import Promise, all_of
 
 PREFETCH_DEFAULT = 2_000

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from cluster.model.dead_letter_counts import AMQP_REASONS, DeathCount, first_and_last_deaths, read_counts
-from gateways.amqp.tables import Table, Timestamp
+from plait.wire.amqp.tables import Table, Timestamp
 from plait.wire.headers.dead_letters import Headers
 
 

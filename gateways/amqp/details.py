@@ -10,7 +10,7 @@ from gateways.amqp.consume_queue import QueueConsumer
 from gateways.amqp.consumers import Consumer, Consumers
 from gateways.amqp.message import plain_value
 from gateways.amqp.session import Session
-from gateways.amqp.tables import decode_table
+from plait.wire.amqp.tables import decode_table
 
 
 def describe_session(session: Session, address: tuple[str, int]) -> dict[str, Any]:

@@ -11,9 +11,9 @@ from gateways.amqp.errors import AmqpError, Code
 from gateways.amqp.limits import CHANNELS_MAX, FRAME_BYTES_MAX, FRAME_BYTES_MIN, HEARTBEAT_S
 from gateways.amqp.parser import Command
 from gateways.amqp.session import Session
-from gateways.amqp.tables import MALFORMED, decode_table, encode_table
 from node.broker import BrokerSession
 from plait.version import __version__
+from plait.wire.amqp.tables import MALFORMED, decode_table, encode_table
 from plait.wire.errors import AuthenticationFailed, LimitReached, NameInvalid, PermissionDenied
 
 CAPABILITIES = (

@@ -15,14 +15,14 @@ from msgspec import Struct
 
 from gateways.amqp.deaths import death_headers
 from gateways.amqp.errors import AmqpError, Code
-from gateways.amqp.properties import Properties, decode_properties, encode_properties, with_headers
-from gateways.amqp.tables import MALFORMED, Table, Timestamp, decode_table, encode_table, short
+from plait.wire.amqp.properties import Properties, decode_properties, encode_properties, with_headers
+from plait.wire.amqp.tables import MALFORMED, Table, Timestamp, decode_table, encode_table, short
 from plait.wire.batch import Record, packed_headers, read_headers
 from plait.wire.headers import delivery
+from plait.wire.headers.protocols import AMQP_PROPERTIES, AMQP_TEXT_PROPERTIES
 from plait.wire.headers.routing import BCC, CC, EXCHANGE, ROUTING_KEY, keys_header
 from plait.wire.queue_arguments import AMQP_PRIORITY
 
-PROPERTIES = "amqp.properties"
 KEY = "plait.key"
 """The application header in which a consumer gets the key of a record."""
 SHORT_BYTES_MAX = 255
@@ -32,13 +32,6 @@ CACHED_BYTES_MAX = 512
 CONVERTED_BYTES_MAX = 64 * 1024
 """Maximum size of the application headers made from another protocol's message, so that they fit in a frame."""
 
-_TEXT_PROPERTIES = {
-    "content_type": "content-type",
-    "content_encoding": "content-encoding",
-    "correlation_id": delivery.CORRELATION_ID,
-    "reply_to": delivery.REPLY_TO,
-    "expiration": delivery.TTL,
-}
 _OPTIONS = delivery.ONCE | {delivery.GROUP, delivery.PRIORITY}
 _RESERVED_PREFIXES = ("plait.", "amqp.")
 
@@ -112,14 +105,14 @@ def _incoming(encoded: bytes) -> Incoming:
         for name, value in table.items()
         if name in _OPTIONS or not name.startswith(_RESERVED_PREFIXES)
     }
-    for name, header in _TEXT_PROPERTIES.items():
+    for name, header in AMQP_TEXT_PROPERTIES.items():
         if name in properties:
             headers[header] = properties[name]
     if priority := properties.get("priority", b"\0")[0]:
         headers[delivery.PRIORITY] = b"%d" % min(priority, delivery.PRIORITY_MAX)
         headers[AMQP_PRIORITY] = b"%d" % priority
     headers.update(keys_header(name, keys) for name, keys in ((CC, cc), (BCC, bcc)) if keys)
-    headers[PROPERTIES] = encoded
+    headers[AMQP_PROPERTIES] = encoded
     user_id, reply_to = properties.get("user_id"), properties.get("reply_to")
     return Incoming(packed_headers(list(headers.items())), encoded, cc + bcc, user_id, reply_to)
 
@@ -156,7 +149,7 @@ def _envelope(packed: bytes, key: bytes | None, queue: str) -> Envelope:
 
 def _published_properties(headers: dict[str, bytes | None]) -> bytes | None:
     """Return the properties of a message published through AMQP. Any client can set the header, so check it."""
-    encoded = headers.get(PROPERTIES)
+    encoded = headers.get(AMQP_PROPERTIES)
     if not encoded:
         return None
     try:
@@ -173,7 +166,7 @@ def _published_properties(headers: dict[str, bytes | None]) -> bytes | None:
 def _converted_properties(headers: dict[str, bytes | None], key: bytes | None) -> Properties:
     properties: Properties = {"delivery_mode": b"\2"}
     others = {name: value for name, value in headers.items() if not name.startswith(_RESERVED_PREFIXES)}
-    for name, header in _TEXT_PROPERTIES.items():
+    for name, header in AMQP_TEXT_PROPERTIES.items():
         value = headers.get(header)
         if value is not None and len(value) <= SHORT_BYTES_MAX:
             properties[name] = value

@@ -6,7 +6,7 @@ basic.deliver is encoded in frames.py.
 from __future__ import annotations
 
 from gateways.amqp.codec import Method, method
-from gateways.amqp.tables import Table
+from plait.wire.amqp.tables import Table
 
 
 @method(10, 10, "BBFSS")

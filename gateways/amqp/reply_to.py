@@ -14,9 +14,9 @@ from gateways.amqp import methods
 from gateways.amqp.channel import Channel, ChannelState
 from gateways.amqp.consumers import Consumer
 from gateways.amqp.errors import AmqpError, Code
-from gateways.amqp.properties import decode_properties, encode_properties
 from gateways.amqp.session import SessionState
-from gateways.amqp.tables import long, read_long, short
+from plait.wire.amqp.properties import decode_properties, encode_properties
+from plait.wire.amqp.tables import long, read_long, short
 from replication.runtime.promise import Promise
 
 REPLY_QUEUE = "amq.rabbitmq.reply-to"

@@ -16,9 +16,9 @@ from gateways.amqp.channel import Channel
 from gateways.amqp.consumers import Consumer
 from gateways.amqp.errors import AmqpError, Code
 from gateways.amqp.message import envelope_of
-from gateways.amqp.properties import with_headers
-from gateways.amqp.tables import Timestamp
 from node.broker import QueueStatus
+from plait.wire.amqp.properties import with_headers
+from plait.wire.amqp.tables import Timestamp
 from plait.wire.batch import Record, checked_records, read_header, sections
 from plait.wire.errors import NotFound, OffsetOutOfRange, PermissionDenied, PlaitError
 from plait.wire.native.pinning import PinnedName

@@ -9,28 +9,25 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import lru_cache
 
-from msgspec import DecodeError, msgpack
+from msgspec import msgpack
 
 from gateways.redis.replies import Reply, encode
 from gateways.redis.stream_ids import format_id
 from node.broker.redis.streams import SEQUENCE_BITS, SEQUENCE_MAX, StreamEntry
+from plait.browsing.fields import unpack_redis_fields
 from plait.wire.batch.records import read_headers
 from plait.wire.batch.varint import varint
 from plait.wire.errors import BatchInvalid
 from plait.wire.headers import dead_letters
+from plait.wire.headers.protocols import REDIS_ESCAPED, REDIS_PACKED, RESERVED_PREFIXES
 
 BODY_FIELD = b"data"
 BODY_FIELDS = (BODY_FIELD, b"__data__")
 KEY_FIELD = b"plait.key"
 BODY_HEADER = "redis.body"
 """The position and name of the body field, as in "2 data", unless it is first and named `data`."""
-PACKED_HEADER = "redis.packed"
-"""Marks a body that is the whole field list in MessagePack, because the fields cannot be headers."""
-ESCAPED = "redis.field."
-"""Prefix of the header for a field whose name is reserved."""
 RENAMED = b"redis.header."
 """Prefix of the field for another protocol's header that has a body field's name, and would hide the body."""
-_RESERVED_PREFIXES = ("plait.", "amqp.", "sqs.", "redis.")
 FIELDS_AS_HEADERS_MAX = 1_024
 """An entry with this many fields is packed into the body."""
 _NO_HEADERS = varint(0)
@@ -69,16 +66,16 @@ def to_fields(key: bytes | None, body: bytes | None, headers: bytes) -> list[byt
     fields: list[bytes] = []
     position, body_name = 0, BODY_FIELD
     for name, value in _read_headers(headers):
-        if not name.startswith(_RESERVED_PREFIXES) or name.startswith(dead_letters.PREFIX):
+        if not name.startswith(RESERVED_PREFIXES) or name.startswith(dead_letters.PREFIX):
             field = name.encode()
             fields += (RENAMED + field if field in BODY_FIELDS else field, value or b"")
-        elif name.startswith(ESCAPED):
-            fields += (name.removeprefix(ESCAPED).encode(), value or b"")
+        elif name.startswith(REDIS_ESCAPED):
+            fields += (name.removeprefix(REDIS_ESCAPED).encode(), value or b"")
         elif name == BODY_HEADER:
             number, _, named = (value or b"").partition(b" ")
             if number.isdigit() and len(number) < 5 and named in BODY_FIELDS:
                 position, body_name = 2 * int(number), named
-        elif name == PACKED_HEADER and (unpacked := _unpacked(body)):
+        elif name == REDIS_PACKED and (unpacked := unpack_redis_fields(body)):
             return unpacked
     if body is not None:
         fields[position:position] = (body_name, body)
@@ -121,10 +118,10 @@ def _header(name: str, value: bytes) -> bytes:
 def _header_name(field: bytes) -> bytes | None:
     """Encode a field's name as that of a header. Return None if it is not UTF-8."""
     try:
-        is_reserved = field in BODY_FIELDS or field.decode().startswith(_RESERVED_PREFIXES)
+        is_reserved = field in BODY_FIELDS or field.decode().startswith(RESERVED_PREFIXES)
     except UnicodeDecodeError:
         return None
-    name = ESCAPED.encode() + field if is_reserved else field
+    name = REDIS_ESCAPED.encode() + field if is_reserved else field
     return varint(len(name)) + name
 
 
@@ -133,13 +130,4 @@ _cached_name = lru_cache(maxsize=1_024)(_header_name)
 
 def _packed(fields: Sequence[bytes]) -> Content:
     key = fields[-1] if fields[-2] == KEY_FIELD else None
-    return key, msgpack.encode(fields), varint(1) + _header(PACKED_HEADER, b"msgpack")
-
-
-def _unpacked(body: bytes | None) -> list[bytes]:
-    """Decode a packed body. Another client may have set the header on anything, which gives an empty list."""
-    try:
-        fields = msgpack.decode(body or b"", type=list[bytes])
-    except DecodeError:
-        return []
-    return [] if len(fields) % 2 else fields
+    return key, msgpack.encode(fields), varint(1) + _header(REDIS_PACKED, b"msgpack")

@@ -17,16 +17,13 @@ from msgspec import Struct
 
 from plait.wire.batch import Record
 from plait.wire.headers import delivery
+from plait.wire.headers.protocols import SQS_ESCAPED, SQS_TYPES
 
 MESSAGE_ID = "sqs.id"
 SENDER = "sqs.sender"
 TRACE = "sqs.trace"
 GROUP_ID = "sqs.group"
 DEDUP_ID = "sqs.dedup"
-TYPES = "sqs.types"
-"""Header with a JSON object that gives the data type of each attribute that is not a plain String."""
-ESCAPED = "sqs.attribute."
-"""Prefix of the header of an attribute whose own name would mean something to the broker or a gateway."""
 KEY_ATTRIBUTE = "plait.key"
 ENCODING_ATTRIBUTE = "plait.body-encoding"
 """Set to "base64" on a message whose value is not text that SQS allows."""
@@ -96,11 +93,11 @@ def headers_of(message: Message) -> list[tuple[str, bytes | None]]:
     headers: list[tuple[str, bytes | None]] = []
     types: dict[str, str] = {}
     for name, (data_type, value) in message.attributes.items():
-        headers.append((ESCAPED + name if _is_reserved(name) else name, value))
+        headers.append((SQS_ESCAPED + name if _is_reserved(name) else name, value))
         if data_type != "String":
             types[name] = data_type
     if types:
-        headers.append((TYPES, msgspec.json.encode(types)))
+        headers.append((SQS_TYPES, msgspec.json.encode(types)))
     for name, text in (
         (MESSAGE_ID, message.message_id),
         (SENDER, message.sender),
@@ -116,11 +113,11 @@ def headers_of(message: Message) -> list[tuple[str, bytes | None]]:
 def message_of(record: Record, fallback_id: str) -> Message:
     """Translate a record that was published through any protocol."""
     headers = {name: value for name, value in record.headers if value}
-    types = _read_types(headers[TYPES]) if TYPES in headers else {}
+    types = _read_types(headers[SQS_TYPES]) if SQS_TYPES in headers else {}
     attributes: dict[str, Attribute] = {}
     for header, value in headers.items():
-        if header.startswith(ESCAPED) or not _is_reserved(header):
-            name = header.removeprefix(ESCAPED)
+        if header.startswith(SQS_ESCAPED) or not _is_reserved(header):
+            name = header.removeprefix(SQS_ESCAPED)
             if ATTRIBUTE_NAME.fullmatch(name):
                 attributes[name] = _attribute(value, types.get(name, "String"))
     if record.key:

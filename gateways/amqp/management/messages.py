@@ -14,11 +14,11 @@ from gateways.amqp.details import json_value
 from gateways.amqp.management.call import Call, Json
 from gateways.amqp.management.exchanges import real_name
 from gateways.amqp.message import envelope_of, read_incoming
-from gateways.amqp.properties import PROPERTY_NAMES, decode_properties, encode_properties
 from gateways.amqp.publish import check_user
-from gateways.amqp.tables import decode_table, encode_table, short
 from node.broker import RECEIVE_RECORDS_MAX, ReceivedRecords, ReceiveOptions, is_queue_full
 from node.monitoring.totals import in_slices
+from plait.wire.amqp.properties import PROPERTY_NAMES, decode_properties, encode_properties
+from plait.wire.amqp.tables import decode_table, encode_table, short
 from plait.wire.batch.records import Record, iterate_run
 from plait.wire.errors import BadRequest, PermissionDenied, PlaitError
 from replication.runtime.promise import all_of

@@ -11,10 +11,10 @@ from msgspec import Meta
 
 from gateways.common.listener import Listener
 from gateways.http.api.call import Call, Endpoint, Json, Params, Routes
-from gateways.http.api.message_fields import split_fields
 from node.broker.overview.results import Destination, Subscription
 from node.testing.controls import Controls
 from node.testing.faults import Fault
+from plait.browsing.fields import decode_fields
 from plait.wire.batch import Record
 from plait.wire.errors import PermissionDenied, TimedOut
 from plait.wire.headers import dead_letters
@@ -147,14 +147,14 @@ async def _as_administrator(handler: Handler, call: Call, *arguments: str) -> ob
 
 
 def _message(record: Record) -> Json:
-    headers, properties = split_fields(record.headers)
+    fields = decode_fields(record)
     return {
         "offset": record.offset,
         "timestamp_ms": record.timestamp_ms,
         "key": _text(record.key),
         "body": _text(record.value),
-        "headers": {name: _text(value) for name, value in headers},
-        "properties": {name: _text(value) for name, value in properties},
+        "headers": {each.name: _text(each.value) for each in fields.headers},
+        "properties": {each.name: _text(each.value) for each in fields.properties},
     }
 
 

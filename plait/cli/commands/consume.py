@@ -18,12 +18,12 @@ from plait import Client, Consumer, Queue, Received, SettingInvalid, Subscriptio
 from plait.cli.common.delivery_options import ConsumerFlags
 from plait.cli.common.filter_options import FilterFlags, ReadFlags
 from plait.cli.common.message_format import to_json_line
+from plait.cli.common.message_text import describe_briefly
 from plait.cli.common.options import DEFAULT_OPTIONS, Flag, Options, flags_given, parse_position
 from plait.cli.common.session import usage_error, with_client
 from plait.client.queues.browse import Browsable
 from plait.client.topics.subscription import AUTO_COMMIT_S
 from plait.config import exit_codes
-from plait.config.escaping import escape_bytes
 
 PREFETCH_RECORDS = 500
 """Maximum number of messages leased at a time."""
@@ -44,6 +44,8 @@ def consume(
     options: Options = DEFAULT_OPTIONS,
 ) -> int:
     """Print the messages of a queue or topic, one per line, until none are left.
+
+    On a terminal, each body is formatted and followed by the message's key and headers.
 
     Parameters
     ----------
@@ -101,12 +103,15 @@ class Printer:
         self.remaining = max_records
         self._as_json = as_json
         self._out = sys.stdout.buffer
-        self._escapes = not as_json and self._out.isatty()
+        self._is_readable = not as_json and self._out.isatty()
 
     def write(self, message: Received) -> None:
         """Print and flush one message. Raises BrokenPipeError if the reader has closed the pipe."""
-        line = to_json_line(message) if self._as_json else message.value
-        self._out.write((escape_bytes(line).encode() if self._escapes else line) + b"\n")
+        if self._is_readable:
+            line = "\n".join(describe_briefly(message._record)).encode()
+        else:
+            line = to_json_line(message) if self._as_json else message.value
+        self._out.write(line + b"\n")
         self._out.flush()
         if self.remaining is not None:
             self.remaining -= 1

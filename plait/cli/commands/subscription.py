@@ -9,9 +9,8 @@ from cyclopts import App, Parameter
 
 from plait import Client, Consumer, NotFound, SettingInvalid, Topic
 from plait.cli.commands.browse import (
-    DEFAULT_PEEK_LIMIT,
+    Next,
     OpenTarget,
-    PeekOptions,
     show_messages,
     show_pending,
     show_trace,
@@ -35,6 +34,7 @@ from plait.cli.common.options import (
     parse_position,
 )
 from plait.cli.common.output import emit, print_json, print_line, print_table
+from plait.cli.common.peek import PeekOptions, StateFilter
 from plait.cli.common.session import connected, usage_error, with_client
 from plait.cli.common.stuck import print_stuck, require_quorum
 from plait.cli.common.warnings import backlog_of, warn_failures, warn_missing_targets
@@ -271,13 +271,12 @@ def peek(
     name: str,
     /,
     *,
-    next_: Annotated[bool, Parameter(name="--next", negative="")] = False,
-    max_: Annotated[int, Parameter(name=["--max", "-n"])] = DEFAULT_PEEK_LIMIT,
-    after: str | None = None,
-    filters: PeekOptions = PeekOptions(),  # noqa: B008 - frozen
+    next_: Next = False,
+    state: StateFilter = None,
+    flags: PeekOptions = PeekOptions(),  # noqa: B008 - frozen
     options: Options = DEFAULT_OPTIONS,
 ) -> int:
-    """Show a shared subscription's messages without consuming them.
+    """Show, search or follow a shared subscription's messages without consuming them.
 
     Parameters
     ----------
@@ -285,14 +284,8 @@ def peek(
         Topic name.
     name
         Subscription name.
-    next_
-        Show only ready messages, in delivery order. By default the whole backlog is shown, oldest first.
-    max_
-        Maximum number of messages.
-    after
-        Continue from the cursor printed with the previous page.
     """
-    return show_messages(_shared(topic, name), next_, max_, after, filters, options)
+    return show_messages(_shared(topic, name), next_, state, flags, options)
 
 
 @app.command

@@ -9,6 +9,7 @@ from cyclopts import App
 from plait.cli.commands import resource
 from plait.cli.commands.resource import add_commands
 from plait.cli.common.options import DEFAULT_OPTIONS, NOT_GIVEN, Duration, Options, Pairs, Size
+from plait.cli.common.peek import PeekOptions, show_scan
 
 app = App(name="topic", help="Manage topics.")
 
@@ -61,6 +62,24 @@ def create(
         "max_record_bytes": max_record_bytes,
     }
     return resource.create(options, "topic", name, settings, setting)
+
+
+@app.command
+def peek(
+    name: str,
+    /,
+    *,
+    flags: PeekOptions = PeekOptions(),  # noqa: B008 - frozen
+    options: Options = DEFAULT_OPTIONS,
+) -> int:
+    """Show, search or follow a topic's messages.
+
+    Parameters
+    ----------
+    name
+        Topic name.
+    """
+    return show_scan(lambda client: client.topic(name, create=False), None, flags, options)
 
 
 add_commands(

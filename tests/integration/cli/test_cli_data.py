@@ -89,7 +89,7 @@ def test_consume_escapes_only_on_a_terminal(cli: CommandLine) -> None:
     with connect(cli.server) as client:
         client.topic("control").publish(TEXT.encode())
     assert cli.run("consume", "control") == TEXT + "\n"
-    assert run_on_terminal(cli, "consume", "control") == ESCAPED + "\r\n"
+    assert run_on_terminal(cli, "consume", "control") == ESCAPED.replace(r"\n", "\r\n  ") + "\r\n"
 
 
 def test_peek_shows_a_timestamp_that_is_no_date(cli: CommandLine) -> None:

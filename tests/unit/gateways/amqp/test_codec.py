@@ -15,10 +15,10 @@ from hypothesis import strategies as st
 from gateways.amqp import frames, methods
 from gateways.amqp.codec import METHODS, decode_method, encode_method, name_of
 from gateways.amqp.errors import AmqpError, Code
-from gateways.amqp.message import PROPERTIES, envelope_of, read_incoming
+from gateways.amqp.message import AMQP_PROPERTIES, envelope_of, read_incoming
 from gateways.amqp.parser import CommandParser
-from gateways.amqp.properties import decode_properties, encode_properties
-from gateways.amqp.tables import Timestamp, decode_table, encode_table, long, short, update_table
+from plait.wire.amqp.properties import decode_properties, encode_properties
+from plait.wire.amqp.tables import Timestamp, decode_table, encode_table, long, short, update_table
 from plait.wire.batch import Record, packed_headers
 
 names = st.text("abcxyz-_.", min_size=1, max_size=12)
@@ -141,7 +141,9 @@ def test_arbitrary_arguments_decode_or_are_a_syntax_error(method_id, arguments):
 
 @settings(max_examples=300)
 @given(
-    st.lists(st.tuples(st.sampled_from([PROPERTIES, "plait.routing-key", "content-type", "a" * 300]), st.binary()))
+    st.lists(
+        st.tuples(st.sampled_from([AMQP_PROPERTIES, "plait.routing-key", "content-type", "a" * 300]), st.binary())
+    )
 )
 def test_any_record_gets_valid_properties(headers):
     envelope = envelope_of(Record(0, 0, b"\xff", b"", packed_headers(headers)), "q")

@@ -7,7 +7,7 @@ from gateways.sqs import message as sqs
 from gateways.sqs.receipts import Receipt, decode_receipt, encode_receipt
 from plait.wire.batch import Record, packed_headers
 
-NAMES = st.sampled_from(["a", sqs.TYPES, sqs.MESSAGE_ID, sqs.ESCAPED, sqs.GROUP_ID]) | st.text(max_size=5)
+NAMES = st.sampled_from(["a", sqs.SQS_TYPES, sqs.MESSAGE_ID, sqs.SQS_ESCAPED, sqs.GROUP_ID]) | st.text(max_size=5)
 TYPES = st.sampled_from([b'{"a":"Number"}', b'{"a":"String.\\u0000"}', b'{"a":1}', b'{"a":"\xff"}', b"[" * 5_000])
 VALUES = st.none() | st.binary(max_size=8) | TYPES
 

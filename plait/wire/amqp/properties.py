@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from gateways.amqp.tables import Table, long, read_long, read_short, short, update_table
+from plait.wire.amqp.tables import Table, long, read_long, read_short, short, update_table
 
 Properties = dict[str, bytes]
 """The properties that are present, by name, without their length prefixes."""

@@ -1,0 +1,1 @@
+"""Searches and decodes stored messages for people to read. The HTTP API and the command line share it."""

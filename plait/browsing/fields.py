@@ -1,0 +1,183 @@
+"""Decodes a record's headers into the fields that its publisher set, whatever the protocol.
+
+Any client can set any header, so decoding never fails: what is malformed stays as it is stored.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
+from decimal import Decimal
+from typing import Any
+
+import msgspec
+from msgspec import Struct
+
+from plait.wire.amqp.properties import decode_properties
+from plait.wire.amqp.tables import MALFORMED, Table, Timestamp, decode_table
+from plait.wire.batch import Record
+from plait.wire.errors import BatchInvalid
+from plait.wire.headers import dead_letters, delivery, protocols, routing
+from plait.wire.queue_arguments import AMQP_PRIORITY
+
+DECODED_BYTES_MAX = 1 << 20
+"""Maximum size of a header that is decoded. A gateway writes no larger one."""
+
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+_TIMES = (dead_letters.TIME, dead_letters.FIRST_DELIVERY, delivery.DELIVER_AT, delivery.EXPIRES_AT)
+_AMQP_NUMBERS = ("delivery_mode", "priority", "timestamp")
+_AMQP_TYPES = {
+    bool: "boolean",
+    int: "integer",
+    float: "float",
+    Decimal: "decimal",
+    bytes: "bytes",
+    Timestamp: "timestamp",
+    list: "array",
+    dict: "table",
+}
+
+
+class Field(Struct):
+    name: str
+    value: bytes | None
+    """Text as UTF-8, numbers in decimal, and arrays and tables as JSON."""
+    type: str = ""
+    """The AMQP field type or SQS data type. Empty for a string."""
+    time_ms: int | None = None
+    """The value in Unix milliseconds, if it is a time."""
+    is_redundant: bool = False
+    """Whether other fields say the same, so that a display can leave this one out."""
+
+
+class Fields(Struct):
+    headers: list[Field]
+    """What the application set: headers, SQS message attributes or Redis fields."""
+    properties: list[Field]
+    """What the protocol or the broker set, named `amqp.*`, `sqs.*`, `redis.*` or `plait.*`."""
+    is_packed: bool = False
+    """Whether the body is only the encoded form of `headers`."""
+
+    @property
+    def shown(self) -> Fields:
+        headers, properties = ([f for f in part if not f.is_redundant] for part in (self.headers, self.properties))
+        return Fields(headers, properties, self.is_packed)
+
+    @property
+    def error(self) -> bytes | None:
+        """A dead letter's error text or, if its consumer gave none, the reason."""
+        values = {each.name: each.value for each in self.properties}
+        return values.get(dead_letters.ERROR) or values.get(dead_letters.REASON)
+
+
+def decode_fields(record: Record) -> Fields:
+    try:
+        stored = record.headers
+    except BatchInvalid:  # the headers in a compressed batch may have been stored unchecked
+        return Fields([], [Field("plait.malformed-headers", record.packed_headers)])
+    fields = Fields([], [])
+    for name, value in stored:
+        escape = next(
+            (each for each in (protocols.REDIS_ESCAPED, protocols.SQS_ESCAPED) if name.startswith(each)), ""
+        )
+        if escape or not name.startswith(protocols.RESERVED_PREFIXES):
+            fields.headers.append(Field(name.removeprefix(escape), value))
+        else:
+            fields.properties.append(_property(name, value))
+    for each in {each.name: each for each in fields.properties}.values():
+        if each.name == protocols.REDIS_PACKED:
+            _unpack_redis(fields, each, record.value)
+        elif len(each.value or b"") > DECODED_BYTES_MAX:
+            continue
+        elif each.name == protocols.AMQP_PROPERTIES:
+            _decode_amqp(fields, each)
+        elif each.name == protocols.SQS_TYPES:
+            _add_sqs_types(fields, each)
+    return fields
+
+
+def format_time(time_ms: int) -> str:
+    """Format Unix milliseconds as an ISO 8601 time in UTC."""
+    try:
+        when = _EPOCH + timedelta(milliseconds=time_ms)
+    except OverflowError:  # a producer's timestamp can be after the year 9999
+        return str(time_ms)
+    return when.isoformat(timespec="milliseconds").replace("+00:00", "Z")
+
+
+def unpack_redis_fields(body: bytes | None) -> list[bytes]:
+    """Decode a packed body. Another client may have set the header on anything, which gives an empty list."""
+    try:
+        fields = msgspec.msgpack.decode(body or b"", type=list[bytes])
+    except msgspec.DecodeError:
+        return []
+    return [] if len(fields) % 2 else fields
+
+
+def _property(name: str, value: bytes | None) -> Field:
+    if name in _TIMES and value and value.isdigit() and len(value) < 20:
+        return Field(name, value, time_ms=int(value))
+    if name in (routing.CC, routing.BCC):
+        return Field(name, msgspec.json.encode(routing.read_keys(value)), "array")
+    return Field(name, value)
+
+
+def _unpack_redis(fields: Fields, marker: Field, body: bytes | None) -> None:
+    if packed := unpack_redis_fields(body):
+        names = (name.decode(errors="backslashreplace") for name in packed[::2])
+        fields.headers += map(Field, names, packed[1::2])
+        fields.is_packed = marker.is_redundant = True
+
+
+def _add_sqs_types(fields: Fields, encoded: Field) -> None:
+    with suppress(msgspec.DecodeError, UnicodeDecodeError):
+        types = msgspec.json.decode(encoded.value or b"", type=dict[str, str])
+        for each in fields.headers:
+            each.type = types.get(each.name, each.type)
+        encoded.is_redundant = True
+
+
+def _decode_amqp(fields: Fields, encoded: Field) -> None:
+    try:
+        properties = decode_properties(encoded.value or b"")
+        table = decode_table(properties.pop("headers", b""))
+    except MALFORMED:
+        return
+    copies = {
+        header: properties[name] for name, header in protocols.AMQP_TEXT_PROPERTIES.items() if name in properties
+    }
+    if "priority" in properties:
+        copies[AMQP_PRIORITY] = copies[delivery.PRIORITY] = b"%d" % properties["priority"][0]
+    for each in (*fields.headers, *fields.properties):
+        each.is_redundant |= each.name in copies and copies[each.name] == each.value
+    _add_amqp_types(fields, table)
+    decoded = []
+    for name, value in properties.items():
+        number = int.from_bytes(value) if name in _AMQP_NUMBERS else None
+        time_ms = number * 1_000 if number is not None and name == "timestamp" else None
+        decoded.append(Field(f"amqp.{name}", value if number is None else b"%d" % number, time_ms=time_ms))
+    fields.properties = decoded + [each for each in fields.properties if each is not encoded]
+
+
+def _add_amqp_types(fields: Fields, table: Table) -> None:
+    """Restore what the table's values lost as record headers: their types, and a decimal's digits."""
+    for each in fields.headers:
+        if (value := table.get(each.name)) is None:
+            continue
+        each.type = _AMQP_TYPES.get(type(value), "")
+        if isinstance(value, Timestamp):
+            each.time_ms = value.seconds * 1_000
+        elif isinstance(value, Decimal | list | dict):
+            each.value = msgspec.json.encode(_readable(value))
+
+
+def _readable(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {name: _readable(item) for name, item in value.items()}
+    if isinstance(value, list):
+        return [_readable(item) for item in value]
+    if isinstance(value, Timestamp):
+        return format_time(value.seconds * 1_000)
+    if isinstance(value, Decimal):
+        return msgspec.Raw(f"{value:f}".encode())
+    return value.decode(errors="backslashreplace") if isinstance(value, bytes) else value

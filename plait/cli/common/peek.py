@@ -1,0 +1,252 @@
+"""The flags, search and output that `peek` has for queues, shared subscriptions and topics."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
+from typing import Annotated, Any, Literal
+
+import trio
+from cyclopts import Group, Parameter
+from msgspec.structs import replace
+
+from plait import Client, PeekedMessage, Received, Topic
+from plait.browsing.fields import format_time
+from plait.browsing.scan import Query, ScanPage, scan
+from plait.browsing.search import Search
+from plait.cli.common.message_format import to_json_fields
+from plait.cli.common.message_source import MessageSource
+from plait.cli.common.message_text import describe_content, optional_time, table_cells
+from plait.cli.common.options import Options, flags_given, parse_header, parse_past_time
+from plait.cli.common.output import Progress, print_json, print_line, print_table
+from plait.cli.common.session import usage_error, with_client
+from plait.client.network.metadata import current_partition_count
+from plait.client.queues.browse import Browsable, State
+
+OpenSource = Callable[[Client], Awaitable[Browsable | Topic]]
+DEFAULT_LIMIT = 20
+DEFAULT_SCAN_MESSAGES = 1_000_000
+PAGE_MESSAGES = 1_000
+POLL_S = 0.5
+COLUMNS = ("partition", "offset", "published", "state", "deliveries", "consumer", "until", "key", "headers")
+OPTIONAL_COLUMNS = ("headers", "error")
+"""Shown only if a message has them."""
+
+FILTERS = Group("Filters", sort_key=50)
+StateFilter = Annotated[
+    State | None,
+    Parameter(
+        group=FILTERS,
+        help="Only messages in this state. 'waiting' is behind an earlier message of its message group; "
+        "'held' is part of an unfinished transaction.",
+    ),
+]
+
+
+def _filter(text: str, metavar: str) -> Parameter:
+    return Parameter(group=FILTERS, help=text, metavar=metavar)
+
+
+@Parameter(name="*")
+@dataclass(frozen=True)
+class PeekOptions:
+    order: Annotated[
+        Literal["offset", "oldest", "newest"],
+        Parameter(help="'offset' lists each partition in turn; 'oldest' and 'newest' merge them by timestamp."),
+    ] = "offset"
+    follow: Annotated[
+        bool, Parameter(name=["--follow", "-f"], negative="", help="Print new messages until Ctrl-C or --max.")
+    ] = False
+    full: Annotated[
+        bool, Parameter(negative="", help="Print each message with all its headers and its formatted body.")
+    ] = False
+    max_: Annotated[
+        int | None, Parameter(name=["--max", "-n"], help="Maximum number of messages. Default 20.")
+    ] = None
+    scan: Annotated[
+        int | None,
+        Parameter(help="Stop after scanning about this many messages. Default 1,000,000; with --json, no limit."),
+    ] = None
+    after: Annotated[str | None, Parameter(help="Continue from the cursor printed with the previous page.")] = None
+    key: Annotated[str | None, _filter("Only messages with this key.", "KEY")] = None
+    header: Annotated[
+        str | None, _filter("Only messages with this header, attribute, field or property.", "NAME[=VALUE]")
+    ] = None
+    text: Annotated[str | None, _filter("Only messages with this text in the body, key or a header.", "TEXT")] = (
+        None
+    )
+    since: Annotated[
+        str | None, _filter("Only messages published since this time (2026-01-31T12:00:00Z) or age (15m).", "TIME")
+    ] = None
+    until: Annotated[str | None, _filter("Only messages published before this time or age.", "TIME")] = None
+    offset: Annotated[
+        int | None, _filter("Start at this offset in each partition; -10 is ten before the end.", "OFFSET")
+    ] = None
+    partition: Annotated[int | None, _filter("Only messages in this partition.", "NUMBER")] = None
+
+    @property
+    def limit(self) -> int:
+        return self.max_ if self.max_ is not None else sys.maxsize if self.follow else DEFAULT_LIMIT
+
+    def query(self) -> Query:
+        """Raises ValueError for a malformed value, or flags that contradict each other."""
+        for flag, value in (("--max", self.max_), ("--scan", self.scan)):
+            if value is not None and value < 1:
+                raise ValueError(f"{flag} must be at least 1, got {value}")
+        if self.follow and (self.order == "newest" or self.until or self.scan):
+            raise ValueError("--follow prints messages as they arrive; omit --order newest, --until and --scan")
+        header, header_value = self._header()
+        since_ms, until_ms = (
+            None if each is None else round(parse_past_time(each).timestamp() * 1_000)
+            for each in (self.since, self.until)
+        )
+        key = None if self.key is None else os.fsencode(self.key)
+        search = Search(key, header, header_value, os.fsencode(self.text or ""), since_ms, until_ms)
+        order = "tail" if self.follow else self.order
+        return Query(self.limit, order, search, self.partition, self.offset, self.after or "")
+
+    def delivery_order_filters(self) -> dict[str, Any]:
+        """Return keyword arguments for `Queue.peek`. Raises ValueError."""
+        others = {"--order", "--follow", "--scan", "--key", "--text"}
+        if unsupported := [flag for flag in flags_given(self) if flag in others]:
+            raise ValueError(f"--next lists messages in delivery order; omit {', '.join(unsupported)}")
+        header, value = self._header()
+        return {
+            "header": header if value is None else (header, value),
+            "since": None if self.since is None else parse_past_time(self.since),
+            "until": None if self.until is None else parse_past_time(self.until),
+            "from_offset": self.offset or 0,
+            "partition": self.partition,
+        }
+
+    def _header(self) -> tuple[str, bytes | None]:
+        return parse_header(self.header) if self.header and "=" in self.header else (self.header or "", None)
+
+
+def show_scan(open_target: OpenSource, state: State | None, flags: PeekOptions, options: Options) -> int:
+    """Run `peek` in any order but that of delivery, and return the exit code."""
+    try:
+        query = flags.query()
+    except ValueError as error:
+        return usage_error(str(error))
+
+    async def work(client: Client) -> None:
+        source = MessageSource(client, await open_target(client), state or "")
+        await (_follow if flags.follow else _search)(source, query, flags, options)
+
+    return with_client(options, work)
+
+
+def print_page(
+    messages: Sequence[Received],
+    cursor: str | None,
+    flags: PeekOptions,
+    options: Options,
+    scanned: int | None = None,
+) -> None:
+    """`scanned` is the number of messages that a search has looked at."""
+    if options.json:
+        page = {"messages": [_json_fields(each) for each in messages], "after": cursor}
+        print_json(page if scanned is None else page | {"scanned": scanned})
+        return
+    if not messages:
+        print_line("no matching messages" if cursor is None else "no matching messages so far")
+    elif flags.full:
+        for each in messages:
+            _print_whole(each)
+    else:
+        rows = [_row(each) for each in messages]
+        columns = [each for each in (*COLUMNS, "value", "error") if each in rows[0]]
+        print_table(rows, [c for c in columns if c not in OPTIONAL_COLUMNS or any(row[c] for row in rows)])
+    if scanned is not None:
+        print_line(f"scanned {scanned:,} message{'' if scanned == 1 else 's'}")
+    if cursor is not None:
+        print_line(f"next page: --after {cursor}")
+
+
+async def _search(source: MessageSource, query: Query, flags: PeekOptions, options: Options) -> None:
+    scan_max = flags.scan or (sys.maxsize if options.json else DEFAULT_SCAN_MESSAGES)
+    messages: list[Received] = []
+    scanned, is_search = 0, query.search.reads_content
+    with Progress("scanning", None, quiet=not is_search) as progress:
+        while True:
+            page = await _next_page(source, query, query.limit - len(messages))
+            messages += _messages(page)
+            scanned += page.scanned
+            progress.advance(page.scanned)
+            if page.after is None or len(messages) >= query.limit or (is_search and scanned >= scan_max):
+                break
+            if page.after == query.after:  # a quota holds the reads back
+                await trio.sleep(POLL_S)
+            query = replace(query, after=page.after)
+    print_page(messages, page.after, flags, options, scanned if is_search else None)
+
+
+async def _follow(source: MessageSource, query: Query, flags: PeekOptions, options: Options) -> None:
+    left, target = query.limit, source.target
+    while True:
+        page = await _next_page(source, query, left)
+        for message in _messages(page):
+            if options.json:
+                print_json(_json_fields(message))
+            elif flags.full:
+                _print_whole(message)
+            else:
+                cells = table_cells(message._record)
+                labelled = [f"{name}: {cells[name]}" for name in ("key", "headers", "error") if cells[name]]
+                print_line("  ".join([_place(message), cells["value"] or "-", *labelled]))
+        sys.stdout.flush()
+        left -= len(page.messages)
+        if not left:
+            return
+        if not page.remaining or page.after == query.after:
+            await trio.sleep(POLL_S)
+            connection = source.client._connection
+            target.partitions = await current_partition_count(connection, target.name, target.partitions)
+        query = replace(query, after=page.after or "")
+
+
+async def _next_page(source: MessageSource, query: Query, limit: int) -> ScanPage:
+    target = source.target
+    return await scan(source, target.name, target.partitions, replace(query, limit=min(limit, PAGE_MESSAGES)))
+
+
+def _messages(page: ScanPage) -> list[Received]:
+    return [each.delivery or Received(each.record, each.partition) for each in page.messages]
+
+
+def _place(message: Received) -> str:
+    return f"{message.partition}:{message.offset}  {format_time(message.timestamp_ms)}"
+
+
+def _print_whole(message: Received) -> None:
+    state = f"  {message.state}, deliveries: {message.deliveries}" if isinstance(message, PeekedMessage) else ""
+    print(_place(message) + state, *(f"  {line}" for line in describe_content(message._record)), "", sep="\n")
+
+
+def _row(message: Received) -> dict[str, Any]:
+    row: dict[str, Any] = {"partition": message.partition, "offset": message.offset}
+    row |= {"published": format_time(message.timestamp_ms)} | table_cells(message._record)
+    if isinstance(message, PeekedMessage):
+        row |= {"state": message.state, "deliveries": message.deliveries, "consumer": message.consumer or None}
+        row["until"] = optional_time(message.until_ms)
+    return row
+
+
+def _json_fields(message: Received) -> dict[str, Any]:
+    """Return the fields of a message and its delivery state, omitting unset ones."""
+    if not isinstance(message, PeekedMessage):
+        return to_json_fields(message)
+    more = {
+        "state": message.state,
+        "deliveries": message.deliveries,
+        "first_delivery_ms": message.first_delivery_ms,
+        "consumer": message.consumer or None,
+        "lease_id": message.lease_id,
+        "leased_ms": message.leased_ms,
+        "until_ms": message.until_ms,
+        "expires_at_ms": message.expires_at_ms,
+    }
+    return to_json_fields(message) | {name: value for name, value in more.items() if value is not None}
