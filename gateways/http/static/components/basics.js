@@ -1,4 +1,5 @@
 // Small presentational components. A tone is "good", "warning", "bad" or "neutral".
+import { visible } from "../lib/format.js";
 import { html, useEffect } from "../lib/preact.js";
 import { href } from "../lib/router.js";
 
@@ -79,7 +80,7 @@ export const Tabs = ({ path, query, tabs, current }) => html`
 
 export function PageHeader({ title, parent, children }) {
   useEffect(() => {
-    document.title = `${title} · Plait`;
+    document.title = visible(`${title} · Plait`);
   }, [title]);
   return html`
     <header class="page-header">

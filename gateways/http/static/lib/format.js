@@ -38,3 +38,20 @@ export const label = (code) => code.charAt(0).toUpperCase() + code.slice(1).repl
 
 const PROTOCOLS = { native: "Native", amqp: "AMQP", kafka: "Kafka", redis: "Redis", sqs: "SQS", http: "HTTP" };
 export const protocol = (name) => PROTOCOLS[name] ?? text(name);
+
+/** Like `time`, with milliseconds. */
+export const exactTime = orUnknown((ms) =>
+  time(ms).replace(/:\d\d(?= )/, (seconds) => `${seconds}.${String(((ms % 1000) + 1000) % 1000).padStart(3, "0")}`),
+);
+
+// Line breaks and tabs stay. So do joiners and emoji selectors after a character that is not ASCII, where they are
+// part of the spelling.
+const INVISIBLE =
+  /(?![\t\n]|\r\n)[\p{Cc}\p{Cs}\p{Zl}\p{Zp}\p{DI}\ufff9-\ufffb](?<![^\0-\x7f][\u200c\u200d\ufe0e\ufe0f])/gu;
+
+/** Control, direction and other invisible characters become escapes, so that they cannot hide or reorder text. */
+export const visible = (value) =>
+  value.replace(INVISIBLE, (character) => {
+    const code = character.codePointAt(0).toString(16);
+    return code.length > 4 ? `\\U${code.padStart(8, "0")}` : `\\u${code.padStart(4, "0")}`;
+  });

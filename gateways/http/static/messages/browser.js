@@ -1,25 +1,18 @@
-// Pages through the messages of a queue, shared subscription or topic, without consuming them.
+// Pages through, searches and follows the messages of a queue, shared subscription or topic, without consuming them.
 import { Badge, Card } from "../components/basics.js";
 import { Loaded } from "../components/failure.js";
 import { numberColumn, Table } from "../components/table.js";
 import { apiUrl, DATA_CHANGED } from "../lib/api.js";
-import { label, size, time } from "../lib/format.js";
-import { html } from "../lib/preact.js";
-import { useResource } from "../lib/requests.js";
+import { count, exactTime, label, plural, size } from "../lib/format.js";
+import { html, useEffect, useState } from "../lib/preact.js";
 import { currentRoute, href, setQuery } from "../lib/router.js";
-import { Inline } from "./bytes.js";
+import { FieldSummary, Inline } from "./bytes.js";
+import { Filters, orderOf, STATES } from "./filters.js";
 import { MessageDialog } from "./message.js";
+import { useScan } from "./scan.js";
 
-const PAGE_MESSAGES = 25;
 const PREVIEW_BYTES = 256;
-const STATES = {
-  ready: "good",
-  leased: "neutral",
-  delayed: "neutral",
-  waiting: "warning",
-  held: "neutral",
-  "dead-letter": "bad",
-};
+const FIRST_PAGE = { after: null, scanned: 0 };
 
 function messageLink({ partition, offset }) {
   const { path, query } = currentRoute();
@@ -27,100 +20,110 @@ function messageLink({ partition, offset }) {
   return html`<a href=${href(path, { ...query, message: id })}>${id}</a>`;
 }
 
-const CONTENT_COLUMNS = [
+/** A Redis entry can be all fields. */
+const hasBody = (row) => row.fields.length === 0 || (row.value && !row.packed);
+
+/** Python ends a traceback with the exception; other languages begin with it. */
+function errorLine(error) {
+  const lines = error.trim().split("\n");
+  return lines[0].startsWith("Traceback") ? lines.at(-1) : lines[0];
+}
+
+/** A column with `shows` is left out unless that is true for some row. */
+const COLUMNS = [
   { title: "Partition:offset", cell: messageLink },
-  { title: "Timestamp", cell: (row) => time(row.timestamp_ms) },
-  { title: "Key", style: "shrink", cell: (row) => html`<${Inline} bytes=${row.key} />` },
-  { title: "Body", style: "shrink", cell: (row) => html`<${Inline} bytes=${row.value} />` },
+  { title: "Timestamp", cell: (row) => exactTime(row.timestamp_ms) },
+  { title: "Key", style: "shrink", shows: (row) => row.key, cell: (row) => html`<${Inline} bytes=${row.key} />` },
+  {
+    title: "Headers",
+    style: "shrink",
+    shows: (row) => hasBody(row) && row.fields.length,
+    cell: (row) => hasBody(row) && html`<${FieldSummary} fields=${row.fields} />`,
+  },
+  {
+    title: "Body",
+    style: "shrink",
+    cell: (row) =>
+      hasBody(row) ? html`<${Inline} bytes=${row.value} />` : html`<${FieldSummary} fields=${row.fields} />`,
+  },
+  {
+    title: "Error",
+    style: "shrink",
+    shows: (row) => row.error,
+    cell: ({ error }) => error && html`<code class="message-error" title=${error}>${errorLine(error)}</code>`,
+  },
   { title: "Size", number: true, cell: (row) => size(row.value?.size_bytes) },
-];
-const DELIVERY_COLUMNS = [
-  { title: "State", cell: (row) => html`<${Badge} tone=${STATES[row.state]}>${label(row.state)}<//>` },
-  numberColumn("Deliveries", "deliveries"),
+  {
+    title: "State",
+    shows: (row) => row.state,
+    cell: (row) => html`<${Badge} tone=${STATES[row.state]}>${label(row.state)}<//>`,
+  },
+  { ...numberColumn("Deliveries", "deliveries"), shows: (row) => row.deliveries },
 ];
 
-function Filters({ isTopic, query }) {
-  function search(event) {
-    event.preventDefault();
-    setQuery({ ...Object.fromEntries(new FormData(event.target)), after: null });
-    dispatchEvent(new Event(DATA_CHANGED));
+function progress({ scanned, remaining, after, skipped }, { isLive, isSearch, isTopic }) {
+  if (isLive) {
+    if (skipped) return "Messages arrive faster than they can be shown, so some were skipped.";
+    return `Waiting for new messages.${isTopic ? "" : " Those that a consumer acknowledges at once may not appear."}`;
   }
-  function showHistory({ target: { form } }) {
-    const { partition, offset } = form.elements;
-    if (offset.value) setQuery({ message: `${partition.value || 0}:${offset.value}` });
-    else offset.focus();
-  }
-  return html`
-    <form class="row push" onSubmit=${search}>
-      ${
-        !isTopic &&
-        html`
-          <select name="state" aria-label="State" onChange=${({ target }) => target.form.requestSubmit()}>
-            <option value="">Any state</option>
-            ${Object.keys(STATES).map(
-              (state) => html`<option value=${state} selected=${state === query.state}>${label(state)}</option>`,
-            )}
-          </select>
-          <input
-            name="header"
-            size="16"
-            aria-label="Header"
-            placeholder="Header or name=value"
-            defaultValue=${query.header}
-          />
-        `
-      }
-      <input
-        name="partition"
-        size="7"
-        pattern="[0-9]*"
-        aria-label="Partition"
-        placeholder="Partition"
-        defaultValue=${query.partition}
-      />
-      <input
-        name="offset"
-        size=${isTopic ? 24 : 9}
-        pattern=${isTopic ? "-?[0-9]*" : "[0-9]*"}
-        aria-label="Offset"
-        placeholder=${isTopic ? "Offset, or -10 for the last 10" : "Offset"}
-        defaultValue=${query.offset}
-      />
-      <button>Browse</button>
-      ${
-        !isTopic &&
-        html`
-          <button type="button" title="Also for a message that has left" onClick=${showHistory}>
-            History of offset
-          </button>
-        `
-      }
-    </form>
-  `;
+  if (!isSearch) return "Browsing does not consume messages or count as a delivery.";
+  return `Scanned ${plural(scanned, "message")}; ${after ? `at most ${count(remaining)}` : "none"} left.`;
 }
 
 export function MessageBrowser({ source, isTopic }) {
   const { query } = currentRoute();
-  const { state, header, partition, offset, after, message } = query;
-  const filters = { state, header, partition, offset, after, limit: PAGE_MESSAGES, max_bytes: PREVIEW_BYTES };
-  const resource = useResource(apiUrl([...source, "messages"], filters), { everyMs: 0 });
-  const columns = isTopic ? CONTENT_COLUMNS : [...CONTENT_COLUMNS, ...DELIVERY_COLUMNS];
+  const { state, key, header, text, partition, offset, since_ms, until_ms, message } = query;
+  const isLive = Boolean(query.live);
+  const isSearch = Boolean(key || header || text);
+  const range = isLive ? { order: "newest" } : { order: orderOf(query), offset, since_ms, until_ms };
+  const filters = { state, key, header, text, partition, ...range, max_bytes: PREVIEW_BYTES };
+  const urlOf = (parameters) => apiUrl([...source, "messages"], { ...filters, ...parameters });
+
+  // Cursors stay out of the address: with thousands of partitions they are long.
+  const search = `${isLive} ${urlOf()}`;
+  const [paging, setPaging] = useState({ loads: 0 });
+  const starts = paging.search === search ? paging.starts : [FIRST_PAGE];
+  const turnTo = (starts) => setPaging(({ loads }) => ({ search, starts, loads: loads + 1 }));
+  useEffect(() => {
+    const reload = () => setPaging(({ loads }) => ({ loads: loads + 1 }));
+    addEventListener(DATA_CHANGED, reload);
+    return () => removeEventListener(DATA_CHANGED, reload);
+  }, []);
+  const scan = useScan(urlOf, starts.at(-1), isLive, `${paging.loads} ${search}`);
+
+  const emptyText = ({ after }) => {
+    if (scan.isBusy) return "Searching…";
+    return isLive ? "No messages yet." : after ? "No matches so far." : "No messages found.";
+  };
+  const buttons = ({ after, scanned, messages }) => html`
+    ${scan.isBusy && html`<button onClick=${scan.stop}>Stop</button>`}
+    <button disabled=${starts.length < 2} onClick=${() => turnTo([FIRST_PAGE])}>First</button>
+    <button disabled=${starts.length < 2} onClick=${() => turnTo(starts.slice(0, -1))}>Previous</button>
+    <button disabled=${scan.isBusy || !after} onClick=${() => turnTo([...starts, { after, scanned }])}>
+      ${after && !messages.length ? "Keep searching" : "Next"}
+    </button>
+  `;
+  const toggleLive = () =>
+    setQuery(isLive ? { live: null } : { live: 1, order: null, offset: null, since_ms: null, until_ms: null });
   return html`
     <${Card}
       title="Messages"
-      tools=${html`<${Filters} isTopic=${isTopic} query=${query} />`}
+      tools=${html`<button class="push" aria-pressed=${String(isLive)} onClick=${toggleLive}>Live tail</button>`}
     >
-      <${Loaded} resource=${resource}>
+      <${Filters} key=${isLive} isTopic=${isTopic} query=${query} onSearch=${() => turnTo([FIRST_PAGE])} />
+      <${Loaded} resource=${scan}>
         ${(page) => html`
-          <${Table}
-            columns=${columns}
-            rows=${page.messages}
-            empty=${page.after ? "No matches so far. Choose Next to keep searching." : "No messages found."}
-          />
+          <div class="message-list">
+            <${Table}
+              columns=${COLUMNS.filter(({ shows }) => !shows || page.messages.some(shows))}
+              rows=${page.messages}
+              empty=${emptyText(page)}
+            />
+          </div>
           <footer class="row">
-            <span>Browsing does not consume messages or count as a delivery.</span>
-            <button class="push" disabled=${!after} onClick=${() => setQuery({ after: null })}>First</button>
-            <button disabled=${!page.after} onClick=${() => setQuery({ after: page.after })}>Next</button>
+            <span>${progress(page, { isLive, isSearch, isTopic })}</span>
+            <span class="push" />
+            ${!isLive && buttons(page)}
           </footer>
         `}
       <//>

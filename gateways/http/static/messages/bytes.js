@@ -1,6 +1,7 @@
 // Keys, bodies and header values, which the API sends as { encoding, data, size_bytes, truncated }.
-import { size } from "../lib/format.js";
+import { exactTime, size } from "../lib/format.js";
 import { html, useState } from "../lib/preact.js";
+import { formatJson } from "./json.js";
 
 const PREVIEW_CHARACTERS = 120;
 const HEX_BYTES_MAX = 16_384;
@@ -22,20 +23,33 @@ function hexDump(bytes) {
   return rows.join("\n");
 }
 
-/** Control characters and direction overrides become escapes, so that they cannot hide or reorder text. */
-const visible = (text) =>
-  text.replace(/[\0-\x08\x0b\x0c\x0e-\x1f\x7f\u202a-\u202e\u2066-\u2069]/g, (character) => {
-    return `\\u${character.charCodeAt(0).toString(16).padStart(4, "0")}`;
-  });
+const escapeByte = (byte) =>
+  byte >= 0x20 && byte < 0x7f ? String.fromCharCode(byte) : `\\x${byte.toString(16).padStart(2, "0")}`;
+
+/** Binary data keeps its printable ASCII, and has escapes for the rest. */
+const asText = (bytes) =>
+  bytes.encoding === "text" ? bytes.data : Array.from(decode(bytes).subarray(0, HEX_BYTES_MAX), escapeByte).join("");
 
 /** One line, cut short unless `whole`. */
 export function Inline({ bytes, whole }) {
   if (!bytes?.size_bytes)
     return html`<span class="muted">${bytes ? "empty" : "–"}</span>`;
-  const text =
-    bytes.encoding === "text" ? visible(bytes.data) : `binary: ${hex(decode(bytes).subarray(0, HEX_BYTES_MAX))}`;
-  const shown = whole ? text : text.slice(0, PREVIEW_CHARACTERS);
-  return html`<code>${shown}${(bytes.truncated || shown !== text) && "…"}</code>`;
+  const text = asText(bytes);
+  const shown = whole ? text : [...text].slice(0, PREVIEW_CHARACTERS).join("");
+  const isCut = bytes.truncated || shown !== text || (bytes.encoding !== "text" && bytes.size_bytes > HEX_BYTES_MAX);
+  return html`<code class=${whole ? "whole" : null}>${shown}${isCut && "…"}</code>`;
+}
+
+/** The value of a decoded header or property, and its type. */
+export const FieldValue = ({ field: { value, type, time_ms } }) => html`
+  ${time_ms == null ? html`<${Inline} bytes=${value} whole />` : exactTime(time_ms)}
+  ${type && html`${" "}<small class="muted">${type}</small>`}
+`;
+
+export function FieldSummary({ fields }) {
+  const valueOf = ({ value, time_ms }) => (time_ms != null ? exactTime(time_ms) : value ? asText(value) : "null");
+  const text = fields.map((each) => `${each.name}=${valueOf(each)}`).join(" ");
+  return text && html`<${Inline} bytes=${{ encoding: "text", data: text, size_bytes: text.length }} />`;
 }
 
 function download(bytes, fileName) {
@@ -45,25 +59,25 @@ function download(bytes, fileName) {
 }
 
 export function Body({ bytes, fileName }) {
-  const isText = bytes.encoding === "text";
-  const [asHex, setAsHex] = useState(!isText);
-  const isCut = bytes.truncated || (asHex && bytes.size_bytes > HEX_BYTES_MAX);
+  const json = bytes.encoding === "text" && formatJson(bytes.data);
+  const views = [json && "JSON", bytes.encoding === "text" && "text", "hex"].filter(Boolean);
+  const [view, setView] = useState(views[0]);
+  const isCut = bytes.truncated || (view === "hex" && bytes.size_bytes > HEX_BYTES_MAX);
   return html`
     <div class="row">
       <h3>Body</h3>
       <span class="muted">
-        ${size(bytes.size_bytes)}, ${isText ? "text" : "binary"}${isCut && "; only the start is shown"}
+        ${size(bytes.size_bytes)}, ${views[0] === "hex" ? "binary" : views[0]}${isCut && "; only the start is shown"}
       </span>
       <span class="push" />
-      ${
-        isText &&
-        html`<button class="link" onClick=${() => setAsHex(!asHex)}>Show as ${asHex ? "text" : "hex"}</button>`
-      }
+      ${views
+        .filter((each) => each !== view)
+        .map((each) => html`<button class="link" onClick=${() => setView(each)}>Show as ${each}</button>`)}
       ${
         !bytes.truncated &&
         html`<button class="link" onClick=${() => download(bytes, fileName)}>Download</button>`
       }
     </div>
-    <pre tabindex="0" aria-label="Body">${asHex ? hexDump(decode(bytes)) : visible(bytes.data)}</pre>
+    <pre tabindex="0" aria-label="Body">${view === "hex" ? hexDump(decode(bytes)) : view === "JSON" ? json : bytes.data}</pre>
   `;
 }

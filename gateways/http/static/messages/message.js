@@ -4,10 +4,10 @@ import { Holder } from "../components/clients.js";
 import { Dialog } from "../components/dialog.js";
 import { Loaded } from "../components/failure.js";
 import { apiUrl } from "../lib/api.js";
-import { label, time } from "../lib/format.js";
+import { count, exactTime, label, time } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 import { useResource } from "../lib/requests.js";
-import { Body, Inline } from "./bytes.js";
+import { Body, FieldValue, Inline } from "./bytes.js";
 
 const EVENTS = {
   leased: "Delivered",
@@ -52,24 +52,28 @@ function History({ trace }) {
   `;
 }
 
-function Content({ message }) {
-  const headers = message.headers.map(({ name, value }) => [
-    name,
-    html`<${Inline} bytes=${value} whole />`,
-  ]);
+function FieldList({ title, fields, omitted }) {
+  if (!fields.length) return null;
   return html`
+    <h3>${title}</h3>
+    <${Facts} items=${fields.map((field) => [field.name, html`<${FieldValue} field=${field} />`])} />
+    ${omitted && html`<p class="muted">And ${count(omitted)} more.</p>`}
+  `;
+}
+
+function Content({ message }) {
+  const { error, fields, value, packed } = message;
+  const properties = message.properties.filter(({ name }) => name !== "plait.dead-letter.error");
+  const isAllFields = packed || (!value && fields.length > 0);
+  return html`
+    ${error && html`<h3>Error</h3><pre tabindex="0" aria-label="Error">${error}</pre>`}
     ${
-      headers.length > 0 &&
-      html`
-        <h3>Headers</h3>
-        <${Facts} items=${headers} />
-      `
+      value && !packed
+        ? html`<${Body} bytes=${value} fileName="message-${message.partition}-${message.offset}.bin" />`
+        : !packed && html`<p class="muted">The body is null.</p>`
     }
-    ${
-      message.value
-        ? html`<${Body} bytes=${message.value} fileName="message-${message.partition}-${message.offset}.bin" />`
-        : html`<p class="muted">The body is null.</p>`
-    }
+    <${FieldList} title=${isAllFields ? "Fields" : "Headers"} fields=${fields} omitted=${message.fields_omitted} />
+    <${FieldList} title="Properties" fields=${properties} omitted=${message.properties_omitted} />
   `;
 }
 
@@ -78,7 +82,7 @@ export function MessageDialog({ source, id, onClose }) {
   const resource = useResource(apiUrl([...source, "messages", ...id.split(":")]), { everyMs: 0 });
   const facts = ({ message, state }) => [
     ["State", state && label(state)],
-    ["Timestamp", message && time(message.timestamp_ms)],
+    ["Timestamp", message && exactTime(message.timestamp_ms)],
     [
       "Key",
       message?.key &&
