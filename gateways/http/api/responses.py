@@ -154,6 +154,11 @@ class Header(Struct):
     value: Bytes | None
 
 
+class Field(Header):
+    type: str | UnsetType = UNSET
+    time_ms: int | UnsetType = UNSET
+
+
 class Record(Struct):
     partition: int
     offset: int
@@ -161,7 +166,13 @@ class Record(Struct):
     key: Bytes | None
     value: Bytes | None
     headers: list[Header]
+    fields: list[Field]
+    properties: list[Field]
     headers_omitted: int | UnsetType = UNSET
+    fields_omitted: int | UnsetType = UNSET
+    properties_omitted: int | UnsetType = UNSET
+    packed: bool | UnsetType = UNSET
+    error: str | UnsetType = UNSET
 
 
 def _merged(name: str, *bases: Any) -> Any:
@@ -175,8 +186,8 @@ def _list(name: str, field: str, item: Any, **more: Any) -> Any:
 
 
 Message = _merged("Message", results.PeekedMessage, Record, Holder)
-Records = _list("Records", "messages", Record, after=str | None)
-Messages = _list("Messages", "messages", Message, after=str | None)
+Records = _list("Records", "messages", Record, after=str | None, scanned=int, remaining=int, tail=str)
+Messages = _list("Messages", "messages", Message, after=str | None, scanned=int, remaining=int, tail=str)
 OneRecord = _variant("OneRecord", Empty, message=Record)
 _Event = _merged("Event", results.TraceEvent, Holder)
 Trace = _variant("Trace", results.MessageTrace, message=Message | None, events=list[_Event])  # type: ignore[valid-type]  # built at run time
