@@ -5,6 +5,7 @@ from __future__ import annotations
 import gc
 import os
 import sys
+from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
@@ -16,6 +17,10 @@ SAMPLE_MIN = 20
 # Many container images turn the bytecode cache off. Each process that a test starts would compile Plait again.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 sys.dont_write_bytecode = False
+
+# A command that names no server must not reach the cluster of the developer's context.
+os.environ["XDG_CONFIG_HOME"] = str(Path(__file__).resolve().parents[1] / ".pytest_cache" / "config")
+os.environ.pop("PLAIT_CONTEXT", None)
 
 # By default the collector runs after every 700 new objects, which slows imports, parsing and simulations.
 gc.set_threshold(50_000)

@@ -2,20 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from inspect import Parameter as Argument
+from inspect import Signature
+from pathlib import Path
 from typing import Annotated
 
 from cyclopts import App, CycloptsError, Parameter, UnusedCliTokensError
 
 from plait.cli.commands.serve import run_serve
+from plait.cli.common.contexts import ContextError
 from plait.config import exit_codes
+from plait.config.settings import fields
 from plait.version import __version__
 
-GLOBAL_FLAGS = {"--server": True, "--namespace": True, "--timeout": True, "--json": False}
+COMPLETE = "__complete"
+"""The hidden command of cyclopts that the completion scripts call."""
+GLOBAL_FLAGS = {"--server": True, "--context": True, "--namespace": True, "--timeout": True, "--json": False}
 """Flags that may also precede the command, mapped to whether they take a value."""
 
 
-def build() -> App:
+def build(*, for_completion: bool = False) -> App:
     app = App(
         name="plait",
         help="Plait, a distributed message broker. Run a broker and manage its topics and queues.",
@@ -30,7 +37,14 @@ def build() -> App:
         print_error=False,
         suppress_keyboard_interrupt=False,
     )
-    app.command(_serve, name="serve")
+    app.command(_serve_with_flags() if for_completion else _serve, name="serve")
+    app.command(
+        "plait.cli.commands.top:top",
+        name="top",
+        help="Show live rates, backlog and status.\n\n"
+        "Lists queues, topics and subscriptions. A subscription's backlog is its lag. Keys: q quits, s changes "
+        "the order, w shows only what is stuck, and the arrow and page keys scroll.",
+    )
     app.command("plait.cli.commands.topic:app", name="topic", help="Manage topics.")
     app.command("plait.cli.commands.queue:app", name="queue", help="Manage queues and their messages.")
     app.command("plait.cli.commands.exchange:app", name="exchange", help="Manage exchanges and publish to them.")
@@ -89,6 +103,15 @@ def build() -> App:
     )
     app.command("plait.cli.commands.importer:app", name="import", help="Import another broker's definitions.")
     app.command("plait.bench.command:app", name="bench", help="Run benchmarks on this machine.")
+    app.command("plait.cli.commands.context:app", name="context", help="Save how to reach clusters.")
+    app.command(
+        "plait.cli.commands.completion:completion",
+        name="completion",
+        help="Print a shell completion script.\n\n"
+        "bash: plait completion bash > ~/.local/share/bash-completion/completions/plait\n\n"
+        "zsh: plait completion zsh > ~/.zfunc/_plait, with ~/.zfunc in fpath before compinit\n\n"
+        "fish: plait completion fish > ~/.config/fish/completions/plait.fish",
+    )
     return app
 
 
@@ -98,6 +121,9 @@ def run(arguments: Sequence[str]) -> int:
         result = build()(move_global_flags(arguments))
     except CycloptsError as error:
         exit_codes.print_error(_format_error(error))
+        return exit_codes.USAGE
+    except ContextError as error:
+        exit_codes.print_error(str(error))
         return exit_codes.USAGE
     except KeyboardInterrupt:
         return exit_codes.INTERRUPTED
@@ -117,6 +143,8 @@ def _format_error(error: CycloptsError) -> str:
 def move_global_flags(arguments: Sequence[str]) -> list[str]:
     """Move global flags from before the command to after it, where the parser expects them."""
     rest = list(arguments)
+    if rest[:1] == [COMPLETE] and len(rest) > 1:  # the last word is the one to complete
+        return [COMPLETE, *move_global_flags(rest[1:-1]), rest[-1]]
     front: list[str] = []
     while rest and rest[0].partition("=")[0] in GLOBAL_FLAGS:
         flag = rest.pop(0)
@@ -130,3 +158,20 @@ def move_global_flags(arguments: Sequence[str]) -> list[str]:
 def _serve(*flags: Annotated[str, Parameter(show=False, allow_leading_hyphen=True)]) -> int:
     """Run a broker; `plait serve --help` shows its settings."""
     return run_serve(flags)
+
+
+def _serve_with_flags() -> Callable[..., int]:
+    """Declare the flags of `serve`, which has its own parser, so that the shell can complete them."""
+
+    def serve() -> int:
+        """Run a broker."""
+        return run_serve(())
+
+    flags = [Argument("config", Argument.KEYWORD_ONLY, default=None, annotation=Path)]
+    for each in fields():
+        kind = bool if each.is_switch else Path if each.shape in ("FILE", "DIR", "PATH") else str
+        annotation = Annotated[kind, Parameter(name=each.flag, negative="", help=each.description)]  # type: ignore[valid-type]
+        name = each.flag.removeprefix("--").replace("-", "_")
+        flags.append(Argument(name, Argument.KEYWORD_ONLY, default=None, annotation=annotation))
+    serve.__signature__ = Signature(flags)  # type: ignore[attr-defined]  # read by inspect.signature
+    return serve

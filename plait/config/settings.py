@@ -24,7 +24,7 @@ from plait.wire.addresses import PORT_MAX, split_address
 VARIABLE_PREFIX = "PLAIT_"
 VARIABLES_OF_OTHERS = frozenset(
     {"CONFIG", "SERVER", "NAMESPACE", "PROFILE", "COMPILE", "TLS_CA", "TLS_CLIENT_CERT", "TLS_CLIENT_KEY"}
-    | {"USER", "PASSWORD", "PASSWORD_FILE"}
+    | {"USER", "PASSWORD", "PASSWORD_FILE", "CONTEXT"}
 )
 """PLAIT_* variables that are valid but are not broker settings."""
 SERVICE_LINK = re.compile(

@@ -240,12 +240,13 @@ class Worker:
         namespace: str | None = None,
         drain_timeout_s: Duration = DRAIN_TIMEOUT_S,
         backend: Literal["asyncio", "trio"] = "asyncio",
+        **connect_options: Any,
     ) -> None:
         """Connect and `serve` on a new event loop, blocking until the worker stops. Waits for the broker to start.
 
         Without `address`, PLAIT_SERVER and PLAIT_NAMESPACE apply, as in `connect`. In the main thread, SIGTERM or
         SIGINT calls `stop`, and a second signal ends the process at once. Logs to stderr unless logging is already
-        configured.
+        configured. Other arguments, such as `user` and `tls_ca`, go to `connect`.
         """
         self._handlers()  # report mistakes even while the broker is down
         logging.basicConfig(level=logging.INFO, format=LOG_FORMAT)
@@ -255,7 +256,7 @@ class Worker:
                 while not self._stopping:
                     try:
                         client = await stack.enter_async_context(
-                            connect(address, namespace=namespace, name="plait worker")
+                            connect(address, namespace=namespace, **{"name": "plait worker", **connect_options})
                         )
                     except Unavailable as error:
                         logger.warning("Cannot connect; retrying: %s", error)

@@ -2,14 +2,22 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any
+
+import trio
 from cyclopts import App
 
-from plait import Client
+from plait import BadRequest, Client, PlaitError
+from plait.cli.common.completers import GroupName
 from plait.cli.common.options import DEFAULT_OPTIONS, Options
 from plait.cli.common.output import emit, print_json, print_table
 from plait.cli.common.session import connected
+from plait.cli.common.stuck import print_stuck, status_of
 
 app = App(name="group", help="List, describe and delete consumer groups.")
+LAG_WAIT_S = 2.0
 MEMBER_COLUMNS = ("member", "client", "partitions")
 PARTITION_COLUMNS = ("topic", "partition", "member", "target_member", "position", "lag")
 
@@ -17,21 +25,54 @@ PARTITION_COLUMNS = ("topic", "partition", "member", "target_member", "position"
 @app.command(name="list")
 @connected
 async def list_(client: Client, *, options: Options = DEFAULT_OPTIONS) -> None:
-    """List the consumer groups that have members, and the Kafka groups that have offsets."""
-    found = await client.groups()
+    """List consumer groups with their lag.
+
+    JSON output has the groups with members, and the Kafka groups with offsets. The table also has the stream
+    subscriptions that have lag and no members. Lag is about a second old.
+    """
+    found, overview = await client.groups(), await _overview(client, "group", "stream")
+    figures = {each["name"]: each for each in overview if each["kind"] == "group"}
+    listed = [{**each, "lag": await _lag(client, each["name"], figures)} for each in found]
     if options.json:
-        print_json(found)
+        print_json(listed)
         return
-    rows = [{**each, "topics": ", ".join(each["topics"])} for each in found]
+    rows = {each["name"]: each for each in listed}
+    for each in overview:
+        if each["kind"] == "stream" and each["backlog"] and each["name"] in figures:
+            lag = figures[each["name"]]["backlog"]
+            row = rows.setdefault(each["name"], {"name": each["name"], "members": 0, "lag": lag, "topics": []})
+            row["topics"] = sorted({*row["topics"], each["topic"]})
+    for name, row in rows.items():
+        row["topics"] = ", ".join(row["topics"])
+        row["status"] = (
+            status_of(figures[name]["stuck"], is_known=row["lag"] is not None) if name in figures else None
+        )
     if rows:
-        print_table(rows, ("name", "members", "topics"))
+        print_table([rows[name] for name in sorted(rows)], ("name", "members", "lag", "status", "topics"))
     else:
         print("no group has members; join one with: plait consume TOPIC --subscription NAME --group")
 
 
+async def _overview(client: Client, *kinds: str) -> list[dict[str, Any]]:
+    try:
+        return [row for kind in kinds for row in await client.overview(kind)]
+    except BadRequest:  # an older broker
+        return []
+
+
+async def _lag(client: Client, name: str, figures: Mapping[str, dict[str, Any]]) -> int | None:
+    """Return a group's lag, or None if it is unknown. A new group is not in the overview yet."""
+    lag: int | None = figures[name]["backlog"] if name in figures else None
+    if name not in figures:
+        with trio.move_on_after(LAG_WAIT_S), suppress(PlaitError):
+            topics = (await client.describe_group(name))["topics"]
+            lag = sum(each["lag"] for topic in topics for each in topic["partitions"])
+    return lag
+
+
 @app.command
 @connected
-async def describe(client: Client, subscription: str, /, *, options: Options = DEFAULT_OPTIONS) -> None:
+async def describe(client: Client, subscription: GroupName, /, *, options: Options = DEFAULT_OPTIONS) -> None:
     """Show a consumer group's members, partition assignment and lag.
 
     POSITION is the committed offset. To reset it, use `kafka-consumer-groups --reset-offsets` for a Kafka group,
@@ -59,11 +100,14 @@ async def describe(client: Client, subscription: str, /, *, options: Options = D
     print()
     rows = [{**each, "position": each["position"] if each["position"] >= 0 else None} for each in partitions]
     print_table(rows, PARTITION_COLUMNS)
+    for each in await _overview(client, "group"):
+        if each["name"] == subscription and (not members or each["consumers"]):
+            print_stuck(each["stuck"], f"group {subscription}")
 
 
 @app.command
 @connected
-async def delete(client: Client, name: str, /, *, options: Options = DEFAULT_OPTIONS) -> None:
+async def delete(client: Client, name: GroupName, /, *, options: Options = DEFAULT_OPTIONS) -> None:
     """Delete a Kafka consumer group that has no members, with its offsets.
 
     For the offsets of any other group, use `plait subscription delete`.

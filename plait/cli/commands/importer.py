@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import sys
+from dataclasses import replace
 from pathlib import Path
 from typing import Annotated
 
 from cyclopts import App, Parameter
 from msgspec.structs import asdict
 
-from plait import Client, connect
+from plait import Client
 from plait.cli.common.options import DEFAULT_OPTIONS, Options
 from plait.cli.common.output import print_json, print_table
-from plait.cli.common.session import CLIENT_NAME, usage_error, with_client
+from plait.cli.common.server import choose_server
+from plait.cli.common.session import open_client, usage_error, with_client
 from plait.cli.rabbitmq.importer import Importer
 from plait.config import exit_codes
 from plait.config.paths import expand_home
@@ -42,10 +44,10 @@ def rabbitmq(
     except (OSError, ValueError) as error:
         return usage_error(f"cannot import {file}: {error}")
 
-    def open_client(namespace: str) -> connect:
-        return connect(options.server, namespace=namespace, name=CLIENT_NAME)
-
-    importer = Importer(definitions, options.namespace or "/", open_client)
+    server = choose_server(options)
+    importer = Importer(
+        definitions, server.namespace or "/", lambda name: open_client(replace(server, namespace=name))
+    )
 
     async def work(client: Client) -> None:
         await importer.run(client)

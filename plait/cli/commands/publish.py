@@ -11,6 +11,7 @@ from typing import Annotated
 from cyclopts import Parameter
 
 from plait import BadRequest, Client, Message, PlaitError, Producer, Queue, Topic
+from plait.cli.common.completers import TargetName
 from plait.cli.common.delivery_options import DeliveryFlags
 from plait.cli.common.message_format import LineInvalid, LineReader, parse_line
 from plait.cli.common.options import (
@@ -41,7 +42,7 @@ FIELD_WARNINGS_MAX = 20
 
 
 def publish(
-    target: str,
+    target: TargetName,
     message: str | None = None,
     /,
     *,

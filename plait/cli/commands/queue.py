@@ -8,6 +8,7 @@ from cyclopts import App
 
 from plait.cli.commands import browse, queue_admin, resource
 from plait.cli.commands.resource import add_commands
+from plait.cli.common.completers import QueueName
 from plait.cli.common.delivery_options import DispatchFlags, TimingFlags
 from plait.cli.common.options import DEFAULT_OPTIONS, NOT_GIVEN, Duration, Options, Pairs, Size
 
@@ -96,7 +97,7 @@ add_commands(
 
 
 @app.command
-def pause(name: str, /, *, options: Options = DEFAULT_OPTIONS) -> int:
+def pause(name: QueueName, /, *, options: Options = DEFAULT_OPTIONS) -> int:
     """Pause delivery. The queue still accepts publishes, and delivered messages can still be acknowledged.
 
     Parameters
@@ -108,7 +109,7 @@ def pause(name: str, /, *, options: Options = DEFAULT_OPTIONS) -> int:
 
 
 @app.command
-def resume(name: str, /, *, options: Options = DEFAULT_OPTIONS) -> int:
+def resume(name: QueueName, /, *, options: Options = DEFAULT_OPTIONS) -> int:
     """Resume delivery from a paused queue.
 
     Parameters

@@ -11,6 +11,7 @@ from cyclopts import Parameter
 
 from plait import Client, Consumer, Queue
 from plait.cli.commands.consume import Printer
+from plait.cli.common.completers import QueueName
 from plait.cli.common.options import DEFAULT_OPTIONS, Duration, Flag, HiddenAlias, Options
 from plait.cli.common.output import Progress, emit, print_json
 from plait.cli.common.session import confirm, connected, usage_error, with_client
@@ -19,7 +20,9 @@ from plait.config import exit_codes
 from plait.config.escaping import escape
 
 
-def purge(name: str, /, *, leased: Flag = False, yes: Flag = False, options: Options = DEFAULT_OPTIONS) -> int:
+def purge(
+    name: QueueName, /, *, leased: Flag = False, yes: Flag = False, options: Options = DEFAULT_OPTIONS
+) -> int:
     """Delete all messages of a queue except those delivered and awaiting acknowledgement.
 
     The queue, its settings and messages published after the purge are kept.
@@ -45,7 +48,7 @@ def purge(name: str, /, *, leased: Flag = False, yes: Flag = False, options: Opt
 
 
 def claim(
-    name: str,
+    name: QueueName,
     /,
     *,
     idle: Duration,
@@ -103,7 +106,7 @@ async def run_claim(
 
 
 def redrive(
-    name: str,
+    name: QueueName,
     /,
     *,
     to: str | None = None,

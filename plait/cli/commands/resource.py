@@ -11,6 +11,7 @@ from cyclopts import App
 
 from plait import Client, Description, NotFound, Queue, Topic, WrongKind
 from plait.cli.common import warnings
+from plait.cli.common.completers import TargetName
 from plait.cli.common.options import DEFAULT_OPTIONS, NOT_GIVEN, Options
 from plait.cli.common.output import emit, print_json, print_line, print_table
 from plait.cli.common.session import connected, usage_error, with_client
@@ -277,7 +278,7 @@ def add_commands(app: App, kind: Kind, *, listed: str, shown: str, example: str)
         return list_all(options, kind)
 
     @app.command(name="describe", help=f"Show a {kind}'s {shown}.")
-    def describe_(name: str, /, *, options: Options = DEFAULT_OPTIONS) -> int:
+    def describe_(name: TargetName, /, *, options: Options = DEFAULT_OPTIONS) -> int:
         """Describe a queue or topic.
 
         Parameters
@@ -289,7 +290,7 @@ def add_commands(app: App, kind: Kind, *, listed: str, shown: str, example: str)
 
     @app.command(name="resize", help=f"Add partitions to a {kind} or change its replication factor.")
     def resize_(
-        name: str,
+        name: TargetName,
         /,
         *,
         partitions: int = 0,
@@ -311,7 +312,7 @@ def add_commands(app: App, kind: Kind, *, listed: str, shown: str, example: str)
 
     @app.command(name="set", help=f"Change a {kind}'s settings, for example: {example}.")
     def set_(
-        name: str,
+        name: TargetName,
         /,
         *settings: str,
         options: Options = DEFAULT_OPTIONS,
@@ -328,7 +329,7 @@ def add_commands(app: App, kind: Kind, *, listed: str, shown: str, example: str)
         return change(options, kind, name, settings)
 
     @app.command(name="delete", help=f"Delete a {kind} and all its messages.")
-    def delete_(name: str, /, *, options: Options = DEFAULT_OPTIONS) -> int:
+    def delete_(name: TargetName, /, *, options: Options = DEFAULT_OPTIONS) -> int:
         """Delete a queue or topic.
 
         Parameters

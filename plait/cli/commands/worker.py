@@ -13,6 +13,7 @@ from cyclopts import Parameter
 
 from plait import PlaitError, SettingInvalid, Worker
 from plait.cli.common.options import DEFAULT_OPTIONS, Duration, Options
+from plait.cli.common.server import choose_server
 from plait.cli.common.session import usage_error
 from plait.config import exit_codes
 from plait.worker.app import DRAIN_TIMEOUT_S, LOG_FORMAT
@@ -39,6 +40,7 @@ def worker(
         return usage_error("--drain-timeout must be a duration such as 30s")
     if log_level is not None and log_level.lower() not in LOG_LEVELS:
         return usage_error(f"--log-level must be one of {', '.join(LOG_LEVELS)}, got {log_level!r}")
+    server = choose_server(options)
     try:
         app = _load(target)
     except SettingInvalid as error:
@@ -51,7 +53,13 @@ def worker(
         logging.basicConfig(format=LOG_FORMAT)
         logging.getLogger().setLevel(log_level.upper())
     try:
-        app.run(options.server, namespace=options.namespace, drain_timeout_s=drain_timeout / 1000, backend=backend)
+        app.run(
+            server.address,
+            namespace=server.namespace,
+            drain_timeout_s=drain_timeout / 1000,
+            backend=backend,
+            **server.login_and_tls(),
+        )
     except PlaitError as error:
         exit_codes.print_error(str(error))
         return exit_codes.USAGE if isinstance(error, SettingInvalid) else exit_codes.for_error(error.code)

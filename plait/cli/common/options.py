@@ -11,11 +11,13 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 from cyclopts import Group, Parameter
 
+from plait.cli.common.completers import context_names
 from plait.config.values import is_none, parse_duration_ms, parse_seconds, parse_size
 
 if TYPE_CHECKING:
     from plait.client.topics.reader import Position
 
+DEFAULT_SERVER = "127.0.0.1:4150"
 GLOBAL_GROUP = Group("Global options", sort_key=100)
 POSITIONS: dict[str, Literal["beginning", "end"]] = {
     **dict.fromkeys(("beginning", "earliest", "oldest", "start"), "beginning"),
@@ -37,16 +39,27 @@ class Options:
     """Options of every command that connects to a broker."""
 
     server: Annotated[
-        str,
+        str | None,
         Parameter(
-            env_var="PLAIT_SERVER",
             metavar="ADDRESS",
-            help="Broker address: HOST:PORT, or plaits://USER:PASSWORD@HOST:PORT for TLS (CA: PLAIT_TLS_CA).",
+            help="Broker address: HOST:PORT, or plaits://USER:PASSWORD@HOST:PORT for TLS (CA: PLAIT_TLS_CA). "
+            f"Default: PLAIT_SERVER, or the context's, or {DEFAULT_SERVER}.",
         ),
-    ] = field(default="127.0.0.1:4150", repr=False)
+    ] = field(default=None, repr=False)
+    context: Annotated[
+        str | None,
+        Parameter(
+            metavar="NAME",
+            completer=context_names,
+            help="Saved server and login. Default: PLAIT_CONTEXT, or the one from `plait context use`.",
+        ),
+    ] = None
     namespace: Annotated[
-        str, Parameter(env_var="PLAIT_NAMESPACE", metavar="NAME", help="Namespace of the queues and topics.")
-    ] = ""
+        str | None,
+        Parameter(
+            metavar="NAME", help="Namespace of the queues and topics. Default: PLAIT_NAMESPACE, or the context's."
+        ),
+    ] = None
     timeout: Annotated[
         float | None, IN_SECONDS, Parameter(help="Timeout for the whole command, such as 30s (exit code 4).")
     ] = None

@@ -12,8 +12,10 @@ from typing import Concatenate, ParamSpec
 import trio
 
 from plait import Client, PlaitError, connect
+from plait.cli.common.contexts import ContextError
 from plait.cli.common.options import Options
 from plait.cli.common.output import print_json
+from plait.cli.common.server import Server, choose_server
 from plait.client.network.address import redact
 from plait.config import exit_codes
 from plait.config.escaping import escape
@@ -37,16 +39,21 @@ def connected(command: Callable[Concatenate[Client, P], Awaitable[None]]) -> Cal
     return run
 
 
+def open_client(server: Server) -> connect:
+    """Raises BadRequest or ContextError."""
+    return connect(server.address, namespace=server.namespace, name=CLIENT_NAME, **server.login_and_tls())
+
+
 def with_client(
     options: Options, work: Callable[[Client], Awaitable[None]], stop_signals: Sequence[int] = (signal.SIGINT,)
 ) -> int:
     """Connect, run `work` and return the exit code. An error is printed as one line on stderr."""
 
-    reached = False
+    server, reached = choose_server(options), False
 
     async def connect_and_work() -> None:
         nonlocal reached
-        async with connect(options.server, namespace=options.namespace, name=CLIENT_NAME) as client:
+        async with open_client(server) as client:
             reached = True
             await work(client)
 
@@ -60,14 +67,16 @@ def with_client(
     try:
         trio.run(run_with_timeout)
     except trio.TooSlowError:
-        problem = "the command did not finish" if reached else f"no broker answered at {redact(options.server)}"
+        problem = "the command did not finish" if reached else f"no broker answered at {redact(server.address)}"
         return report_error(
             options, exit_codes.TIMED_OUT, "timed_out", f"{problem} within {options.timeout:g} s (--timeout)"
         )
     except PlaitError as error:
         return report_error(options, exit_codes.for_error(error.code), error.code, error.message)
     except BaseExceptionGroup as group:
-        return _handle_exception_group(options, group)
+        is_from_context = server.context_name and not reached
+        note = f" The context is {server.context_name}, chosen by `{server.chosen_by}`." if is_from_context else ""
+        return _handle_exception_group(options, group, note)
     return exit_codes.DONE
 
 
@@ -109,7 +118,7 @@ def confirm(prompt: str, risk: str = "this cannot be undone") -> int | None:
     return usage_error("cancelled")
 
 
-def _handle_exception_group(options: Options, group: BaseExceptionGroup[BaseException]) -> int:
+def _handle_exception_group(options: Options, group: BaseExceptionGroup[BaseException], note: str) -> int:
     """Map an exception group to an exit code. Interruptions take precedence; unexpected errors are re-raised."""
     causes = list(exit_codes.leaf_exceptions(group))
     for cause in causes:
@@ -117,7 +126,9 @@ def _handle_exception_group(options: Options, group: BaseExceptionGroup[BaseExce
             raise cause
     for cause in causes:
         if isinstance(cause, PlaitError):
-            return report_error(options, exit_codes.for_error(cause.code), cause.code, cause.message)
+            return report_error(options, exit_codes.for_error(cause.code), cause.code, cause.message + note)
+        if isinstance(cause, ContextError):
+            return usage_error(str(cause))
         if isinstance(cause, UnicodeEncodeError):
             return usage_error(
                 f"{cause.object!a:.80} is not valid {cause.encoding} text; check the locale's encoding"

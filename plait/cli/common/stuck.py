@@ -1,4 +1,4 @@
-"""The reasons why a queue or subscription is stuck, for the `describe` commands."""
+"""The reasons why a queue or subscription is stuck."""
 
 from __future__ import annotations
 
@@ -12,6 +12,16 @@ from plait.cli.common.output import print_line
 
 QUORUM_CHECK_S = 2.0
 """How long `describe` waits before it asks whether the quorum is lost."""
+
+
+def is_stuck(reasons: Iterable[Mapping[str, str]]) -> bool:
+    return any(each.get("severity") != "info" for each in reasons)
+
+
+def status_of(reasons: Iterable[Mapping[str, str]], *, is_known: bool = True) -> str:
+    """Summarize reasons for a table cell."""
+    codes = dict.fromkeys(each["code"].replace("_", " ") for each in reasons)
+    return ", ".join(codes) or ("ok" if is_known else "unknown")
 
 
 def print_stuck(reasons: Iterable[Mapping[str, str]], subject: str) -> None:

@@ -1,0 +1,52 @@
+"""`plait completion`: print a shell's completion script, and look up names for it."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING, Literal
+
+import trio
+
+from plait import PlaitError
+from plait.cli.common.contexts import ContextError
+from plait.cli.common.options import Options
+from plait.cli.common.server import choose_server
+from plait.cli.common.session import open_client
+
+if TYPE_CHECKING:
+    from cyclopts.completion import CompletionContext
+
+LOOKUP_S = 2.0
+"""How long Tab waits for the broker."""
+
+
+def completion(shell: Literal["bash", "zsh", "fish"], /) -> None:
+    """Print the completion script.
+
+    Parameters
+    ----------
+    shell
+        The shell to print it for.
+    """
+    from plait.cli.app import build
+
+    print(build(for_completion=True).generate_completion(shell=shell))
+
+
+def broker_names(typed: CompletionContext, kinds: Sequence[str]) -> list[str]:
+    """Return names from the broker that the typed command would reach, or none if it does not answer."""
+
+    def given(name: str) -> str | None:
+        argument = typed.get(name)
+        return None if argument is None else argument.raw
+
+    async def look_up() -> list[str]:
+        options = Options(server=given("--server"), context=given("--context"), namespace=given("--namespace"))
+        with trio.move_on_after(LOOKUP_S), suppress(PlaitError, ContextError):
+            async with open_client(choose_server(options)) as client:
+                rows = await client.overview(kinds[0] if len(kinds) == 1 else "")
+            return [row["name"] for row in rows if row["kind"] in kinds and row["topic"] in (None, given("topic"))]
+        return []
+
+    return sorted({name for name in trio.run(look_up) if name.startswith(typed.incomplete) and name.isprintable()})

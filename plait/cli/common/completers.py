@@ -1,0 +1,34 @@
+"""Argument types whose values the shell completes. A completer imports what it needs when Tab is pressed."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Annotated
+
+from cyclopts import Parameter
+
+if TYPE_CHECKING:
+    from cyclopts.completion import CompletionContext
+
+
+def context_names(_: CompletionContext) -> list[str]:
+    from plait.cli.common.contexts import load_contexts
+
+    return sorted(load_contexts().contexts)
+
+
+def _names_of(*kinds: str) -> Callable[[CompletionContext], list[str]]:
+    def complete(typed: CompletionContext) -> list[str]:
+        from plait.cli.commands.completion import broker_names
+
+        return broker_names(typed, kinds)
+
+    return complete
+
+
+ContextName = Annotated[str, Parameter(completer=context_names, show_default=False)]
+QueueName = Annotated[str, Parameter(completer=_names_of("queue"))]
+TopicName = Annotated[str, Parameter(completer=_names_of("topic"))]
+TargetName = Annotated[str, Parameter(completer=_names_of("queue", "topic"))]
+SubscriptionName = Annotated[str, Parameter(completer=_names_of("shared", "stream", "redis"))]
+GroupName = Annotated[str, Parameter(completer=_names_of("group"))]

@@ -1,0 +1,88 @@
+"""The file of named contexts, each of which says how to reach one cluster."""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+
+from plait.config.exit_codes import print_error
+
+
+class ContextError(Exception):
+    """A context is missing, unusable or in conflict with a flag. The command exits with a usage error."""
+
+
+class Context(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
+    """Paths are absolute. `server` has no credentials."""
+
+    server: str
+    namespace: str = ""
+    user: str = ""
+    password: str = ""
+    password_file: str = ""
+    tls_ca: str = ""
+    tls_cert: str = ""
+    tls_key: str = ""
+
+    def __repr__(self) -> str:
+        return f"Context({self.server!r})"
+
+
+class Contexts(msgspec.Struct, forbid_unknown_fields=True):
+    current: str = ""
+    contexts: dict[str, Context] = {}
+
+    def find(self, name: str) -> Context:
+        """Raises ContextError."""
+        if name not in self.contexts:
+            known = f"choose from {', '.join(sorted(self.contexts))}"
+            fix = known if self.contexts else "create it with `plait context add`"
+            raise ContextError(f"there is no context {name!r}; {fix}")
+        return self.contexts[name]
+
+
+def contexts_path() -> Path:
+    folder = os.environ.get("XDG_CONFIG_HOME", "")
+    if not os.path.isabs(folder):  # a relative path would let the current directory choose the server
+        folder = (os.name == "nt" and os.environ.get("APPDATA")) or os.path.expanduser("~/.config")
+    return Path(folder, "plait", "contexts.json")
+
+
+def load_contexts() -> Contexts:
+    """Raises ContextError. A user without a home directory has no contexts."""
+    path = contexts_path()
+    if not path.is_absolute() or not os.path.exists(path):
+        return Contexts()
+    try:
+        found = msgspec.json.decode(path.read_bytes().removeprefix(b"\xef\xbb\xbf"), type=Contexts)
+    except (OSError, ValueError, msgspec.DecodeError) as error:
+        cause = error.strerror if isinstance(error, OSError) else error
+        raise ContextError(f"cannot read the contexts in {path}: {cause}; repair or delete the file") from None
+    if os.name == "posix" and path.stat().st_mode & 0o077 and any(c.password for c in found.contexts.values()):
+        print_error(f"warning: other users can read the passwords in {path}; run chmod 600 on it")
+    return found
+
+
+def save_contexts(contexts: Contexts) -> None:
+    """Replace the file atomically with one that only the user can read. Raises ContextError."""
+    path = Path(os.path.realpath(contexts_path()))  # keep a link into a dotfiles repository
+    temporary = path.with_suffix(f".{os.getpid()}.tmp")
+    try:
+        data = msgspec.json.format(msgspec.json.encode(contexts)) + b"\n"
+        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+            file.write(data)
+            file.flush()
+            os.fsync(file.fileno())
+        os.replace(temporary, path)
+    except UnicodeEncodeError:
+        raise ContextError("a value is not valid UTF-8; check the locale's encoding") from None
+    except OSError as error:
+        with suppress(OSError):
+            temporary.unlink()
+        raise ContextError(
+            f"cannot write {path}: {error.strerror}; set XDG_CONFIG_HOME to another folder"
+        ) from None

@@ -1,0 +1,67 @@
+"""Chooses the server of a command from its flags, the environment and the contexts.
+
+A context applies as a whole or not at all, so its credentials go only to its own server.
+"""
+
+from __future__ import annotations
+
+import os
+from dataclasses import dataclass, field
+from typing import Any
+
+from plait.cli.common.contexts import Context, ContextError, load_contexts
+from plait.cli.common.options import DEFAULT_SERVER, Options
+from plait.password_file import read_password_file
+
+
+@dataclass(frozen=True)
+class Server:
+    address: str = field(repr=False)
+    namespace: str
+    chosen_by: str
+    """The flag or variable that chose it, "plait context use" or "default"."""
+    context_name: str = ""
+    context: Context | None = None
+
+    def login_and_tls(self) -> dict[str, Any]:
+        """Return arguments for `plait.connect`. Raises BadRequest or ContextError."""
+        context = self.context
+        if context is None:
+            return {}
+        password = read_password_file(context.password_file) if context.password_file else context.password
+        tls = {name: getattr(context, name) or None for name in ("tls_ca", "tls_cert", "tls_key")}
+        if context.user and not password:
+            is_given = os.environ.get("PLAIT_PASSWORD") or os.environ.get("PLAIT_PASSWORD_FILE")
+            if not is_given or os.environ.get("PLAIT_USER", "") not in ("", context.user):
+                raise ContextError(
+                    f"context {self.context_name} stores no password for user {context.user}; set PLAIT_PASSWORD "
+                    "or PLAIT_PASSWORD_FILE, and leave PLAIT_USER unset"
+                )
+            return {"user": context.user, **tls}
+        return {"user": context.user, "password": password, **tls}
+
+
+def choose_server(options: Options) -> Server:
+    """Raises ContextError."""
+    if options.server is not None and options.context is not None:
+        raise ContextError("--server and --context each name a server; pass only one")
+    namespace = options.namespace
+    if options.context is not None:
+        return _from_context(options.context, namespace, "--context")
+    if namespace is None:
+        namespace = os.environ.get("PLAIT_NAMESPACE")
+    if options.server is not None:
+        return Server(options.server, namespace or "", "--server")
+    if (address := os.environ.get("PLAIT_SERVER")) is not None:
+        return Server(address, namespace or "", "PLAIT_SERVER")
+    if name := os.environ.get("PLAIT_CONTEXT"):
+        return _from_context(name, namespace, "PLAIT_CONTEXT")
+    # A script that brings its own login was written for the default server.
+    if not os.environ.get("PLAIT_USER") and (name := load_contexts().current):
+        return _from_context(name, namespace, "plait context use")
+    return Server(DEFAULT_SERVER, namespace or "", "default")
+
+
+def _from_context(name: str, namespace: str | None, chosen_by: str) -> Server:
+    context = load_contexts().find(name)
+    return Server(context.server, context.namespace if namespace is None else namespace, chosen_by, name, context)

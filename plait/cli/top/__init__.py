@@ -1,0 +1,1 @@
+"""`plait top`: its figures, and their display on a terminal."""

@@ -1,0 +1,138 @@
+"""Rates from successive overviews, and the selection and text of the rows that `plait top` shows."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from typing import Any, Literal
+
+from plait.cli.common.stuck import is_stuck, status_of
+
+Row = dict[str, Any]
+"""A row of `Client.overview`, with `publish_rate` and `consume_rate` per second."""
+Sort = Literal["backlog", "in", "out", "age", "name"]
+SORT_FIELDS: dict[Sort, str] = {
+    "backlog": "backlog",
+    "in": "publish_rate",
+    "out": "consume_rate",
+    "age": "oldest_age_ms",
+    "name": "name",
+}
+_RATES = {"publish_rate": "published", "consume_rate": "consumed"}
+
+
+class Figures:
+    """The latest row of each queue, topic and subscription."""
+
+    def __init__(self) -> None:
+        self._rows: dict[tuple[str, str | None, str], Row] = {}
+        self.has_rates = False
+
+    @property
+    def rows(self) -> list[Row]:
+        return list(self._rows.values())
+
+    def update(self, overview: Iterable[Row]) -> None:
+        previous, self._rows = self._rows, {}
+        for row in overview:
+            if row["kind"] == "group":  # its subscriptions have the same figures by topic
+                continue
+            if row["kind"] == "topic":  # likewise
+                row = row | dict.fromkeys(("consumed", "backlog", "leased", "consumers", "oldest_age_ms"))
+            key = row["kind"], row["topic"], row["name"]
+            before = previous.get(key)
+            if before is not None and before["time_ms"] == row["time_ms"]:  # the broker's cached figures
+                self._rows[key] = before
+                continue
+            self.has_rates |= before is not None
+            self._rows[key] = row | {rate: _rate(before, row, total) for rate, total in _RATES.items()}
+
+
+def _rate(before: Row | None, row: Row, total: str) -> float | None:
+    """A total falls after a seek, or if its queue was recreated. The rate is then unknown."""
+    if before is None or before[total] is None or row[total] is None:
+        return None
+    count, span_ms = row[total] - before[total], row["time_ms"] - before["time_ms"]
+    return round(1_000 * count / span_ms, 2) if count >= 0 and span_ms > 0 else None
+
+
+@dataclass
+class Selection:
+    text: str
+    sort: Sort
+    only_stuck: bool
+
+    def apply(self, rows: Iterable[Row]) -> list[Row]:
+        """Filter and sort. Among equal figures, stuck rows come first and then busy ones."""
+        text, field = self.text.casefold(), SORT_FIELDS[self.sort]
+        found = [row for row in rows if text in full_name(row).casefold()]
+        if self.only_stuck:
+            found = [row for row in found if is_stuck(row["stuck"])]
+        found.sort(key=full_name)
+        if self.sort != "name":
+            found.sort(key=lambda row: (_is_unknown(row), row[field] or 0, *_urgency(row)), reverse=True)
+        return found
+
+
+def _is_unknown(row: Row) -> bool:
+    return row["published" if row["kind"] == "topic" else "backlog"] is None
+
+
+def _urgency(row: Row) -> tuple[bool, float]:
+    return is_stuck(row["stuck"]), (row["publish_rate"] or 0) + (row["consume_rate"] or 0)
+
+
+def full_name(row: Row) -> str:
+    return str(row["name"] if row["topic"] is None else f"{row['topic']}/{row['name']}")
+
+
+def totals(rows: Sequence[Row]) -> dict[str, Any]:
+    """Sum the rows. A backlog or lag is None if a part is unknown, and a rate if all its parts are."""
+    queues = [row for row in rows if row["kind"] == "queue"]
+    subscriptions = [row for row in rows if row["topic"] is not None]
+
+    def backlog(found: list[Row]) -> int | None:
+        return None if any(map(_is_unknown, found)) else sum(row["backlog"] for row in found)
+
+    def rate(field: str) -> float | None:
+        known = [row[field] for row in rows if row[field] is not None]
+        return round(sum(known), 2) if known else None
+
+    return {
+        "queues": len(queues),
+        "topics": len(rows) - len(queues) - len(subscriptions),
+        "subscriptions": len(subscriptions),
+        **{field: rate(field) for field in _RATES},
+        "backlog": backlog(queues),
+        "lag": backlog(subscriptions),
+        "stuck": sum(is_stuck(row["stuck"]) for row in rows),
+    }
+
+
+def cells(row: Row) -> dict[str, Any]:
+    """Return a row's values by column heading."""
+    return {
+        "name": full_name(row),
+        "kind": row["kind"],
+        "in/s": whole(row["publish_rate"]),
+        "out/s": whole(row["consume_rate"]),
+        "backlog": row["backlog"],
+        "leased": row["leased"],
+        "consumers": row["consumers"],
+        "oldest": _age(row["oldest_age_ms"]),
+        "status": status_of(row["stuck"], is_known=not _is_unknown(row)),
+    }
+
+
+def whole(rate: float | None) -> int | None:
+    """Round a rate, but not to 0 while messages move."""
+    return None if rate is None else max(round(rate), int(rate > 0))
+
+
+def _age(age_ms: int | None) -> str | None:
+    if not age_ms:
+        return None
+    for unit, size_ms in (("d", 86_400_000), ("h", 3_600_000), ("min", 60_000)):
+        if age_ms >= 2 * size_ms:
+            return f"{age_ms // size_ms}{unit}"
+    return f"{age_ms // 1_000}s"

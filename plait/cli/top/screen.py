@@ -1,0 +1,176 @@
+"""Draws `plait top` to fit the terminal, and handles its keys."""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+
+import trio
+from rich.cells import cell_len
+from rich.console import Console, Group
+from rich.live import Live
+from rich.text import Text
+
+from plait.cli.common.output import format_cell
+from plait.cli.common.stuck import is_stuck
+from plait.cli.top.figures import SORT_FIELDS, Figures, Row, Selection, cells, totals, whole
+from plait.config.escaping import escape
+from plait.wire.plural import plural
+
+COLUMNS = ("name", "kind", "in/s", "out/s", "backlog", "leased", "consumers", "oldest", "status")
+DROPPED_FIRST = ("leased", "kind", "oldest", "consumers", "in/s", "out/s", "status")
+"""The order in which columns leave a narrow terminal."""
+LEFT_ALIGNED = ("name", "kind", "status")
+NAME_CELLS_MIN = 16
+STATUS_CELLS_MAX = 20
+RESIZE_CHECK_S = 0.25
+_KEYS = re.compile(r"\x1b[\[O][0-9;]*[~A-Za-z]|.", re.DOTALL)
+_LINES = {"j": 1, "\x1b[B": 1, "\x1bOB": 1, "k": -1, "\x1b[A": -1, "\x1bOA": -1}
+_PAGES = {" ": 1, "\x1b[6~": 1, "\x1b[5~": -1}
+
+
+class Screen:
+    def __init__(self, title: str, figures: Figures, selection: Selection, limit: int | None) -> None:
+        self.problem = "waiting for the first figures"
+        """Why the figures are not current, or ""."""
+        self._title = title
+        self._figures = figures
+        self._selection = selection
+        self._limit = limit
+        self._rows: list[Row] = []
+        self._totals = totals([])
+        self._first = 0
+        self._console = Console(markup=False, emoji=False, highlight=False)
+        self._live = Live(console=self._console, screen=True, auto_refresh=False)
+
+    @contextmanager
+    def shown(self) -> Iterator[None]:
+        with _single_keys(), self._live:
+            self.refresh()
+            yield
+
+    def refresh(self) -> None:
+        rows = self._selection.apply(self._figures.rows)
+        self._rows, self._totals = rows[: self._limit], totals(rows)
+        self._draw()
+
+    async def interact(self) -> None:
+        """Handle keys and changes of size. Returns when the user quits."""
+        size = self._console.size
+        while True:
+            with trio.move_on_after(RESIZE_CHECK_S):
+                if not _has_keys():
+                    await trio.sleep_forever()
+                await trio.lowlevel.wait_readable(sys.stdin)
+                keys = _KEYS.findall(os.read(sys.stdin.fileno(), 1_024).decode(errors="ignore"))
+                if not keys or "q" in keys:
+                    return
+                for key in keys:
+                    self._press(key)
+                self._draw()
+            if size != (size := self._console.size):
+                self._draw()
+
+    def _press(self, key: str) -> None:
+        selection = self._selection
+        self._first += _LINES.get(key, 0) + _PAGES.get(key, 0) * self._capacity()
+        if key == "s":
+            order = [*SORT_FIELDS]
+            selection.sort = order[(order.index(selection.sort) + 1) % len(order)]
+        elif key == "w":
+            selection.only_stuck = not selection.only_stuck
+        else:
+            return
+        self._first = 0
+        self.refresh()
+
+    def _capacity(self) -> int:
+        return max(1, self._console.height - len(self._header()) - 2)
+
+    def _header(self) -> list[Text]:
+        found, width = self._totals, self._console.width
+        counts = [plural(found[f"{noun}s"], noun) for noun in ("queue", "topic", "subscription")]
+        figures = [
+            f"in {format_cell(whole(found['publish_rate']))}/s",
+            f"out {format_cell(whole(found['consume_rate']))}/s",
+            *(f"{name} {format_cell(found[name])}" for name in ("backlog", "lag", "stuck")),
+        ]
+        lines = [Text(f"{escape(self._title)}: {', '.join(counts)}", "bold"), Text()]
+        for each in figures:
+            if lines[-1] and len(lines[-1]) + len(each) > width:
+                lines.append(Text())
+            lines[-1].append(f"{each}  ")
+        return [*lines, Text(escape(self.problem), "bold red")]
+
+    def _draw(self) -> None:
+        capacity, width, selection = self._capacity(), self._console.width, self._selection
+        self._first = max(0, min(self._first, len(self._rows) - capacity))
+        rows = self._rows[self._first : self._first + capacity]
+        texts = [{column: format_cell(value) for column, value in cells(row).items()} for row in rows]
+        widths = _fit(texts, width)
+        lines = [*self._header(), _line({column: column.upper() for column in COLUMNS}, widths, "reverse")]
+        for row, text in zip(rows, texts, strict=True):
+            lines.append(
+                _line(text, widths, "dim" if self.problem else "yellow" if is_stuck(row["stuck"]) else "")
+            )
+        lines += [Text()] * (capacity - len(rows))
+        position = f"{self._first + 1:,}-{self._first + len(rows):,} of {len(self._rows):,}" if rows else "no rows"
+        shown = "stuck" if selection.only_stuck else "all"
+        lines.append(Text(f"q quit  s sort: {selection.sort}  w show: {shown}  {position}  j/k scroll", "dim"))
+        for line in lines:
+            line.rstrip()
+            line.truncate(width, overflow="ellipsis")
+        self._live.update(Group(*lines), refresh=True)
+
+
+def _fit(texts: list[dict[str, str]], width: int) -> dict[str, int]:
+    """Choose the columns and their widths. Names and statuses are shortened, but never numbers."""
+    widths = {column: max([len(column), *(cell_len(each[column]) for each in texts)]) for column in COLUMNS}
+    name, status = widths["name"], widths["status"]
+    widths["status"] = min(status, STATUS_CELLS_MAX)
+
+    def spare() -> int:
+        return width - sum(cells + 2 for column, cells in widths.items() if column != "name")
+
+    for column in DROPPED_FIRST:
+        if spare() < min(name, NAME_CELLS_MIN if column != "status" else NAME_CELLS_MIN // 2):
+            del widths[column]
+    widths["name"] = max(1, min(name, spare()))
+    if "status" in widths:
+        widths["status"] = min(status, widths["status"] + spare() - widths["name"]) if texts else status
+    return widths
+
+
+def _line(texts: dict[str, str], widths: dict[str, int], style: str) -> Text:
+    parts = []
+    for column, width in widths.items():
+        part = Text(texts[column])
+        part.truncate(width, overflow="ellipsis")
+        part.align("left" if column in LEFT_ALIGNED else "right", width)
+        parts.append(part)
+    return Text("  ", style).join(parts)
+
+
+def _has_keys() -> bool:
+    return sys.platform != "win32" and sys.stdin.isatty()
+
+
+@contextmanager
+def _single_keys() -> Iterator[None]:
+    """Let the terminal pass on each key at once, without echo."""
+    if not _has_keys():
+        yield
+        return
+    import termios
+    import tty
+
+    saved = termios.tcgetattr(sys.stdin)
+    tty.setcbreak(sys.stdin)
+    try:
+        yield
+    finally:
+        with suppress(termios.error):  # the terminal was closed
+            termios.tcsetattr(sys.stdin, termios.TCSAFLUSH, saved)
