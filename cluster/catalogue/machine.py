@@ -65,6 +65,7 @@ from cluster.placement.assignment_table import Assignments
 from cluster.placement.placer import metadata_voters, place
 from cluster.placement.shards import Hosts
 from plait.wire.errors import AlreadyExists, BadRequest, NotFound, PlaitError, Unavailable
+from plait.wire.plural import plural
 from replication.machine.interface import NewerVersion
 from replication.runtime.environment import Buffer
 
@@ -425,7 +426,7 @@ class Catalogue:
         node = self._members.find(command.node_id)
         if not self.is_removable(node):
             raise Unavailable(
-                f"node {node.node_id} still has {self._assignments.replicas_on(node.node_id)} replicas "
+                f"node {node.node_id} still has {plural(self._assignments.replicas_on(node.node_id), 'replica')} "
                 "or is not leaving; it was not removed"
             )
         self._bump_version(command.log_time_ms)

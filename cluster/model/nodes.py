@@ -17,6 +17,7 @@ from msgspec.structs import astuple, replace
 from cluster.model.commands import AddNode, AddShard, ChangeNode, RegisterNode, SetLiveness, SetShards
 from cluster.model.names import check_node_name
 from plait.wire.errors import AlreadyExists, BadRequest, LimitReached, NotFound
+from plait.wire.plural import plural
 
 HOSTS_MAX = 64
 NODES_MAX = 512
@@ -157,8 +158,9 @@ class Nodes:
             return existing
         if 0 < command.start < incarnation:
             raise AlreadyExists(
-                f"node {command.node_id} has been started {incarnation} times, and this is start {command.start}: "
-                "it was replaced by a later one, or its data directory is an older copy; it was not registered"
+                f"node {command.node_id} has been started {plural(incarnation, 'time')}, and this is start "
+                f"{command.start}: it was replaced by a later one, or its data directory is an older copy; "
+                "it was not registered"
             )
         return None
 

@@ -17,6 +17,7 @@ from gateways.kafka.topic_configs import CONFIGS, INTERNAL_CONFIG, TopicConfigs,
 from gateways.kafka.topics import Topics, check_new_name, check_not_internal
 from node.broker import PARTITIONS_MAX, REPLICAS_MAX
 from plait.wire.errors import AlreadyExists, NotFound
+from plait.wire.plural import plural
 
 DEFAULT = -1
 """The number of partitions or replicas that asks for the broker's default."""
@@ -85,7 +86,7 @@ def _layout(request: Request, topic: Any) -> dict[str, Any]:
     if replicas > (nodes := len(request.broker.topology.active_nodes())):
         raise KafkaError(
             Code.INVALID_REPLICATION_FACTOR,
-            f"replication factor {replicas} exceeds the cluster's {nodes} node{'' if nodes == 1 else 's'}; "
+            f"replication factor {replicas} exceeds the cluster's {plural(nodes, 'node')}; "
             "omit it to use the cluster's default, or add nodes",
         )
     return {"partitions": partitions, "replicas": replicas}

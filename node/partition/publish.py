@@ -48,6 +48,7 @@ from node.state.producers import Duplicate, SpeculativeProducers
 from plait.wire.batch import BatchHeader, assigned, read_header
 from plait.wire.batch.header import with_max_timestamp
 from plait.wire.errors import BadRequest, Closed, LimitReached, NotFound, OutcomeUnknown, Overloaded, PlaitError
+from plait.wire.plural import plural
 from replication.machine.interface import Proposal
 from replication.runtime.environment import Buffer
 from replication.runtime.promise import Promise
@@ -548,7 +549,7 @@ class PublishHandler:
         ):
             return None
         return Overloaded(
-            f"{records:,} dead letters from {self._name} are waiting for its dead-letter queue; nothing "
+            f"{self._name} has {plural(records, 'dead letter')} waiting for its dead-letter queue; nothing "
             "was stored: make sure that the dead-letter queue exists and has room, or configure another "
             "one",
             reason="dead-letters",

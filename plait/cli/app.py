@@ -3,9 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from inspect import Parameter as Argument
-from inspect import Signature
-from pathlib import Path
 from typing import Annotated
 
 from cyclopts import App, CycloptsError, Parameter, UnusedCliTokensError
@@ -13,7 +10,6 @@ from cyclopts import App, CycloptsError, Parameter, UnusedCliTokensError
 from plait.cli.commands.serve import run_serve
 from plait.cli.common.contexts import ContextError
 from plait.config import exit_codes
-from plait.config.settings import fields
 from plait.version import __version__
 
 COMPLETE = "__complete"
@@ -22,7 +18,8 @@ GLOBAL_FLAGS = {"--server": True, "--context": True, "--namespace": True, "--tim
 """Flags that may also precede the command, mapped to whether they take a value."""
 
 
-def build(*, for_completion: bool = False) -> App:
+def build(serve: Callable[..., None] | None = None) -> App:
+    """`serve` replaces the command of that name in completion scripts."""
     app = App(
         name="plait",
         help="Plait, a distributed message broker. Run a broker and manage its topics and queues.",
@@ -37,7 +34,7 @@ def build(*, for_completion: bool = False) -> App:
         print_error=False,
         suppress_keyboard_interrupt=False,
     )
-    app.command(_serve_with_flags() if for_completion else _serve, name="serve")
+    app.command(serve or _serve, name="serve")
     app.command(
         "plait.cli.commands.top:top",
         name="top",
@@ -105,11 +102,11 @@ def build(*, for_completion: bool = False) -> App:
     app.command("plait.bench.command:app", name="bench", help="Run benchmarks on this machine.")
     app.command("plait.cli.commands.context:app", name="context", help="Save how to reach clusters.")
     app.command(
-        "plait.cli.commands.completion:completion",
+        "plait.cli.completion:completion",
         name="completion",
         help="Print a shell completion script.\n\n"
-        "bash: plait completion bash > ~/.local/share/bash-completion/completions/plait\n\n"
-        "zsh: plait completion zsh > ~/.zfunc/_plait, with ~/.zfunc in fpath before compinit\n\n"
+        "bash: plait completion bash > ~/.plait.bash, and source that in ~/.bashrc\n\n"
+        "zsh: plait completion zsh > ~/.plait.zsh, and source that in ~/.zshrc after compinit\n\n"
         "fish: plait completion fish > ~/.config/fish/completions/plait.fish",
     )
     return app
@@ -118,7 +115,7 @@ def build(*, for_completion: bool = False) -> App:
 def run(arguments: Sequence[str]) -> int:
     """Run a command and return its exit code. Usage errors are printed to stderr."""
     try:
-        result = build()(move_global_flags(arguments))
+        result = _build_for(arguments)(move_global_flags(arguments))
     except CycloptsError as error:
         exit_codes.print_error(_format_error(error))
         return exit_codes.USAGE
@@ -133,11 +130,20 @@ def run(arguments: Sequence[str]) -> int:
     return result if isinstance(result, int) else exit_codes.DONE
 
 
+def _build_for(arguments: Sequence[str]) -> App:
+    if COMPLETE not in arguments[:1]:
+        return build()
+    from plait.cli.completion import build_for_completion
+
+    return build_for_completion()
+
+
 def _format_error(error: CycloptsError) -> str:
     if isinstance(error, UnusedCliTokensError) and error.unused_tokens:
         return f"unexpected argument {error.unused_tokens[0]!r}; quote values that contain spaces, or see --help"
     message = str(error)
-    return f"{message[:1].lower()}{message[1:].rstrip('.')}; see --help"
+    hint = " See --help" if message.endswith("?") else "; see --help"
+    return f"{message[:1].lower()}{message[1:].rstrip('.')}{hint}"
 
 
 def move_global_flags(arguments: Sequence[str]) -> list[str]:
@@ -158,20 +164,3 @@ def move_global_flags(arguments: Sequence[str]) -> list[str]:
 def _serve(*flags: Annotated[str, Parameter(show=False, allow_leading_hyphen=True)]) -> int:
     """Run a broker; `plait serve --help` shows its settings."""
     return run_serve(flags)
-
-
-def _serve_with_flags() -> Callable[..., int]:
-    """Declare the flags of `serve`, which has its own parser, so that the shell can complete them."""
-
-    def serve() -> int:
-        """Run a broker."""
-        return run_serve(())
-
-    flags = [Argument("config", Argument.KEYWORD_ONLY, default=None, annotation=Path)]
-    for each in fields():
-        kind = bool if each.is_switch else Path if each.shape in ("FILE", "DIR", "PATH") else str
-        annotation = Annotated[kind, Parameter(name=each.flag, negative="", help=each.description)]  # type: ignore[valid-type]
-        name = each.flag.removeprefix("--").replace("-", "_")
-        flags.append(Argument(name, Argument.KEYWORD_ONLY, default=None, annotation=annotation))
-    serve.__signature__ = Signature(flags)  # type: ignore[attr-defined]  # read by inspect.signature
-    return serve

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Literal
 import pytest
 
 from plait.testing.process import BrokerProcess
+from plait.wire.plural import plural
 
 if TYPE_CHECKING:
     import plait
@@ -123,7 +124,7 @@ class PlaitBroker:
         """Return what this test has stored in a queue or topic, consumed or not. Raises NotFound."""
         found = self._call("GET", "published", name)
         if found["forgotten"]:
-            warnings.warn(f"the first {found['forgotten']} messages of {name} are forgotten", stacklevel=2)
+            warnings.warn(f"{name} has forgotten its first {plural(found['forgotten'], 'message')}", stacklevel=2)
         return [_message(**each) for each in found["messages"]]
 
     def wait_until_drained(self, name: str, timeout_s: Duration = 30, *, ignore_delayed: bool = False) -> None:

@@ -11,6 +11,7 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from plait.wire.errors import BadRequest, Unavailable
+from plait.wire.plural import plural
 from replication.machine.interface import KIND_MEMBERSHIP, Entry, Role
 from replication.raft import leader, quiescence
 from replication.raft.membership import MEMBERS_MAX, Membership, decode_membership
@@ -130,7 +131,8 @@ def _check_caught_up(core: RaftCore, now_ns: int, voter: int) -> None:
     lag = core.log.last_index - progress.match
     if progress.mode is not ReplicationMode.REPLICATE or lag > core.settings.promotion_entries:
         raise Unavailable(
-            f"replica {voter} lacks {lag} entries; the members were not changed; try again when it has caught up"
+            f"replica {voter} lacks {plural(lag, 'entry', 'entries')}; the members were not changed; "
+            "try again when it has caught up"
         )
     silent = progress.node in core.down or not leader.is_active(core, now_ns, progress)
     if silent or progress.damaged:

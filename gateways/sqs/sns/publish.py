@@ -25,6 +25,7 @@ from node.broker.access.fanouts import Orphan, Subscriber
 from plait.wire.batch.builder import Headers
 from plait.wire.errors import NotFound, PlaitError
 from plait.wire.headers import delivery
+from plait.wire.plural import plural
 from replication.runtime.promise import Promise, rejected
 
 MESSAGE_BYTES_DEFAULT = 256 << 10
@@ -148,7 +149,9 @@ def _send(request: Request, topic: Topic, notification: Notification) -> Promise
             failures.remember(call, notification, attempt._replace(stored=done))
         if done and isinstance(error, PlaitError):
             raise type(error)(
-                f"{len(done)} queues have their copy. One that has not: {error.message}", **error.details
+                f"{plural(len(done), 'queue has its', 'queues have their')} copy. "
+                f"One that has not: {error.message}",
+                **error.details,
             )
         raise error
 

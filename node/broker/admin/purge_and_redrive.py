@@ -16,6 +16,7 @@ from node.state.commands import queues, redrive
 from node.state.machine import QUEUE_SUBSCRIPTION
 from node.state.redrive import NO_LIMIT, RedriveSpec
 from plait.wire.errors import BadRequest, InUse, NotFound, PlaitError
+from plait.wire.plural import plural
 
 
 class QueueAdmin(BrokerService):
@@ -60,7 +61,9 @@ class QueueAdmin(BrokerService):
             return purged
         if purged:
             raise type(error)(
-                f"{purged:,} messages were purged before a partition failed: {error.message}", **error.details
+                f"{plural(purged, 'message was', 'messages were')} purged before a partition failed: "
+                f"{error.message}",
+                **error.details,
             )
         raise error
 

@@ -115,7 +115,9 @@ class ConsumerGroups(BrokerService):
         check_subscription_name(name)
         found = await self._call(name, DescribeGroupsRpc(name)).wait()
         if not found:
-            raise NotFound(f"subscription {name} has no group with members; nothing was done")
+            raise NotFound(
+                f"subscription {name} has no group with members; for its lag, see `plait subscription describe`"
+            )
         topics = [
             {"name": self._name_of(topic), "partitions": partitions} for topic, partitions in found[0]["topics"]
         ]

@@ -20,6 +20,7 @@ from plait.cli.common.session import report_error, usage_error, with_client
 from plait.config import exit_codes
 from plait.config.paths import expand_home
 from plait.wire.errors import NotFound, OutcomeUnknown, PlaitError, TimedOut, Unavailable
+from plait.wire.plural import plural
 
 COUNTED = {
     "message": "message",
@@ -184,7 +185,7 @@ def _report(options: Options, verb: str, manifest: Manifest, **fields: object) -
         print_json({**msgspec.to_builtins(manifest), "partitions": len(manifest.partitions), **fields})
         return
     counts = [(manifest.counts.get(key, 0), word) for key, word in COUNTED.items()]
-    listing = ", ".join(f"{count:,} {word}{'s' * (count != 1)}" for count, word in counts if count)
+    listing = ", ".join(plural(count, word) for count, word in counts if count)
     print_line(f"{verb} backup {manifest.id} of {manifest.started}: {listing or 'the cluster was empty'}")
     if manifest.omitted:
         print_line(f"the backup lacks the messages of {abridged(manifest.omitted)}")

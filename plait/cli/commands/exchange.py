@@ -16,6 +16,7 @@ from plait.cli.common.options import DEFAULT_OPTIONS, Flag, Options, Pairs, pars
 from plait.cli.common.output import emit, print_json, print_line, print_table
 from plait.cli.common.session import connected, usage_error, with_client
 from plait.client.exchange import ExchangeType
+from plait.wire.plural import plural
 
 app = App(name="exchange", help="Manage exchanges and their bindings, and publish to them.")
 
@@ -225,7 +226,7 @@ def publish(
                 f"no binding of exchange {name!r} matches the message with routing key {routing_key!r}; it was "
                 "not stored: see `plait exchange bindings`"
             )
-        emit(options, {"copies": copies}, f"published to {copies} {'destination' + 's' * (copies != 1)}")
+        emit(options, {"copies": copies}, f"published to {plural(copies, 'destination')}")
 
     return with_client(options, work)
 

@@ -19,6 +19,7 @@ from plait.cli.rabbitmq.importer import Importer
 from plait.config import exit_codes
 from plait.config.paths import expand_home
 from plait.rabbitmq_definitions import parse_definitions
+from plait.wire.plural import plural
 
 app = App(name="import", help="Import another broker's definitions.")
 
@@ -67,5 +68,4 @@ def rabbitmq(
 
 
 def _listing(counts: dict[str, int]) -> str:
-    plurals = {kind: "policies" if kind == "policy" else f"{kind}s" for kind in counts}
-    return ", ".join(f"{n:,} {kind if n == 1 else plurals[kind]}" for kind, n in counts.items() if n)
+    return ", ".join(plural(n, kind, "policies" if kind == "policy" else "") for kind, n in counts.items() if n)

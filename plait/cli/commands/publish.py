@@ -33,6 +33,7 @@ from plait.client.publishing.record_rules import RecordRules
 from plait.config import exit_codes
 from plait.config.paths import expand_home
 from plait.wire.headers.delivery import GROUP, ONCE, PRIORITY
+from plait.wire.plural import plural
 
 STANDARD_INPUT = "-"
 FLUSH_BYTES = 4 << 20
@@ -162,7 +163,7 @@ async def _publish_file(destination: Queue | Topic, file: InputFile, options: Op
         print_json({"published": count, "seconds": round(seconds, 3)})
     else:
         rate = f" ({count / seconds:,.0f} per second)" if seconds else ""
-        print_line(f"published {count:,} messages to {destination.name} in {seconds:.2f} s{rate}")
+        print_line(f"published {plural(count, 'message')} to {destination.name} in {seconds:.2f} s{rate}")
 
 
 async def _target(client: Client, name: str) -> Queue | Topic:

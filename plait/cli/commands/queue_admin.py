@@ -18,6 +18,9 @@ from plait.cli.common.session import confirm, connected, usage_error, with_clien
 from plait.client.queues.admin import CLAIM_RECORDS, REDRIVE_POLL_S, RedriveStatus
 from plait.config import exit_codes
 from plait.config.escaping import escape
+from plait.wire.plural import plural
+
+NO_ORIGIN = "not dead-lettered, so the origin is unknown; pass --to QUEUE"
 
 
 def purge(
@@ -42,7 +45,7 @@ def purge(
 
     async def work(client: Client) -> None:
         records = await (await client.queue(name, create=False)).purge(leased=leased)
-        emit(options, {"purged": name, "records": records}, f"queue {name}: {records:,} messages removed")
+        emit(options, {"purged": name, "records": records}, f"queue {name}: {plural(records, 'message')} removed")
 
     return with_client(options, work)
 
@@ -101,7 +104,7 @@ async def run_claim(
     emit(
         options,
         {"claimed": label.partition(" ")[2], "records": len(claimed)},
-        f"{label}: {len(claimed):,} messages requeued",
+        f"{label}: {plural(len(claimed), 'message')} requeued",
     )
 
 
@@ -179,10 +182,10 @@ def _format_redrive(name: str, status: RedriveStatus) -> Iterator[str]:
     if status.state == "none":
         yield f"queue {name}: no redrive has been started"
         return
-    yield f"queue {name}: redrive {status.state}, {status.moved:,} message{'' if status.moved == 1 else 's'} moved"
+    yield f"queue {name}: redrive {status.state}, {plural(status.moved, 'message')} moved"
     for target, count in status.waiting.items():
         yield f"  {count:,} in flight to {target}"
     for reason, count in status.stayed.items():
-        yield f"  {count:,} skipped: {reason}"
+        yield f"  {count:,} skipped: {NO_ORIGIN if reason == 'no dead letter' else reason}"
     if status.problem:
         yield f"  blocked: {status.problem}"

@@ -19,6 +19,7 @@ from plait.cli.common.stuck import print_stuck, require_quorum
 from plait.client.settings import broker_logger, dead_letter_logger
 from plait.config.exit_codes import print_error
 from plait.config.values import BOOLEANS, format_duration, format_size, is_none, parse_duration_ms, parse_size
+from plait.wire.plural import plural
 
 dead_letter_logger.addHandler(logging.NullHandler())  # the CLI prints its own warning
 broker_logger.addHandler(warnings.WarningPrinter())
@@ -50,6 +51,8 @@ _DURATION_FLAGS = (
     "expires",
 )
 """The flags of `create` whose settings are named with the suffix "_ms"."""
+_UNSET = {"replicas": "cluster default", "max_record_bytes": "node default", "exclusive": "no"}
+"""The settings for which "none" would mislead."""
 _DAMAGED_FIGURES = {"end": None, "backlog_records": warnings.DAMAGED, "backlog_bytes": None}
 
 
@@ -69,7 +72,7 @@ def create(
     async def work(client: Client) -> None:
         created = await (client.queue(name, **settings) if kind == "queue" else client.topic(name, **settings))
         found = await created.describe()
-        emit(options, found.details, f"{kind} {name} is ready with {_pluralize(found.partitions, 'partition')}")
+        emit(options, found.details, f"{kind} {name} is ready with {plural(found.partitions, 'partition')}")
         await warn_missing_dead_letter_queue(client, settings.get("dead_letter"))
 
     return with_client(options, work)
@@ -133,8 +136,8 @@ def resize(options: Options, kind: Kind, name: str, partitions: int, replicas: i
         if options.json:
             print_json(found.details)
         else:
-            moving = f", and moves to {_pluralize(replicas, 'replica')}" if replicas else ""
-            print_line(f"{kind} {name} has {_pluralize(found.partitions, 'partition')} now{moving}")
+            moving = f", and {plural(replicas, 'replica')} of each as far as nodes allow" if replicas else ""
+            print_line(f"{kind} {name} has {plural(found.partitions, 'partition')}{moving}")
 
     return with_client(options, work)
 
@@ -203,7 +206,7 @@ def _pending_dead_letters(found: Description) -> list[str]:
         waiting[each.get("dead_letters_problem", "")] += each.get("dead_letters", 0)
     target = found.settings.get("dead_letter") or "the queues of its dead-letter exchange"
     return [
-        f"{_pluralize(count, 'dead letter')} in flight to {target}" + (f", blocked: {problem}" if problem else "")
+        f"{plural(count, 'dead letter')} in flight to {target}" + (f", blocked: {problem}" if problem else "")
         for problem, count in sorted(waiting.items())
         if count
     ]
@@ -256,18 +259,14 @@ def _parse_value(key: str, text: str) -> Any:
 
 
 def format_setting(key: str, value: Any) -> str:
-    """Format a setting's value in the syntax that `set` accepts."""
+    """Format a setting's value in the syntax that `set` accepts, unless it stands for a default."""
     if value is None:
-        return "none"
+        return _UNSET.get(key, "none")
     if isinstance(value, bool):
         return "yes" if value else "no"
     if key.endswith("_ms"):
         return format_duration(value)
     return format_size(value) if key.endswith("_bytes") else str(value)
-
-
-def _pluralize(count: int, noun: str) -> str:
-    return f"{count} {noun}" if count == 1 else f"{count} {noun}s"
 
 
 def add_commands(app: App, kind: Kind, *, listed: str, shown: str, example: str) -> None:

@@ -19,7 +19,7 @@ def context_names(_: CompletionContext) -> list[str]:
 
 def _names_of(*kinds: str) -> Callable[[CompletionContext], list[str]]:
     def complete(typed: CompletionContext) -> list[str]:
-        from plait.cli.commands.completion import broker_names
+        from plait.cli.common.broker_names import broker_names
 
         return broker_names(typed, kinds)
 

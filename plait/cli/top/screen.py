@@ -106,6 +106,9 @@ class Screen:
         return [*lines, Text(escape(self.problem), "bold red")]
 
     def _draw(self) -> None:
+        self._live.update(Group(*self.lines()), refresh=True)
+
+    def lines(self) -> list[Text]:
         capacity, width, selection = self._capacity(), self._console.width, self._selection
         self._first = max(0, min(self._first, len(self._rows) - capacity))
         rows = self._rows[self._first : self._first + capacity]
@@ -123,7 +126,7 @@ class Screen:
         for line in lines:
             line.rstrip()
             line.truncate(width, overflow="ellipsis")
-        self._live.update(Group(*lines), refresh=True)
+        return lines
 
 
 def _fit(texts: list[dict[str, str]], width: int) -> dict[str, int]:

@@ -37,6 +37,7 @@ from plait.wire.native.features import FEATURE_WAIT
 from plait.wire.native.requests.core import NewProducer, Publish
 from plait.wire.native.responses import Ok, ProducerCreated, Published, read_result
 from plait.wire.partitioning import partition_for_key
+from plait.wire.plural import plural
 
 BATCH_BYTES = 256 * 1024
 """Default size at which a batch is closed and sent."""
@@ -337,12 +338,14 @@ class Accumulator:
         logger = logging.getLogger("plait")
         if self.unreported_records:
             logger.warning(
-                "%d records for %r failed, and `flush` did not report it.", self.unreported_records, self.name
+                "%s for %r failed, and `flush` did not report it.",
+                plural(self.unreported_records, "record"),
+                self.name,
             )
         records = sum(each.records or each.count for each in self.unacknowledged() if not each.awaited)
         if records := records + self.drop_queued():
             error = OutcomeUnknown(
-                f"The producer or its client closed before the broker confirmed {records} records for "
+                f"The producer or its client closed before the broker confirmed {plural(records, 'record')} for "
                 f"{self.name!r}: they may or may not have been stored."
             )
             logger.warning("%s", error)

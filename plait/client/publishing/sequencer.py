@@ -19,6 +19,7 @@ from fastcrc import crc32
 
 from plait.wire.errors import OutcomeUnknown, PlaitError, SequenceOutOfOrder, TimedOut
 from plait.wire.native.responses import Published
+from plait.wire.plural import plural
 from plait.wire.quotas import quota_of
 
 BATCHES_IN_FLIGHT_MAX = 5
@@ -302,12 +303,12 @@ def _too_late_to_retry(batch: Batch, now_s: float) -> bool:
 def _unknown(batch: Batch, cause: PlaitError | None = None) -> OutcomeUnknown:
     if cause is not None:
         return OutcomeUnknown(
-            f"A batch of {batch.count} records got no response: it may or may not be stored. Retrying "
+            f"A batch of {plural(batch.count, 'record')} got no response: it may or may not be stored. Retrying "
             f"failed: {cause.message}",
             records=batch.count,
         )
     return OutcomeUnknown(
-        f"A batch of {batch.count} records got no response: it may or may not be stored. Publish it "
+        f"A batch of {plural(batch.count, 'record')} got no response: it may or may not be stored. Publish it "
         "again only if duplicates are acceptable, or use an idempotent producer with a longer deadline.",
         records=batch.count,
     )
@@ -319,7 +320,7 @@ def _deadline_error(batch: Batch) -> PlaitError:
     if batch.last_error is not None:
         return batch.last_error
     return TimedOut(
-        f"A batch of {batch.count} records could not be sent within its deadline; it was not stored. "
+        f"A batch of {plural(batch.count, 'record')} could not be sent within its deadline; it was not stored. "
         "Check that the broker can be reached, or allow more time with `deadline_s`.",
         records=batch.count,
     )

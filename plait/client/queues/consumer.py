@@ -37,6 +37,7 @@ from plait.wire.native.declaration import Request
 from plait.wire.native.features import FEATURE_SEEN
 from plait.wire.native.requests.core import Cancel, Consume, Ping, Settle
 from plait.wire.native.responses import Deliver, Ok, Settled, read_result
+from plait.wire.plural import plural
 
 PREFETCH_RECORDS = 100
 """Default limit on a consumer's unacknowledged messages."""
@@ -183,9 +184,9 @@ class Attachment:
             raise failure
         if lost:
             raise LeaseLost(
-                f"The leases of {lost} messages expired, or the messages were claimed or purged, before "
-                "they were settled. They may be redelivered. Make processing idempotent, or use longer "
-                "leases (lease_s, auto_extend).",
+                f"{plural(lost, 'lease')} expired, or ended by a claim or purge, before being settled. Such a "
+                "message may be redelivered. Make processing idempotent, or use longer leases (lease_s, "
+                "auto_extend).",
                 records=lost,
             )
 

@@ -3,7 +3,7 @@
 import pytest
 import trio
 
-from node.broker.overview import backlog_metrics
+from node.broker.overview import backlog_metrics, pages
 from node.monitoring.collector import OTHER
 from tests.integration.monitoring.metrics_helpers import figures_of, metrics_of
 from tests.integration.monitoring.stuck_helpers import codes, reports
@@ -121,3 +121,14 @@ async def test_dead_letter_queues_have_a_metric_and_no_part_in_the_age_of_the_re
         found = await figures_of(metrics.scrape)
     assert {key[1]: n for key, n in found.items() if key[0] == "dead_letter_queue_records"} == {"c": 3, OTHER: 3}
     assert found["queue_oldest_message_age_seconds", OTHER] == 0
+
+
+@in_virtual_time
+async def test_overview_comes_in_pages(plait_broker, monkeypatch):
+    monkeypatch.setattr(pages, "PAGE_ROWS", 2)
+    async with plait_broker.connect() as client:
+        for name in "abcd":
+            await client.queue(name)
+        await (await client.topic("e")).create_subscription("f")
+        assert [each["name"] for each in await client.overview()] == [*"abcdef"]
+        assert [(each["topic"], each["name"]) for each in await client.overview("shared")] == [("e", "f")]

@@ -80,7 +80,7 @@ os.kill({plait_broker_process.process.pid}, signal.SIGSTOP)
 producer.send(b"unconfirmed")
 """
     try:
-        assert "before the broker confirmed 1 records" in finish(python(program))
+        assert "before the broker confirmed 1 record for" in finish(python(program))
     finally:
         plait_broker_process.process.send_signal(signal.SIGCONT)
 

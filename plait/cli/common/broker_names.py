@@ -1,10 +1,10 @@
-"""`plait completion`: print a shell's completion script, and look up names for it."""
+"""Looks up names for shell completion."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING
 
 import trio
 
@@ -19,19 +19,6 @@ if TYPE_CHECKING:
 
 LOOKUP_S = 2.0
 """How long Tab waits for the broker."""
-
-
-def completion(shell: Literal["bash", "zsh", "fish"], /) -> None:
-    """Print the completion script.
-
-    Parameters
-    ----------
-    shell
-        The shell to print it for.
-    """
-    from plait.cli.app import build
-
-    print(build(for_completion=True).generate_completion(shell=shell))
 
 
 def broker_names(typed: CompletionContext, kinds: Sequence[str]) -> list[str]:

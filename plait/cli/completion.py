@@ -1,0 +1,58 @@
+"""`plait completion`: print a shell's completion script."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from inspect import Parameter as Argument
+from inspect import Signature
+from pathlib import Path
+from typing import Annotated, Literal
+
+from cyclopts import App, Parameter
+
+from plait.cli.app import build
+from plait.cli.common.options import DEFAULT_OPTIONS, Options
+from plait.config.settings import fields
+
+
+def completion(shell: Literal["bash", "zsh", "fish"], /) -> None:
+    """Print the completion script.
+
+    Parameters
+    ----------
+    shell
+        The shell to print it for.
+    """
+    script = build_for_completion().generate_completion(shell=shell)
+    print(script)
+    if shell == "zsh" and (function := re.search(r"^(\w+)\(\) \{", script, re.MULTILINE)):
+        # The script only defines a function. This makes it work when it is sourced, or autoloaded as _plait.
+        print(f'compdef {function[1]} plait\n[[ $funcstack[1] != _plait ]] || {function[1]} "$@"')
+
+
+def build_for_completion() -> App:
+    """Build the command tree with the flags that cyclopts does not parse itself."""
+
+    def before_the_command(*, options: Options = DEFAULT_OPTIONS) -> None:
+        """Declares the global flags."""
+
+    app = build(_serve_with_flags())
+    app.default(before_the_command)
+    return app
+
+
+def _serve_with_flags() -> Callable[..., None]:
+    """Declare the flags of `serve`, which has its own parser, so that the shell can complete them."""
+
+    def serve() -> None:
+        """Run a broker."""
+
+    flags = [Argument("config", Argument.KEYWORD_ONLY, default=None, annotation=Path)]
+    for each in fields():
+        kind = bool if each.is_switch else Path if each.shape in ("FILE", "DIR", "PATH") else str
+        annotation = Annotated[kind, Parameter(name=each.flag, negative="", help=each.description)]  # type: ignore[valid-type]
+        name = each.flag.removeprefix("--").replace("-", "_")
+        flags.append(Argument(name, Argument.KEYWORD_ONLY, default=None, annotation=annotation))
+    serve.__signature__ = Signature(flags)  # type: ignore[attr-defined]  # read by inspect.signature
+    return serve

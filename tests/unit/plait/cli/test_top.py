@@ -1,0 +1,54 @@
+"""The rates and the layout of `plait top`."""
+
+import pytest
+from rich.cells import cell_len
+
+from plait.cli.top.figures import Figures, Selection, cells, totals
+from plait.cli.top.screen import Screen
+
+STUCK = [{"code": "no_consumers", "severity": "warning"}]
+
+
+def row(name, time_ms, published, consumed=0, **more):
+    backlog = None if published is None else published - consumed
+    figures = {"published": published, "consumed": consumed, "backlog": backlog, "leased": 0, "consumers": 0}
+    named = {"kind": "queue", "name": name, "topic": None, "time_ms": time_ms}
+    return named | figures | {"oldest_age_ms": 0, "stuck": []} | more
+
+
+def test_rates_survive_cached_figures_and_are_unknown_after_a_reset():
+    figures = Figures()
+
+    def rates(*values):
+        figures.update([row("jobs", *values)])
+        return figures.rows[0]["publish_rate"], figures.rows[0]["consume_rate"]
+
+    assert rates(1_000, 10) == rates(1_000, 10) == (None, None)
+    assert not figures.has_rates
+    assert rates(3_000, 30, 5) == rates(3_000, 30, 5) == (10, 2.5)
+    assert rates(4_000, 1) == (None, None)
+
+
+def test_unknown_figures_come_first_and_make_the_total_unknown():
+    figures = Figures()
+    figures.update([row("a", 0, 0), row("b", 0, 5, stuck=STUCK), row("c", 0, None)])
+    found = Selection("", "backlog", only_stuck=False).apply(figures.rows)
+    assert [cells(each)["status"] for each in found] == ["unknown", "no consumers", "ok"]
+    assert (totals(found)["backlog"], totals(found[1:])["backlog"], totals(found)["stuck"]) == (None, 5, 1)
+    assert [each["name"] for each in Selection("B", "name", only_stuck=True).apply(found)] == ["b"]
+
+
+@pytest.mark.parametrize("width", [20, 40, 80, 200])
+def test_screen_fits_the_terminal_and_keeps_numbers_whole(width, monkeypatch):
+    monkeypatch.setenv("COLUMNS", str(width))
+    monkeypatch.setenv("LINES", "15")
+    figures = Figures()
+    figures.update([row(f"[b]\x1b{'队' * 60}{number}", 0, 1_234_567, stuck=STUCK) for number in range(100)])
+    screen = Screen("prod", figures, Selection("", "backlog", only_stuck=False), None)
+    screen.refresh()
+    lines = [each.plain for each in screen.lines()]
+    assert len(lines) == 15
+    assert max(map(cell_len, lines)) <= width
+    assert lines[-2].startswith("[b]\\x1b")
+    assert "1,234,567" in lines[-2]
+    assert ("no consumers" in lines[-2]) == (width >= 40)
