@@ -51,7 +51,8 @@ def _serve_with_flags() -> Callable[..., None]:
     flags = [Argument("config", Argument.KEYWORD_ONLY, default=None, annotation=Path)]
     for each in fields():
         kind = bool if each.is_switch else Path if each.shape in ("FILE", "DIR", "PATH") else str
-        annotation = Annotated[kind, Parameter(name=each.flag, negative="", help=each.description)]  # type: ignore[valid-type]
+        parameter = Parameter(name=each.flag, negative="", help=each.description)
+        annotation = Annotated[kind, parameter]  # type: ignore[valid-type]  # built at run time
         name = each.flag.removeprefix("--").replace("-", "_")
         flags.append(Argument(name, Argument.KEYWORD_ONLY, default=None, annotation=annotation))
     serve.__signature__ = Signature(flags)  # type: ignore[attr-defined]  # read by inspect.signature

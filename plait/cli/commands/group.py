@@ -27,16 +27,16 @@ PARTITION_COLUMNS = ("topic", "partition", "member", "target_member", "position"
 async def list_(client: Client, *, options: Options = DEFAULT_OPTIONS) -> None:
     """List consumer groups with their lag.
 
-    JSON output has the groups with members, and the Kafka groups with offsets. The table also has the stream
-    subscriptions that have lag and no members. Lag is about a second old.
+    Lists the groups with members, and the Kafka groups with offsets. The table adds lag, as of about a second
+    ago, and the stream subscriptions that have some. For lag as JSON, use `describe` or `plait top`.
     """
-    found, overview = await client.groups(), await _overview(client, "group", "stream")
-    figures = {each["name"]: each for each in overview if each["kind"] == "group"}
-    listed = [{**each, "lag": await _lag(client, each["name"], figures)} for each in found]
+    found = await client.groups()
     if options.json:
-        print_json(listed)
+        print_json(found)
         return
-    rows = {each["name"]: each for each in listed}
+    overview = await _overview(client, "group", "stream")
+    figures = {each["name"]: each for each in overview if each["kind"] == "group"}
+    rows = {each["name"]: {**each, "lag": await _lag(client, each["name"], figures)} for each in found}
     for each in overview:
         if each["kind"] == "stream" and each["backlog"] and each["name"] in figures:
             lag = figures[each["name"]]["backlog"]

@@ -22,6 +22,8 @@ if TYPE_CHECKING:
     from plait.cli.top.screen import Screen
 
 INTERVAL_S_MIN = 0.1
+CACHE_S = 1.1
+"""A little longer than a small cluster caches its figures."""
 LATE_S = 4.0
 """How long the broker may take before the figures are marked as old."""
 PAUSE_PER_REQUEST_TIME = 3
@@ -64,6 +66,9 @@ def top(
 
     async def print_once(client: Client) -> None:
         await _update(client, figures)
+        if not figures.rows:  # the cached figures may predate the first queue
+            await trio.sleep(CACHE_S)
+            await _update(client, figures)
         while figures.rows and not figures.has_rates:  # the broker caches its figures
             await trio.sleep(interval)
             await _update(client, figures)

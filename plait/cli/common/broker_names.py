@@ -26,7 +26,7 @@ def broker_names(typed: CompletionContext, kinds: Sequence[str]) -> list[str]:
 
     def given(name: str) -> str | None:
         argument = typed.get(name)
-        return None if argument is None else argument.raw
+        return argument.value if argument is not None and isinstance(argument.value, str) else None
 
     async def look_up() -> list[str]:
         options = Options(server=given("--server"), context=given("--context"), namespace=given("--namespace"))

@@ -30,6 +30,11 @@ def seconds(type_: Any, tokens: Sequence[Any]) -> float:
     return parse_seconds(tokens[0].value)
 
 
+def _from_flag(type_: Any, tokens: Sequence[Any]) -> str | None:
+    """Leave a variable to `choose_server`, which ranks it below every flag."""
+    return None if tokens[0].source == "env" else str(tokens[0].value)
+
+
 IN_SECONDS = Parameter(converter=seconds, metavar="DURATION")
 
 
@@ -41,23 +46,30 @@ class Options:
     server: Annotated[
         str | None,
         Parameter(
+            env_var="PLAIT_SERVER",
+            converter=_from_flag,
             metavar="ADDRESS",
             help="Broker address: HOST:PORT, or plaits://USER:PASSWORD@HOST:PORT for TLS (CA: PLAIT_TLS_CA). "
-            f"Default: PLAIT_SERVER, or the context's, or {DEFAULT_SERVER}.",
+            f"Default: the context's, or {DEFAULT_SERVER}.",
         ),
     ] = field(default=None, repr=False)
     context: Annotated[
         str | None,
         Parameter(
-            metavar="NAME",
+            env_var="PLAIT_CONTEXT",
+            converter=_from_flag,
             completer=context_names,
-            help="Saved server and login. Default: PLAIT_CONTEXT, or the one from `plait context use`.",
+            metavar="NAME",
+            help="Saved server and login; see `plait context`.",
         ),
     ] = None
     namespace: Annotated[
         str | None,
         Parameter(
-            metavar="NAME", help="Namespace of the queues and topics. Default: PLAIT_NAMESPACE, or the context's."
+            env_var="PLAIT_NAMESPACE",
+            converter=_from_flag,
+            metavar="NAME",
+            help="Namespace of the queues and topics.",
         ),
     ] = None
     timeout: Annotated[

@@ -338,9 +338,7 @@ class Accumulator:
         logger = logging.getLogger("plait")
         if self.unreported_records:
             logger.warning(
-                "%s for %r failed, and `flush` did not report it.",
-                plural(self.unreported_records, "record"),
-                self.name,
+                "%d records for %r failed, and `flush` did not report it.", self.unreported_records, self.name
             )
         records = sum(each.records or each.count for each in self.unacknowledged() if not each.awaited)
         if records := records + self.drop_queued():

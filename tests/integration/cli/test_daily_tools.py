@@ -30,7 +30,7 @@ def cli(plait_broker, tmp_path, monkeypatch):
 def test_top_and_group_list_show_backlog_and_lag(cli):
     cli("consume", "events", "--subscription", "billing", "--max", "1")
     found = json.loads(cli("top", "--json", "--interval", "300ms"))
-    assert (found["totals"]["backlog"], found["totals"]["publish_rate"]) == (3, 0)
+    assert (found["totals"]["backlog"], found["totals"]["lag"]) == (3, 1)
     assert [each["code"] for each in found["rows"][0]["stuck"]] == ["no_consumers"]
     assert cli("group", "list").splitlines()[1].split() == ["billing", "0", "1", "no", "members", "events"]
 

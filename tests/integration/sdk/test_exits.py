@@ -64,7 +64,7 @@ def test_failure_that_nothing_raises_is_logged(plait_broker, caplog):
         producer = jobs.producer()
         jobs.delete()
         producer.send(b"one")
-    assert "1 record for 'jobs' failed" in caplog.text
+    assert "1 records for 'jobs' failed" in caplog.text
 
 
 def test_pickling_a_blocking_object_is_explained(plait_broker):
