@@ -13,6 +13,7 @@ from cyclopts import Parameter
 
 from plait import Client, Page, PeekedMessage, PendingRange, Trace
 from plait.browsing.scan import read_message
+from plait.cli.common.completers import QueueName
 from plait.cli.common.message_source import MessageSource
 from plait.cli.common.message_text import describe_content, optional_time
 from plait.cli.common.options import DEFAULT_OPTIONS, NOT_GIVEN, Duration, Options
@@ -32,7 +33,7 @@ Next = Annotated[
 
 
 def peek(
-    name: str,
+    name: QueueName,
     /,
     *,
     next_: Next = False,
@@ -73,7 +74,7 @@ def show_messages(
 
 
 def pending(
-    name: str,
+    name: QueueName,
     /,
     *,
     consumer: str | None = None,
@@ -135,7 +136,7 @@ async def show_pending(
         print_line(f"next page: --after {cursor}")
 
 
-def trace(name: str, offset: int, /, *, partition: int = 0, options: Options = DEFAULT_OPTIONS) -> int:
+def trace(name: QueueName, offset: int, /, *, partition: int = 0, options: Options = DEFAULT_OPTIONS) -> int:
     """Show a message's state, delivery history and content.
 
     Parameters

@@ -15,6 +15,7 @@ import trio
 from cyclopts import Parameter
 
 from plait import Client, Consumer, Queue, Received, SettingInvalid, Subscription, Topic, WrongKind
+from plait.cli.common.completers import TargetName
 from plait.cli.common.delivery_options import ConsumerFlags
 from plait.cli.common.filter_options import FilterFlags, ReadFlags
 from plait.cli.common.message_format import to_json_line
@@ -32,7 +33,7 @@ IDLE_CHECK_S = 0.25
 
 
 def consume(
-    target: str,
+    target: TargetName,
     /,
     *,
     follow: Annotated[bool, Parameter(negative="", name=["--follow", "-f"])] = False,

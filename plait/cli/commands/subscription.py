@@ -23,6 +23,7 @@ from plait.cli.commands.resource import (
     warn_missing_dead_letter_queue,
 )
 from plait.cli.commands.subscription_admin import pause, purge, resume
+from plait.cli.common.completers import SubscriptionName, TopicName
 from plait.cli.common.filter_options import FilterFlags
 from plait.cli.common.options import (
     DEFAULT_OPTIONS,
@@ -62,7 +63,7 @@ Kind = Literal["stream", "shared"]
 
 @app.command(name="list")
 @connected
-async def list_(client: Client, topic: str, /, *, options: Options = DEFAULT_OPTIONS) -> None:
+async def list_(client: Client, topic: TopicName, /, *, options: Options = DEFAULT_OPTIONS) -> None:
     """List a topic's subscriptions with their backlogs and offsets.
 
     Parameters
@@ -86,7 +87,9 @@ async def list_(client: Client, topic: str, /, *, options: Options = DEFAULT_OPT
 
 @app.command
 @connected
-async def describe(client: Client, topic: str, name: str, /, *, options: Options = DEFAULT_OPTIONS) -> None:
+async def describe(
+    client: Client, topic: TopicName, name: SubscriptionName, /, *, options: Options = DEFAULT_OPTIONS
+) -> None:
     """Show a subscription's backlog and offsets, and why it is stuck.
 
     Parameters
@@ -114,7 +117,7 @@ async def describe(client: Client, topic: str, name: str, /, *, options: Options
 
 @app.command
 def create(
-    topic: str,
+    topic: TopicName,
     name: str,
     /,
     *,
@@ -160,7 +163,7 @@ def create(
 
 
 @app.command(name="set")
-def set_(topic: str, name: str, /, *settings: str, options: Options = DEFAULT_OPTIONS) -> int:
+def set_(topic: TopicName, name: SubscriptionName, /, *settings: str, options: Options = DEFAULT_OPTIONS) -> int:
     """Change a shared subscription's settings, for example: max_deliveries=5 dead_letter=failed.
 
     Parameters
@@ -194,7 +197,13 @@ def set_(topic: str, name: str, /, *settings: str, options: Options = DEFAULT_OP
 @app.command
 @connected
 async def delete(
-    client: Client, topic: str, name: str, /, *, kind: Kind | None = None, options: Options = DEFAULT_OPTIONS
+    client: Client,
+    topic: TopicName,
+    name: SubscriptionName,
+    /,
+    *,
+    kind: Kind | None = None,
+    options: Options = DEFAULT_OPTIONS,
 ) -> None:
     """Delete a subscription and notify its consumers.
 
@@ -213,8 +222,8 @@ async def delete(
 
 @app.command
 def seek(
-    topic: str,
-    name: str,
+    topic: TopicName,
+    name: SubscriptionName,
     to: str,
     /,
     *,
@@ -267,8 +276,8 @@ def _row(found: dict[str, Any]) -> dict[str, Any]:
 
 @app.command
 def peek(
-    topic: str,
-    name: str,
+    topic: TopicName,
+    name: SubscriptionName,
     /,
     *,
     next_: Next = False,
@@ -290,8 +299,8 @@ def peek(
 
 @app.command
 def pending(
-    topic: str,
-    name: str,
+    topic: TopicName,
+    name: SubscriptionName,
     /,
     *,
     consumer: str | None = None,
@@ -324,7 +333,15 @@ def pending(
 
 
 @app.command
-def trace(topic: str, name: str, offset: int, /, *, partition: int = 0, options: Options = DEFAULT_OPTIONS) -> int:
+def trace(
+    topic: TopicName,
+    name: SubscriptionName,
+    offset: int,
+    /,
+    *,
+    partition: int = 0,
+    options: Options = DEFAULT_OPTIONS,
+) -> int:
     """Show a message's state and delivery history in a shared subscription.
 
     Parameters
@@ -343,8 +360,8 @@ def trace(topic: str, name: str, offset: int, /, *, partition: int = 0, options:
 
 @app.command
 def claim(
-    topic: str,
-    name: str,
+    topic: TopicName,
+    name: SubscriptionName,
     /,
     *,
     idle: Duration,
