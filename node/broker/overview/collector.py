@@ -133,14 +133,14 @@ class ClusterOverview(BrokerService):
         return {name for names in found.values() for name in names}
 
     async def unread(self, topic: str) -> dict[str, list[Stuck]]:
-        """Return "no_consumers" for each stream subscription of a topic that has it in a recent overview."""
+        """Return why the groups and stream subscriptions of a topic are not read, from a recent overview."""
         recent = await self.recent(PEER_TIMEOUT_MS)
         rows = [each for each in recent[0].destinations if each.name == topic] if recent else []
         return {
-            each.name: [reason for reason in each.stuck if reason.code == "no_consumers"]
+            each.name: [reason for reason in each.stuck if reason.code in ("no_consumers", "uncommitted")]
             for row in rows
             for each in row.subscriptions
-            if each.kind == "stream"
+            if each.kind in ("group", "stream")
         }
 
     def _lacks_quorum(self, group: int) -> bool:

@@ -36,7 +36,7 @@ class GroupReport(NamedTuple):
     offsets: dict[int, dict[int, int]]
     """Committed offsets by topic id and partition. A subscribed topic may have none."""
     committed_ms: int = 0
-    """The log time of the latest commit, for a group without members."""
+    """The log time of the latest commit, or 0."""
 
 
 class PartitionReport(NamedTuple):
@@ -132,16 +132,16 @@ class LeaderReports:
         async for name in in_slices(self._clock, names):
             stored = state.positions
             offsets = {topic_id: dict(stored.positions(name, topic_id)) for topic_id in stored.topic_ids(name)}
+            committed_ms = stored.committed_ms(name)
             if (assigned := state.groups.group(name)) is not None:
                 is_kafka = any(member.kafka for member in assigned.members.values())
                 offsets = {topic_id: {} for topic_id in assigned.partitions} | offsets
                 protocol = "kafka" if is_kafka else "native"
-                committed_ms = 0 if assigned.members else stored.committed_ms(name)
                 yield GroupReport(name, protocol, assigned.state, len(assigned.members), offsets, committed_ms)
             elif (classic := state.classic.group(name)) is not None and classic.members:
                 topics = filter(None, map(self._catalogue.topic, classic.topics))
                 offsets = {topic.topic_id: {} for topic in topics} | offsets
-                yield GroupReport(name, "kafka", classic.state, len(classic.members), offsets)
+                yield GroupReport(name, "kafka", classic.state, len(classic.members), offsets, committed_ms)
             elif offsets:
                 protocol = "kafka" if stored.is_kafka_group(name) else "native"
-                yield GroupReport(name, protocol, "Empty", 0, offsets, stored.committed_ms(name))
+                yield GroupReport(name, protocol, "Empty", 0, offsets, committed_ms)

@@ -8,7 +8,7 @@ from cluster.catalogue.topics import Topic
 from node.broker.overview.leader_reports import GroupReport, PartitionReport
 from node.broker.overview.results import Destination, GroupOffset, Subscription, Traffic, largest, total
 from node.broker.overview.stuck import DEAD_LETTERS, UNREAD, explain, is_paused, with_purpose
-from node.partition.delivery_report import POLLED_MS, DeliveryReport
+from node.partition.delivery_report import POLLED_MS, UNACKNOWLEDGED_MS, DeliveryReport
 from node.state.machine import QUEUE_SUBSCRIPTION
 
 Reports = Sequence[PartitionReport | None]
@@ -97,12 +97,14 @@ def _lag(partition: PartitionReport, offset: int, members: int) -> DeliveryRepor
 
 
 def _unattended(group: GroupReport, lags: Sequence[DeliveryReport | None], time_ms: int) -> list[str]:
-    """Return the codes for lag without members. Only its commits show a reader that joins no group."""
+    """Return the codes for lag that nobody works on. Only its commits show a reader that joins no group."""
     ages_ms = [each.oldest_age_ms or 0 for each in lags if each is not None and each.backlog]
-    if group.members or not ages_ms:
+    if not ages_ms:
         return []
-    is_unread = min(time_ms - group.committed_ms, max(ages_ms)) >= POLLED_MS
-    return ["no_consumers", UNREAD] if is_unread else ["no_members"]
+    idle_ms = min(time_ms - group.committed_ms, max(ages_ms))
+    if group.members:  # one that has never committed may keep its offsets elsewhere
+        return ["uncommitted"] if group.committed_ms and idle_ms >= UNACKNOWLEDGED_MS else []
+    return ["no_consumers", UNREAD] if idle_ms >= POLLED_MS else ["no_members"]
 
 
 def _subscription(

@@ -106,6 +106,12 @@ _REASONS = (
         "Check that the consumers that hold them are running and acknowledge them.",
     ),
     Stuck(
+        "uncommitted",
+        f"Uncommitted: records wait, but the group's members have committed no offset for "
+        f"{UNACKNOWLEDGED_MS // 60_000} min.",
+        "Check that the members process records and commit. `plait group describe` shows their partitions.",
+    ),
+    Stuck(
         "redelivering",
         f"Redelivering: the oldest message was delivered {REDELIVERIES} times or more, "
         f"and none was acknowledged for {_STALLED}.",

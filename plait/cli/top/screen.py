@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
 import trio
-from rich.cells import cell_len
+from rich.cells import cell_len, set_cell_size
 from rich.console import Console, Group
 from rich.live import Live
 from rich.text import Text
@@ -150,11 +150,19 @@ def _fit(texts: list[dict[str, str]], width: int) -> dict[str, int]:
 def _line(texts: dict[str, str], widths: dict[str, int], style: str) -> Text:
     parts = []
     for column, width in widths.items():
-        part = Text(texts[column])
+        part = Text(_shorten(texts[column], width) if column == "name" else texts[column])
         part.truncate(width, overflow="ellipsis")
         part.align("left" if column in LEFT_ALIGNED else "right", width)
         parts.append(part)
     return Text("  ", style).join(parts)
+
+
+def _shorten(name: str, width: int) -> str:
+    """Cut out the middle, because related names often differ only at the end."""
+    if cell_len(name) <= width:
+        return name
+    end = set_cell_size(name[::-1], (width - 1) // 2)[::-1]
+    return f"{set_cell_size(name, width // 2)}…{end}"
 
 
 def _has_keys() -> bool:

@@ -106,6 +106,8 @@ async def test_lag_without_a_reader(plait_broker, group):
             await reader.commit()
             await trio.sleep(5)
             assert await reasons() == ([], [] if group else ["no_members"])
+            await trio.sleep(300)
+            assert await reasons() == (["uncommitted" if group else "no_consumers"],) * 2
 
 
 async def test_dead_letter_queues_have_a_metric_and_no_part_in_the_age_of_the_rest(tmp_path, monkeypatch):

@@ -49,6 +49,7 @@ def test_screen_fits_the_terminal_and_keeps_numbers_whole(width, monkeypatch):
     lines = [each.plain for each in screen.lines()]
     assert len(lines) == 15
     assert max(map(cell_len, lines)) <= width
-    assert lines[-2].startswith("[b]\\x1b")
+    assert lines[-2].startswith("[b]\\")
+    assert len(set(lines[-6:-1])) == 5
     assert "1,234,567" in lines[-2]
     assert ("no consumers" in lines[-2]) == (width >= 40)
