@@ -26,7 +26,8 @@ PAGE_BYTES = 1 << 20
 SCAN_RECORDS_MAX = 50_000
 SCAN_BYTES_MAX = 32 << 20
 SCAN_READS_MAX = 2_000
-"""A page ends once it has taken this many records, decompressed bytes or reads."""
+SCAN_S = 3.0
+"""A page ends once it has taken this many records, decompressed bytes, reads or seconds."""
 CONCURRENT_READS_MAX = 16
 SEARCH_WIDTH = 125
 """Offsets in the first window of a search."""
@@ -142,6 +143,7 @@ async def _merge(source: Source, scans: Sequence[PartitionScan], query: Query) -
 
     found: list[Found] = []
     cost, size_bytes, concurrency = Cost(), 0, 1
+    deadline_s = source.now_s() + SCAN_S
     heap = sorted((rank(each), each) for each in scans if not each.is_done)
     while heap and len(found) < query.limit and size_bytes < PAGE_BYTES:
         _, first = heapq.heappop(heap)
@@ -149,7 +151,7 @@ async def _merge(source: Source, scans: Sequence[PartitionScan], query: Query) -
         if first.matches:
             found.append(first.matches.popleft()[0])
             size_bytes += size_of(found[-1].record)
-        elif first.is_throttled or _is_spent(cost):
+        elif first.is_throttled or _is_spent(cost) or (cost.reads and source.now_s() >= deadline_s):
             break
         else:
             while query.order != "offset" and len(taken) < concurrency and heap and _is_unread(heap[0][1]):

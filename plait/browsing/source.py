@@ -58,6 +58,9 @@ class Source(Protocol):
     async def offload(self, work: Callable[[], T]) -> T:
         """Run `work`, which decodes a chunk and can take seconds."""
 
+    def now_s(self) -> float:
+        """Read a monotonic clock."""
+
 
 def size_of(record: Record) -> int:
     return len(record.value or b"") + len(record.key or b"") + len(record.packed_headers)

@@ -39,3 +39,6 @@ class MessageSource(Struct, frozen=True):
 
     async def offload(self, work: Callable[[], T]) -> T:
         return await self.call.env.tasks.offload("browse", work)
+
+    def now_s(self) -> float:
+        return self.call.env.clock.monotonic_ns() / 1e9

@@ -6,6 +6,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TypeVar
 
+import trio
+
 from plait import Client, PeekedMessage, Topic
 from plait.browsing.source import OFFSET_MAX, Bounds, Chunk
 from plait.client.queues.browse import Browsable
@@ -39,3 +41,6 @@ class MessageSource:
 
     async def offload(self, work: Callable[[], T]) -> T:
         return work()
+
+    def now_s(self) -> float:
+        return trio.current_time()

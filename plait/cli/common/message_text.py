@@ -40,14 +40,17 @@ def describe_content(record: Record) -> list[str]:
 
 
 def describe_briefly(record: Record) -> list[str]:
-    """Return the whole body, then the key and fields. All lines but the first are indented."""
+    """Return the whole body, then the key and fields."""
     fields = decode_fields(record).shown
     key = [] if record.key is None else [Field("key", record.key)]
     details = _field_lines([*key, *fields.headers, *fields.properties], max_bytes=None)
-    body = [_summary(fields.headers) or "(null)"]
+    body = ["(no body)"]
     if record.value is not None and not fields.is_packed:
-        body = _lines(_formatted(record.value), max_bytes=None)
-    return [body[0], *_indented(body[1:]), *(f"  | {line}" for line in details)]
+        formatted = _formatted(record.value)
+        body = _lines(formatted, max_bytes=None)
+        if formatted is record.value:  # nothing else shows where a text ends and the next message begins
+            body[1:] = _indented(body[1:])
+    return [*body, *(f"  | {line}" for line in details)]
 
 
 def table_cells(record: Record) -> dict[str, str | None]:
@@ -90,7 +93,7 @@ def _lines(data: bytes, max_bytes: int | None = SHOWN_BYTES_MAX) -> list[str]:
     text = part.decode(errors="backslashreplace")
     is_binary = b"\0" in part or len(text.encode()) > len(part) + 9  # truncation may split one character
     lines = [text] if is_binary else text.replace("\r\n", "\n").removesuffix("\n").split("\n")
-    omitted = [f"[{len(data) - len(part):,} more bytes; --json prints all]"] if len(part) < len(data) else []
+    omitted = [f"[{len(data) - len(part):,} more bytes; peek --json prints all]"] if len(part) < len(data) else []
     return [escape(line if is_binary else line.expandtabs(4)) for line in lines] + omitted
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import sys
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
@@ -20,7 +21,7 @@ from plait.cli.common.message_format import to_json_fields
 from plait.cli.common.message_source import MessageSource
 from plait.cli.common.message_text import describe_content, optional_time, table_cells
 from plait.cli.common.options import Options, flags_given, parse_header, parse_past_time
-from plait.cli.common.output import Progress, print_json, print_line, print_table
+from plait.cli.common.output import Progress, format_cell, print_json, print_line, print_table
 from plait.cli.common.session import usage_error, with_client
 from plait.client.network.metadata import current_partition_count
 from plait.client.queues.browse import Browsable, State
@@ -30,9 +31,21 @@ DEFAULT_LIMIT = 20
 DEFAULT_SCAN_MESSAGES = 1_000_000
 PAGE_MESSAGES = 1_000
 POLL_S = 0.5
-COLUMNS = ("partition", "offset", "published", "state", "deliveries", "consumer", "until", "key", "headers")
+COLUMNS = (
+    "partition",
+    "offset",
+    "published",
+    "state",
+    "deliveries",
+    "consumer",
+    "until",
+    "key",
+    "headers",
+    "value",
+    "error",
+)
 OPTIONAL_COLUMNS = ("headers", "error")
-"""Shown only if a message has them."""
+"""Shown only if a message has them. On a terminal that holds for all columns."""
 
 FILTERS = Group("Filters", sort_key=50)
 StateFilter = Annotated[
@@ -157,9 +170,7 @@ def print_page(
         for each in messages:
             _print_whole(each)
     else:
-        rows = [_row(each) for each in messages]
-        columns = [each for each in (*COLUMNS, "value", "error") if each in rows[0]]
-        print_table(rows, [c for c in columns if c not in OPTIONAL_COLUMNS or any(row[c] for row in rows)])
+        _print_rows([_row(each) for each in messages])
     if scanned is not None:
         print_line(f"scanned {scanned:,} message{'' if scanned == 1 else 's'}")
     if cursor is not None:
@@ -194,9 +205,7 @@ async def _follow(source: MessageSource, query: Query, flags: PeekOptions, optio
             elif flags.full:
                 _print_whole(message)
             else:
-                cells = table_cells(message._record)
-                labelled = [f"{name}: {cells[name]}" for name in ("key", "headers", "error") if cells[name]]
-                print_line("  ".join([_place(message), cells["value"] or "-", *labelled]))
+                _print_briefly(_row(message))
         sys.stdout.flush()
         left -= len(page.messages)
         if not left:
@@ -217,13 +226,36 @@ def _messages(page: ScanPage) -> list[Received]:
     return [each.delivery or Received(each.record, each.partition) for each in page.messages]
 
 
-def _place(message: Received) -> str:
-    return f"{message.partition}:{message.offset}  {format_time(message.timestamp_ms)}"
-
-
 def _print_whole(message: Received) -> None:
     state = f"  {message.state}, deliveries: {message.deliveries}" if isinstance(message, PeekedMessage) else ""
-    print(_place(message) + state, *(f"  {line}" for line in describe_content(message._record)), "", sep="\n")
+    place = f"{message.partition}:{message.offset}  {format_time(message.timestamp_ms)}"
+    print(place + state, *(f"  {line}" for line in describe_content(message._record)), "", sep="\n")
+
+
+def _print_rows(rows: list[dict[str, Any]]) -> None:
+    """Print a table or, if the terminal is too narrow for it, a few lines per message."""
+    is_terminal = sys.stdout.isatty()
+    optional = COLUMNS if is_terminal else OPTIONAL_COLUMNS
+    columns = [
+        each
+        for each in COLUMNS
+        if each in rows[0] and (each not in optional or any(row[each] is not None for row in rows))
+    ]
+    width = sum(3 + max(len(each), *(len(format_cell(row[each])) for row in rows)) for each in columns)
+    if not is_terminal or width <= shutil.get_terminal_size().columns:
+        print_table(rows, columns)
+        return
+    for row in rows:
+        _print_briefly(row)
+
+
+def _print_briefly(row: dict[str, Any]) -> None:
+    state = [f"{name}: {row[name]}" for name in ("deliveries", "consumer", "until") if row.get(name)]
+    place = [f"{row['partition']}:{row['offset']}", row["published"], row.get("state"), *state]
+    print_line("  ".join(filter(None, place)))
+    for name in ("key", "headers", "value", "error"):
+        if row[name]:
+            print_line(f"  {name}: {row[name]}")
 
 
 def _row(message: Received) -> dict[str, Any]:

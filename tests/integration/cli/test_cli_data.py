@@ -33,7 +33,11 @@ def run_on_terminal(cli: CommandLine, *arguments: str) -> str:
     reading, writing = pty.openpty()
     command = [sys.executable, "-m", "plait", *arguments]
     subprocess.run(
-        command, stdout=writing, env=environment(PLAIT_SERVER=cli.server), timeout=COMMAND_S, check=True
+        command,
+        stdout=writing,
+        env=environment(PLAIT_SERVER=cli.server, COLUMNS="80"),
+        timeout=COMMAND_S,
+        check=True,
     )
     os.close(writing)
     output = b""
@@ -90,6 +94,13 @@ def test_consume_escapes_only_on_a_terminal(cli: CommandLine) -> None:
         client.topic("control").publish(TEXT.encode())
     assert cli.run("consume", "control") == TEXT + "\n"
     assert run_on_terminal(cli, "consume", "control") == ESCAPED.replace(r"\n", "\r\n  ") + "\r\n"
+
+
+def test_peek_lists_messages_that_are_too_wide_for_the_terminal(cli: CommandLine) -> None:
+    with connect(cli.server) as client:
+        client.queue("wide").publish("v" * 60, key="k" * 60, timestamp_ms=0)
+    lines = run_on_terminal(cli, "queue", "peek", "wide").splitlines()
+    assert lines == ["0:0  1970-01-01T00:00:00.000Z  ready", f"  key: {'k' * 60}", f"  value: {'v' * 60}"]
 
 
 def test_peek_shows_a_timestamp_that_is_no_date(cli: CommandLine) -> None:

@@ -24,7 +24,7 @@ export function Filters({ isTopic, query, onSearch }) {
   function search(event) {
     event.preventDefault();
     const { since, until, ...fields } = Object.fromEntries(new FormData(event.target));
-    const live = fields.order === "newest" && !until ? query.live : null;
+    const live = fields.order === "newest" && !(since || until || fields.offset) ? query.live : null;
     setQuery({ ...fields, since_ms: unixTime(since), until_ms: unixTime(until), live });
     onSearch();
   }
@@ -40,16 +40,24 @@ export function Filters({ isTopic, query, onSearch }) {
   `;
   const field = (name, title, more) =>
     html`<input name=${name} aria-label=${title} placeholder=${title} defaultValue=${query[name]} ...${more} />`;
-  const timeField = (name, title) => html`
+  // Entering a time chooses the order that starts there.
+  const timeField = (name, title, order) => html`
     <label class="inline">
-      ${title}<input type="datetime-local" step="1" name=${name} defaultValue=${localTime(query[`${name}_ms`])} />
+      ${title}
+      <input
+        type="datetime-local"
+        step="1"
+        name=${name}
+        defaultValue=${localTime(query[`${name}_ms`])}
+        onInput=${({ target }) => target.value && (target.form.elements.order.value = order)}
+      />
     </label>
   `;
   const states = [["", "Any state"], ...Object.keys(STATES).map((state) => [state, label(state)])];
   return html`
     <form class="message-filters" role="search" onSubmit=${search}>
       <div class="row">
-        ${field("text", "Text", { placeholder: "Text in the body, key or headers (case matters)" })}
+        ${field("text", "Text", { placeholder: "Text anywhere", title: "In the body, key or headers. Case matters." })}
         ${field("key", "Key", { size: 14 })}
         ${field("header", "Header", { size: 20, placeholder: "Header or name=value" })}
         ${!isTopic && choice("state", "State", states, query.state)}
@@ -57,9 +65,9 @@ export function Filters({ isTopic, query, onSearch }) {
         <button class="primary">Search</button>
       </div>
       <div class="row">
-        ${timeField("since", "From")} ${timeField("until", "Before")}
-        ${field("partition", "Partition", { size: 7, pattern: "[0-9]*" })}
-        ${field("offset", "Offset", { size: 9, pattern: "-?[0-9]*", title: "-10 is ten before the end" })}
+        ${timeField("since", "From", "oldest")} ${timeField("until", "Before", "newest")}
+        ${field("partition", "Partition", { size: 6, pattern: "[0-9]*" })}
+        ${field("offset", "Offset", { size: 6, pattern: "-?[0-9]*", title: "-10 is ten before the end" })}
         ${
           !isTopic &&
           html`

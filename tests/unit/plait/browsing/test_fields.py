@@ -33,10 +33,10 @@ def test_json_keeps_its_digits_and_deep_json_its_form():
     body = b'{"a":1.10,"a":123456789012345678901,"b":"[{"}'
     assert describe_briefly(record(body)) == [
         "{",
-        '    "a": 1.10,',
-        '    "a": 123456789012345678901,',
-        '    "b": "[{"',
-        "  }",
+        '  "a": 1.10,',
+        '  "a": 123456789012345678901,',
+        '  "b": "[{"',
+        "}",
     ]
     assert describe_briefly(record(b"[" * 99 + b"]" * 99)) == ["[" * 99 + "]" * 99]
 

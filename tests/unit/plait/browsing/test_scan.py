@@ -22,7 +22,8 @@ from plait.wire.errors import BadRequest, OffsetOutOfRange
 class Partitions:
     """Reads like a queue if `batch` is 0, and otherwise like a topic with batches of that many offsets."""
 
-    def __init__(self, records, batch=0):
+    def __init__(self, records, batch=0, read_s=0):
+        self.read_s = read_s
         self.records, self.batch, self.reads, self.start = records, batch, 0, 0
 
     def end(self, partition):
@@ -47,6 +48,9 @@ class Partitions:
 
     async def offload(self, work):
         return work()
+
+    def now_s(self):
+        return self.reads * self.read_s
 
 
 def record(offset, time_ms, value=b"x"):
@@ -98,6 +102,12 @@ def test_newest_first_crosses_a_billion_acknowledged_offsets_in_few_reads():
     page = page_of(source, Query(3, "newest"))
     assert [each.record.offset for each in page.messages] == [10**9, 29, 28]
     assert source.reads < 200
+
+
+def test_slow_source_gives_short_pages_that_still_advance():
+    source = Partitions([[record(offset, offset) for offset in range(20)]], read_s=60)
+    pages = pages_of(source, Query(1, search=Search(text=b"absent")))
+    assert [page.scanned for page in pages] == [7, 7, 6, 0]
 
 
 def test_tail_starts_at_the_end_and_includes_added_partitions():
