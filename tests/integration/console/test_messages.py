@@ -195,8 +195,10 @@ def test_console_searches_and_seeks(events, page, url):
 
 def test_console_follows_a_queue_whose_name_changes_direction(client, page, url):
     queue = client.queue("live\u202egnp\u200f")
+    client.queue("live\tlog")
     queue.publish("before")
     page.goto(f"{url}#/queues?q=live")
+    expect(link(page, r"live\tlog")).to_be_visible()
     link(page, r"live\u202egnp\u200f").click()
     expect(page).to_have_title(r"live\u202egnp\u200f · Plait")
     link(page, "Messages").click()

@@ -29,7 +29,7 @@ function errorLine(error) {
   return lines[0].startsWith("Traceback") ? lines.at(-1) : lines[0];
 }
 
-/** A column with `shows` is left out unless that is true for some row. */
+/** A column with `shows` is left out unless that is true for some row. An error takes the room of lesser columns. */
 const COLUMNS = [
   { title: "Partition:offset", cell: messageLink },
   { title: "Timestamp", cell: (row) => exactTime(row.timestamp_ms) },
@@ -37,7 +37,7 @@ const COLUMNS = [
   {
     title: "Headers",
     style: "shrink",
-    shows: (row) => hasBody(row) && row.fields.length,
+    shows: (row) => !row.error && hasBody(row) && row.fields.length,
     cell: (row) => hasBody(row) && html`<${FieldSummary} fields=${row.fields} />`,
   },
   {
@@ -52,7 +52,7 @@ const COLUMNS = [
     shows: (row) => row.error,
     cell: ({ error }) => error && html`<code class="message-error" title=${error}>${errorLine(error)}</code>`,
   },
-  { title: "Size", number: true, cell: (row) => size(row.value?.size_bytes) },
+  { title: "Size", number: true, shows: (row) => !row.error, cell: (row) => size(row.value?.size_bytes) },
   {
     title: "State",
     shows: (row) => row.state,
