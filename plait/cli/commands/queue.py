@@ -6,16 +6,31 @@ from typing import Literal
 
 from cyclopts import App
 
-from plait.cli.commands import browse, queue_admin, resource
+from plait.cli.commands import resource
 from plait.cli.commands.resource import add_commands
 from plait.cli.common.completers import QueueName
 from plait.cli.common.delivery_options import DispatchFlags, TimingFlags
 from plait.cli.common.options import DEFAULT_OPTIONS, NOT_GIVEN, Duration, Options, Pairs, Size
 
 app = App(name="queue", help="Manage queues and their messages.")
-app.command(queue_admin.purge)
-app.command(queue_admin.redrive)
-app.command(queue_admin.claim)
+# The commands that handle messages are imported on first use, so that the others start sooner.
+app.command(
+    "plait.cli.commands.queue_admin:purge",
+    name="purge",
+    help="Delete all messages of a queue except those delivered and awaiting acknowledgement.\n\n"
+    "The queue, its settings and messages published after the purge are kept.",
+)
+app.command(
+    "plait.cli.commands.queue_admin:redrive",
+    name="redrive",
+    help="Move dead letters back to their source queues and shared subscriptions.\n\n"
+    "The redrive runs in the broker and continues after Ctrl-C.",
+)
+app.command(
+    "plait.cli.commands.queue_admin:claim",
+    name="claim",
+    help="Requeue messages that stalled consumers have received but not acknowledged.",
+)
 
 
 @app.command
@@ -84,9 +99,19 @@ def create(
     return resource.create(options, "queue", name, settings, setting)
 
 
-app.command(browse.peek)
-app.command(browse.pending)
-app.command(browse.trace)
+app.command(
+    "plait.cli.commands.browse:peek",
+    name="peek",
+    help="Show, search or follow a queue's messages without consuming them.",
+)
+app.command(
+    "plait.cli.commands.browse:pending",
+    name="pending",
+    help="Show a queue's leased (unacknowledged) messages by consumer.",
+)
+app.command(
+    "plait.cli.commands.browse:trace", name="trace", help="Show a message's state, delivery history and content."
+)
 add_commands(
     app,
     "queue",

@@ -126,7 +126,12 @@ def _handle_exception_group(options: Options, group: BaseExceptionGroup[BaseExce
             raise cause
     for cause in causes:
         if isinstance(cause, PlaitError):
-            return report_error(options, exit_codes.for_error(cause.code), cause.code, cause.message + note)
+            return report_error(
+                options,
+                exit_codes.for_error(cause.code),
+                cause.code,
+                f"{cause.message.rstrip('.')}.{note}" if note else cause.message,
+            )
         if isinstance(cause, ContextError):
             return usage_error(str(cause))
         if isinstance(cause, UnicodeEncodeError):
