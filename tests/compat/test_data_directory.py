@@ -17,6 +17,11 @@ def test_state_outputs_and_metrics_match_the_release(tmp_path, release):
     with Broker(CURRENT.at(REOPENED_AT_S), unpack_data(tmp_path, release)) as broker:
         for namespace in NAMESPACES:
             state = outputs.stored_state(broker.address, namespace)
+            (dead,) = state["queue describe dead"]["output"]
+            assert [each["code"] for each in dead["stuck"]] == ["dead_letters"]
+            recorded[namespace]["queue describe dead"]["output"][0].pop(
+                "stuck", None
+            )  # it was wrongly no_consumers
             assert list(differences(recorded[namespace], state, namespace)) == []
         assert missing(recorded["keys"], outputs.output_keys(broker)) == []
         assert missing(recorded["metrics"], outputs.metrics(broker)) == []
