@@ -24,7 +24,8 @@ def test_state_outputs_and_metrics_match_the_release(tmp_path, release):
             )  # it was wrongly no_consumers
             assert list(differences(recorded[namespace], state, namespace)) == []
         assert missing(recorded["keys"], outputs.output_keys(broker)) == []
-        assert missing(recorded["metrics"], outputs.metrics(broker)) == []
+        # The cluster-wide metrics may have been sampled while `output_keys` had its consumers.
+        wait_until(lambda: not missing(recorded["metrics"], outputs.metrics(broker)), "the release's metrics")
         assert broker.logged_errors() == []
 
 
