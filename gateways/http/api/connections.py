@@ -15,12 +15,10 @@ SEARCHED = ("node", "protocol", "user", "address", "client_name")
 
 
 class CloseConnection(Params, frozen=True):
-    """Names a listed connection. A restarted node uses ids again, so `connected_ms` is needed too."""
-
     node: int
     protocol: str
     id: int
-    connected_ms: int
+    connected_ms: Annotated[int, Meta(description="As listed. A restarted node uses ids again.")]
     reason: Annotated[str, Meta(max_length=200, description="Sent to the client if its protocol allows.")] = ""
 
 

@@ -13,9 +13,12 @@ import { Group, Groups } from "./pages/groups.js";
 import { Login } from "./pages/login.js";
 import { Nodes } from "./pages/nodes.js";
 import { Overview } from "./pages/overview.js";
+import { Policies } from "./pages/policies.js";
 import { Queue, Queues } from "./pages/queues.js";
+import { Quotas } from "./pages/quotas.js";
 import { Subscription, Subscriptions } from "./pages/subscriptions.js";
 import { Topic, Topics } from "./pages/topics.js";
+import { User, Users } from "./pages/users.js";
 
 const SESSION_REFRESH_MS = 5000;
 
@@ -35,6 +38,10 @@ const PAGES = new Map([
   ["exchanges/*", Exchange],
   ["connections", Connections],
   ["nodes", Nodes],
+  ["policies", Policies],
+  ["users", Users],
+  ["users/*", User],
+  ["quotas", Quotas],
 ]);
 
 const NoSuchPage = () => html`
@@ -42,12 +49,12 @@ const NoSuchPage = () => html`
   <${Empty}>Choose a page from the menu.<//>
 `;
 
-function Page({ route }) {
+function Page({ route, session }) {
   const [error] = useErrorBoundary(console.error);
   if (error)
     return html`<${Notice} tone="bad" title="This page failed">${String(error)}. Reload it to try again.<//>`;
   const pattern = route.path.map((segment, index) => (index % 2 ? "*" : segment)).join("/");
-  return html`<${PAGES.get(pattern) ?? NoSuchPage} ...${route} />`;
+  return html`<${PAGES.get(pattern) ?? NoSuchPage} ...${route} session=${session} />`;
 }
 
 function App() {
@@ -69,14 +76,14 @@ function App() {
     <button class="skip" onClick=${() => document.querySelector("main").focus()}>Skip to content</button>
     <div class="shell">
       <${Sidebar} session=${session} route=${route} />
-      <main class="stack" tabindex="-1"><${Page} key=${key} route=${route} /></main>
+      <main class="stack" tabindex="-1"><${Page} key=${key} route=${route} session=${session} /></main>
     </div>
   `;
 }
 
 function focusSearchOnSlash(event) {
   const search = document.querySelector("input[type=search]");
-  if (event.key !== "/" || !search || event.target === search) return;
+  if (event.key !== "/" || !search || event.target.matches("input, textarea, dialog *")) return;
   event.preventDefault();
   search.focus();
 }

@@ -1,23 +1,25 @@
-// The header of a page with actions: their buttons, the open dialog and the last result.
+// The buttons of actions, the open dialog and the last result.
 import { Notice, PageHeader } from "../components/basics.js";
 import { html, useState } from "../lib/preact.js";
 
 /**
  * An action is { name, Form, right, destructive }. Its button is disabled if `target.rights` lacks `right`.
  * The form gets the API path and the object that it acts on, and reports its result to `onDone`.
+ * Returns `button(action, path, target)`, `column(actions, path, rights)` for the rows of a table, and `outlet`,
+ * which shows the dialog and the result.
  */
-export function ActionHeader({ title, parent, path, target, actions }) {
+export function useActions() {
   const [open, setOpen] = useState(null);
   const [result, setResult] = useState(null);
-  function button(action) {
-    const isDenied = target?.rights && !target.rights.includes(action.right);
+  function button(action, path, target, style = "") {
+    const isDenied = action.right && target?.rights && !target.rights.includes(action.right);
     function start() {
       setResult(null);
-      setOpen(action);
+      setOpen({ Form: action.Form, path, target }); // A refresh must not put another row behind the dialog.
     }
     return html`
       <button
-        class=${action.destructive ? "bad" : null}
+        class="${style} ${action.destructive ? "bad" : ""}"
         disabled=${isDenied}
         onClick=${start}
         title=${isDenied ? `Needs the ${action.right} permission` : null}
@@ -26,19 +28,23 @@ export function ActionHeader({ title, parent, path, target, actions }) {
       </button>
     `;
   }
-  return html`
-    <${PageHeader} title=${title} parent=${parent}>${target && actions.map(button)}<//>
+  const column = (actions, path, rights) => ({
+    title: "Actions",
+    number: true,
+    cell: (row) => actions.map((action) => button(action, path, { rights, ...row }, "link")),
+  });
+  const onDone = (text, tone = "good") => setResult({ text, tone });
+  const outlet = html`
     ${result && html`<${Notice} tone=${result.tone}>${result.text}<//>`}
-    ${
-      open &&
-      html`
-        <${open.Form}
-          path=${path}
-          target=${target}
-          onClose=${() => setOpen(null)}
-          onDone=${(text, tone = "good") => setResult({ text, tone })}
-        />
-      `
-    }
+    ${open && html`<${open.Form} ...${open} onClose=${() => setOpen(null)} onDone=${onDone} />`}
+  `;
+  return { button, column, outlet };
+}
+
+export function ActionHeader({ title, parent, path, target, actions }) {
+  const { button, outlet } = useActions();
+  return html`
+    <${PageHeader} title=${title} parent=${parent}>${target && actions.map((each) => button(each, path, target))}<//>
+    ${outlet}
   `;
 }

@@ -1,4 +1,4 @@
-// Pause and resume the deliveries of a queue.
+// Pause and resume the deliveries of a queue or shared subscription.
 import { FormDialog } from "../components/dialog.js";
 import { actAndAwaitFigures } from "../lib/api.js";
 import { html } from "../lib/preact.js";

@@ -1,26 +1,34 @@
-// Delete the messages of a queue, after the user has typed its name.
-import { Field } from "../components/basics.js";
-import { FormDialog } from "../components/dialog.js";
+// Delete the messages of a queue, or skip those of a shared subscription.
 import { actAndAwaitFigures } from "../lib/api.js";
 import { count, plural } from "../lib/format.js";
 import { html } from "../lib/preact.js";
+import { TypeToConfirm } from "./confirm.js";
+
+export const about = (number, noun) => (number == null ? `all ${noun}s` : `about ${plural(number, noun)}`);
+
+const QueueEffect = ({ target: { backlog, leased } }) => html`
+  <p>This deletes ${about(backlog == null ? null : backlog - leased, "waiting message")} and cannot be undone.</p>
+  <label class="inline">
+    <input type="checkbox" name="leased" />
+    Also delete messages in flight (${count(leased)})
+  </label>
+`;
+
+const SubscriptionEffect = ({ target }) => html`
+  <p>
+    This subscription skips ${about(target.backlog, "message")}, including those in flight. They stay in the topic
+    for other subscriptions.
+  </p>
+`;
 
 function Form({ path, target, onDone, onClose }) {
-  async function send({ name, leased }) {
-    if (name !== target.name) throw new Error(`Type "${target.name}" to confirm.`);
-    const { purged } = await actAndAwaitFigures([...path, "purge"], { leased: !!leased });
+  async function send({ leased }) {
+    const { purged } = await actAndAwaitFigures([...path, "purge"], { leased: leased && true });
     onDone(`Purged ${plural(purged, "message")}.`);
   }
-  const waiting =
-    target.backlog == null ? "all waiting messages" : `about ${plural(target.backlog - target.leased, "waiting message")}`;
   return html`
-    <${FormDialog} title="Purge ${target.name}?" verb="Purge" destructive action=${send} onClose=${onClose}>
-      <p>This deletes ${waiting} and cannot be undone.</p>
-      <${Field} name="Type the queue's name to confirm"><input name="name" required autocomplete="off" /><//>
-      <label class="inline">
-        <input type="checkbox" name="leased" />
-        Also delete messages in flight (${count(target.leased)})
-      </label>
+    <${TypeToConfirm} verb="Purge" name=${target.name} action=${send} onClose=${onClose}>
+      <${path[0] === "queues" ? QueueEffect : SubscriptionEffect} target=${target} />
     <//>
   `;
 }

@@ -25,20 +25,22 @@ export function Dialog({ title, wide, onClose, children }) {
 }
 
 /** A form that passes its fields to `action`. It closes on success, and shows the error otherwise. */
-export function FormDialog({ title, verb, destructive, action, onClose, children }) {
+export function FormDialog({ title, verb, wide, destructive, action, onClose, children }) {
   const { submit, busy, error } = useSubmit(async (fields) => {
     await action(fields);
     onClose();
   });
   return html`
-    <${Dialog} title=${title} onClose=${onClose}>
+    <${Dialog} title=${title} wide=${wide} onClose=${onClose}>
       <form class="stack" onSubmit=${submit}>
         ${children}
-        <${Failure} error=${error} />
-        <div class="row end">
-          <button type="button" onClick=${onClose}>Cancel</button>
-          <button class="primary ${destructive ? "bad" : ""}" disabled=${busy}>${verb}</button>
-        </div>
+        <footer class="stack">
+          <${Failure} error=${error} />
+          <div class="row end">
+            <button type="button" onClick=${onClose}>Cancel</button>
+            <button class="primary ${destructive ? "bad" : ""}" disabled=${busy}>${verb}</button>
+          </div>
+        </footer>
       </form>
     <//>
   `;

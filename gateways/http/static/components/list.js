@@ -1,4 +1,5 @@
 // A list that the server searches, sorts and pages, so its cost does not grow with the number of queues.
+import { useActions } from "../actions/actions.js";
 import { apiUrl } from "../lib/api.js";
 import { count } from "../lib/format.js";
 import { html, useEffect, useRef, useState } from "../lib/preact.js";
@@ -50,8 +51,9 @@ function Pager({ page: { offset, items, total } }) {
   `;
 }
 
-/** The page for the API's list `name`. */
-export function ListPage({ name, title, columns, empty, canBeStuck }) {
+/** The page for the API's list `name`. `rights` are the user's, for the actions that need one. */
+export function ListPage({ name, title, columns, empty, canBeStuck, actions = [], rowActions, rights }) {
+  const { button, column, outlet } = useActions();
   const { q = "", sort, offset, stuck } = currentRoute().query;
   const resource = useResource(apiUrl([name], { q, sort, offset, stuck, limit: PAGE_ROWS }));
   const rows = useRowRates(resource.data);
@@ -68,12 +70,14 @@ export function ListPage({ name, title, columns, empty, canBeStuck }) {
         `
       }
       <${Search} name=${name} value=${q} />
+      ${actions.map((action) => button(action, [name], { rights }, "primary"))}
     <//>
+    ${outlet}
     <${Loaded} resource=${resource}>
       ${(page) => html`
         <section class="card list">
           <${Table}
-            columns=${columns}
+            columns=${rowActions ? [...columns, column(rowActions, [name], rights)] : columns}
             rows=${rows}
             empty=${q || stuck || page.total ? `No ${name} match.` : empty}
             complete=${page.complete}

@@ -1,5 +1,5 @@
 // Navigation, the namespace and theme selectors, and the logged-in user.
-import { logOut } from "../lib/api.js";
+import { logOut, OPENAPI_URL } from "../lib/api.js";
 import { label } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 import { href } from "../lib/router.js";
@@ -15,6 +15,9 @@ const SECTIONS = {
   exchanges: "Exchanges",
   connections: "Connections",
   nodes: "Nodes",
+  policies: "Policies",
+  users: "Users",
+  quotas: "Quotas",
 };
 
 export const Brand = () => html`
@@ -43,13 +46,14 @@ function Namespaces({ names, current, section }) {
 
 export function Sidebar({ session, route: { path, query } }) {
   const section = path[2] ?? path[0] ?? "overview";
+  const sections = Object.entries(SECTIONS).filter(([name]) => name !== "users" || session.administrator);
   const link = ([name, title]) => html`
     <a href=${href([name])} aria-current=${name === section ? "page" : null}>${title}</a>
   `;
   return html`
     <aside class="sidebar">
       <${Brand} />
-      <nav aria-label="Main">${Object.entries(SECTIONS).map(link)}</nav>
+      <nav aria-label="Main">${sections.map(link)}</nav>
       <footer>
         <${Namespaces} names=${session.namespaces} current=${query.namespace ?? ""} section=${section} />
         <${Field} name="Theme">
@@ -69,6 +73,7 @@ export function Sidebar({ session, route: { path, query } }) {
           `
         }
         <div>Plait ${session.version}, node ${session.node}</div>
+        <a href=${OPENAPI_URL}>OpenAPI description</a>
       </footer>
     </aside>
   `;

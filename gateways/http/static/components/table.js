@@ -1,5 +1,6 @@
 // A table. A column is { title, cell(row), number, sort, style }. `sort` names the field that the server sorts by.
-// `style` is "wrap" for text that must be shown whole, or "shrink" for text that gives way to other columns.
+// `style` is "wrap" for text that must be shown whole, "whole" if it must not wrap either, or
+// "shrink" for text that gives way to other columns.
 import { count } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 import { Empty, Notice } from "./basics.js";

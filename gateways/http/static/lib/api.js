@@ -47,15 +47,18 @@ export async function request(method, url, body) {
   return result;
 }
 
+const urlOf = (path) => (Array.isArray(path) ? apiUrl(path) : path);
+
+/** Change something. `path` is a list of segments or a URL. */
 export async function act(path, body = {}, method = "POST") {
-  const result = await request(method, apiUrl(path), body);
+  const result = await request(method, urlOf(path), body);
   dispatchEvent(new Event(DATA_CHANGED));
   return result;
 }
 
 /** Like `act`, but return only when the broker has sampled its figures again, so that they agree with the result. */
-export async function actAndAwaitFigures(path, body = {}) {
-  const result = await request("POST", apiUrl(path), body);
+export async function actAndAwaitFigures(path, body = {}, method = "POST") {
+  const result = await request(method, urlOf(path), body);
   const sampledAt = () => request("GET", apiUrl(["overview"])).then(({ time_ms }) => time_ms, () => NaN);
   const deadline = Date.now() + SAMPLE_WAIT_MS;
   const before = await sampledAt();
@@ -71,6 +74,7 @@ function setToken(token) {
   dispatchEvent(new Event(SESSION_CHANGED));
 }
 
+export const OPENAPI_URL = "/api/v1/openapi.json";
 export const SESSION_URL = "/api/v1/session";
 
 export async function logIn(user, password) {

@@ -1,9 +1,9 @@
-// Rates and chart history. The API reports cumulative counts, and the browser keeps the samples.
+// Rates and chart points. The API reports cumulative counts.
+import { apiUrl } from "./api.js";
 import { useRef } from "./preact.js";
+import { useResource } from "./requests.js";
 
-const HISTORY_MS = 10 * 60_000;
-const SERIES_MAX = 50;
-const history = new Map();
+const HISTORY_MS = 30 * 60_000;
 
 /** Messages per second between two samples. Unknown if either lacks the count. */
 function rates(before, after) {
@@ -14,20 +14,17 @@ function rates(before, after) {
   return { publish_rate: rate("published"), consume_rate: rate("consumed") };
 }
 
-/** Add a sample to the series `key`, and return its points. The array is new only if a point was added. */
-export function record(key, sample) {
-  let points = history.get(key) ?? [];
-  const last = points.at(-1);
-  if (!last || sample.time_ms > last.time_ms) {
+/** The points of a page's charts: the node's history, and then each `sample` that the page has loaded. */
+export function usePoints(path, sample, query) {
+  const history = useResource(apiUrl([...path, "history"], query), { everyMs: 0, refreshOn: null }).data?.points ?? [];
+  const live = useRef([]);
+  const isRecent = (point) => point.time_ms > sample.time_ms - HISTORY_MS;
+  if (!(sample.time_ms <= live.current.at(-1)?.time_ms)) {
     const isFigure = ([, value]) => value === null || typeof value === "number";
-    const figures = Object.fromEntries(Object.entries(sample).filter(isFigure));
-    points = points.filter((point) => point.time_ms > sample.time_ms - HISTORY_MS);
-    points.push({ ...figures, ...rates(last, sample) });
+    live.current = [...live.current.filter(isRecent), Object.fromEntries(Object.entries(sample).filter(isFigure))];
   }
-  history.delete(key); // A Map keeps insertion order, so the least recently used series comes first.
-  history.set(key, points);
-  if (history.size > SERIES_MAX) history.delete(history.keys().next().value);
-  return points;
+  const points = [...history.filter((point) => isRecent(point) && point.time_ms < live.current[0].time_ms), ...live.current];
+  return points.map((point, index) => ({ ...point, ...rates(points[index - 1], point) }));
 }
 
 /** The rows of a page of a list, with their rates since the previous refresh. */

@@ -1,8 +1,10 @@
 // The client connections of all protocols on all nodes.
 import { Link } from "../components/basics.js";
 import { CLIENT_COLUMNS } from "../components/clients.js";
+import { SchemaDialog } from "../components/form.js";
 import { ListPage } from "../components/list.js";
 import { numberColumn } from "../components/table.js";
+import { act } from "../lib/api.js";
 import { size, text, time } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 
@@ -30,6 +32,25 @@ const COLUMNS = [
   numberColumn("Received", "bytes_received", size),
 ];
 
+function Close({ path, target: { node, protocol, id, connected_ms, address }, onDone, onClose }) {
+  const send = (body) => act([...path, "close"], body).then(() => onDone(`Closed the connection from ${address}.`));
+  return html`
+    <${SchemaDialog}
+      title="Close the connection from ${address}?"
+      verb="Close connection"
+      destructive
+      type="CloseConnection"
+      fixed=${{ node, protocol, id, connected_ms }}
+      action=${send}
+      onClose=${onClose}
+    >
+      <p>Messages that its consumers hold are requeued. Most clients reconnect by themselves.</p>
+    <//>
+  `;
+}
+
+const ROW_ACTIONS = [{ name: "Close", Form: Close, destructive: true }];
+
 export const Connections = () => html`
-  <${ListPage} name="connections" title="Connections" columns=${COLUMNS} empty="No clients are connected." />
+  <${ListPage} name="connections" title="Connections" columns=${COLUMNS} rowActions=${ROW_ACTIONS} empty="No clients are connected." />
 `;

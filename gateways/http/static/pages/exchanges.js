@@ -1,30 +1,24 @@
 // The list of exchanges, and one exchange with its bindings.
 import { ActionHeader } from "../actions/actions.js";
+import { creation } from "../actions/configure.js";
+import { deletion } from "../actions/confirm.js";
 import { publish } from "../actions/publish.js";
 import { Badge, Card, Empty, Link, Stats } from "../components/basics.js";
+import { argumentsColumn, Bindings } from "../components/bindings.js";
 import { Loaded } from "../components/failure.js";
 import { ListPage } from "../components/list.js";
 import { Settings } from "../components/settings.js";
-import { Table } from "../components/table.js";
 import { apiUrl } from "../lib/api.js";
-import { count, label, text } from "../lib/format.js";
+import { count, label, plural } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 import { useResource } from "../lib/requests.js";
 
-const BINDING_ROWS_MAX = 500;
 const FLAGS = ["durable", "auto_delete", "internal"];
 
 const flags = (exchange) =>
   FLAGS.filter((flag) => exchange[flag]).map(
     (flag) => html`<${Badge}>${label(flag)}<//>`,
   );
-const argumentsColumn = {
-  title: "Arguments",
-  cell: (row) =>
-    Object.keys(row.arguments ?? {}).length
-      ? html`<code>${JSON.stringify(row.arguments)}</code>`
-      : text(null),
-};
 
 const COLUMNS = [
   {
@@ -40,18 +34,19 @@ const COLUMNS = [
   argumentsColumn,
 ];
 
-const BINDING_COLUMNS = [
-  { title: "Destination", cell: (row) => html`<${Link} to=${[`${row.to}s`, row.destination]} />` },
-  { title: "Kind", cell: (row) => (row.to === "queue" ? "Queue or topic" : "Exchange") },
-  { title: "Routing key", cell: (row) => html`<code>${text(row.routing_key)}</code>` },
-  argumentsColumn,
-];
+const create = creation("exchange", "CreateExchange");
+const remove = deletion(
+  "configure",
+  ({ bindings }) =>
+    `This deletes the exchange and ${bindings ? plural(bindings.length, "binding") : "its bindings"}, and publishing to it fails. Queues keep their messages.`,
+);
 
 export const Exchanges = () => html`
   <${ListPage}
     name="exchanges"
     title="Exchanges"
     columns=${COLUMNS}
+    actions=${[create]}
     empty="No exchanges here. Each namespace has its own: choose one in the menu."
   />
 `;
@@ -65,23 +60,11 @@ function Details({ exchange }) {
   ];
   return html`
     <${Stats} items=${stats} />
-    <${Card} title="Bindings">
-      ${
-        bindings
-          ? html`
-              <${Table}
-                columns=${BINDING_COLUMNS}
-                rows=${bindings.slice(0, BINDING_ROWS_MAX)}
-                empty="This exchange has no bindings."
-              />
-            `
-          : html`<${Empty}>Listing the bindings needs the read permission.<//>`
-      }
-      ${
-        bindings?.length > BINDING_ROWS_MAX &&
-        html`<footer>${BINDING_ROWS_MAX} of ${count(bindings.length)}</footer>`
-      }
-    <//>
+    ${
+      bindings
+        ? html`<${Bindings} bindings=${bindings} fixed=${{ source: exchange.name }} rights=${exchange.rights} right="read" />`
+        : html`<${Card} title="Bindings"><${Empty}>Listing the bindings needs the read permission.<//><//>`
+    }
     ${
       Object.keys(exchange.arguments ?? {}).length > 0 &&
       html`<${Settings} title="Arguments" values=${exchange.arguments} />`
@@ -98,7 +81,7 @@ export function Exchange({ path }) {
       parent=${parent}
       path=${path}
       target=${resource.data}
-      actions=${resource.data?.internal ? [] : [publish]}
+      actions=${[!resource.data?.internal && publish, !path[1].startsWith("amq.") && remove].filter(Boolean)}
     />
     <${Loaded} resource=${resource}>
       ${(exchange) => html`<${Details} exchange=${exchange} />`}

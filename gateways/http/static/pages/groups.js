@@ -1,5 +1,8 @@
 // The list of native and Kafka consumer groups, and one group.
-import { Card, Link, PageHeader, Stats } from "../components/basics.js";
+import { ActionHeader } from "../actions/actions.js";
+import { deletion } from "../actions/confirm.js";
+import { resetOffsets } from "../actions/reset.js";
+import { Card, Link, Stats } from "../components/basics.js";
 import { Chart } from "../components/chart.js";
 import { nameColumn, topicColumn } from "../components/columns.js";
 import { Failure, Loaded } from "../components/failure.js";
@@ -7,10 +10,10 @@ import { ListPage } from "../components/list.js";
 import { Status, StuckReasons } from "../components/status.js";
 import { numberColumn, Table } from "../components/table.js";
 import { apiUrl } from "../lib/api.js";
-import { count, protocol, text, time } from "../lib/format.js";
+import { count, plural, protocol, text, time } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 import { useResource } from "../lib/requests.js";
-import { record } from "../lib/series.js";
+import { usePoints } from "../lib/series.js";
 
 const COLUMNS = [
   nameColumn("groups"),
@@ -40,6 +43,11 @@ const OFFSET_COLUMNS = [
   numberColumn("Lag", "lag"),
 ];
 
+const ACTIONS = [
+  resetOffsets,
+  deletion(null, ({ offsets }) => `This deletes the group's offsets in ${plural(offsets.length, "partition")}. Its members must have left.`),
+];
+
 export const Groups = () => html`
   <${ListPage}
     name="groups"
@@ -50,7 +58,8 @@ export const Groups = () => html`
   />
 `;
 
-function Details({ group, points }) {
+function Details({ path, group }) {
+  const points = usePoints(path, group);
   const stats = [
     ["Lag", count(group.lag)],
     ["Members", count(group.members)],
@@ -79,12 +88,15 @@ function Details({ group, points }) {
 export function Group({ path }) {
   const resource = useResource(apiUrl(path));
   return html`
-    <${PageHeader}
+    <${ActionHeader}
+      path=${path}
+      target=${resource.data}
+      actions=${ACTIONS}
       title=${path[1]}
       parent=${html`<${Link} to=${["groups"]}>Consumer groups<//>`}
     />
     <${Loaded} resource=${resource}>
-      ${(group) => html`<${Details} group=${group} points=${record(resource.url, group)} />`}
+      ${(group) => html`<${Details} path=${path} group=${group} />`}
     <//>
   `;
 }

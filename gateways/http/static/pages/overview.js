@@ -8,7 +8,7 @@ import { apiUrl } from "../lib/api.js";
 import { count, rate, size } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 import { useResource } from "../lib/requests.js";
-import { record, useRowRates } from "../lib/series.js";
+import { usePoints, useRowRates } from "../lib/series.js";
 
 const TOP_ROWS = 5;
 
@@ -48,7 +48,8 @@ function Largest({ name, title, columns, total }) {
   `;
 }
 
-function Totals({ totals, points }) {
+function Totals({ totals }) {
+  const points = usePoints(["overview"], totals);
   const stats = [
     ["Published", rate(points.at(-1).publish_rate)],
     ["Consumed", rate(points.at(-1).consume_rate)],
@@ -80,7 +81,7 @@ export function Overview() {
   return html`
     <${PageHeader} title="Overview" />
     <${Loaded} resource=${resource}>
-      ${(totals) => html`<${Totals} totals=${totals} points=${record(resource.url, totals)} />`}
+      ${(totals) => html`<${Totals} totals=${totals} />`}
     <//>
   `;
 }

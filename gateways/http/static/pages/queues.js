@@ -1,10 +1,13 @@
 // The list of queues, and one queue.
 import { ActionHeader } from "../actions/actions.js";
+import { creation, editing } from "../actions/configure.js";
+import { deletion } from "../actions/confirm.js";
 import { pauseOrResume } from "../actions/pause.js";
 import { publish } from "../actions/publish.js";
-import { purge } from "../actions/purge.js";
+import { about, purge } from "../actions/purge.js";
 import { redrive, RedriveProgress } from "../actions/redrive.js";
 import { Link, Stats, Tabs } from "../components/basics.js";
+import { BindingsTo } from "../components/bindings.js";
 import { Chart, RateChart } from "../components/chart.js";
 import { QUEUE_COLUMNS } from "../components/columns.js";
 import { Failure, Loaded } from "../components/failure.js";
@@ -13,11 +16,11 @@ import { Partitions } from "../components/partitions.js";
 import { Discarded, Settings } from "../components/settings.js";
 import { StuckReasons } from "../components/status.js";
 import { apiUrl } from "../lib/api.js";
-import { count, duration, size } from "../lib/format.js";
+import { count, duration, plural, size } from "../lib/format.js";
 import { html, useEffect } from "../lib/preact.js";
 import { useResource } from "../lib/requests.js";
 import { href } from "../lib/router.js";
-import { record } from "../lib/series.js";
+import { usePoints } from "../lib/series.js";
 import { MessageBrowser } from "../messages/browser.js";
 import { Consumers } from "../messages/consumers.js";
 import { Leases } from "../messages/leases.js";
@@ -27,8 +30,16 @@ const TABS = {
   messages: "Messages",
   leases: "In flight",
   consumers: "Consumers",
+  bindings: "Bindings",
   settings: "Settings",
 };
+const create = creation("queue", "CreateQueue");
+const edit = editing("ChangeQueue");
+const remove = deletion(
+  "configure",
+  ({ backlog, consumers }) =>
+    `This deletes the queue with ${about(backlog, "message")} and its bindings${consumers ? `, and ends ${plural(consumers, "consumer")}` : ""}.`,
+);
 
 export const Queues = () => html`
   <${ListPage}
@@ -36,11 +47,13 @@ export const Queues = () => html`
     title="Queues"
     columns=${QUEUE_COLUMNS}
     canBeStuck
-    empty=${html`No queues yet. Create one with <code>plait queue create NAME</code>.`}
+    actions=${[create]}
+    empty="No queues yet."
   />
 `;
 
-function Details({ path, queue, points, tab }) {
+function Details({ path, queue, tab }) {
+  const points = usePoints(path, queue);
   const stats = [
     ["Backlog", count(queue.backlog)],
     ["In flight", count(queue.leased)],
@@ -69,7 +82,8 @@ function Details({ path, queue, points, tab }) {
     ${tab === "messages" && html`<${MessageBrowser} source=${path} />`}
     ${tab === "leases" && html`<${Leases} source=${path} />`}
     ${tab === "consumers" && html`<${Consumers} source=${path} />`}
-    ${tab === "settings" && html`<${Settings} values=${queue.settings} />`}
+    ${tab === "bindings" && html`<${BindingsTo} path=${path} target=${queue} />`}
+    ${tab === "settings" && html`<${Settings} values=${queue.settings} sources=${queue.setting_sources} />`}
   `;
 }
 
@@ -86,7 +100,7 @@ export function Queue({ path, query: { tab = "activity" } }) {
   const resource = useResource(apiUrl(path));
   // The settings are current, while `paused` can be a second old. They are missing without a quorum.
   const isPaused = (resource.data?.settings ?? resource.data)?.paused;
-  const actions = [publish, pauseOrResume(isPaused), redrive, purge];
+  const actions = [publish, pauseOrResume(isPaused), redrive, edit, purge, remove];
   return html`
     <${ActionHeader}
       title=${path[1]}
@@ -98,7 +112,7 @@ export function Queue({ path, query: { tab = "activity" } }) {
     ${resource.error?.code === "not_found" && html`<${RedirectIfTopic} name=${path[1]} />`}
     <${Loaded} resource=${resource}>
       ${(queue) => html`
-        <${Details} path=${path} queue=${queue} points=${record(resource.url, queue)} tab=${tab} />
+        <${Details} path=${path} queue=${queue} tab=${tab} />
       `}
     <//>
   `;

@@ -1,5 +1,10 @@
 // The list of subscriptions of all kinds, and one subscription.
-import { Link, PageHeader, Stats, Tabs } from "../components/basics.js";
+import { ActionHeader } from "../actions/actions.js";
+import { editing } from "../actions/configure.js";
+import { deletion } from "../actions/confirm.js";
+import { pauseOrResume } from "../actions/pause.js";
+import { about, purge } from "../actions/purge.js";
+import { Link, Stats, Tabs } from "../components/basics.js";
 import { Chart } from "../components/chart.js";
 import { SUBSCRIPTION_COLUMNS, SUBSCRIPTION_KINDS } from "../components/columns.js";
 import { Failure, Loaded } from "../components/failure.js";
@@ -10,7 +15,7 @@ import { apiUrl } from "../lib/api.js";
 import { count, duration, rate } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 import { useResource } from "../lib/requests.js";
-import { record } from "../lib/series.js";
+import { usePoints } from "../lib/series.js";
 import { MessageBrowser } from "../messages/browser.js";
 import { Consumers } from "../messages/consumers.js";
 import { Leases } from "../messages/leases.js";
@@ -23,6 +28,18 @@ const SHARED_TABS = {
   settings: "Settings",
 };
 
+const edit = editing("ChangeSubscription", ({ detail }) => detail?.settings);
+const remove = deletion(
+  "configure",
+  ({ backlog }) => `This deletes the subscription's position, with its lag of ${about(backlog, "message")}. The topic keeps its messages.`,
+  ({ kind }) => ({ kind }),
+);
+
+function actionsOf({ kind, detail } = {}) {
+  if (kind === "shared") return [pauseOrResume(detail?.settings?.paused), edit, purge, remove];
+  return kind === "stream" ? [remove] : [];
+}
+
 export const Subscriptions = () => html`
   <${ListPage}
     name="subscriptions"
@@ -33,8 +50,9 @@ export const Subscriptions = () => html`
   />
 `;
 
-function Details({ path, subscription, points, tab }) {
+function Details({ path, subscription, tab }) {
   const { kind, detail } = subscription;
+  const points = usePoints(path, subscription, { kind });
   const stats = [
     ["Lag", count(subscription.backlog)],
     ["In flight", count(subscription.leased)],
@@ -58,7 +76,7 @@ function Details({ path, subscription, points, tab }) {
         <${Discarded} counts=${detail?.discarded} />
         ${
           kind === "stream" &&
-          html`<p><${Link} to=${["groups", subscription.name]}>Members, offsets and lag by partition<//></p>`
+          html`<p><${Link} to=${["groups", subscription.name]}>Members, lag by partition, and resetting offsets<//></p>`
         }
       `
     }
@@ -73,10 +91,10 @@ export function Subscription({ path, query: { kind, tab = "activity" } }) {
   const resource = useResource(apiUrl(path, { kind }));
   const parent = html`<${Link} to=${["topics"]}>Topics<//> / <${Link} to=${path.slice(0, 2)} />`;
   return html`
-    <${PageHeader} title=${path[3]} parent=${parent} />
+    <${ActionHeader} title=${path[3]} parent=${parent} path=${path} target=${resource.data} actions=${actionsOf(resource.data)} />
     <${Loaded} resource=${resource}>
       ${(found) => html`
-        <${Details} path=${path} subscription=${found} points=${record(resource.url, found)} tab=${tab} />
+        <${Details} path=${path} subscription=${found} tab=${tab} />
       `}
     <//>
   `;

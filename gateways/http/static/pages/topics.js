@@ -1,7 +1,11 @@
 // The list of topics, and one topic.
 import { ActionHeader } from "../actions/actions.js";
+import { creation, editing } from "../actions/configure.js";
+import { deletion } from "../actions/confirm.js";
 import { publish } from "../actions/publish.js";
+import { about } from "../actions/purge.js";
 import { Card, Link, Stats, Tabs } from "../components/basics.js";
+import { BindingsTo } from "../components/bindings.js";
 import { Chart, RateChart } from "../components/chart.js";
 import {
   consumeRateColumn,
@@ -18,13 +22,24 @@ import { Settings } from "../components/settings.js";
 import { StuckReasons } from "../components/status.js";
 import { numberColumn, Table } from "../components/table.js";
 import { apiUrl } from "../lib/api.js";
-import { count, size } from "../lib/format.js";
+import { count, plural, size } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 import { useResource } from "../lib/requests.js";
-import { record, useRowRates } from "../lib/series.js";
+import { usePoints, useRowRates } from "../lib/series.js";
 import { MessageBrowser } from "../messages/browser.js";
 
-const TABS = { activity: "Activity", messages: "Messages", settings: "Settings" };
+const TABS = { activity: "Activity", messages: "Messages", bindings: "Bindings", settings: "Settings" };
+const create = creation("topic", "CreateTopic");
+const ACTIONS = [
+  publish,
+  creation("subscription", "CreateSubscription", { right: "read", list: ["subscriptions"] }),
+  editing("ChangeTopic"),
+  deletion(
+    "configure",
+    ({ records, subscriptions }) =>
+      `This deletes the topic with ${about(records, "message")}, ${plural(subscriptions.length, "subscription")} and its bindings.`,
+  ),
+];
 const COLUMNS = [
   nameColumn("topics"),
   statusColumn,
@@ -47,7 +62,8 @@ export const Topics = () => html`
     title="Topics"
     columns=${COLUMNS}
     canBeStuck
-    empty=${html`No topics yet. Create one with <code>plait topic create NAME</code>.`}
+    actions=${[create]}
+    empty="No topics yet."
   />
 `;
 
@@ -69,7 +85,8 @@ function Subscriptions({ topic }) {
   `;
 }
 
-function Details({ path, topic, points, tab }) {
+function Details({ path, topic, tab }) {
+  const points = usePoints(path, topic);
   const stats = [
     ["Messages", count(topic.records)],
     ["Largest lag", count(topic.backlog)],
@@ -94,7 +111,8 @@ function Details({ path, topic, points, tab }) {
       `
     }
     ${tab === "messages" && html`<${MessageBrowser} source=${path} isTopic />`}
-    ${tab === "settings" && html`<${Settings} values=${topic.settings} />`}
+    ${tab === "bindings" && html`<${BindingsTo} path=${path} target=${topic} />`}
+    ${tab === "settings" && html`<${Settings} values=${topic.settings} sources=${topic.setting_sources} />`}
   `;
 }
 
@@ -106,11 +124,11 @@ export function Topic({ path, query: { tab = "activity" } }) {
       parent=${html`<${Link} to=${["topics"]}>Topics<//>`}
       path=${path}
       target=${resource.data}
-      actions=${[publish]}
+      actions=${ACTIONS}
     />
     <${Loaded} resource=${resource}>
       ${(topic) => html`
-        <${Details} path=${path} topic=${topic} points=${record(resource.url, topic)} tab=${tab} />
+        <${Details} path=${path} topic=${topic} tab=${tab} />
       `}
     <//>
   `;

@@ -1,0 +1,49 @@
+// Create an object, and change the settings of a queue, topic or subscription.
+import { Link } from "../components/basics.js";
+import { SchemaDialog } from "../components/form.js";
+import { actAndAwaitFigures } from "../lib/api.js";
+import { html } from "../lib/preact.js";
+
+function report(onDone, text, { warnings = [] }) {
+  if (warnings.length) onDone(html`${text} Note: ${warnings.join("; ")}.`, "warning");
+  else onDone(text);
+}
+
+/** `type` names the request's schema. `list` is appended to the page's path if that is not the list itself. */
+export function creation(noun, type, { right, list = [] } = {}) {
+  const name = `Create ${noun}`;
+  function Form({ path, onDone, onClose }) {
+    async function send(body) {
+      const result = await actAndAwaitFigures([...path, ...list], body);
+      report(onDone, html`The ${noun} <${Link} to=${[...path, ...list, body.name]} /> is ready.`, result);
+    }
+    return html`<${SchemaDialog} title=${name} verb="Create" type=${type} action=${send} onClose=${onClose} />`;
+  }
+  return { name, Form, right };
+}
+
+/** `settingsOf(target)` is null without a quorum. */
+export function editing(type, settingsOf = (target) => target.settings) {
+  function Form({ path, target, onDone, onClose }) {
+    const send = async (body) => report(onDone, "Saved the settings.", await actAndAwaitFigures(path, body, "PATCH"));
+    const settings = settingsOf(target);
+    const fromPolicies = Object.keys(target.setting_sources ?? {});
+    return html`
+      <${SchemaDialog}
+        title="Edit ${target.name}"
+        verb="Save"
+        type=${type}
+        values=${{ settings }}
+        onlyChanges
+        action=${send}
+        onClose=${onClose}
+      >
+        <p class="muted">
+          ${settings ? "An empty field has the default." : "The current settings are unknown without a quorum."}
+          ${fromPolicies.length > 0 && ` Policies determine ${fromPolicies.join(", ")}.`}
+        </p>
+      <//>
+    `;
+  }
+  return { name: "Edit", Form, right: "configure" };
+}

@@ -1,0 +1,36 @@
+// The confirmation of an action that loses messages or cannot be undone.
+import { Field } from "../components/basics.js";
+import { FormDialog } from "../components/dialog.js";
+import { actAndAwaitFigures, apiUrl } from "../lib/api.js";
+import { html } from "../lib/preact.js";
+import { href } from "../lib/router.js";
+
+/** Runs `action` once the user has typed `name`, exactly or as the console shows it. */
+export function TypeToConfirm({ verb, name, action, onClose, children }) {
+  function confirm(fields) {
+    if (![name].includes(fields.name)) throw new Error(`Type "${name}" to confirm.`);
+    return action(fields);
+  }
+  return html`
+    <${FormDialog} title="${verb} ${name}?" verb=${verb} destructive action=${confirm} onClose=${onClose}>
+      ${children}
+      <${Field} name="Type the name to confirm"><input name="name" required autocomplete="off" /><//>
+    <//>
+  `;
+}
+
+/** The action that deletes a page's object and returns to its list. `loses(target)` says what is lost. */
+export function deletion(right, loses, query = () => ({})) {
+  function Form({ path, target, onClose }) {
+    async function send() {
+      await actAndAwaitFigures(apiUrl(path, query(target)), undefined, "DELETE");
+      location.assign(href([path.at(-2)]));
+    }
+    return html`
+      <${TypeToConfirm} verb="Delete" name=${target.name} action=${send} onClose=${onClose}>
+        <p>${loses(target)} It cannot be undone.</p>
+      <//>
+    `;
+  }
+  return { name: "Delete", Form, right, destructive: true };
+}

@@ -1,0 +1,99 @@
+// Reset the offsets of a consumer group. The first submission previews them, and the second commits them.
+import { Field, Notice } from "../components/basics.js";
+import { Dialog } from "../components/dialog.js";
+import { Failure } from "../components/failure.js";
+import { numberColumn, Table } from "../components/table.js";
+import { actAndAwaitFigures, apiUrl, request } from "../lib/api.js";
+import { count, label, plural } from "../lib/format.js";
+import { html, useState } from "../lib/preact.js";
+import { useSubmit } from "../lib/requests.js";
+
+const VALUES = {
+  earliest: null,
+  latest: null,
+  time: { name: "Local time", type: "datetime-local", step: 1 },
+  offset: { name: "Offset", type: "number", min: 0 },
+  shift: { name: "Shift", type: "number", placeholder: "-10 goes back" },
+};
+const COLUMNS = [
+  { title: "Topic", style: "wrap", cell: (row) => row.topic },
+  numberColumn("Partition", "partition"),
+  numberColumn("Committed", "committed", (offset) => (offset == null ? "none" : count(offset))),
+  numberColumn("New offset", "offset"),
+  numberColumn("New lag", "lag"),
+];
+
+function requestBody({ to, value, topic, partitions }) {
+  if (!/^[\d\s,]*$/.test(partitions)) throw new Error("List the partitions as numbers, such as 0, 2.");
+  const number = to === "time" ? new Date(value).getTime() : Number(value);
+  return { to, topic, value: value && number, partitions: partitions.match(/\d+/g)?.map(Number) };
+}
+
+function Preview({ rows }) {
+  const moved = (sign) =>
+    rows.reduce((sum, { committed, offset }) => sum + Math.max(0, sign * (offset - (committed ?? offset))), 0);
+  return html`
+    <div class="card list"><${Table} columns=${COLUMNS} rows=${rows} empty="This group has no offsets." /></div>
+    <p>The group will skip ${plural(moved(1), "message")} and read ${count(moved(-1))} again.</p>
+  `;
+}
+
+function Form({ path, target, onDone, onClose }) {
+  const [to, setTo] = useState("earliest");
+  const [preview, setPreview] = useState(null);
+  const [edits] = useState({ count: 0 });
+  const { submit, busy, error } = useSubmit(async (fields) => {
+    const endpoint = [...path, "reset-offsets"];
+    if (preview) {
+      const { offsets } = await actAndAwaitFigures(endpoint, requestBody(fields));
+      onDone(`Reset the offsets of ${plural(offsets.length, "partition")}.`);
+      return onClose();
+    }
+    const before = edits.count;
+    const { offsets } = await request("POST", apiUrl(endpoint), { ...requestBody(fields), dry_run: true });
+    if (edits.count === before) setPreview(offsets);
+  });
+  function onInput({ target: input }) {
+    edits.count++;
+    setPreview(null);
+    if (input.name === "to") setTo(input.value);
+  }
+  const value = VALUES[to];
+  return html`
+    <${Dialog} title="Reset the offsets of ${target.name}" wide onClose=${onClose}>
+      <form class="stack" onSubmit=${submit} onInput=${onInput}>
+        ${
+          target.members > 0 &&
+          html`
+            <${Notice} tone="warning">
+              This group has ${plural(target.members, "member")}. You can preview a reset, but must stop them first.
+            <//>
+          `
+        }
+        <div class="form">
+          <${Field} name="Topic">
+            <select name="topic">
+              <option value="">All</option>
+              ${target.topics.map((name) => html`<option value=${name}>${name}</option>`)}
+            </select>
+          <//>
+          <${Field} name="Partitions"><input name="partitions" placeholder="All" /><//>
+          <${Field} name="Reset to">
+            <select name="to">${Object.keys(VALUES).map((each) => html`<option value=${each}>${label(each)}</option>`)}</select>
+          <//>
+          ${value && html`<${Field} key=${to} name=${value.name}><input ...${value} name="value" required /><//>`}
+        </div>
+        ${preview && html`<${Preview} rows=${preview} />`}
+        <footer class="stack">
+          <${Failure} error=${error} />
+          <div class="row end">
+            <button type="button" onClick=${onClose}>Cancel</button>
+            <button class="primary ${preview ? "bad" : ""}" disabled=${busy}>${preview ? "Reset" : "Preview"}</button>
+          </div>
+        </footer>
+      </form>
+    <//>
+  `;
+}
+
+export const resetOffsets = { name: "Reset offsets", Form };

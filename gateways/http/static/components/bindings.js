@@ -1,0 +1,75 @@
+// The bindings from an exchange, or to a queue or topic, with the actions that add and remove them.
+import { useActions } from "../actions/actions.js";
+import { act, apiUrl } from "../lib/api.js";
+import { count, text } from "../lib/format.js";
+import { html } from "../lib/preact.js";
+import { useResource } from "../lib/requests.js";
+import { Card, Link } from "./basics.js";
+import { FormDialog } from "./dialog.js";
+import { Loaded } from "./failure.js";
+import { SchemaDialog } from "./form.js";
+import { Table } from "./table.js";
+
+const ROWS_MAX = 500;
+
+export const argumentsColumn = {
+  title: "Arguments",
+  cell: (row) =>
+    Object.keys(row.arguments ?? {}).length ? html`<code>${JSON.stringify(row.arguments)}</code>` : text(null),
+};
+const SOURCE = [{ title: "Exchange", cell: (row) => html`<${Link} to=${["exchanges", row.source]} />` }];
+const DESTINATION = [
+  { title: "Destination", cell: (row) => html`<${Link} to=${[`${row.to}s`, row.destination]} />` },
+  { title: "Kind", cell: (row) => (row.to === "queue" ? "Queue or topic" : "Exchange") },
+];
+const ROUTING = [{ title: "Routing key", cell: (row) => html`<code>${text(row.routing_key)}</code>` }, argumentsColumn];
+
+function Bind({ target: { fixed }, onClose }) {
+  const send = (body) => act(["bindings"], body);
+  const title = fixed.source ? `Bind from ${fixed.source}` : `Bind to ${fixed.destination}`;
+  return html`
+    <${SchemaDialog} title=${title} verb="Bind" type="Binding" fixed=${fixed} action=${send} onClose=${onClose} />
+  `;
+}
+
+function Unbind({ target: { rights, ...binding }, onClose }) {
+  async function send() {
+    await act(["bindings", "delete"], binding);
+  }
+  return html`
+    <${FormDialog} title="Remove this binding?" verb="Unbind" destructive action=${send} onClose=${onClose}>
+      <p>
+        It stops routing from ${binding.source} to ${binding.destination}
+        ${binding.routing_key && html` with the key <code>${binding.routing_key}</code>`}. Messages that match no
+        other binding are dropped.
+      </p>
+    <//>
+  `;
+}
+
+/** `fixed` has the binding's fields that name the page's object, on which changes need `right`. */
+export function Bindings({ bindings, fixed, rights, right }) {
+  const { button, column, outlet } = useActions();
+  const add = button({ name: "Add binding", Form: Bind, right }, [], { fixed, rights }, "push");
+  const remove = column([{ name: "Unbind", Form: Unbind, right, destructive: true }], [], rights);
+  return html`
+    ${outlet}
+    <${Card} title="Bindings" tools=${add}>
+      <${Table}
+        columns=${[...(fixed.source ? DESTINATION : SOURCE), ...ROUTING, remove]}
+        rows=${bindings.slice(0, ROWS_MAX)}
+        empty=${fixed.source ? "This exchange has no bindings." : "No bindings from exchanges that you may read in this namespace."}
+      />
+      ${bindings.length > ROWS_MAX && html`<footer>${ROWS_MAX} of ${count(bindings.length)}</footer>`}
+    <//>
+  `;
+}
+
+export function BindingsTo({ path, target: { name, rights } }) {
+  const fixed = { destination: name, to: "queue" };
+  return html`
+    <${Loaded} resource=${useResource(apiUrl([...path, "bindings"]))}>
+      ${({ bindings }) => html`<${Bindings} bindings=${bindings} fixed=${fixed} rights=${rights} right="write" />`}
+    <//>
+  `;
+}

@@ -1,0 +1,66 @@
+// The policies and operator policies of a namespace.
+import { Badge } from "../components/basics.js";
+import { FormDialog } from "../components/dialog.js";
+import { SchemaDialog } from "../components/form.js";
+import { ListPage } from "../components/list.js";
+import { numberColumn } from "../components/table.js";
+import { act, apiUrl } from "../lib/api.js";
+import { label } from "../lib/format.js";
+import { html } from "../lib/preact.js";
+
+const COLUMNS = [
+  { title: "Name", sort: "name", cell: (row) => html`${row.name} ${row.operator && html`<${Badge}>Operator<//>`}` },
+  { title: "Pattern", sort: "pattern", cell: (row) => html`<code>${row.pattern}</code>` },
+  { title: "Applies to", sort: "apply_to", cell: (row) => label(row.apply_to) },
+  {
+    title: "Definition",
+    style: "wrap",
+    cell: (row) => Object.entries(row.definition).map(([key, value]) => html`<div><code>${key}: ${value}</code></div>`),
+  },
+  numberColumn("Priority", "priority", String),
+];
+
+function Save({ path, target, onDone, onClose }) {
+  const { name, operator } = target;
+  const send = (body) => act(path, body).then(() => onDone(`Saved the policy ${body.name}.`));
+  return html`
+    <${SchemaDialog}
+      title=${name ? `Edit ${name}` : "Create policy"}
+      verb="Save"
+      type="SetPolicy"
+      values=${target}
+      fixed=${name && { name, operator }}
+      action=${send}
+      onClose=${onClose}
+    >
+      <p class="muted">
+        ${!name && "This replaces a policy of the same name. "}It applies at once, so a lower limit or TTL can
+        discard stored messages.
+      </p>
+    <//>
+  `;
+}
+
+function Delete({ path, target: { name, operator, definition }, onDone, onClose }) {
+  const send = () =>
+    act(apiUrl([...path, name], { operator }), undefined, "DELETE").then(() => onDone(`Deleted the policy ${name}.`));
+  return html`
+    <${FormDialog} title="Delete ${name}?" verb="Delete" destructive action=${send} onClose=${onClose}>
+      <p>What it matches loses ${Object.keys(definition).join(", ")}, unless another policy sets that.</p>
+    <//>
+  `;
+}
+
+export const Policies = () => html`
+  <${ListPage}
+    name="policies"
+    title="Policies"
+    columns=${COLUMNS}
+    actions=${[{ name: "Create policy", Form: Save }]}
+    rowActions=${[
+      { name: "Edit", Form: Save },
+      { name: "Delete", Form: Delete, destructive: true },
+    ]}
+    empty="No policies here. A policy sets limits on all queues whose names match a pattern."
+  />
+`;

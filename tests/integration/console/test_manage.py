@@ -1,0 +1,195 @@
+"""Creating, changing and deleting in the console."""
+
+import pytest
+import redis
+from playwright.sync_api import expect
+
+import plait.blocking
+from tests.integration.console.pages import button, link, notice, row, stat, visit
+from tests.integration.http.client import Api
+from tests.integration.secured import running
+
+PASSWORD = "correct horse battery"
+HOSTILE = "<b>a/../b\u202e"
+
+
+@pytest.fixture(scope="module")
+def broker(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("manage")
+    (folder / "password").write_text(PASSWORD)
+    (folder / "password").chmod(0o600)
+    with running(folder, "--admin-password-file", folder / "password", "--redis", "127.0.0.1:0") as started:
+        yield started
+
+
+@pytest.fixture(scope="module")
+def client(broker):
+    with plait.blocking.connect(broker.address(), user="admin", password=PASSWORD) as client:
+        yield client
+
+
+@pytest.fixture
+def api(broker):
+    return Api(broker.address("http")).as_user("admin", PASSWORD)
+
+
+def log_in(page, broker, path, user="admin"):
+    page.goto(f"http://{broker.address('http')}/#/{path}")
+    page.get_by_label("User").fill(user)
+    page.get_by_label("Password").fill(PASSWORD)
+    button(page, "Log in").click()
+
+
+def fill(page, fields):
+    """Fill in the open dialog, by the fields' names in the request."""
+    dialog = page.get_by_role("dialog")
+    dialog.wait_for()
+    for name, value in fields.items():
+        field = dialog.locator(f'[name="{name}"]')
+        if not field.is_visible():
+            dialog.locator("summary").click()
+        if isinstance(value, bool):
+            field.set_checked(value)
+        elif field.evaluate("field => field.tagName") == "SELECT":
+            field.select_option(value)
+        else:
+            field.fill(value)
+    return dialog
+
+
+def submit(page, action, fields=None, scope=None):
+    button(scope or page, action).click()
+    dialog = fill(page, fields or {})
+    dialog.locator("button.primary").click()
+    dialog.wait_for(state="detached")
+
+
+@pytest.mark.verify
+def test_queue_with_a_hostile_name_is_created_changed_bound_and_deleted(page, broker, api):
+    log_in(page, broker, "queues")
+    button(page, "Create queue").click()
+    dialog = fill(page, {"name": HOSTILE, "settings.lease_ms": "soon"})
+    button(dialog, "Create").click()
+    expect(notice(page, "lease_ms must be a value such as 30s")).to_be_visible()
+    fill(page, {"settings.lease_ms": "1.5m", "settings.max_backlog_bytes": "2MiB", "settings.overflow": "block"})
+    button(dialog, "Create").click()
+    notice(page, "is ready").get_by_role("link").click()
+    submit(page, "Edit", {"settings.lease_ms": "", "settings.partitions": "2", "settings.paused": True})
+    expect(button(page, "Resume")).to_be_visible()
+    [path] = page.url.split("#/")[1:]
+    expected = {"lease_ms": 30_000, "max_backlog_bytes": 2 << 20, "overflow": "block", "partitions": 2}
+    assert api.get(path)["settings"].items() >= expected.items()
+
+    link(page, "Bindings").click()
+    submit(page, "Add binding", {"source": "amq.headers", "arguments": '{"kind": "<i>"}'})
+    expect(row(page, "amq.headers")).to_contain_text('{"kind":"<i>"}')
+    submit(page, "Unbind")
+    expect(row(page, "amq.headers")).to_have_count(0)
+    api.post(f"{path}/messages", value="x")
+    expect(stat(page, "Backlog")).to_have_text("1")
+    button(page, "Delete").click()
+    expect(dialog).to_contain_text("about 1 message and its bindings")
+    button(fill(page, {"name": HOSTILE}), "Delete").click()
+    page.get_by_role("heading", name="Queues", level=1).wait_for()
+    assert api.request("GET", path).status == 404
+
+
+@pytest.mark.verify
+def test_topic_and_subscription(page, broker, client):
+    log_in(page, broker, "topics")
+    submit(page, "Create topic", {"name": "sales", "settings.retention_ms": "none"})
+    link(row(page, "sales"), "sales").click()
+    submit(page, "Create subscription", {"name": "billing", "settings.start": "0"})
+    topic = client.topic("sales", create=False)
+    assert topic.describe().settings["retention_ms"] is None
+    topic.publish(b"x")
+    link(row(page, "billing"), "billing").click()
+    stat(page, "Kind").wait_for()
+    submit(page, "Pause")
+    expect(notice(page, "Paused:")).to_be_visible()
+    submit(page, "Edit", {"settings.max_deliveries": "4"})
+    assert topic.subscriptions()[0]["settings"] == {"start": 0, "max_deliveries": 4, "paused": True}
+    submit(page, "Purge", {"name": "billing"})
+    expect(notice(page, "Purged 1 message.")).to_be_visible()
+    submit(page, "Delete", {"name": "billing"})
+    assert topic.subscriptions() == []
+
+
+@pytest.mark.verify
+def test_offsets_are_previewed_and_then_reset(page, broker, client, api):
+    topic = client.topic("ledger")
+    for _ in range(5):
+        topic.publish(b"x")
+    api.post("groups/audit/reset-offsets", topic="ledger", to="latest")
+    log_in(page, broker, "groups/audit")
+    button(page, "Reset offsets").click()
+    dialog = fill(page, {"to": "time", "value": "2001-01-01T00:00"})
+    button(dialog, "Preview").click()
+    expect(dialog).to_contain_text("skip 0 messages and read 5 again")
+    button(fill(page, {"to": "shift", "value": "-2"}), "Preview").click()
+    expect(dialog).to_contain_text("read 2 again")
+    assert topic.subscriptions()[0]["lag_records"] == 0
+    button(dialog, "Reset").click()
+    expect(stat(page, "Lag")).to_have_text("2")
+
+
+@pytest.mark.verify
+def test_exchange_policy_and_connection(page, broker, api):
+    log_in(page, broker, "exchanges")
+    submit(page, "Create exchange", {"name": "..", "type": "fanout", "durable": False})
+    link(row(page, ".."), "..").click()
+    expect(stat(page, "Durable")).to_have_text("No")
+    submit(page, "Delete", {"name": ".."})
+    assert api.request("GET", "exchanges/=..").status == 404
+
+    visit(page, "Policies")
+    definition = {"definition.message-ttl": "1h", "definition.max-length": str(2**62 + 1)}
+    submit(page, "Create policy", {"name": "..", "pattern": "^tmp/", "operator": True} | definition)
+    submit(page, "Edit", {"priority": "3", "definition.message-ttl": ""})
+    [policy] = api.get("policies")["items"]
+    assert (policy["priority"], policy["definition"]) == (3, {"max-length": str(2**62 + 1)})
+    submit(page, "Delete")
+    assert api.get("policies")["items"] == []
+
+    host, port = broker.address("redis").split(":")
+    with redis.Redis(host, int(port), username="admin", password=PASSWORD) as connection:
+        connection.ping()
+        visit(page, "Connections")
+        submit(page, "Close", scope=row(page, "Redis"))
+        expect(row(page, "Redis")).to_have_count(0)
+
+
+def test_new_user_may_do_only_what_was_granted(page, broker, api):
+    api.post("queues", name="fixed")
+    log_in(page, broker, "users")
+    submit(page, "Create user", {"name": "ann", "password": PASSWORD})
+    link(row(page, "ann"), "ann").click()
+    submit(page, "Set permissions", {"namespace": "shop", "configure": "own*\nmine"})
+    submit(page, "Set permissions", {"read": "fixed"})
+    submit(page, "Edit", {"write": "own*"}, row(page, "shop"))
+    [grant] = [each for each in api.get("users/ann")["permissions"] if each["namespace"]]
+    assert (grant["configure"], grant["write"]) == (["own*", "mine"], ["own*"])
+    visit(page, "Quotas")
+    submit(page, "Set quotas", {"name": "ann", "limits.queues": "0"})
+    button(page, "Log out").click()
+
+    log_in(page, broker, "quotas", "ann")
+    expect(row(page, "ann")).to_contain_text("0 of 0")
+    expect(button(page, "Edit")).to_be_disabled()
+    expect(link(page, "Users")).to_have_count(0)
+    visit(page, "Queues", "fixed")
+    expect(button(page, "Delete")).to_be_disabled()
+    page.get_by_label("Namespace").select_option("shop")
+    button(page, "Create queue").click()
+    button(fill(page, {"name": "own1"}), "Create").click()
+    expect(notice(page, "quota")).to_be_visible()
+
+
+@pytest.mark.verify
+def test_chart_opens_with_history(page, broker, client, api):
+    client.queue("busy").publish(b"x")
+    first = api.get_when("queues/busy/history", lambda found: found["points"])
+    sample = api.get_when("queues/busy", lambda found: found["time_ms"] > first["points"][0]["time_ms"])
+    page.route("**/api/v1/queues/busy", lambda route: route.fulfill(json=sample))  # one sample alone has no rate
+    log_in(page, broker, "queues/busy")
+    expect(page.locator(".legend").first).to_contain_text("/s")
