@@ -54,7 +54,7 @@ def _setting(default: Any, check: Check, since: int = LEVEL_5) -> Any:
 class SubscriptionSettings:
     start: Start = _setting("beginning", _start)  # noqa: RUF009 - returns a field()
     """The start position in existing partitions. Partitions added later are read from the beginning."""
-    start_ms: int | None = _setting(None, IntegerCheck(0, QUANTITY_MAX, "milliseconds", optional=True))
+    start_ms: int | None = _setting(None, IntegerCheck(0, QUANTITY_MAX, "Unix milliseconds", optional=True))
     """Start at the first record at or after this Unix time. Overrides `start`."""
     durable: bool = _setting(True, _boolean)
     """If false, the subscription is deleted when its last consumer leaves."""

@@ -52,6 +52,8 @@ class Sought(Book):
 
     begins: Callable[[int], int] = lambda partition: 0
     """By partition, where it was set to at last: by whom is not known."""
+    has_pauses: bool = False
+    """Whether clients also pause and resume it in this run."""
 
     def handed(self, place: Place, deliveries: int, consumer: str) -> None:
         """See Book."""
@@ -153,7 +155,7 @@ class PausingPublisher(Program):
 
 
 class Seeker(Program):
-    """Sets the shared subscription to other places."""
+    """Sets the shared subscription to other places, and in some runs pauses and resumes it."""
 
     name = "seeker"
     publishes = True
@@ -168,6 +170,8 @@ class Seeker(Program):
             try:
                 await topic.seek_subscription(AUDIT, offset, partition=partition, kind="shared")
                 self.world.events.reached("shared subscription sought")
+                if self.world.sought is not None and self.world.sought.has_pauses:
+                    await topic.change_subscription(AUDIT, paused=self.random.random() < 0.5)
             except PlaitError as error:
                 self.reached(error)
 
@@ -229,6 +233,8 @@ async def _comes_again(
         if any(book.begins(partition) != offset for partition, offset in places.items()):
             return False
         tell(f"{len(missing)} do not come again")
+        if book.has_pauses:  # on every turn, because a disconnected client's pause can arrive late
+            await topic.change_subscription(AUDIT, paused=False)
         await trio.sleep(AGAIN_S)
     return True
 

@@ -46,10 +46,10 @@ class SetPermissions(Params, frozen=True):
     create: Annotated[tuple[str, ...], Meta(description="Create, but not change or delete.")] = ()
 
 
-class SetQuotas(Params, frozen=True):
+class SetQuotas(Params, frozen=True, kw_only=True):
     kind: Annotated[str, Meta(extra_json_schema={"enum": [*KINDS]})]
     name: Annotated[str, Meta(description="Empty: the default for all users, or the default namespace.")] = ""
-    limits: QuotaLimits = {}  # noqa: RUF012 - msgspec copies it
+    limits: QuotaLimits
 
 
 async def users(call: Call) -> Json:

@@ -49,6 +49,7 @@ class Call(Struct, frozen=True):
     parameters: dict[str, str]
     """The query parameters, without `namespace`."""
     history: History
+    endpoint: Endpoint
 
     @property
     def client(self) -> str:
@@ -56,12 +57,14 @@ class Call(Struct, frozen=True):
         return f"http/{self.http.peer_host}"
 
     def query(self, shape: type[T]) -> T:
+        assert shape is self.endpoint.request, "the route must declare the query for the OpenAPI description"
         try:
             return msgspec.convert(self.parameters, shape, strict=False)
         except msgspec.ValidationError as error:
             raise BadRequest(f"invalid query parameter: {explain(error, shape)}") from None
 
     def body(self, shape: type[T]) -> T:
+        assert shape is self.endpoint.request, "the route must declare the body for the OpenAPI description"
         return decode_body(self.http, shape)
 
     async def find(self, kind: str, name: str) -> TopicView:

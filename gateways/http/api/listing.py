@@ -7,7 +7,7 @@ from typing import Annotated, Any
 
 from msgspec import Meta
 
-from gateways.http.api.call import Call, Json, Params
+from gateways.http.api.call import INTEGER_MAX, Call, Json, Params
 from node.broker.results import Stuck
 from plait.wire.errors import BadRequest
 
@@ -17,7 +17,7 @@ PAGE_ITEMS_MAX = 1_000
 class ListQuery(Params, frozen=True):
     q: str = ""
     sort: str = ""
-    offset: Annotated[int, Meta(ge=0)] = 0
+    offset: Annotated[int, Meta(ge=0, le=INTEGER_MAX)] = 0
     limit: Annotated[int, Meta(ge=1, le=PAGE_ITEMS_MAX)] = 100
     stuck: bool = False
 

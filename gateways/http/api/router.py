@@ -97,7 +97,7 @@ class Api:
         self._history.note_request()
         namespace = parameters.pop("namespace", "")
         with closing(BrokerSession(self._broker, principal, namespace, qualified_names=True)) as session:
-            call = Call(self._env, session, request, parameters, self._history)
+            call = Call(self._env, session, request, parameters, self._history, endpoint)
             try:
                 return to_json(await endpoint.handler(call, *arguments))
             except PlaitError as error:

@@ -51,8 +51,7 @@ const NoSuchPage = () => html`
 
 function Page({ route, session }) {
   const [error] = useErrorBoundary(console.error);
-  if (error)
-    return html`<${Notice} tone="bad" title="This page failed">${String(error)}. Reload it to try again.<//>`;
+  if (error) return html`<${Notice} tone="bad" title="This page failed">${String(error)}. Reload it to try again.<//>`;
   const pattern = route.path.map((segment, index) => (index % 2 ? "*" : segment)).join("/");
   return html`<${PAGES.get(pattern) ?? NoSuchPage} ...${route} session=${session} />`;
 }
@@ -68,8 +67,7 @@ function App() {
         <${Loaded} resource=${resource} />
       </div>
     `;
-  if (session.login_required && !session.user)
-    return html`<${Login} />`;
+  if (session.login_required && !session.user) return html`<${Login} />`;
   // The key discards a page's state, such as an open dialog, when the address names another object.
   const key = address(route.path, { namespace: route.query.namespace });
   return html`
@@ -90,7 +88,4 @@ function focusSearchOnSlash(event) {
 
 setTheme(currentTheme());
 addEventListener("keydown", focusSearchOnSlash);
-render(
-  html`<${App} />`,
-  document.getElementById("app"),
-);
+render(html`<${App} />`, document.getElementById("app"));

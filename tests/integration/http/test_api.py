@@ -91,7 +91,7 @@ def test_queue_is_published_to_browsed_paused_and_purged(api, client):
 
     api.post("queues/jobs/pause")
     assert api.get("queues/jobs")["paused"]
-    api.get_when("queues?stuck=true&q=jobs", lambda page: "paused" in str([q["stuck"] for q in page["items"]]))
+    api.get_when("queues?q=jobs", lambda page: "paused" in str([q["stuck"] for q in page["items"]]))
     api.post("queues/jobs/resume")
     assert not api.get("queues/jobs")["settings"]["paused"]
     assert api.post("queues/jobs/purge") == {"purged": 2}
@@ -225,11 +225,20 @@ async def test_survivor_explains_a_lost_quorum(tmp_path):
         for partition in range(3):
             api.post("queues/orders/messages", value=str(partition), partition=partition)
         assert read_all(Api(brokers.http[2]), "queues/orders/messages") == ["0", "1", "2"]
+        async with plait.connect(brokers.native[3]) as client:
+            await client.list()
+            [found] = [each for each in api.get("connections")["items"] if each["node"] == 3]
+            api.post(
+                "connections/close", **{key: found[key] for key in ("node", "protocol", "id", "connected_ms")}
+            )
+            api.get_when("connections", lambda page: found["address"] not in str(page["items"]))
         brokers.kill(2)
         brokers.kill(3)
         queue = api.get_when("queues/orders", lambda found: "no_quorum" in str(found["stuck"]))
         assert queue["rights"]
         assert "amq.topic" in [each["name"] for each in api.get("exchanges")["items"]]
+        assert api.get("queues/orders/bindings")["bindings"] == api.get("policies")["items"] == []
+        assert api.request("GET", "queues/orders/history").status == 200
         assert api.get("exchanges/amq.topic")["bindings"] == []
         api.get_when("overview", lambda found: found["missing_nodes"] == [2, 3])
         assert [each["heard"] for each in api.get("nodes")["nodes"]] == [True, False, False]

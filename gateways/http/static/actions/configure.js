@@ -39,7 +39,7 @@ export function editing(type, settingsOf = (target) => target.settings) {
         onClose=${onClose}
       >
         <p class="muted">
-          ${settings ? "An empty field has the default." : "The current settings are unknown without a quorum."}
+          ${settings ? "An empty field has the default. A lower limit or retention can discard stored messages." : "The current settings are unknown without a quorum."}
           ${fromPolicies.length > 0 && ` Policies determine ${fromPolicies.join(", ")}.`}
         </p>
       <//>

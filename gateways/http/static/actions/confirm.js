@@ -2,13 +2,14 @@
 import { Field } from "../components/basics.js";
 import { FormDialog } from "../components/dialog.js";
 import { actAndAwaitFigures, apiUrl } from "../lib/api.js";
+import { visible } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 import { href } from "../lib/router.js";
 
 /** Runs `action` once the user has typed `name`, exactly or as the console shows it. */
 export function TypeToConfirm({ verb, name, action, onClose, children }) {
   function confirm(fields) {
-    if (![name].includes(fields.name)) throw new Error(`Type "${name}" to confirm.`);
+    if (![name, visible(name)].includes(fields.name)) throw new Error(`Type "${name}" to confirm.`);
     return action(fields);
   }
   return html`

@@ -16,8 +16,8 @@ const QueueEffect = ({ target: { backlog, leased } }) => html`
 
 const SubscriptionEffect = ({ target }) => html`
   <p>
-    This subscription skips ${about(target.backlog, "message")}, including those in flight. They stay in the topic
-    for other subscriptions.
+    This subscription skips ${about(target.backlog, "message")}, including those in flight. They stay in the topic for
+    other subscriptions.
   </p>
 `;
 

@@ -79,7 +79,9 @@ function Form({ path, target, onDone, onClose }) {
           <//>
           <${Field} name="Partitions"><input name="partitions" placeholder="All" /><//>
           <${Field} name="Reset to">
-            <select name="to">${Object.keys(VALUES).map((each) => html`<option value=${each}>${label(each)}</option>`)}</select>
+            <select name="to">
+              ${Object.keys(VALUES).map((each) => html`<option value=${each}>${label(each)}</option>`)}
+            </select>
           <//>
           ${value && html`<${Field} key=${to} name=${value.name}><input ...${value} name="value" required /><//>`}
         </div>

@@ -40,8 +40,8 @@ function Unbind({ target: { rights, ...binding }, onClose }) {
     <${FormDialog} title="Remove this binding?" verb="Unbind" destructive action=${send} onClose=${onClose}>
       <p>
         It stops routing from ${binding.source} to ${binding.destination}
-        ${binding.routing_key && html` with the key <code>${binding.routing_key}</code>`}. Messages that match no
-        other binding are dropped.
+        ${binding.routing_key && html` with the key <code>${binding.routing_key}</code>`}. Messages that match no other
+        binding are dropped.
       </p>
     <//>
   `;

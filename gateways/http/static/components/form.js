@@ -70,7 +70,10 @@ export function SchemaDialog({ type, values: current, fixed = {}, onlyChanges, a
   function group(field) {
     const inputs = html`<${Fields} fields=${field.fields} values=${values?.[field.name]} isSetting />`;
     if (!plain.length) return inputs;
-    return html`<details open=${field.isRequired}><summary>${label(field.name)}</summary>${inputs}</details>`;
+    return html`<details open=${field.isRequired}>
+      <summary>${label(field.name)}</summary>
+      ${inputs}
+    </details>`;
   }
   return html`
     <${FormDialog}
@@ -78,8 +81,7 @@ export function SchemaDialog({ type, values: current, fixed = {}, onlyChanges, a
       wide=${fields.flatMap((field) => field.fields ?? field).length > WIDE_FIELDS}
       action=${(texts) => action({ ...toBody(fields, texts, values, onlyChanges), ...fixed })}
     >
-      ${children}
-      ${schema.description && html`<p class="muted">${schema.description}</p>`}
+      ${children} ${schema.description && html`<p class="muted">${schema.description}</p>`}
       ${plain.length > 0 && html`<${Fields} fields=${plain} values=${values} />`}
       ${fields.filter((field) => field.fields).map(group)}
     <//>

@@ -29,13 +29,7 @@ function Search({ name, value }) {
     }, TYPING_PAUSE_MS);
   }
   return html`
-    <input
-      type="search"
-      aria-label="Search"
-      placeholder="Search ${name} (press /)"
-      value=${typed}
-      onInput=${onInput}
-    />
+    <input type="search" aria-label="Search" placeholder="Search ${name} (press /)" value=${typed} onInput=${onInput} />
   `;
 }
 

@@ -14,17 +14,14 @@ function show(name, value) {
 /** `sources` names the policy behind each setting that one determines. */
 export function Settings({ title = "Settings", values, sources }) {
   const source = (name) => sources?.[name] && html` <span class="muted">from ${sources[name]}</span>`;
-  const items = Object.entries(values ?? {}).map(([name, value]) => [name, html`<code>${show(name, value)}</code>${source(name)}`]);
+  const items = Object.entries(values ?? {}).map(([name, value]) => [
+    name,
+    html`<code>${show(name, value)}</code>${source(name)}`,
+  ]);
   return (
     values &&
     html`
-      <${Card} title=${title}>
-        ${
-          items.length
-            ? html`<${Facts} items=${items} />`
-            : html`<${Empty}>None.<//>`
-        }
-      <//>
+      <${Card} title=${title}> ${items.length ? html`<${Facts} items=${items} />` : html`<${Empty}>None.<//>`} <//>
     `
   );
 }

@@ -58,9 +58,7 @@ export function Sidebar({ session, route: { path, query } }) {
         <${Namespaces} names=${session.namespaces} current=${query.namespace ?? ""} section=${section} />
         <${Field} name="Theme">
           <select value=${currentTheme()} onChange=${({ target }) => setTheme(target.value)}>
-            ${["system", "light", "dark"].map(
-              (theme) => html`<option value=${theme}>${label(theme)}</option>`,
-            )}
+            ${["system", "light", "dark"].map((theme) => html`<option value=${theme}>${label(theme)}</option>`)}
           </select>
         <//>
         ${

@@ -15,8 +15,7 @@ export const numberColumn = (title, field, format = count) => ({
 
 function Heading({ column, sort, onSort }) {
   const alignment = column.number ? "number" : null;
-  if (!onSort || !column.sort)
-    return html`<th scope="col" class=${alignment}>${column.title}</th>`;
+  if (!onSort || !column.sort) return html`<th scope="col" class=${alignment}>${column.title}</th>`;
   const [ascending, descending] = [column.sort, `-${column.sort}`];
   const direction = { [ascending]: "ascending", [descending]: "descending" }[sort];
   const [first, second] = column.number ? [descending, ascending] : [ascending, descending];
@@ -46,14 +45,15 @@ export function Table({ columns, rows, empty, sort, onSort, complete = true }) {
       <table>
         <thead>
           <tr>
-            ${columns.map(
-              (column) => html`<${Heading} column=${column} sort=${sort} onSort=${onSort} />`,
-            )}
+            ${columns.map((column) => html`<${Heading} column=${column} sort=${sort} onSort=${onSort} />`)}
           </tr>
         </thead>
         <tbody>
           ${rows.map(
-            (row) => html`<tr>${cells(row)}</tr>`,
+            (row) =>
+              html`<tr>
+                ${cells(row)}
+              </tr>`,
           )}
         </tbody>
       </table>

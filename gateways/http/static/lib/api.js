@@ -59,7 +59,11 @@ export async function act(path, body = {}, method = "POST") {
 /** Like `act`, but return only when the broker has sampled its figures again, so that they agree with the result. */
 export async function actAndAwaitFigures(path, body = {}, method = "POST") {
   const result = await request(method, urlOf(path), body);
-  const sampledAt = () => request("GET", apiUrl(["overview"])).then(({ time_ms }) => time_ms, () => NaN);
+  const sampledAt = () =>
+    request("GET", apiUrl(["overview"])).then(
+      ({ time_ms }) => time_ms,
+      () => NaN,
+    );
   const deadline = Date.now() + SAMPLE_WAIT_MS;
   const before = await sampledAt();
   while (Date.now() < deadline && (await sampledAt()) === before)

@@ -27,7 +27,11 @@ function fromText(field, text) {
   const { name, types, unit } = field;
   if (field.type === "boolean") return text === "on";
   if (field.enum) return field.enum.find((each) => String(each) === text);
-  if (field.type === "array") return text.split(/\r?\n/).map((line) => line.trim()).filter(Boolean);
+  if (field.type === "array")
+    return text
+      .split(/\r?\n/)
+      .map((line) => line.trim())
+      .filter(Boolean);
   if (field.type === "object") {
     try {
       return JSON.parse(text);
@@ -44,8 +48,10 @@ function fromText(field, text) {
 }
 
 /** The text that a field starts with. Other defaults are placeholders. */
-export const initialText = (field, values) =>
-  toText(field, values?.[field.name] ?? (field.name in (values ?? {}) ? null : field.enum || field.type === "boolean" ? field.default : undefined));
+export function initialText(field, values) {
+  if (values && field.name in values) return toText(field, values[field.name]);
+  return field.enum || field.type === "boolean" ? toText(field, field.default) : "";
+}
 
 /**
  * Build a body from the form's `texts`. With `onlyChanges`, it has the fields that differ from `values`, and an

@@ -23,7 +23,10 @@ export function usePoints(path, sample, query) {
     const isFigure = ([, value]) => value === null || typeof value === "number";
     live.current = [...live.current.filter(isRecent), Object.fromEntries(Object.entries(sample).filter(isFigure))];
   }
-  const points = [...history.filter((point) => isRecent(point) && point.time_ms < live.current[0].time_ms), ...live.current];
+  const points = [
+    ...history.filter((point) => isRecent(point) && point.time_ms < live.current[0].time_ms),
+    ...live.current,
+  ];
   return points.map((point, index) => ({ ...point, ...rates(points[index - 1], point) }));
 }
 

@@ -5,7 +5,7 @@ import { SchemaDialog } from "../components/form.js";
 import { ListPage } from "../components/list.js";
 import { numberColumn } from "../components/table.js";
 import { act } from "../lib/api.js";
-import { size, text, time } from "../lib/format.js";
+import { duration, size, text, time } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 
 const SOURCES_MAX = 5;
@@ -24,11 +24,14 @@ function sources({ consumers }) {
   return [...distinct.slice(0, SOURCES_MAX).map(sourceLink), more > 0 && `and ${more} more`];
 }
 
+const connected = ({ connected_ms }) =>
+  html`<span title=${time(connected_ms)}>${duration(Date.now() - connected_ms)} ago</span>`;
+
 const COLUMNS = [
   ...CLIENT_COLUMNS,
   { title: "Namespace", sort: "namespace", cell: (row) => text(row.namespace) },
   { title: "Consumes from", cell: sources },
-  { title: "Connected", sort: "connected_ms", cell: (row) => time(row.connected_ms) },
+  { title: "Connected", sort: "connected_ms", cell: connected },
   numberColumn("Received", "bytes_received", size),
 ];
 
@@ -52,5 +55,11 @@ function Close({ path, target: { node, protocol, id, connected_ms, address }, on
 const ROW_ACTIONS = [{ name: "Close", Form: Close, destructive: true }];
 
 export const Connections = () => html`
-  <${ListPage} name="connections" title="Connections" columns=${COLUMNS} rowActions=${ROW_ACTIONS} empty="No clients are connected." />
+  <${ListPage}
+    name="connections"
+    title="Connections"
+    columns=${COLUMNS}
+    rowActions=${ROW_ACTIONS}
+    empty="No clients are connected."
+  />
 `;

@@ -15,19 +15,13 @@ import { useResource } from "../lib/requests.js";
 
 const FLAGS = ["durable", "auto_delete", "internal"];
 
-const flags = (exchange) =>
-  FLAGS.filter((flag) => exchange[flag]).map(
-    (flag) => html`<${Badge}>${label(flag)}<//>`,
-  );
+const flags = (exchange) => FLAGS.filter((flag) => exchange[flag]).map((flag) => html`<${Badge}>${label(flag)}<//>`);
 
 const COLUMNS = [
   {
     title: "Name",
     sort: "name",
-    cell: ({ name }) =>
-      name
-        ? html`<${Link} to=${["exchanges", name]} />`
-        : "(default)",
+    cell: ({ name }) => (name ? html`<${Link} to=${["exchanges", name]} />` : "(default)"),
   },
   { title: "Type", sort: "type", cell: (row) => row.type },
   { title: "Flags", cell: flags },
@@ -62,7 +56,12 @@ function Details({ exchange }) {
     <${Stats} items=${stats} />
     ${
       bindings
-        ? html`<${Bindings} bindings=${bindings} fixed=${{ source: exchange.name }} rights=${exchange.rights} right="read" />`
+        ? html`<${Bindings}
+            bindings=${bindings}
+            fixed=${{ source: exchange.name }}
+            rights=${exchange.rights}
+            right="read"
+          />`
         : html`<${Card} title="Bindings"><${Empty}>Listing the bindings needs the read permission.<//><//>`
     }
     ${
@@ -83,8 +82,6 @@ export function Exchange({ path }) {
       target=${resource.data}
       actions=${[!resource.data?.internal && publish, !path[1].startsWith("amq.") && remove].filter(Boolean)}
     />
-    <${Loaded} resource=${resource}>
-      ${(exchange) => html`<${Details} exchange=${exchange} />`}
-    <//>
+    <${Loaded} resource=${resource}> ${(exchange) => html`<${Details} exchange=${exchange} />`} <//>
   `;
 }

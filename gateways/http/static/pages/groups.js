@@ -45,7 +45,11 @@ const OFFSET_COLUMNS = [
 
 const ACTIONS = [
   resetOffsets,
-  deletion(null, ({ offsets }) => `This deletes the group's offsets in ${plural(offsets.length, "partition")}. Its members must have left.`),
+  deletion(
+    null,
+    ({ offsets }) =>
+      `This deletes the group's offsets in ${plural(offsets.length, "partition")}. Its members must have left.`,
+  ),
 ];
 
 export const Groups = () => html`
@@ -95,8 +99,6 @@ export function Group({ path }) {
       title=${path[1]}
       parent=${html`<${Link} to=${["groups"]}>Consumer groups<//>`}
     />
-    <${Loaded} resource=${resource}>
-      ${(group) => html`<${Details} path=${path} group=${group} />`}
-    <//>
+    <${Loaded} resource=${resource}> ${(group) => html`<${Details} path=${path} group=${group} />`} <//>
   `;
 }

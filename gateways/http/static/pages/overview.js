@@ -80,8 +80,6 @@ export function Overview() {
   const resource = useResource(apiUrl(["overview"]));
   return html`
     <${PageHeader} title="Overview" />
-    <${Loaded} resource=${resource}>
-      ${(totals) => html`<${Totals} totals=${totals} />`}
-    <//>
+    <${Loaded} resource=${resource}> ${(totals) => html`<${Totals} totals=${totals} />`} <//>
   `;
 }

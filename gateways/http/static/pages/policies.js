@@ -34,8 +34,8 @@ function Save({ path, target, onDone, onClose }) {
       onClose=${onClose}
     >
       <p class="muted">
-        ${!name && "This replaces a policy of the same name. "}It applies at once, so a lower limit or TTL can
-        discard stored messages.
+        ${!name && "This replaces a policy of the same name. "}It applies at once, so a lower limit or TTL can discard
+        stored messages.
       </p>
     <//>
   `;
@@ -46,7 +46,9 @@ function Delete({ path, target: { name, operator, definition }, onDone, onClose 
     act(apiUrl([...path, name], { operator }), undefined, "DELETE").then(() => onDone(`Deleted the policy ${name}.`));
   return html`
     <${FormDialog} title="Delete ${name}?" verb="Delete" destructive action=${send} onClose=${onClose}>
-      <p>What it matches loses ${Object.keys(definition).join(", ")}, unless another policy sets that.</p>
+      <p>
+        This removes ${Object.keys(definition).join(", ")} from the queues, topics and exchanges that it applies to.
+      </p>
     <//>
   `;
 }

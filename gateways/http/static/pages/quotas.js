@@ -7,7 +7,8 @@ import { count, label, size } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 
 const right = "administrator";
-const holder = ({ kind, name }) => (name ? `${kind} ${name}` : kind === "user" ? "every user" : "the default namespace");
+const holder = ({ kind, name }) =>
+  name ? `${kind} ${name}` : kind === "user" ? "the default user" : "the default namespace";
 const ownLimits = ({ limits = {}, inherited = [] }) =>
   Object.fromEntries(Object.entries(limits).filter(([quota]) => !inherited.includes(quota)));
 
@@ -52,7 +53,9 @@ function Save({ path, target, onDone, onClose }) {
       action=${send}
       onClose=${onClose}
     >
-      <p class="muted">Rates and connections count per node. Queues, with topics, and stored bytes count per cluster.</p>
+      <p class="muted">
+        Rates and connections count per node. Queues, with topics, and stored bytes count per cluster.
+      </p>
     <//>
   `;
 }
@@ -63,8 +66,16 @@ function Clear({ path, target, onDone, onClose }) {
   const limits = Object.fromEntries(quotas.map((quota) => [quota, null]));
   const send = () => act(path, { kind, name, limits }, "PATCH").then(() => onDone("Cleared the quotas."));
   return html`
-    <${FormDialog} title="Clear the quotas of ${holder(target)}?" verb="Clear" destructive action=${send} onClose=${onClose}>
-      <p>${quotas.length ? `This removes the limits on ${quotas.join(", ")}.` : "It has only the default limits, which stay."}</p>
+    <${FormDialog}
+      title="Clear the quotas of ${holder(target)}?"
+      verb="Clear"
+      destructive
+      action=${send}
+      onClose=${onClose}
+    >
+      <p>
+        ${quotas.length ? `This removes the limits on ${quotas.join(", ")}.` : "It has only the default limits, which stay."}
+      </p>
     <//>
   `;
 }

@@ -31,7 +31,8 @@ const SHARED_TABS = {
 const edit = editing("ChangeSubscription", ({ detail }) => detail?.settings);
 const remove = deletion(
   "configure",
-  ({ backlog }) => `This deletes the subscription's position, with its lag of ${about(backlog, "message")}. The topic keeps its messages.`,
+  ({ backlog }) =>
+    `This deletes the subscription's position, with its lag of ${about(backlog, "message")}. The topic keeps its messages.`,
   ({ kind }) => ({ kind }),
 );
 
@@ -91,11 +92,15 @@ export function Subscription({ path, query: { kind, tab = "activity" } }) {
   const resource = useResource(apiUrl(path, { kind }));
   const parent = html`<${Link} to=${["topics"]}>Topics<//> / <${Link} to=${path.slice(0, 2)} />`;
   return html`
-    <${ActionHeader} title=${path[3]} parent=${parent} path=${path} target=${resource.data} actions=${actionsOf(resource.data)} />
+    <${ActionHeader}
+      title=${path[3]}
+      parent=${parent}
+      path=${path}
+      target=${resource.data}
+      actions=${actionsOf(resource.data)}
+    />
     <${Loaded} resource=${resource}>
-      ${(found) => html`
-        <${Details} path=${path} subscription=${found} tab=${tab} />
-      `}
+      ${(found) => html` <${Details} path=${path} subscription=${found} tab=${tab} /> `}
     <//>
   `;
 }

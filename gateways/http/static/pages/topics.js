@@ -57,14 +57,7 @@ const COLUMNS = [
 ];
 
 export const Topics = () => html`
-  <${ListPage}
-    name="topics"
-    title="Topics"
-    columns=${COLUMNS}
-    canBeStuck
-    actions=${[create]}
-    empty="No topics yet."
-  />
+  <${ListPage} name="topics" title="Topics" columns=${COLUMNS} canBeStuck actions=${[create]} empty="No topics yet." />
 `;
 
 function Subscriptions({ topic }) {
@@ -126,10 +119,6 @@ export function Topic({ path, query: { tab = "activity" } }) {
       target=${resource.data}
       actions=${ACTIONS}
     />
-    <${Loaded} resource=${resource}>
-      ${(topic) => html`
-        <${Details} path=${path} topic=${topic} tab=${tab} />
-      `}
-    <//>
+    <${Loaded} resource=${resource}> ${(topic) => html` <${Details} path=${path} topic=${topic} tab=${tab} /> `} <//>
   `;
 }

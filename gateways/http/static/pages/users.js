@@ -53,7 +53,15 @@ export const Users = ({ session }) => html`
 function Edit({ path, target, onDone, onClose }) {
   const send = (body) => act(path, body, "PATCH").then(() => onDone("Saved the user."));
   return html`
-    <${SchemaDialog} title="Edit ${target.name}" verb="Save" type="ChangeUser" values=${target} onlyChanges action=${send} onClose=${onClose} />
+    <${SchemaDialog}
+      title="Edit ${target.name}"
+      verb="Save"
+      type="ChangeUser"
+      values=${target}
+      onlyChanges
+      action=${send}
+      onClose=${onClose}
+    />
   `;
 }
 

@@ -358,6 +358,8 @@ class WatchedDispatcher(Dispatcher):
     ) -> list[Grant]:
         """See Dispatcher."""
         grants = super().choose(proposed_next, mean_record_bytes, room, single=single)
+        pools = (self._pools[grant.consumer.subscription] for grant in grants)
+        assert not any(each.shared.rules.paused for each in pools), "a paused subscription was served"
         for first, last in (each for grant in grants for each in grant.ranges):
             LIFE.get().world.leases.chosen(self._name, first, last)
         if grants and self._is_served:
