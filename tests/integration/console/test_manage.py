@@ -9,6 +9,7 @@ from tests.integration.console.pages import button, link, notice, row, stat, vis
 from tests.integration.http.client import Api
 from tests.integration.secured import running
 
+pytestmark = pytest.mark.verify
 PASSWORD = "correct horse battery"
 HOSTILE = "<b>a/../b\u202e"
 
@@ -64,7 +65,6 @@ def submit(page, action, fields=None, scope=None):
     dialog.wait_for(state="detached")
 
 
-@pytest.mark.verify
 def test_queue_with_a_hostile_name_is_created_changed_bound_and_deleted(page, broker, api):
     log_in(page, broker, "queues")
     button(page, "Create queue").click()
@@ -94,7 +94,6 @@ def test_queue_with_a_hostile_name_is_created_changed_bound_and_deleted(page, br
     assert api.request("GET", path).status == 404
 
 
-@pytest.mark.verify
 def test_topic_and_subscription(page, broker, client):
     log_in(page, broker, "topics")
     submit(page, "Create topic", {"name": "sales", "settings.retention_ms": "none"})
@@ -115,7 +114,6 @@ def test_topic_and_subscription(page, broker, client):
     assert topic.subscriptions() == []
 
 
-@pytest.mark.verify
 def test_offsets_are_previewed_and_then_reset(page, broker, client, api):
     topic = client.topic("ledger")
     for _ in range(5):
@@ -133,7 +131,6 @@ def test_offsets_are_previewed_and_then_reset(page, broker, client, api):
     expect(stat(page, "Lag")).to_have_text("2")
 
 
-@pytest.mark.verify
 def test_exchange_policy_and_connection(page, broker, api):
     log_in(page, broker, "exchanges")
     submit(page, "Create exchange", {"name": "..", "type": "fanout", "durable": False})
@@ -185,7 +182,6 @@ def test_new_user_may_do_only_what_was_granted(page, broker, api):
     expect(notice(page, "quota")).to_be_visible()
 
 
-@pytest.mark.verify
 def test_chart_opens_with_history(page, broker, client, api):
     client.queue("busy").publish(b"x")
     first = api.get_when("queues/busy/history", lambda found: found["points"])

@@ -82,6 +82,8 @@ export function Exchange({ path }) {
       target=${resource.data}
       actions=${[!resource.data?.internal && publish, !path[1].startsWith("amq.") && remove].filter(Boolean)}
     />
-    <${Loaded} resource=${resource}> ${(exchange) => html`<${Details} exchange=${exchange} />`} <//>
+    <${Loaded} resource=${resource}>
+      ${(exchange) => html`<${Details} exchange=${exchange} />`}
+    <//>
   `;
 }

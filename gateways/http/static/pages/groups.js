@@ -99,6 +99,8 @@ export function Group({ path }) {
       title=${path[1]}
       parent=${html`<${Link} to=${["groups"]}>Consumer groups<//>`}
     />
-    <${Loaded} resource=${resource}> ${(group) => html`<${Details} path=${path} group=${group} />`} <//>
+    <${Loaded} resource=${resource}>
+      ${(group) => html`<${Details} path=${path} group=${group} />`}
+    <//>
   `;
 }

@@ -80,6 +80,8 @@ export function Overview() {
   const resource = useResource(apiUrl(["overview"]));
   return html`
     <${PageHeader} title="Overview" />
-    <${Loaded} resource=${resource}> ${(totals) => html`<${Totals} totals=${totals} />`} <//>
+    <${Loaded} resource=${resource}>
+      ${(totals) => html`<${Totals} totals=${totals} />`}
+    <//>
   `;
 }

@@ -110,6 +110,8 @@ export function Queue({ path, query: { tab = "activity" } }) {
       actions=${actions}
     />
     ${resource.error?.code === "not_found" && html`<${RedirectIfTopic} name=${path[1]} />`}
-    <${Loaded} resource=${resource}> ${(queue) => html` <${Details} path=${path} queue=${queue} tab=${tab} /> `} <//>
+    <${Loaded} resource=${resource}>
+      ${(queue) => html`<${Details} path=${path} queue=${queue} tab=${tab} />`}
+    <//>
   `;
 }

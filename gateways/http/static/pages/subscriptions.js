@@ -100,7 +100,7 @@ export function Subscription({ path, query: { kind, tab = "activity" } }) {
       actions=${actionsOf(resource.data)}
     />
     <${Loaded} resource=${resource}>
-      ${(found) => html` <${Details} path=${path} subscription=${found} tab=${tab} /> `}
+      ${(found) => html`<${Details} path=${path} subscription=${found} tab=${tab} />`}
     <//>
   `;
 }

@@ -119,6 +119,8 @@ export function Topic({ path, query: { tab = "activity" } }) {
       target=${resource.data}
       actions=${ACTIONS}
     />
-    <${Loaded} resource=${resource}> ${(topic) => html` <${Details} path=${path} topic=${topic} tab=${tab} /> `} <//>
+    <${Loaded} resource=${resource}>
+      ${(topic) => html`<${Details} path=${path} topic=${topic} tab=${tab} />`}
+    <//>
   `;
 }

@@ -70,7 +70,7 @@ class BrokerWorld(Cluster):
         """Of the queue that is paused, and serves by rules; None: there is none in this run."""
         if self.served is not None:
             self.sought = Sought("events", self.events.break_promise)
-            self.sought.has_pauses = plan.seed % 3 == 2
+            self.sought.has_pauses = plan.seed % 5 == 0
             self.sought.begins = lambda partition: self.leases.begins(f"events/{partition}")
             self.audit = self.sought
         single = self.served is not None and self.served.single
