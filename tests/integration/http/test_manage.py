@@ -1,5 +1,7 @@
 """Creating, changing and deleting through the HTTP API. Every exchange is checked against its description."""
 
+import subprocess
+import sys
 from urllib.parse import quote
 
 import confluent_kafka
@@ -215,6 +217,12 @@ def test_close_connections(api, broker):
         connection.ping()
         close("redis")
     close("amqp")
+    consumer = kafka_consumer(broker, "closed")
+    consumer.list_topics(timeout=WAIT_S)
+    found = api.get("connections?q=kafka")["items"][-1]
+    api.post("connections/close", **{name: found[name] for name in ("node", "protocol", "id", "connected_ms")})
+    api.get_when("connections", lambda page: found["address"] not in str(page["items"]))
+    consumer.close()
     with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="maintenance"):
         amqp.sleep(WAIT_S)
 
@@ -257,3 +265,18 @@ def test_history_has_only_what_the_user_may_see(api, client, broker):
     api.post("queues", name="bank.seen")
     assert not any(each["published"] for each in bob.get("queues/bank.seen/history")["points"])
     api.delete("users/bob")
+
+
+@pytest.mark.verify
+def test_cli_pauses_resumes_and_purges_a_subscription(api, client, broker):
+    def run(command, *flags):
+        arguments = [sys.executable, "-m", "plait", "subscription", command, "shell", "jobs", *flags]
+        address = f"plait://admin:{quote(PASSWORD)}@{broker.address()}"
+        subprocess.run([*arguments, "--server", address], check=True)
+        return api.get("topics/shell/subscriptions/jobs")["detail"]
+
+    client.topic("shell").create_subscription("jobs")
+    client.topic("shell").publish(b"x")
+    assert run("pause")["settings"] == {"paused": True}
+    assert run("resume").items() >= {"settings": {}, "backlog_records": 1}.items()
+    assert run("purge", "--yes")["backlog_records"] == 0
