@@ -1,7 +1,7 @@
 // Create an object, and change the settings of a queue, topic or subscription.
 import { Link } from "../components/basics.js";
 import { SchemaDialog } from "../components/form.js";
-import { actAndAwaitFigures } from "../lib/api.js";
+import { act, actAndAwaitFigures } from "../lib/api.js";
 import { html } from "../lib/preact.js";
 
 function report(onDone, text, { warnings = [] }) {
@@ -25,7 +25,7 @@ export function creation(noun, type, { right, list = [] } = {}) {
 /** `settingsOf(target)` is null without a quorum. */
 export function editing(type, settingsOf = (target) => target.settings) {
   function Form({ path, target, onDone, onClose }) {
-    const send = async (body) => report(onDone, "Saved the settings.", await actAndAwaitFigures(path, body, "PATCH"));
+    const send = async (body) => report(onDone, "Saved the settings.", await act(path, body, "PATCH"));
     const settings = settingsOf(target);
     const fromPolicies = Object.keys(target.setting_sources ?? {});
     return html`
