@@ -21,6 +21,8 @@ TRANSACTION_MS = 5_000
 """The age at which a message that an open transaction locks is reported."""
 REDELIVERIES = 5
 """The delivery count at which the oldest message is reported."""
+OF_SUBSCRIPTION = "of_subscription"
+"""Accompanies "paused" if it is not a queue that is paused."""
 PROGRESS = "progress"
 """Listed with the codes if a consumer settled a message recently. It cancels the stalls of other partitions."""
 
@@ -56,7 +58,7 @@ def report_delivery(partition: Partition, name: str, now_ms: int) -> DeliveryRep
     idle_ms = now_ms - shared.history.last_settled_ms()
     stuck = [PROGRESS] if idle_ms < STALLED_MS else []
     if shared.rules.paused:
-        stuck.append("paused")
+        stuck += ["paused", OF_SUBSCRIPTION] if name else ["paused"]
     if dead_letters and problem:
         stuck.append(f"dead_letters_blocked {problem}")
     if not backlog:

@@ -42,18 +42,21 @@ class SessionExchanges(MeteredService):
             if alternate and isinstance(alternate, str):
                 self.require("read", exchange.name)
                 self.require("write", alternate)
+        if find_exchange(self._catalogue, self._namespace, exchange.name) is None:
+            self._guard.log("create exchange", exchange.name, namespace=self._namespace)
         return self._broker.exchanges.declare(self._namespace, exchange)
 
     def delete(self, name: str, if_unused: bool = False) -> Promise[None]:
         self.require("configure", name)
+        self._guard.log("delete exchange", name, namespace=self._namespace)
         return self._broker.exchanges.delete(self._namespace, name, if_unused)
 
     def bind(self, binding: BindingInfo, client: str = "") -> Promise[None]:
-        binding = self._authorized(binding)
+        binding = self._authorized("bind", binding)
         return self._broker.exchanges.bind(self._namespace, binding, client)
 
     def unbind(self, binding: BindingInfo, client: str = "") -> Promise[None]:
-        binding = self._authorized(binding)
+        binding = self._authorized("unbind", binding)
         return self._broker.exchanges.unbind(self._namespace, binding, client)
 
     def describe(self, name: str, *, local: bool = False) -> Promise[ExchangeInfo]:
@@ -209,12 +212,14 @@ class SessionExchanges(MeteredService):
             guard.require("write", key)
         return key
 
-    def _authorized(self, binding: BindingInfo) -> BindingInfo:
-        """Check the rights for a binding, and return it with a destination queue's key."""
+    def _authorized(self, action: str, binding: BindingInfo) -> BindingInfo:
+        """Check and log a change of a binding, and return it with a destination queue's key."""
         self.require("read", binding.source)
         if binding.to == "queue":
-            return replace(binding, destination=self._guard.key("write", binding.destination))
-        self.require("write", binding.destination)
+            binding = replace(binding, destination=self._guard.key("write", binding.destination))
+        else:
+            self.require("write", binding.destination)
+        self._guard.log(action, binding.source, namespace=self._namespace, destination=binding.destination)
         return binding
 
     def require(self, right: Right, exchange: str) -> None:

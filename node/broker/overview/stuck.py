@@ -10,7 +10,14 @@ from cluster.admission.limit_log import RECENT_MS
 from cluster.catalogue.topics import Topic
 from cluster.model.topic_settings import QueueSettings
 from node.broker.results import Stuck
-from node.partition.delivery_report import POLLED_MS, PROGRESS, REDELIVERIES, STALLED_MS, UNACKNOWLEDGED_MS
+from node.partition.delivery_report import (
+    OF_SUBSCRIPTION,
+    POLLED_MS,
+    PROGRESS,
+    REDELIVERIES,
+    STALLED_MS,
+    UNACKNOWLEDGED_MS,
+)
 from node.partition.describe import PartitionStats
 
 NO_MAJORITY = "no_majority"
@@ -26,6 +33,7 @@ _UNREAD = Stuck(
     "Start a consumer. If none is needed any more, delete the subscription or group.",
 )
 _RECOVER = "Start the nodes that `plait cluster status` shows as missing. If they are lost, use `plait recover`."
+_RESUME = "Resume the subscription to deliver them."
 _STALLED = f"{STALLED_MS // 1000} s"
 _STALLS = frozenset({"prefetch_full", "blocked_group", "unacknowledged", "redelivering", "open_transaction"})
 """The reasons that do not apply while any partition makes progress."""
@@ -172,6 +180,8 @@ def explain(codes: Iterable[str], consumers: int = 0) -> list[Stuck]:
     ]
     if UNREAD in found:
         reasons = [_UNREAD if each.code == _UNREAD.code else each for each in reasons]
+    if OF_SUBSCRIPTION in found:
+        reasons = [replace(each, advice=_RESUME) if each.code == "paused" else each for each in reasons]
     if NO_MAJORITY in found:
         return [replace(each, advice=_RECOVER) if each.code == "no_quorum" else each for each in reasons]
     return reasons

@@ -1,12 +1,14 @@
 """Logins, permissions, namespaces and the audit log of the HTTP API."""
 
 import json
+import re
 import ssl
 from urllib.request import Request, urlopen
 
 import pytest
 
 import plait
+from tests.compat.processes import wait_until
 from tests.integration.http.client import Api
 from tests.integration.secured import Authority, running, tls_flags
 
@@ -100,3 +102,19 @@ def test_tls_port_serves_the_api_only_over_tls(tmp_path):
             assert json.load(response)["login_required"] is False
         assert Api(address).request("GET", "/healthz").status == 200
         assert "requires TLS" in Api(address).request("GET", "session").body["error"]
+
+
+def test_changes_of_exchanges_and_bindings_are_audited(broker, admin):
+    exchange = admin.exchange("audited")
+    admin.exchange("audited")
+    admin.queue("bound")
+    exchange.bind("bound")
+    exchange.unbind("bound")
+    exchange.delete()
+    wait_until(lambda: "delete exchange" in broker.log, "the audit entry")
+    actions = [
+        re.search(r"""action\W+([a-z ]*[a-z])(?=['",]| \w+=)""", line)
+        for line in broker.log.splitlines()
+        if "audited" in line
+    ]
+    assert [each[1] for each in actions] == ["create exchange", "bind", "unbind", "delete exchange"]

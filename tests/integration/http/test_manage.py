@@ -147,7 +147,7 @@ def test_pause_resume_and_purge_a_subscription(api, client):
     assert not topic.shared_subscription("billing").receive(1, wait_s=0.2)
     assert len(topic.shared_subscription("other").receive(3, wait_s=WAIT_S)) == 3
     found = api.get_when(path, lambda found: found["backlog"] == 3)
-    assert "paused" in [each["code"] for each in found["stuck"]]
+    assert "Resume the subscription to deliver them." in [each["advice"] for each in found["stuck"]]
     with topic.subscribe("billing", shared=True, prefetch=1) as consumer:
         api.post(f"{path}/resume")
         assert next(iter(consumer)).value == b"1"
