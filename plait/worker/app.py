@@ -24,6 +24,7 @@ from plait.wire.native.fields import I31_MAX
 from plait.worker.cron import TIMER_POLICY, Timer
 from plait.worker.handler import Handler
 from plait.worker.hooks import Hook, Hooks
+from plait.worker.logs import log_to_stderr
 from plait.worker.runner import Policy, Runner, logger
 from plait.worker.schedule import Schedule
 from plait.worker.sources import QueueSource, Source, SubscriptionSource, default_dead_letter_name
@@ -39,7 +40,6 @@ DRAIN_TIMEOUT_S = 25
 """Default wait for running handlers at shutdown. Kubernetes kills a pod after 30 seconds."""
 STOP_POLL_S = 0.05
 """How often a worker checks for `stop`, which a signal handler or another thread may call."""
-LOG_FORMAT = "%(asctime)s %(levelname)s %(name)s: %(message)s"
 
 
 @dataclass(frozen=True, slots=True)
@@ -249,7 +249,7 @@ class Worker:
         configured. Other arguments, such as `user` and `tls_ca`, go to `connect`.
         """
         self._handlers()  # report mistakes even while the broker is down
-        logging.basicConfig(level=logging.INFO, format=LOG_FORMAT)
+        log_to_stderr(logging.INFO)
 
         async def main() -> None:
             async with AsyncExitStack() as stack:

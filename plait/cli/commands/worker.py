@@ -16,7 +16,8 @@ from plait.cli.common.options import DEFAULT_OPTIONS, Duration, Options
 from plait.cli.common.server import choose_server
 from plait.cli.common.session import usage_error
 from plait.config import exit_codes
-from plait.worker.app import DRAIN_TIMEOUT_S, LOG_FORMAT
+from plait.worker.app import DRAIN_TIMEOUT_S
+from plait.worker.logs import log_to_stderr
 
 LOG_LEVELS = ("debug", "info", "warning", "error")
 
@@ -50,7 +51,7 @@ def worker(
         exit_codes.print_error(f"importing {target!r} failed with the exception above")
         return exit_codes.FAILED
     if log_level is not None:  # after the import, which may configure logging itself
-        logging.basicConfig(format=LOG_FORMAT)
+        log_to_stderr()
         logging.getLogger().setLevel(log_level.upper())
     try:
         app.run(
