@@ -10,7 +10,7 @@ from cluster.exchanges.table import DEFAULT_EXCHANGE
 from cluster.model.topic_settings import QueueSettings
 from node.broker.exchanges.dead_letter_router import exchange_owner
 from node.broker.exchanges.routing import find_destinations, find_exchange
-from node.broker.overview.stuck import DEAD_LETTERS, RETRY_DELAY
+from node.broker.overview.stuck import DEAD_LETTERS, MAY_DELAY, RETRY_DELAY
 from node.monitoring.totals import in_slices
 from replication.runtime.environment import Clock
 
@@ -68,14 +68,17 @@ class _Search:
             name, settings = queue.name, queue.settings
             assert isinstance(settings, QueueSettings)
             is_named = catalogue.dead_letter_sources(name) or catalogue.subscriptions.dead_letter_sources(name)
-            if not (is_named or name in of_sns or (name in routed and not self._has_publishers(name))):
-                continue
             route = self._route(queue)
+            expires = settings.message_ttl_ms is not None and settings.expired == "dead-letter"
+            if not (is_named or name in of_sns or (name in routed and not self._has_publishers(name))):
+                if expires and (route or settings.dead_letter):
+                    codes[name] = MAY_DELAY
+                continue
             # A policy for all queues also gives the dead-letter queue an exchange, which leads back to it.
             passes_on = settings.dead_letter or (route and targets[route] and name not in targets[route])
             if not passes_on:
                 codes[name] = DEAD_LETTERS
-            elif settings.message_ttl_ms is not None and settings.expired == "dead-letter":
+            elif expires:
                 codes[name] = RETRY_DELAY
         return codes
 
@@ -83,8 +86,11 @@ class _Search:
         settings = queue.settings
         if not isinstance(settings, QueueSettings) or settings.dead_letter_exchange is None:
             return None
-        namespace = exchange_owner(self._catalogue, queue.name)[0]
-        return namespace, settings.dead_letter_exchange, settings.dead_letter_routing_key
+        namespace, name = exchange_owner(self._catalogue, queue.name)
+        key = settings.dead_letter_routing_key
+        if key is None and not any(self._exchanges.bindings.to_queue(queue.name)):
+            key = name  # dead letters keep their key, and only the default exchange leads to this queue
+        return namespace, settings.dead_letter_exchange, key
 
     async def _targets(self, route: Route) -> frozenset[str]:
         """Return where dead letters can go. Without a fixed routing key, any binding may match."""

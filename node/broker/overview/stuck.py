@@ -24,6 +24,8 @@ NO_MAJORITY = "no_majority"
 """A code that accompanies "no_quorum" if the cluster as a whole has no majority."""
 DEAD_LETTERS = "dead_letters"
 RETRY_DELAY = "retry_delay"
+MAY_DELAY = "may_delay"
+"""The purpose of a queue that could be a work queue with a TTL, or a delay queue."""
 UNREAD = "unread"
 """A code that accompanies "no_consumers" for a consumer group or stream subscription."""
 _UNREAD = Stuck(
@@ -33,6 +35,9 @@ _UNREAD = Stuck(
     "Start a consumer. If none is needed any more, delete the subscription or group.",
 )
 _RECOVER = "Start the nodes that `plait cluster status` shows as missing. If they are lost, use `plait recover`."
+_UNLESS_DELAY = (
+    "Start a consumer, unless the queue only delays messages: they are dead-lettered when their TTL ends."
+)
 _RESUME = "Resume the subscription to deliver them."
 _STALLED = f"{STALLED_MS // 1000} s"
 _STALLS = frozenset({"prefetch_full", "blocked_group", "unacknowledged", "redelivering", "open_transaction"})
@@ -191,6 +196,8 @@ def with_purpose(reasons: list[Stuck], purpose: str) -> list[Stuck]:
     """Replace "no_consumers" in a queue that needs none. `purpose` is its code from `DeadLetterQueues`, or ""."""
     if not purpose:
         return reasons
+    if purpose == MAY_DELAY:
+        return [replace(each, advice=_UNLESS_DELAY) if each.code == "no_consumers" else each for each in reasons]
     return [explain([purpose])[0] if each.code == "no_consumers" else each for each in reasons]
 
 

@@ -134,3 +134,14 @@ async def test_overview_comes_in_pages(plait_broker, monkeypatch):
         await (await client.topic("e")).create_subscription("f")
         assert [each["name"] for each in await client.overview()] == [*"abcdef"]
         assert [(each["topic"], each["name"]) for each in await client.overview("shared")] == [("e", "f")]
+
+
+@in_virtual_time
+async def test_an_unbound_queue_dead_letters_under_its_own_name(plait_broker):
+    async with plait_broker.connect() as client:
+        app = await client.exchange("app", "direct")
+        await bound(client, app, "reports", "report")
+        await bound(client, app, "dead", "delay")
+        await client.queue("delay", dead_letter_exchange="app", message_ttl_ms=3_600_000, expired="dead-letter")
+        await expect(client, reports="no_consumers", dead="dead_letters", delay="no_consumers")
+        assert "unless the queue only delays" in (await client.describe("delay")).stuck[0]["advice"]
