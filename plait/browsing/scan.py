@@ -41,6 +41,8 @@ class Query(Struct, frozen=True):
     offset: int | None = None
     """The first offset to scan in each partition. A negative one counts back from the end."""
     after: str = ""
+    scan_max: int = SCAN_RECORDS_MAX
+    """A lower bound than the usual one on the records that this page reads."""
 
 
 class ScanPage(Struct, frozen=True):
@@ -54,9 +56,9 @@ class ScanPage(Struct, frozen=True):
     """The cursor with which the order "tail" continues at the present end."""
 
 
-async def scan(source: Source, name: str, partitions: int, query: Query) -> ScanPage:
+async def scan(source: Source, name: str, topic_id: int, partitions: int, query: Query) -> ScanPage:
     """Raises BadRequest for an invalid cursor, NotFound for a missing partition, and the source's errors."""
-    numbers, resumed = _resume(name, partitions, query)
+    numbers, resumed = _resume(name, topic_id, partitions, query)
     width = SEARCH_WIDTH if query.search.reads_content else query.limit
     if query.order != "offset" and not query.search.reads_content:
         width = min(width, 2 * width // len(numbers) + 1)
@@ -77,11 +79,11 @@ async def scan(source: Source, name: str, partitions: int, query: Query) -> Scan
     if query.order == "offset":
         after = f"{unfinished.partition}:{unfinished.position[0]}" if unfinished else None
     elif unfinished or query.order == "tail":
-        after = format_positions(query.order, [each.position for each in ordered])
+        after = format_positions(query.order, topic_id, [each.position for each in ordered])
     else:
         after = None
     scanned, remaining = sum(each.scanned for each in ordered), sum(each.remaining for each in ordered)
-    tail = format_positions("tail", [(ends[number], UNREAD) for number in numbers])
+    tail = format_positions("tail", topic_id, [(ends[number], UNREAD) for number in numbers])
     return ScanPage(messages, after, scanned, remaining, tail)
 
 
@@ -93,7 +95,7 @@ async def read_message(source: Source, partition: int, offset: int) -> Found | N
     return one.matches[0][0] if one.matches else None
 
 
-def _resume(name: str, partitions: int, query: Query) -> tuple[range, dict[int, Position]]:
+def _resume(name: str, topic_id: int, partitions: int, query: Query) -> tuple[range, dict[int, Position]]:
     """Return the partitions to scan, and the positions of those that the cursor has."""
     first, last = (0, partitions - 1) if query.partition is None else (query.partition, query.partition)
     resumed: dict[int, Position] = {}
@@ -101,7 +103,7 @@ def _resume(name: str, partitions: int, query: Query) -> tuple[range, dict[int, 
         first, offset = parse_place(query.after)
         resumed = {} if offset is None else {first: (offset, UNREAD)}
     elif query.after:
-        resumed = dict(enumerate(parse_positions(query.order, query.after), first))
+        resumed = dict(enumerate(parse_positions(query.order, topic_id, query.after), first))
         for added in range(first + len(resumed), last + 1):  # all its messages are newer than the first page
             resumed[added] = 0, UNREAD
     if first < 0 or max(first, last) >= partitions:
@@ -151,7 +153,7 @@ async def _merge(source: Source, scans: Sequence[PartitionScan], query: Query) -
         if first.matches:
             found.append(first.matches.popleft()[0])
             size_bytes += size_of(found[-1].record)
-        elif first.is_throttled or _is_spent(cost) or (cost.reads and source.now_s() >= deadline_s):
+        elif first.is_throttled or _is_spent(cost, query) or (cost.reads and source.now_s() >= deadline_s):
             break
         else:
             while query.order != "offset" and len(taken) < concurrency and heap and _is_unread(heap[0][1]):
@@ -170,8 +172,9 @@ def _is_unread(each: PartitionScan) -> bool:
     return each.position[1] == UNREAD and not each.is_throttled
 
 
-def _is_spent(cost: Cost) -> bool:
-    return cost.records >= SCAN_RECORDS_MAX or cost.size_bytes >= SCAN_BYTES_MAX or cost.reads >= SCAN_READS_MAX
+def _is_spent(cost: Cost, query: Query) -> bool:
+    records_max = min(query.scan_max, SCAN_RECORDS_MAX)
+    return cost.records >= records_max or cost.size_bytes >= SCAN_BYTES_MAX or cost.reads >= SCAN_READS_MAX
 
 
 async def _for_each(items: Sequence[T], work: Callable[[T], Awaitable[None]]) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import json
+import re
 from contextlib import suppress
 from functools import cached_property
 
@@ -15,6 +15,9 @@ from plait.wire.headers.protocols import REDIS_PACKED
 
 FIND_BYTES = 1 << 20
 """Bytes searched in one call, which no other thread can interrupt."""
+ESCAPED_BYTES_MAX = 6
+"""The longest JSON escape of one byte."""
+SHORT_ESCAPES = {'"': b'"', "\\": b"\\", "/": b"/", "\b": b"b", "\f": b"f", "\n": b"n", "\r": b"r", "\t": b"t"}
 
 
 class Search(Struct, frozen=True, dict=True):
@@ -44,10 +47,9 @@ class Search(Struct, frozen=True, dict=True):
         )
 
     @cached_property
-    def _spellings(self) -> set[bytes]:
-        """The text, also as it is inside a JSON string, where many encoders escape all but ASCII."""
-        text = self.text.decode(errors="surrogateescape")
-        return {self.text, json.dumps(text)[1:-1].encode()}
+    def _escaped(self) -> re.Pattern[bytes]:
+        """Finds the text inside a JSON string. Encoders differ in which characters they escape, and how."""
+        return re.compile(b"".join(map(_spellings, self.text.decode(errors="surrogateescape"))))
 
     def _has_header(self, record: Record) -> bool:
         packed, name = record.packed_headers, self.header
@@ -74,9 +76,20 @@ class Search(Struct, frozen=True, dict=True):
         )
 
     def _is_in(self, data: bytes | None) -> bool:
-        if data:
-            for text in self._spellings:
-                for at in range(0, len(data), FIND_BYTES):
-                    if data.find(text, at, at + FIND_BYTES + len(text)) >= 0:
-                        return True
+        data, overlap = data or b"", ESCAPED_BYTES_MAX * len(self.text)
+        for at in range(0, len(data), FIND_BYTES):
+            end = at + FIND_BYTES + overlap
+            if data.find(self.text, at, end) >= 0 or (
+                data.find(b"\\", at, end) >= 0 and self._escaped.search(data, at, end)
+            ):
+                return True
         return False
+
+
+def _spellings(character: str) -> bytes:
+    """Return a pattern without backtracking for a character and its escapes."""
+    units = character.encode("utf-16-be", "surrogatepass").hex(" ", 2).split()
+    escapes = ["".join(rf"\\u(?i:{unit})" for unit in units).encode()]
+    if short := SHORT_ESCAPES.get(character):
+        escapes.append(rb"\\" + re.escape(short))
+    return b"(?>%s)" % b"|".join([*escapes, re.escape(character.encode(errors="surrogateescape"))])

@@ -141,7 +141,7 @@ def _build_for(arguments: Sequence[str]) -> App:
 def _format_error(error: CycloptsError) -> str:
     if isinstance(error, UnusedCliTokensError) and error.unused_tokens:
         return f"unexpected argument {error.unused_tokens[0]!r}; quote values that contain spaces, or see --help"
-    message = str(error)
+    message = str(error).replace(", ...", " and more")
     hint = " See --help" if message.endswith("?") else "; see --help"
     return f"{message[:1].lower()}{message[1:].rstrip('.')}{hint}"
 

@@ -102,7 +102,7 @@ async def topic_message(call: Call, name: str, partition: str, offset: str) -> J
 
 
 async def _page(source: MessageSource, kind: str, query: TopicQuery) -> Json:
-    partitions = (await source.call.find(kind, source.name)).partitions
+    found = await source.call.find(kind, source.name)
     header, equals, value = query.header.partition("=")
     search = Search(
         query.key.encode() or None,
@@ -113,7 +113,7 @@ async def _page(source: MessageSource, kind: str, query: TopicQuery) -> Json:
         query.until_ms,
     )
     request = Query(query.limit, query.order, search, query.partition, query.offset, query.after)
-    page = await scan(source, source.name, partitions, request)
+    page = await scan(source, source.name, found.topic_id, found.partitions, request)
     messages = await source.offload(lambda: [message_json(each, query.max_bytes) for each in page.messages])
     return fields_of(page) | {"messages": messages}
 

@@ -23,8 +23,10 @@ from plait.cli.common.message_text import describe_content, optional_time, table
 from plait.cli.common.options import Options, flags_given, parse_header, parse_past_time
 from plait.cli.common.output import Progress, format_cell, print_json, print_line, print_table
 from plait.cli.common.session import usage_error, with_client
-from plait.client.network.metadata import current_partition_count
 from plait.client.queues.browse import Browsable, State
+from plait.wire.native.features import FEATURE_ID
+from plait.wire.native.requests.core import Describe
+from plait.wire.native.responses import Described
 
 OpenSource = Callable[[Client], Awaitable[Browsable | Topic]]
 DEFAULT_LIMIT = 20
@@ -166,6 +168,8 @@ def print_page(
         return
     if not messages:
         print_line("no matching messages" if cursor is None else "no matching messages so far")
+        if flags.order == "newest" and flags.until and cursor is None:
+            print_line("if timestamps are out of order, try --order oldest, which does not stop at a later one")
     elif flags.full:
         for each in messages:
             _print_whole(each)
@@ -183,7 +187,11 @@ async def _search(source: MessageSource, query: Query, flags: PeekOptions, optio
     scanned, is_search = 0, query.search.reads_content
     with Progress("scanning", None, quiet=not is_search) as progress:
         while True:
-            page = await _next_page(source, query, query.limit - len(messages))
+            page = await _next_page(
+                source,
+                replace(query, scan_max=scan_max - scanned if is_search else sys.maxsize),
+                query.limit - len(messages),
+            )
             messages += _messages(page)
             scanned += page.scanned
             progress.advance(page.scanned)
@@ -196,7 +204,7 @@ async def _search(source: MessageSource, query: Query, flags: PeekOptions, optio
 
 
 async def _follow(source: MessageSource, query: Query, flags: PeekOptions, options: Options) -> None:
-    left, target = query.limit, source.target
+    left = query.limit
     while True:
         page = await _next_page(source, query, left)
         for message in _messages(page):
@@ -212,14 +220,16 @@ async def _follow(source: MessageSource, query: Query, flags: PeekOptions, optio
             return
         if not page.remaining or page.after == query.after:
             await trio.sleep(POLL_S)
-            connection = source.client._connection
-            target.partitions = await current_partition_count(connection, target.name, target.partitions)
         query = replace(query, after=page.after or "")
 
 
 async def _next_page(source: MessageSource, query: Query, limit: int) -> ScanPage:
-    target = source.target
-    return await scan(source, target.name, target.partitions, replace(query, limit=min(limit, PAGE_MESSAGES)))
+    connection, name = source.client._connection, source.target.name
+    request = Describe(0, name, connection.supports(FEATURE_ID))
+    found = (await connection.request(lambda: request, Described)).description
+    return await scan(
+        source, name, found["id"], found["partitions"], replace(query, limit=min(limit, PAGE_MESSAGES))
+    )
 
 
 def _messages(page: ScanPage) -> list[Received]:

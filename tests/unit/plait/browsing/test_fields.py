@@ -43,6 +43,9 @@ def test_json_keeps_its_digits_and_deep_json_its_form():
 
 def test_text_is_found_across_pieces_and_in_escaped_json():
     assert Search(text=b"needle").matches(record(b"." * (FIND_BYTES - 3) + b"needle"))
+    for text, stored in ("a & b", rb"a \u0026 b"), ("é/😀", rb"\u00E9\/\ud83d\uDE00"), ("a\\b\n", rb"a\\b\n"):
+        assert Search(text=text.encode()).matches(record(stored))
+        assert not Search(text=text.encode()).matches(record(stored[:-1]))
     assert Search(text="Zoë".encode()).matches(record(rb'{"name": "Zo\u00eb"}'))
     assert not Search(text=b"\x02a").matches(record(headers=[("a", b"1")]))
 

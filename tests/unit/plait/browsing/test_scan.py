@@ -16,7 +16,7 @@ from plait.browsing.scan import Query, scan
 from plait.browsing.search import Search
 from plait.browsing.source import Chunk
 from plait.wire.batch import Record
-from plait.wire.errors import BadRequest, OffsetOutOfRange
+from plait.wire.errors import BadRequest, NotFound, OffsetOutOfRange
 
 
 class Partitions:
@@ -58,7 +58,7 @@ def record(offset, time_ms, value=b"x"):
 
 
 def page_of(source, query):
-    return trio.run(scan, source, "name", len(source.records), query)
+    return trio.run(scan, source, "name", 1, len(source.records), query)
 
 
 def pages_of(source, query):
@@ -134,3 +134,14 @@ def test_foreign_cursor_is_refused(order, after):
     source = Partitions([[record(0, 1)]])
     with pytest.raises(BadRequest, match="not a cursor"):
         page_of(source, Query(1, order, after=after or page_of(source, Query(1)).tail))
+
+
+def test_cursor_of_a_deleted_topic_is_refused():
+    source = Partitions([[record(0, 1)]])
+    with pytest.raises(NotFound, match="created again"):
+        trio.run(scan, source, "name", 2, 1, Query(1, "tail", after=page_of(source, Query(1)).tail))
+
+
+def test_scan_max_ends_a_page_early():
+    source = Partitions([[record(offset, 1) for offset in range(5_000)]])
+    assert 0 < page_of(source, Query(1, "newest", Search(text=b"absent"), scan_max=100)).scanned < 500
