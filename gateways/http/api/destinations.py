@@ -14,6 +14,9 @@ from gateways.http.api.settings_schema import (
     SubscriptionValues,
     TopicValues,
 )
+from gateways.sqs.queue import FIFO_SUFFIX
+from node.broker import TopicView
+from node.broker.redis.streams import CREATED_BY_REDIS
 from node.broker.results import SubscriptionInfo, TopicInfo
 from plait.wire.errors import SettingInvalid
 
@@ -67,7 +70,10 @@ async def change(call: Call, name: str, *, kind: str) -> Configured:
     """`partitions` and `replicas` are changed last, in a step of their own."""
     settings = _offered((call.body(ChangeQueue) if kind == "queue" else call.body(ChangeTopic)).settings)
     size: Json = {each: settings.pop(each) for each in ("partitions", "replicas") if each in settings}
-    call.broker.topology.check_settings((await call.find(kind, name)).kind, name, size)
+    found = await call.find(kind, name)
+    call.broker.topology.check_settings(found.kind, name, size)
+    if found.partitions == 1 and (size.get("partitions") or 1) > 1:
+        _check_divisible(found)
     admin, steps = call.broker.admin, []
     if settings:
         steps.append(await admin.change(name, settings).wait())
@@ -115,6 +121,16 @@ async def purge_subscription(call: Call, topic: str, name: str) -> Json:
     before = await call.broker.admin.subscriptions(topic).wait()
     await call.broker.subscriptions.seek(topic, name, True, ALL_PARTITIONS, "end", None).wait()
     return {"purged": sum(each.backlog_records or 0 for each in before if each.subscription == name)}
+
+
+def _check_divisible(found: TopicView) -> None:
+    """Partitions cannot be removed again."""
+    if found.kind == "topic" and CREATED_BY_REDIS in (found.settings.attributes or {}):
+        raise SettingInvalid(
+            "a Redis stream has one partition, and Redis clients could no longer use it with more"
+        )
+    if found.kind == "queue" and found.name.endswith(FIFO_SUFFIX):
+        raise SettingInvalid("an SQS FIFO queue needs one partition, to keep its order and to deduplicate")
 
 
 def _offered(settings: Json) -> Json:

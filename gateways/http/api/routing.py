@@ -8,7 +8,7 @@ from msgspec import Meta, Struct
 
 from cluster.exchanges.table import TYPES
 from cluster.policies.policy import APPLY_TO, Policy
-from gateways.http.api.call import Call, Json, Params, fields_of
+from gateways.http.api.call import Call, Json, Params, fields_of, to_json
 from gateways.http.api.destinations import Name
 from gateways.http.api.listing import page_of
 from gateways.http.api.settings_schema import PolicyDefinition
@@ -69,7 +69,11 @@ async def bind(call: Call) -> Json:
 
 
 async def unbind(call: Call) -> Json:
-    await call.broker.exchanges.unbind(BindingInfo(**fields_of(call.body(Binding)))).wait()
+    """JSON cannot hold every AMQP value, so the binding is found by how the API shows it."""
+    given = BindingInfo(**fields_of(call.body(Binding)))
+    stored = call.broker.exchanges.find_bindings(given.source, given.to, given.destination)
+    same = [each for each in stored if to_json(each) == to_json(given)]
+    await call.broker.exchanges.unbind(given if given in same or not same else same[0]).wait()
     return {}
 
 

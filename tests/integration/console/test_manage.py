@@ -189,3 +189,27 @@ def test_chart_opens_with_history(page, broker, client, api):
     page.route("**/api/v1/queues/busy", lambda route: route.fulfill(json=sample))  # one sample alone has no rate
     log_in(page, broker, "queues/busy")
     expect(page.locator(".legend").first).to_contain_text("/s")
+
+
+def test_editing_one_field_keeps_the_others(broker, client, page):
+    definition = {"dead-letter-exchange": "", "dead-letter-routing-key": "dead"}
+    client.set_policy("exact", "^exact$", definition)
+    log_in(page, broker, "policies?q=exact")
+    button(page, "Edit").click()
+    fill(page, {"priority": "3"}).get_by_role("button", name="Save").click()
+    expect(notice(page, "Saved")).to_be_visible()
+    assert [(each["priority"], each["definition"]) for each in client.policies() if each["name"] == "exact"] == [
+        (3, definition)
+    ]
+    client.delete_policy("exact")
+
+    client.create_user("edited", PASSWORD)
+    client.grant("edited", read=["old", "kept"], write=" spaced ")
+    page.goto(f"http://{broker.address('http')}/#/users/edited")
+    row(page, "kept").get_by_role("button", name="Edit").click()
+    dialog = fill(page, {"write": " spaced \nnew"})
+    client.revoke("edited", read="old")
+    dialog.get_by_role("button", name="Save").click()
+    expect(dialog).to_be_hidden()
+    (rights,) = Api(broker.address("http")).as_user("admin", PASSWORD).get("users/edited")["permissions"]
+    assert (rights["read"], rights["write"]) == (["kept"], [" spaced ", "new"])

@@ -105,8 +105,8 @@ def test_tls_port_serves_the_api_only_over_tls(tmp_path):
 
 
 def test_changes_of_exchanges_and_bindings_are_audited(broker, admin):
-    exchange = admin.exchange("audited")
-    admin.exchange("audited")
+    exchange = admin.exchange("audited", "direct")
+    admin.exchange("audited", "direct")
     admin.queue("bound")
     exchange.bind("bound")
     exchange.unbind("bound")

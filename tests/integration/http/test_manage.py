@@ -176,7 +176,10 @@ def test_reset_offsets(api, client, broker):
     assert api.request("POST", path, {"to": "shift"}).status == 400
     assert api.request("POST", path, {"to": "latest", "partitions": [1]}).status == 404
     assert committed() == 3
-    api.post(path, to="shift", value=-2)
+    assert api.request("POST", path, {"to": "offsets"}).status == 400
+    api.post(path, to="offsets", offsets=[{"topic": "ledger", "partition": 0, "offset": 4}])
+    assert committed() == 4
+    api.post(path, to="shift", value=-3)
     assert committed() == 1
     assert "reset offsets" in broker.log
 
@@ -280,3 +283,26 @@ def test_cli_pauses_resumes_and_purges_a_subscription(api, client, broker):
     assert run("pause")["settings"] == {"paused": True}
     assert run("resume").items() >= {"settings": {}, "backlog_records": 1}.items()
     assert run("purge", "--yes")["backlog_records"] == 0
+
+
+def test_what_needs_one_partition_gets_no_more(api, broker):
+    host, port = broker.address("redis").split(":")
+    with redis.Redis(host, int(port), username="admin", password=PASSWORD) as connection:
+        connection.xadd("entries", {"a": 1})
+    api.post("queues", name="ordered.fifo")
+    for path in "topics/entries", "queues/ordered.fifo":
+        assert api.request("PATCH", path, {"settings": {"partitions": 2}}).refusal == (400, "setting_invalid")
+        api.delete(path)
+
+
+@pytest.mark.parametrize("value", [2**60 + 1, b"\xff"])
+def test_binding_with_an_argument_that_json_lacks_can_be_removed(api, broker, value):
+    address = f"amqp://admin:{quote(PASSWORD)}@{broker.address('amqp')}"
+    with pika.BlockingConnection(pika.URLParameters(address)) as connection:
+        channel = connection.channel()
+        channel.queue_declare("matched", durable=True)
+        channel.queue_bind("matched", "amq.headers", "", {"k": value})
+    [binding] = api.get("exchanges/amq.headers")["bindings"]
+    api.post("bindings/delete", **binding)
+    assert api.get("exchanges/amq.headers")["bindings"] == []
+    api.delete("queues/matched")

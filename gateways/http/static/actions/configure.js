@@ -40,6 +40,7 @@ export function editing(type, settingsOf = (target) => target.settings) {
       >
         <p class="muted">
           ${settings ? "An empty field has the default. A lower limit or retention can discard stored messages." : "The current settings are unknown without a quorum."}
+          ${settings?.partitions && " Partitions cannot be removed, and adding one moves keys and message groups."}
           ${fromPolicies.length > 0 && ` Policies determine ${fromPolicies.join(", ")}.`}
         </p>
       <//>

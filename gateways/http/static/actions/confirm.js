@@ -24,8 +24,9 @@ export function TypeToConfirm({ verb, name, action, onClose, children }) {
 export function deletion(right, loses, query = () => ({})) {
   function Form({ path, target, onClose }) {
     async function send() {
+      const { hash } = location;
       await actAndAwaitFigures(apiUrl(path, query(target)), undefined, "DELETE");
-      location.assign(href([path.at(-2)]));
+      if (location.hash === hash) location.assign(href([path.at(-2)]));
     }
     return html`
       <${TypeToConfirm} verb="Delete" name=${target.name} action=${send} onClose=${onClose}>

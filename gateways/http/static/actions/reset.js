@@ -45,7 +45,8 @@ function Form({ path, target, onDone, onClose }) {
   const { submit, busy, error } = useSubmit(async (fields) => {
     const endpoint = [...path, "reset-offsets"];
     if (preview) {
-      const { offsets } = await actAndAwaitFigures(endpoint, requestBody(fields));
+      const offsets = preview.map(({ topic, partition, offset }) => ({ topic, partition, offset }));
+      await actAndAwaitFigures(endpoint, { to: "offsets", offsets }); // The end may have moved since the preview.
       onDone(`Reset the offsets of ${plural(offsets.length, "partition")}.`);
       return onClose();
     }

@@ -9,7 +9,7 @@ const Address = ({ of: { address } }) => html`<${Link} to=${["connections"]} que
 
 export const CLIENT_COLUMNS = [
   { title: "Protocol", sort: "protocol", cell: (row) => html`<${Badge}>${protocol(row.protocol)}<//>` },
-  { ...textColumn("Client", "client_name"), style: "wrap" },
+  { ...textColumn("Client", "client_name"), style: "wrap", cell: (row) => clientName(row.client_name) },
   { title: "Address", sort: "address", cell: (row) => html`<${Address} of=${row} />` },
   textColumn("User", "user"),
   textColumn("Node", "node"),
@@ -26,4 +26,9 @@ export function Holder({ of: { consumer, connection } }) {
     ${name && `${name} at `}<${Address} of=${connection} />${" "}
     <span class="muted">(${details.filter(Boolean).join(", ")})</span>
   `;
+}
+
+/** An AWS SDK sends its whole User-Agent. */
+function clientName(name) {
+  return name?.length > 40 ? html`<span title=${name}>${name.slice(0, 40)}…</span>` : text(name);
 }

@@ -13,33 +13,41 @@ export function fieldsOf({ properties, required = [] }, prefix = "") {
   });
 }
 
+/** Where an empty field means "not set", two quotes stand for empty text. */
+const quotesEmpty = (field) => !field.isRequired && field.default !== "";
+
 export function toText(field, value) {
   if (field.type === "boolean") return value ? "on" : "";
   if (value === undefined) return "";
   if (value === null) return field.default == null ? "" : "none";
-  if (value === "" && field.types.includes("null")) return '""';
+  if (value === "" && quotesEmpty(field)) return '""';
   if (Array.isArray(value)) return value.join("\n");
   if (typeof value === "object") return Object.keys(value).length ? JSON.stringify(value) : "";
   return formatQuantity(value, field.unit);
 }
 
-function fromText(field, text) {
+function exactNumber(_, value) {
+  if (Number.isInteger(value) && !Number.isSafeInteger(value)) throw new Error("a number is above 2^53");
+  return value;
+}
+
+function fromText(field, text, before) {
   const { name, types, unit } = field;
   if (field.type === "boolean") return text === "on";
   if (field.enum) return field.enum.find((each) => String(each) === text);
   if (field.type === "array")
     return text
       .split(/\r?\n/)
-      .map((line) => line.trim())
+      .map((line) => (before?.includes(line) ? line : line.trim()))
       .filter(Boolean);
   if (field.type === "object") {
     try {
-      return JSON.parse(text);
+      return JSON.parse(text, exactNumber);
     } catch (error) {
       throw new Error(`${name} must be a JSON object: ${error.message}`);
     }
   }
-  if (!types.includes("integer")) return text === '""' && types.includes("null") ? "" : text;
+  if (!types.includes("integer")) return text === '""' && quotesEmpty(field) ? "" : text;
   if (text.trim() === "none" && types.includes("null")) return null;
   const value = parseQuantity(text.trim(), unit) ?? (types.includes("string") ? text : undefined);
   if (value !== undefined) return value;
@@ -61,9 +69,13 @@ export function toBody(fields, texts, values, onlyChanges) {
   function valueOf(field) {
     if (field.fields) return toBody(field.fields, texts, values?.[field.name], onlyChanges);
     const text = (texts[field.id] ?? "").replaceAll("\r\n", "\n");
+    const before = values?.[field.name];
+    // Text does not show every value exactly, so an untouched field is not parsed. A large integer is a string.
+    const isKept = !onlyChanges && before !== undefined && !field.types.includes("integer");
+    if (isKept && text === initialText(field, values)) return before;
     const unchanged = onlyChanges ? initialText(field, values) : toText(field, field.default);
     if (text === unchanged && !field.isRequired) return undefined;
-    if (text || field.isRequired || field.type === "boolean") return fromText(field, text);
+    if (text || field.isRequired || field.type === "boolean") return fromText(field, text, before);
     if (onlyChanges) return "default" in field ? field.default : fromText(field, text);
   }
   return Object.fromEntries(fields.map((field) => [field.name, valueOf(field)]));

@@ -67,6 +67,12 @@ export function useScan(urlOf, { after, scanned }, isLive, key) {
         show();
         const isWaiting = isBehind || !page.remaining || page.after === cursor;
         cursor = isBehind ? page.tail : page.after;
+        if (isBehind && page.messages.length === TAIL_MESSAGES) {
+          data = { messages: [], scanned: data.scanned };
+          if (!(cursor = await fill())) return;
+          data.skipped = true;
+          show();
+        }
         if (isWaiting) await pause();
         while (document.hidden && isCurrent) await pause();
       }

@@ -9,7 +9,7 @@ import { Loaded } from "../components/failure.js";
 import { SchemaDialog } from "../components/form.js";
 import { ListPage } from "../components/list.js";
 import { Table } from "../components/table.js";
-import { act, apiUrl } from "../lib/api.js";
+import { act, apiUrl, request } from "../lib/api.js";
 import { label, text } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 import { useResource } from "../lib/requests.js";
@@ -68,6 +68,13 @@ function Edit({ path, target, onDone, onClose }) {
 function Grant({ path, target, onClose }) {
   const { namespace } = target;
   const isNew = namespace === undefined;
+  /** The request replaces all rights, and somebody else may have changed the other ones meanwhile. */
+  async function send(body) {
+    const { permissions } = await request("GET", apiUrl(path.slice(0, -1)));
+    const current = isNew ? {} : permissions.find((each) => each.namespace === namespace);
+    const rights = RIGHTS.map((right) => [right, body[right] ?? current?.[right]]);
+    await act(path, { ...body, ...Object.fromEntries(rights) }, "PUT");
+  }
   return html`
     <${SchemaDialog}
       title=${isNew ? "Set permissions" : `Permissions in ${namespaceOf(target)}`}
@@ -75,7 +82,8 @@ function Grant({ path, target, onClose }) {
       type="SetPermissions"
       values=${target}
       fixed=${isNew ? {} : { namespace }}
-      action=${(body) => act(path, body, "PUT")}
+      onlyChanges=${!isNew}
+      action=${send}
       onClose=${onClose}
     >
       ${isNew && html`<p>This replaces the permissions that the user has in the namespace.</p>`}
