@@ -67,7 +67,9 @@ def plait_broker(plait_broker_process: BrokerProcess, request: pytest.FixtureReq
         marker and marker.kwargs.get("seed"),
         int.from_bytes(os.urandom(3)),
     )
-    broker = PlaitBroker(process, f"test-{os.urandom(6).hex()}", next(each for each in seeds if each is not None))
+    gateways = process.amqp_address, process.kafka_address, process.sqs_address, process.redis_address
+    seed = next(each for each in seeds if each is not None)
+    broker = PlaitBroker(process.address, f"test-{os.urandom(6).hex()}", *gateways, process=process, seed=seed)
     request.node.stash[_STATUS] = process, broker.namespace
     with _variables(broker.address, broker.namespace):
         yield broker

@@ -43,38 +43,57 @@ class PublishedMessage:
 class PlaitBroker:
     """A broker with an empty namespace. A name in a control means that name there and in the default namespace."""
 
-    def __init__(self, process: BrokerProcess, namespace: str, seed: int) -> None:
-        self.address = process.address
+    def __init__(
+        self,
+        address: str,
+        namespace: str,
+        amqp: str = "",
+        kafka: str = "",
+        sqs: str = "",
+        redis: str = "",
+        *,
+        process: BrokerProcess | None = None,
+        seed: int = 0,
+    ) -> None:
+        """Without `process`, this describes a broker that runs elsewhere and has no controls."""
+        self.address = address
         """The native protocol's address, as "host:port"."""
         self.namespace = namespace
         """This test's private namespace. Its topics and queues are deleted after the test."""
-        self.amqp_url = f"amqp://guest:guest@{process.amqp_address}/{namespace}"
+        self.amqp_url = f"amqp://guest:guest@{amqp}/{namespace}"
         """A URL for RabbitMQ clients, whose virtual host is the test's namespace."""
-        self.rabbitmq_api_url = f"http://guest:guest@{process.rabbitmq_api_address}/api/"
-        self.http_url = f"http://{process.http_address}/"
+        self.rabbitmq_api_url = f"http://guest:guest@{process.rabbitmq_api_address}/api/" if process else ""
+        self.http_url = f"http://{process.http_address}/" if process else ""
         """The console and the HTTP API."""
         self.seed = seed
         """Decides which messages and requests the faults hit."""
         self.used_namespaces = {namespace}
-        self._process = process
+        self._kafka_address, self._sqs_address, self._redis_address = kafka, sqs, redis
+        self._own_process = process
+
+    @property
+    def _process(self) -> BrokerProcess:
+        if self._own_process is None:
+            raise RuntimeError("only the broker of the plait_broker fixture has test controls")
+        return self._own_process
 
     @property
     def kafka_address(self) -> str:
         """The bootstrap address for Kafka clients. They use the default namespace, which is emptied afterwards."""
         self.used_namespaces.add("")
-        return self._process.kafka_address
+        return self._kafka_address
 
     @property
     def sqs_url(self) -> str:
         """The endpoint for SQS and SNS clients. They use the default namespace, which is emptied afterwards."""
         self.used_namespaces.add("")
-        return f"http://{self._process.sqs_address}"
+        return f"http://{self._sqs_address}"
 
     @property
     def redis_url(self) -> str:
         """The URL for Redis clients. They use the default namespace, which is emptied afterwards."""
         self.used_namespaces.add("")
-        return f"redis://{self._process.redis_address}"
+        return f"redis://{self._redis_address}"
 
     def connect(self, **options: Any) -> plait.connect:
         """Connect to the test's namespace, for use with `async with`. Takes the options of `plait.connect`."""

@@ -2,6 +2,9 @@
 
 import re
 
+import pytest
+
+from plait.pytest_plugin import PlaitBroker
 from tests.integration.sdk.pytest_plugin_helpers import run_pytest
 
 FAILING = """
@@ -37,3 +40,12 @@ def test_the_start_timeout_is_an_option(tmp_path):
     (tmp_path / "test_it.py").write_text(FAILING)
     output = run_pytest(tmp_path, PYTEST_ADDOPTS="--plait-start-timeout=0.001").stdout
     assert "did not start within 0.001 s; raise --plait-start-timeout" in output
+
+
+def test_a_broker_that_runs_elsewhere_can_be_described_as_before(plait_broker):
+    other = PlaitBroker(plait_broker.address, plait_broker.namespace, sqs="127.0.0.1:9324")
+    with other.connect_blocking() as client:
+        client.queue("jobs").publish("one")
+    assert (other.sqs_url, len(plait_broker.published("jobs"))) == ("http://127.0.0.1:9324", 1)
+    with pytest.raises(RuntimeError, match="test controls"):
+        other.advance_time(1)
