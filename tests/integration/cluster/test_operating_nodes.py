@@ -61,7 +61,7 @@ async def test_live_topic_is_resized(brokers: Brokers) -> None:
     async with plait.connect(brokers.addresses) as client:
         topic = await client.topic("events", partitions=2, replicas=1)
         await topic.publish(b"one")
-        assert "topic events has 4 partitions now" in await run(
+        assert "topic events has 4 partitions, and 3 replicas" in await run(
             command, "topic", "resize", "events", "--partitions", "4", "--replicas", "3"
         )
         assert (await client.describe("events")).partitions == 4
