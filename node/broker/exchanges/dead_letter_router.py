@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 from cluster.catalogue.machine import Catalogue
 from cluster.catalogue.topics import Topic
+from cluster.exchanges.binding import Binding
 from cluster.exchanges.table import DEFAULT_EXCHANGE
 from cluster.model.topic_settings import QueueSettings
 from node.broker.exchanges.routing import find_destinations, find_exchange
@@ -61,20 +62,23 @@ def exchange_leads_to(catalogue: Catalogue, source: Topic, queue: str) -> bool:
     if settings.dead_letter_exchange == DEFAULT_EXCHANGE:
         local, key = _names(catalogue, namespace), settings.dead_letter_routing_key
         return local.has(queue) if key is None else local.qualify(key) == queue
-    bindings, names = catalogue.definitions.exchanges.bindings, [settings.dead_letter_exchange]
-    seen = set(names)
+    bindings = reachable_bindings(catalogue, namespace, settings.dead_letter_exchange)
+    return any(each.to == "queue" and each.destination == queue for each in bindings)
+
+
+def reachable_bindings(catalogue: Catalogue, namespace: str, start: str) -> Iterator[Binding]:
+    """Yield the bindings of an exchange and of those that it leads to, by a binding or as an alternate."""
+    names, seen = [start], {start}
     for name in names:  # grows during the loop
-        if (exchange := find_exchange(catalogue, namespace, name)) is None:
+        if name == DEFAULT_EXCHANGE or (exchange := find_exchange(catalogue, namespace, name)) is None:
             continue
         onward = {exchange.alternate}
-        for binding in bindings.from_exchange(exchange.host, name):
+        for binding in catalogue.definitions.exchanges.bindings.from_exchange(exchange.host, name):
             if binding.to != "queue":
                 onward.add(binding.destination)
-            elif binding.destination == queue:
-                return True
-        names += onward - seen
+            yield binding
+        names += sorted(onward - seen)
         seen |= onward
-    return False
 
 
 def exchange_owner(catalogue: Catalogue, key: str) -> tuple[str, str]:

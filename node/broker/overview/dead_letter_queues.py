@@ -6,10 +6,9 @@ from collections import defaultdict
 
 from cluster.catalogue.machine import Catalogue
 from cluster.catalogue.topics import Topic
-from cluster.exchanges.table import DEFAULT_EXCHANGE
 from cluster.model.topic_settings import QueueSettings
-from node.broker.exchanges.dead_letter_router import exchange_owner
-from node.broker.exchanges.routing import find_destinations, find_exchange
+from node.broker.exchanges.dead_letter_router import exchange_owner, reachable_bindings
+from node.broker.exchanges.routing import find_destinations
 from node.broker.overview.stuck import DEAD_LETTERS, MAY_DELAY, RETRY_DELAY
 from node.monitoring.totals import in_slices
 from replication.runtime.environment import Clock
@@ -103,16 +102,11 @@ class _Search:
         return frozenset(each.name for each in found.topics)
 
     async def _follow_bindings(self, namespace: str, start: str) -> frozenset[str]:
-        names, seen, queues = [start], {start}, set[str]()
-        for name in names:  # grows during the loop
-            if name == DEFAULT_EXCHANGE or (exchange := find_exchange(self._catalogue, namespace, name)) is None:
-                continue
-            self._on_a_route.add((exchange.host, name))
-            onward = {exchange.alternate} if exchange.alternate else set()
-            async for each in in_slices(self._clock, self._exchanges.bindings.from_exchange(exchange.host, name)):
-                (queues if each.to == "queue" else onward).add(each.destination)
-            names += sorted(onward - seen)
-            seen |= onward
+        queues = set[str]()
+        async for each in in_slices(self._clock, reachable_bindings(self._catalogue, namespace, start)):
+            self._on_a_route.add((each.host, each.source))
+            if each.to == "queue":
+                queues.add(each.destination)
         return frozenset(queues)
 
     def _has_publishers(self, queue: str) -> bool:
