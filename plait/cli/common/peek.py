@@ -27,6 +27,7 @@ from plait.client.queues.browse import Browsable, State
 from plait.wire.native.features import FEATURE_ID
 from plait.wire.native.requests.core import Describe
 from plait.wire.native.responses import Described
+from plait.wire.plural import plural
 
 OpenSource = Callable[[Client], Awaitable[Browsable | Topic]]
 DEFAULT_LIMIT = 20
@@ -176,7 +177,7 @@ def print_page(
     else:
         _print_rows([_row(each) for each in messages])
     if scanned is not None:
-        print_line(f"scanned {scanned:,} message{'' if scanned == 1 else 's'}")
+        print_line(f"scanned {plural(scanned, 'message')}")
     if cursor is not None:
         print_line(f"next page: --after {cursor}")
 
