@@ -25,7 +25,7 @@ KEPT_MS = 30 * 60_000
 BYTES_MAX = 16 << 20
 KEY_BYTES = 200
 """The estimated memory of one entry of `Sample.rows`."""
-FIGURES = ("published", "consumed", "backlog", "leased")
+FIGURES = ("published", "acked", "backlog", "leased")
 UNKNOWN = -1
 
 Key = tuple[str, ...]
@@ -61,10 +61,10 @@ class History:
     async def add(self, overview: Overview) -> None:
         figures: dict[Key, Sequence[int | None]] = {}
         async for row in in_slices(self._clock, overview.destinations):
-            figures["destination", row.name] = row.published, row.consumed, row.backlog, row.leased
+            figures["destination", row.name] = row.published, row.acked, row.backlog, row.leased
             for each in row.subscriptions:
                 key = subscription_key(row.name, each.kind, each.name)
-                figures[key] = None, each.consumed, each.backlog, each.leased
+                figures[key] = None, each.acked, each.backlog, each.leased
         async for group in in_slices(self._clock, overview.groups):
             figures["group", group.name] = None, None, group.lag, None
         self._partitions = sum(each.partitions for each in overview.destinations)

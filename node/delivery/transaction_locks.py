@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 from node.delivery.attributes import RecordAttributes
-from node.delivery.history import REQUEUED
+from node.delivery.history import ACKED, REQUEUED
 from node.delivery.record_state import HELD, PUBLISHING, SCHEDULED, UNDELIVERED, RecordState
 from node.delivery.subscription import SharedSubscription
 from node.structures.ranges import Range, normalize, subtract
@@ -53,6 +53,8 @@ def finish_locked(shared: SharedSubscription, first: int, last: int, reason: int
     for low, high, state in shared.window.states.within(first, last):
         if state.kind == HELD:
             shared.history.record(reason, low, high, state)
+            if reason == ACKED:
+                shared.history.acked_records += high - low + 1
             shared.window.leave(low, high, state)
             shared.window.finish(low, high)
 

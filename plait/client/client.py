@@ -203,7 +203,7 @@ class Client:
         """List the figures of queues, topics, subscriptions and groups as of `time_ms`, about a second ago.
 
         Each has a `kind` ("queue", "topic", "shared", "stream", "redis" or "group"), `name`, `topic` (of a
-        subscription), the totals `published` and `consumed`, `backlog`, `leased`, `consumers`, `oldest_age_ms` and
+        subscription), the totals `published` and `acked`, `backlog`, `leased`, `consumers`, `oldest_age_ms` and
         `stuck`. A figure is None if it is unknown or does not apply. This needs no quorum.
         """
         return await read_overview(self._connection, kind)

@@ -14,7 +14,7 @@ async def overview(call: Call) -> Json:
     keys: list[Key] = [("destination", qualify(row.name)) for row in rows]
     queues = [key for key, row in zip(keys, rows, strict=True) if row.kind == "queue"]
     subscribed = [_key(call, row.name, each.kind, each.name) for row in rows for each in row.subscriptions]
-    sums = {name: (name, keys) for name in ("published", "consumed")}
+    sums = {name: (name, keys) for name in ("published", "acked")}
     sums |= {"backlog": ("backlog", queues), "lag": ("backlog", subscribed)}
     return {"points": await call.history.points(sums)}
 
@@ -28,7 +28,7 @@ async def destination(call: Call, name: str, *, kind: str) -> Json:
 async def subscription(call: Call, topic: str, name: str) -> Json:
     created_ms = (await call.find("topic", topic)).created_ms
     keys = [_key(call, topic, (await find_subscription(call, topic, name))["kind"], name)]
-    sums = {each: (each, keys) for each in ("consumed", "backlog", "leased")}
+    sums = {each: (each, keys) for each in ("acked", "backlog", "leased")}
     return {"points": await call.history.points(sums, created_ms)}
 
 

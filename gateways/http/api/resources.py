@@ -24,7 +24,7 @@ async def overview(call: Call) -> Json:
     queues = [row for row in rows if row.kind == "queue"]
     subscribed = [each for row in rows for each in row.subscriptions]
     summed = (
-        *("published", "consumed", "leased", "consumers", "size_bytes", "dead_letters"),
+        *("published", "consumed", "acked", "leased", "consumers", "size_bytes", "dead_letters"),
         *("unavailable_partitions", "under_replicated_partitions"),
     )
     complete = _lists_all_subscriptions(found)

@@ -73,6 +73,7 @@ class Totals(Struct):
     stuck: int
     published: int | None
     consumed: int | None
+    acked: int | None
     leased: int | None
     consumers: int | None
     size_bytes: int | None
@@ -84,7 +85,7 @@ class Totals(Struct):
 class Point(Struct):
     time_ms: int
     published: int | UnsetType | None = UNSET
-    consumed: int | UnsetType | None = UNSET
+    acked: int | UnsetType | None = UNSET
     backlog: int | UnsetType | None = UNSET
     leased: int | UnsetType | None = UNSET
     lag: int | UnsetType | None = UNSET

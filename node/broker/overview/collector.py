@@ -15,6 +15,7 @@ from msgspec import msgpack
 
 from cluster.catalogue.machine import COORDINATOR_TOPIC
 from cluster.model.features import LEVEL_7
+from node.broker.overview.ack_totals import AckTotals
 from node.broker.overview.dead_letter_queues import DeadLetterQueues
 from node.broker.overview.leader_reports import (
     LEVEL_6_FIELDS,
@@ -69,6 +70,7 @@ class ClusterOverview(BrokerService):
             self._catalogue, context.replicas, context.peers, context.clock, context.metadata.node_id
         )
         self.dead_letter_queues = DeadLetterQueues(self._catalogue, context.clock)
+        self._acks = AckTotals()
         self._lock = trio.Lock()
         self._cached: Overview | None = None
         self.collected_ns = self._expires_ns = 0
@@ -188,13 +190,18 @@ class ClusterOverview(BrokerService):
             shared = catalogue.subscriptions.of_topic(topic.topic_id)
             replicas, reading = len(self._nodes(topic.groups[0])), readers.get(topic.topic_id, ())
             purpose = purposes.get(topic.name, "")
-            row = build_destination(topic, replicas, reports, outages, shared, reading, complete, time_ms, purpose)
+            row = build_destination(
+                topic, replicas, reports, outages, shared, reading, complete, time_ms, purpose, self._acks
+            )
             destinations.append(row)
             for subscription in row.subscriptions:
                 if subscription.kind in ("group", "stream"):
                     reasons[subscription.name] |= {each.code: each for each in subscription.stuck}
             for group in reading:
                 positions[group.name] += group_offsets(topic, reports, group)
+        self._acks.end_overview(
+            is_complete=complete and not any(row.unavailable_partitions for row in destinations)
+        )
         return Overview(
             time_ms,
             destinations,

@@ -53,6 +53,8 @@ class PartitionReport(NamedTuple):
     limits: Sequence[str] = ()
     """The codes of the limits that the partition has reached."""
     traffic: Traffic | None = None
+    acked: dict[str, int] = {}  # noqa: RUF012 - never changed
+    """The acks of each shared subscription since this replica started."""
 
 
 LEVEL_6_GROUP_FIELDS = GroupReport._fields.index("committed_ms")
@@ -117,6 +119,7 @@ class LeaderReports:
                     sum([each.history.acked_records for each in state.shared.values()]),
                     sum(map(is_connection, partition.dispatcher.ids())) if partition.number == 0 else 0,
                 ),
+                {name: each.history.acked_records for name, each in state.shared.items()},
             )
         return reports
 

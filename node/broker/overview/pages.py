@@ -20,7 +20,7 @@ class Row(Struct, frozen=True):
     name: str
     topic: str | None
     published: int | None
-    consumed: int | None
+    acked: int | None
     backlog: int | None
     leased: int | None
     consumers: int | None
@@ -54,5 +54,5 @@ def _row(kind: str, found: Destination | Subscription | Group, topic: str | None
     if isinstance(found, Group):
         return Row(kind, found.name, None, None, None, found.lag, None, found.members, None, found.stuck)
     published = found.published if isinstance(found, Destination) else None
-    figures = found.consumed, found.backlog, found.leased, found.consumers, found.oldest_age_ms
+    figures = found.acked, found.backlog, found.leased, found.consumers, found.oldest_age_ms
     return Row(kind, found.name, topic, published, *figures, found.stuck)

@@ -28,6 +28,8 @@ class Subscription(Struct, frozen=True):
     stuck: list[Stuck]
     dead_letters: int | None
     """Dead letters that have not reached their queue yet."""
+    acked: int | None = None
+    """Grows with acks and commits, not with purged, expired or dropped records. Each node has its own total."""
 
 
 class Destination(Struct, frozen=True):
@@ -58,6 +60,7 @@ class Destination(Struct, frozen=True):
     dead_letters: int | None
     """Dead letters that have not reached their queue yet. A queue's backlog excludes them."""
     is_dead_letter_queue: bool = False
+    acked: int | None = None
 
 
 class GroupOffset(Struct, frozen=True):

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 from cluster.catalogue.topics import Topic
+from node.broker.overview.ack_totals import AckTotals
 from node.broker.overview.leader_reports import GroupReport, PartitionReport
 from node.broker.overview.results import Destination, GroupOffset, Subscription, Traffic, largest, total
 from node.broker.overview.stuck import DEAD_LETTERS, UNREAD, explain, is_paused, with_purpose
@@ -25,6 +26,7 @@ def build_destination(
     groups_complete: bool,
     time_ms: int,
     purpose: str,
+    acks: AckTotals,
 ) -> Destination:
     """`outages` are the codes of the partitions without a report, and `shared` names the shared subscriptions.
 
@@ -35,17 +37,28 @@ def build_destination(
     codes = [*outages, *["disk_full"] * any(each.disk_full for each in present), *["paused"] * paused]
     codes += [code for each in present for code in each.limits]
     is_queue = topic.kind == "queue"
-    rows = [
-        _subscription(name, "shared", reports, [each and each.shared.get(name) for each in reports], codes)
-        for name in ([QUEUE_SUBSCRIPTION] if is_queue else sorted(shared))
-    ]
+    reported = [(n, topic.groups[n], each) for n, each in enumerate(reports) if each is not None]
+    rows = []
+    for name in [QUEUE_SUBSCRIPTION] if is_queue else sorted(shared):
+        acked = [
+            acks.advance((raft_group, "shared", name), each.acked[name], term=each.traffic.term)
+            for _, raft_group, each in reported
+            if each.traffic and name in each.acked
+        ]
+        found = [each and each.shared.get(name) for each in reports]
+        rows.append(_subscription(name, "shared", reports, found, codes, acked))
     for group in groups:
         committed = group.offsets[topic.topic_id]
         lags = [each and _lag(each, committed.get(n, 0), group.members) for n, each in enumerate(reports)]
         kind = "group" if group.members else "stream"
-        rows.append(_subscription(group.name, kind, reports, lags, codes + _unattended(group, lags, time_ms)))
-    for name, report in sorted(present[0].redis.items()) if present else ():
-        rows.append(_subscription(name.decode(errors="backslashreplace"), "redis", present[:1], [report], codes))
+        acked = [
+            acks.advance((raft_group, "stream", group.name), committed.get(n, 0), floor=each.start)
+            for n, raft_group, each in reported
+        ]
+        reasons = codes + _unattended(group, lags, time_ms)
+        rows.append(_subscription(group.name, kind, reports, lags, reasons, acked))
+    for key, report in sorted(present[0].redis.items()) if present else ():
+        rows.append(_subscription(key.decode(errors="backslashreplace"), "redis", present[:1], [report], codes))
     available = len(present) == len(reports)
     # Stands for the figures of subscriptions that may exist but were not reported.
     missing: list[int | None] = [] if available and (is_queue or groups_complete) else [None]
@@ -70,6 +83,7 @@ def build_destination(
         stuck=with_purpose(rows[0].stuck, purpose) if is_queue else explain(codes),
         subscriptions=[] if is_queue else rows,
         is_dead_letter_queue=purpose == DEAD_LETTERS,
+        acked=total([each.acked for each in rows] + missing),
     )
 
 
@@ -108,8 +122,14 @@ def _unattended(group: GroupReport, lags: Sequence[DeliveryReport | None], time_
 
 
 def _subscription(
-    name: str, kind: str, partitions: Reports, reports: Sequence[DeliveryReport | None], codes: list[str]
+    name: str,
+    kind: str,
+    partitions: Reports,
+    reports: Sequence[DeliveryReport | None],
+    codes: list[str],
+    acked: Sequence[int] = (),
 ) -> Subscription:
+    """Redis groups and nodes below feature level 7 have no `acked` totals, so `consumed` stands in."""
     present = [each for each in reports if each is not None]
     consumers = max([each.consumers for each in present], default=0)  # a consumer attaches to every partition
     stuck = explain([*codes, *(code for each in present for code in each.stuck)], consumers)
@@ -117,6 +137,7 @@ def _subscription(
     if len(present) < len(reports):
         return Subscription(name, kind, None, None, None, None, None, None, backlogs, False, stuck, None)
     backlog = sum([each.backlog for each in present])
+    consumed = sum([each.end for each in partitions if each is not None]) - backlog
     return Subscription(
         name=name,
         kind=kind,
@@ -124,10 +145,11 @@ def _subscription(
         leased=sum([each.leased for each in present]),
         delayed=sum([each.delayed for each in present]),
         consumers=consumers,
-        consumed=sum([each.end for each in partitions if each is not None]) - backlog,
+        consumed=consumed,
         oldest_age_ms=largest([each.oldest_age_ms for each in present]),
         partition_backlogs=backlogs,
         complete=True,
         stuck=stuck,
         dead_letters=sum([each.dead_letters for each in present]),
+        acked=sum(acked) if len(acked) == len(reports) else consumed,
     )

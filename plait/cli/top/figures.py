@@ -18,7 +18,7 @@ SORT_FIELDS: dict[Sort, str] = {
     "age": "oldest_age_ms",
     "name": "name",
 }
-_RATES = {"publish_rate": "published", "consume_rate": "consumed"}
+_RATES = {"publish_rate": "published", "consume_rate": "acked"}
 
 
 class Figures:
@@ -38,7 +38,7 @@ class Figures:
             if row["kind"] == "group":  # its subscriptions have the same figures by topic
                 continue
             if row["kind"] == "topic":  # likewise
-                row = row | dict.fromkeys(("consumed", "backlog", "leased", "consumers", "oldest_age_ms"))
+                row = row | dict.fromkeys(("acked", "backlog", "leased", "consumers", "oldest_age_ms"))
             key = row["kind"], row["topic"], row["name"]
             before = previous.get(key)
             if before is not None and before["time_ms"] == row["time_ms"]:  # the broker's cached figures

@@ -11,7 +11,7 @@ function rates(before, after) {
   const seconds = (after.time_ms - before.time_ms) / 1000;
   const rate = (field) =>
     before[field] == null || after[field] == null ? null : Math.max(0, after[field] - before[field]) / seconds;
-  return { publish_rate: rate("published"), consume_rate: rate("consumed") };
+  return { publish_rate: rate("published"), consume_rate: rate("acked") };
 }
 
 /** The points of a page's charts: the node's history, and then each `sample` that the page has loaded. */

@@ -23,7 +23,7 @@ class Clock:
 
 
 def overview(time_ms, backlogs):
-    figures = {"published": 0, "consumed": 0, "leased": 0, "partitions": 1, "subscriptions": []}
+    figures = {"published": 0, "acked": 0, "leased": 0, "partitions": 1, "subscriptions": []}
     rows = [SimpleNamespace(name=f"q{number}", backlog=each, **figures) for number, each in enumerate(backlogs)]
     return Overview(time_ms, rows, [], [], True)
 

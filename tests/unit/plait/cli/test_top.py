@@ -9,9 +9,9 @@ from plait.cli.top.screen import Screen
 STUCK = [{"code": "no_consumers", "severity": "warning"}]
 
 
-def row(name, time_ms, published, consumed=0, **more):
-    backlog = None if published is None else published - consumed
-    figures = {"published": published, "consumed": consumed, "backlog": backlog, "leased": 0, "consumers": 0}
+def row(name, time_ms, published, acked=0, **more):
+    backlog = None if published is None else published - acked
+    figures = {"published": published, "acked": acked, "backlog": backlog, "leased": 0, "consumers": 0}
     named = {"kind": "queue", "name": name, "topic": None, "time_ms": time_ms}
     return named | figures | {"oldest_age_ms": 0, "stuck": []} | more
 
