@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
-from node.broker.overview.results import Overview
+from node.broker.overview.results import Overview, stable_kind
 from node.monitoring.totals import in_slices
 from replication.runtime.environment import Clock
 
@@ -107,4 +107,4 @@ class History:
 
 def subscription_key(topic: str, kind: str, name: str) -> Key:
     """A group stays the same subscription when its last member leaves."""
-    return "subscription", topic, "stream" if kind == "group" else kind, name
+    return "subscription", topic, stable_kind(kind), name

@@ -11,7 +11,7 @@ from gateways.http.api.call import Call, Json, Params, fields_of
 from gateways.http.api.listing import is_stuck, page_of
 from gateways.http.api.lookup import find_row, try_detail
 from node.broker.auth.access_control import RIGHTS
-from node.broker.overview.results import Overview, Subscription, total
+from node.broker.overview.results import Overview, Subscription, stable_kind, total
 
 
 class SubscriptionQuery(Params, frozen=True):
@@ -81,10 +81,10 @@ async def find_subscription(call: Call, topic: str, name: str) -> Json:
 
     def select(found: Overview) -> list[object]:
         rows = (each for row in found.destinations if row.name == topic for each in row.subscriptions)
-        return [each for each in rows if each.name == name and kind in ("", _kind(each.kind))]
+        return [each for each in rows if each.name == name and kind in ("", stable_kind(each.kind))]
 
     row = await find_row(call, "subscription", name, select, _lists_all_subscriptions)
-    return row | {"kind": _kind(row["kind"])}
+    return row | {"kind": stable_kind(row["kind"])}
 
 
 async def subscription(call: Call, topic: str, name: str) -> Json:
@@ -119,9 +119,4 @@ def _with_subscriptions(row: Json, found: Overview) -> Json:
 
 
 def _subscription(row: Subscription) -> Json:
-    return fields_of(row) | {"kind": _kind(row.kind)}
-
-
-def _kind(kind: str) -> str:
-    """A group is a stream subscription with or without members, as in the metrics and the CLI."""
-    return "stream" if kind == "group" else kind
+    return fields_of(row) | {"kind": stable_kind(row.kind)}

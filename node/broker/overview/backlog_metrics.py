@@ -8,7 +8,7 @@ from __future__ import annotations
 from heapq import nlargest
 
 from node.broker.overview.collector import ClusterOverview
-from node.broker.overview.results import Destination, Subscription, largest, total
+from node.broker.overview.results import Destination, Subscription, largest, stable_kind, total
 from node.monitoring import metrics
 from node.monitoring.collector import OTHER
 from node.monitoring.prometheus import Metric, Page
@@ -34,7 +34,7 @@ async def put_backlogs(page: Page, overviews: ClusterOverview) -> None:
         for found in each.subscriptions:
             if found.complete and not each.unavailable_partitions:
                 # A group counts as "stream" with or without members, so that its series outlives them.
-                kind = "stream" if found.kind == "group" else found.kind
+                kind = stable_kind(found.kind)
                 subscriptions.append(((each.name, found.name, kind), found))
     page.put(metrics.UNAVAILABLE, sum(each.unavailable_partitions for each in overview.destinations))
     _put_rows(page, metrics.QUEUE, queues)

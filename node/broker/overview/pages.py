@@ -7,7 +7,7 @@ from itertools import islice
 
 from msgspec import Struct
 
-from node.broker.overview.results import Destination, Group, Overview, Subscription
+from node.broker.overview.results import Destination, Group, Overview, Subscription, stable_kind
 from node.broker.results import Stuck
 
 PAGE_ROWS = 500
@@ -45,7 +45,7 @@ def _entries(overview: Overview) -> Iterator[tuple[str, Destination | Subscripti
     for each in overview.destinations:
         yield each.kind, each, None
         for subscription in each.subscriptions:
-            yield "stream" if subscription.kind == "group" else subscription.kind, subscription, each.name
+            yield stable_kind(subscription.kind), subscription, each.name
     for group in overview.groups:
         yield "group", group, None
 

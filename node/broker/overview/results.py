@@ -159,3 +159,8 @@ def largest(figures: Iterable[int | None]) -> int | None:
     """Return the maximum (0 if there are no figures), or None if any figure is unknown."""
     found = list(figures)
     return None if None in found else max(filter(None, found), default=0)
+
+
+def stable_kind(kind: str) -> str:
+    """Return a subscription's kind as users see it: a group is a stream subscription, with or without members."""
+    return "stream" if kind == "group" else kind
