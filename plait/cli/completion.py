@@ -15,6 +15,23 @@ from plait.cli.app import build
 from plait.cli.common.options import DEFAULT_OPTIONS, Options
 from plait.config.settings import fields
 
+_BASH_WHOLE_WORDS = """\
+_plait_whole_words() {  # bash splits --server=HOST:PORT at the = and the :
+  local -a words=()
+  local i
+  for ((i = 0; i <= COMP_CWORD; i++)); do
+    if ((i + 1 < COMP_CWORD)) && [[ ${COMP_WORDS[i]} =~ ^:+$ ]]; then
+      words[${#words[@]} - 1]+="${COMP_WORDS[i]}${COMP_WORDS[i + 1]}"
+      ((i++))
+    elif ((i + 1 >= COMP_CWORD)) || [[ ${COMP_WORDS[i]} != = || ${COMP_WORDS[i - 1]} != --* ]]; then
+      words+=("${COMP_WORDS[i]}")
+    fi
+  done
+  local COMP_WORDS=("${words[@]}") COMP_CWORD=$((${#words[@]} - 1))
+  _plait "$@"
+}
+complete -F _plait_whole_words plait"""
+
 
 def completion(shell: Literal["bash", "zsh", "fish"], /) -> None:
     """Print the completion script.
@@ -26,6 +43,8 @@ def completion(shell: Literal["bash", "zsh", "fish"], /) -> None:
     """
     script = build_for_completion().generate_completion(shell=shell)
     print(script)
+    if shell == "bash":
+        print(_BASH_WHOLE_WORDS)
     if shell == "zsh" and (function := re.search(r"^(\w+)\(\) \{", script, re.MULTILINE)):
         # The script only defines a function. This makes it work when it is sourced, or autoloaded as _plait.
         print(f'compdef {function[1]} plait\n[[ $funcstack[1] != _plait ]] || {function[1]} "$@"')

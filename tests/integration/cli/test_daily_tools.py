@@ -7,6 +7,7 @@ import select
 import shutil
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
@@ -42,6 +43,22 @@ def test_completion_asks_the_broker_of_the_context(cli):
     assert "here" in complete("--context", "h")
     cli("top", "--once", "--interval", "300ms")  # waits for figures that are newer than the queue
     assert "jobs" in complete("--context", "here", "queue", "pause", "j")
+
+
+@pytest.mark.verify
+@pytest.mark.parametrize("flag", ["--server", "--server ="])
+def test_bash_completes_names_after_an_address(cli, flag):
+    cli("top", "--once", "--interval", "300ms")  # waits for figures that are newer than the queue
+    address = os.environ["PLAIT_SERVER"].replace(":", " : ")  # as bash splits it
+    words = f"{Path(sys.executable).with_name('plait')} {flag} {address} queue pause j"
+    script = f"""{CommandLine("127.0.0.1:1").run("completion", "bash")}
+        COMP_WORDS=({words} ignored) COMP_CWORD={len(words.split()) - 1}
+        read -r _ _ function _ < <(complete -p plait)
+        $function
+        echo "${{COMPREPLY[@]}}"
+    """
+    env = environment(PLAIT_SERVER="127.0.0.1:1", PLAIT_NAMESPACE=os.environ["PLAIT_NAMESPACE"])
+    assert subprocess.check_output(["bash"], input=script, env=env, text=True, timeout=COMMAND_S) == "jobs\n"
 
 
 @pytest.mark.verify
