@@ -149,8 +149,9 @@ def _format_error(error: CycloptsError) -> str:
 def move_global_flags(arguments: Sequence[str]) -> list[str]:
     """Move global flags from before the command to after it, where the parser expects them."""
     rest = list(arguments)
-    if rest[:1] == [COMPLETE] and len(rest) > 1:  # the last word is the one to complete
-        return [COMPLETE, *move_global_flags(rest[1:-1]), rest[-1]]
+    if rest[:1] == [COMPLETE] and len(rest) > 1:  # the word to complete stays last, next to its flag
+        last = -2 if rest[-2].startswith("-") else -1
+        return [COMPLETE, *move_global_flags(rest[1:last]), *rest[last:]]
     front: list[str] = []
     while rest and rest[0].partition("=")[0] in GLOBAL_FLAGS:
         flag = rest.pop(0)

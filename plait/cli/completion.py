@@ -15,20 +15,22 @@ from plait.cli.app import build
 from plait.cli.common.options import DEFAULT_OPTIONS, Options
 from plait.config.settings import fields
 
-_BASH_WHOLE_WORDS = """\
-_plait_whole_words() {  # bash splits --server=HOST:PORT at the = and the :
+_BASH_WHOLE_WORDS = r"""
+_plait_whole_words() {  # bash splits --server=HOST:PORT and orders:eu at each = and :
   local -a words=()
   local i
   for ((i = 0; i <= COMP_CWORD; i++)); do
-    if ((i + 1 < COMP_CWORD)) && [[ ${COMP_WORDS[i]} =~ ^:+$ ]]; then
-      words[${#words[@]} - 1]+="${COMP_WORDS[i]}${COMP_WORDS[i + 1]}"
-      ((i++))
-    elif ((i + 1 >= COMP_CWORD)) || [[ ${COMP_WORDS[i]} != = || ${COMP_WORDS[i - 1]} != --* ]]; then
+    if ((i > 1)) && [[ ${COMP_WORDS[i]} =~ ^:+$ || ${COMP_WORDS[i - 1]} =~ ^:+$ ]]; then
+      words[${#words[@]} - 1]+=${COMP_WORDS[i]}
+    elif ((i == COMP_CWORD)) || [[ ${COMP_WORDS[i]} != = || ${COMP_WORDS[i - 1]} != --* ]]; then
       words+=("${COMP_WORDS[i]}")
     fi
   done
   local COMP_WORDS=("${words[@]}") COMP_CWORD=$((${#words[@]} - 1))
+  local typed=${words[COMP_CWORD]}
+  COMP_WORDS[COMP_CWORD]=${typed//[\\\'\"]/}
   _plait "$@"
+  COMPREPLY=("${COMPREPLY[@]#"${typed%"$2"}"}")  # bash replaces only $2, the part after the last colon
 }
 complete -F _plait_whole_words plait"""
 

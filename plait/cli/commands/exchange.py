@@ -11,6 +11,7 @@ from typing import Annotated, Any
 from cyclopts import App, Parameter
 
 from plait import BadRequest, Client, Exchange, NotFound
+from plait.cli.common.completers import TargetName
 from plait.cli.common.delivery_options import DeliveryFlags
 from plait.cli.common.options import DEFAULT_OPTIONS, Flag, Options, Pairs, parse_header
 from plait.cli.common.output import emit, print_json, print_line, print_table
@@ -111,7 +112,7 @@ async def bindings(client: Client, name: str, /, *, options: Options = DEFAULT_O
 async def bind(
     client: Client,
     name: str,
-    destination: str,
+    destination: TargetName,
     /,
     *,
     binding: BindingFlags = BindingFlags(),
@@ -136,7 +137,7 @@ async def bind(
 async def unbind(
     client: Client,
     name: str,
-    destination: str,
+    destination: TargetName,
     /,
     *,
     binding: BindingFlags = BindingFlags(),

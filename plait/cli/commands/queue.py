@@ -44,7 +44,7 @@ def create(
     max_backlog_records: int | None = None,
     max_backlog_bytes: Size = NOT_GIVEN,
     overflow: Literal["refuse", "block", "drop-oldest", "dead-letter"] | None = None,
-    dead_letter: str | None = None,
+    dead_letter: QueueName | None = None,
     dead_letter_exchange: str | None = None,
     dead_letter_routing_key: str | None = None,
     max_record_bytes: Size = NOT_GIVEN,

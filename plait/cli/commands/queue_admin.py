@@ -11,7 +11,7 @@ from cyclopts import Parameter
 
 from plait import Client, Consumer, Queue
 from plait.cli.commands.consume import Printer
-from plait.cli.common.completers import QueueName
+from plait.cli.common.completers import QueueName, SubscriptionName, TargetName
 from plait.cli.common.options import DEFAULT_OPTIONS, Duration, Flag, HiddenAlias, Options
 from plait.cli.common.output import Progress, emit, print_json
 from plait.cli.common.session import confirm, connected, usage_error, with_client
@@ -112,9 +112,9 @@ def redrive(
     name: QueueName,
     /,
     *,
-    to: str | None = None,
-    from_: Annotated[str | None, Parameter(name="--from")] = None,
-    subscription: str | None = None,
+    to: TargetName | None = None,
+    from_: Annotated[TargetName | None, Parameter(name="--from")] = None,
+    subscription: SubscriptionName | None = None,
     max_: Annotated[int | None, Parameter(name=["--max", "-n"])] = None,
     no_wait: Flag = False,
     status: Flag = False,

@@ -23,7 +23,7 @@ from plait.cli.commands.resource import (
     warn_missing_dead_letter_queue,
 )
 from plait.cli.commands.subscription_admin import pause, purge, resume
-from plait.cli.common.completers import SubscriptionName, TopicName
+from plait.cli.common.completers import QueueName, SubscriptionName, TopicName
 from plait.cli.common.filter_options import FilterFlags
 from plait.cli.common.options import (
     DEFAULT_OPTIONS,
@@ -123,7 +123,7 @@ def create(
     *,
     from_: Annotated[str | None, Parameter(name="--from", metavar="POSITION")] = None,
     max_deliveries: int | None = None,
-    dead_letter: str | None = None,
+    dead_letter: QueueName | None = None,
     filters: FilterFlags = FilterFlags(),  # noqa: B008 - frozen
     options: Options = DEFAULT_OPTIONS,
 ) -> int:

@@ -8,6 +8,7 @@ from cyclopts import App
 
 from plait.cli.commands import resource
 from plait.cli.commands.resource import add_commands
+from plait.cli.common.completers import TopicName
 from plait.cli.common.options import DEFAULT_OPTIONS, NOT_GIVEN, Duration, Options, Pairs, Size
 from plait.cli.common.peek import PeekOptions, show_scan
 
@@ -66,7 +67,7 @@ def create(
 
 @app.command
 def peek(
-    name: str,
+    name: TopicName,
     /,
     *,
     flags: PeekOptions = PeekOptions(),  # noqa: B008 - frozen

@@ -33,7 +33,8 @@ def broker_names(typed: CompletionContext, kinds: Sequence[str]) -> list[str]:
         with trio.move_on_after(LOOKUP_S), suppress(PlaitError, ContextError):
             async with open_client(choose_server(options)) as client:
                 rows = await client.overview(kinds[0] if len(kinds) == 1 else "")
-            return [row["name"] for row in rows if row["kind"] in kinds and row["topic"] in (None, given("topic"))]
+            topic = given("topic") or given("target") or given("--from")
+            return [row["name"] for row in rows if row["kind"] in kinds and row["topic"] in (None, topic)]
         return []
 
     return sorted({name for name in trio.run(look_up) if name.startswith(typed.incomplete) and name.isprintable()})

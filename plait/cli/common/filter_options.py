@@ -7,6 +7,7 @@ from typing import Annotated
 
 from cyclopts import Group, Parameter
 
+from plait.cli.common.completers import SubscriptionName
 from plait.cli.common.options import HiddenAlias, parse_header
 from plait.wire.filters import Filter
 
@@ -48,7 +49,8 @@ class ReadFlags:
     """Flags of `plait consume` that select how a topic is read."""
 
     subscription: Annotated[
-        str | None, Parameter(help="Resume from this subscription's position and save progress to it.")
+        SubscriptionName | None,
+        Parameter(help="Resume from this subscription's position and save progress to it."),
     ] = None
     from_: Annotated[
         str | None,

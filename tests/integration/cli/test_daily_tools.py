@@ -46,19 +46,33 @@ def test_completion_asks_the_broker_of_the_context(cli):
 
 
 @pytest.mark.verify
-@pytest.mark.parametrize("flag", ["--server", "--server ="])
-def test_bash_completes_names_after_an_address(cli, flag):
+def test_bash_completes_flag_values_and_words_with_colons(cli, tmp_path):
+    cli("queue", "create", "orders:eu")
+    cli("consume", "events", "--subscription", "billing", "--max", "1")
     cli("top", "--once", "--interval", "300ms")  # waits for figures that are newer than the queue
-    address = os.environ["PLAIT_SERVER"].replace(":", " : ")  # as bash splits it
-    words = f"{Path(sys.executable).with_name('plait')} {flag} {address} queue pause j"
-    script = f"""{CommandLine("127.0.0.1:1").run("completion", "bash")}
-        COMP_WORDS=({words} ignored) COMP_CWORD={len(words.split()) - 1}
-        read -r _ _ function _ < <(complete -p plait)
-        $function
-        echo "${{COMPREPLY[@]}}"
-    """
-    env = environment(PLAIT_SERVER="127.0.0.1:1", PLAIT_NAMESPACE=os.environ["PLAIT_NAMESPACE"])
-    assert subprocess.check_output(["bash"], input=script, env=env, text=True, timeout=COMMAND_S) == "jobs\n"
+    (tmp_path / "script").write_text(CommandLine("127.0.0.1:1").run("completion", "bash"))
+    server = os.environ["PLAIT_SERVER"]
+    missing = {
+        f"--server {server} queue pause j": "obs",
+        f"--server={server} queue pause orders:": "eu",
+        "--context here consume orders:e": "u",
+        "--context here consume events --subscription b": "illing",
+        "--context here queue create new --dead-letter=j": "obs",
+    }
+    path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
+    env = environment(PLAIT_SERVER="127.0.0.1:1", PLAIT_NAMESPACE=os.environ["PLAIT_NAMESPACE"], PATH=path)
+    # Ctrl-A and the word echo print each completed line instead of running it.
+    keys = "source ./script\n" + "".join(f"plait {typed}\t\x01echo \n" for typed in missing)
+    printed = subprocess.run(
+        ["bash", "--norc", "-i"],
+        input=keys.encode(),
+        env=env | {"HISTFILE": "", "TERM": "xterm"},
+        cwd=tmp_path,
+        capture_output=True,
+        start_new_session=True,
+        timeout=COMMAND_S * len(missing),
+    )
+    assert printed.stdout.decode().splitlines() == [f"plait {typed}{rest}" for typed, rest in missing.items()]
 
 
 @pytest.mark.verify
