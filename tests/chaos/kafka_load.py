@@ -142,6 +142,7 @@ class KafkaLoad:
     def _consume(self, settings: dict[str, object], protocol: str) -> None:
         group = {"group.id": f"{self.name}-{protocol}", "group.protocol": protocol}
         group |= {"auto.offset.reset": "earliest", "allow.auto.create.topics": True}
+        group["metadata.recovery.strategy"] = "none"  # librdkafka 2.16 can deadlock when it bootstraps again
         with closing(Consumer(settings | group)) as consumer:
             self._bootstrap(consumer)
             consumer.subscribe([self.name])
