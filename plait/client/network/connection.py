@@ -392,8 +392,10 @@ class Connection:
         def next_step() -> None:
             scope.deadline = min(anyio.current_time() + step_s, end_s)
 
-        with anyio.fail_after(step_s) as scope:
+        with anyio.move_on_after(step_s) as scope:
             yield next_step
+        if scope.cancelled_caught:  # fail_after would raise nothing if a late step had moved the deadline
+            raise TimeoutError
 
     async def _handshake(
         self,

@@ -45,3 +45,16 @@ async def test_very_slow_link_can_use_the_whole_timeout(autojump_clock):
     assert await hosts_tried({"a": 5.5, "b": 5.5}, connect_timeout_s=30) == ["a", "b", "a", "b", "a"]
     with pytest.raises(plait.Unavailable, match="within 5 s"):
         await hosts_tried({"a": 5.5, "b": 5.5})
+
+
+async def test_step_that_ends_just_after_its_timeout_fails_over(autojump_clock):
+    peer, tried = Peer(), []
+
+    async def connect(host, port):
+        tried.append(host)
+        with trio.CancelScope(shield=True):  # as in a process that was stalled while the connection was made
+            await trio.sleep(2 if host == "a" else 0)
+            return await peer.connect(host, port)
+
+    async with plait.connect(["a", "b"], environment=ClientEnvironment(connect, Random(1))):
+        assert tried == ["a", "b"]
