@@ -171,7 +171,8 @@ def _describe_cluster(request: Request, id_field: str) -> Response:
             for each in topology.endpoints(listener)
         ],
         "cluster_id": request.broker.cluster_id,
-        "controller_id": topology.controller(listener) or topology.node_id,  # any node forwards to the real one
+        # Any node takes admin requests. librdkafka waits for a dead controller until its next metadata refresh.
+        "controller_id": topology.node_id,
     }
     if request.body.include_cluster_authorized_operations:
         administration = CREATE | ALTER | ALTER_CONFIGS | CLUSTER_ACTION if topology.is_administrator else 0

@@ -76,6 +76,10 @@ class KafkaCluster:
     def native(self, **options):
         return next(node for node in self.nodes if node.alive).native(**options)
 
+    def catalogue_leader(self):
+        with self.native() as client:
+            return self.node(wait_until(lambda: client.cluster_status()["catalogue_leader"]))
+
     def leader(self, topic, partition=0):
         """Return the node that leads a partition."""
         with self.native() as client:

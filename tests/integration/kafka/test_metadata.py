@@ -19,7 +19,7 @@ from plait.config.settings import Settings
 from plait.config.startup import find_addresses
 from tests.integration.amqp.broker import wait_until
 from tests.integration.clusters import free_port
-from tests.integration.kafka.broker import KafkaBroker, running
+from tests.integration.kafka.broker import KafkaBroker, KafkaCluster, running
 from tests.integration.kafka.fetch_helpers import fetch, values
 from tests.integration.kafka.raw import RawClient
 
@@ -141,7 +141,9 @@ def test_three_nodes_agree_on_addresses_and_leaders_through_a_kill(tmp_path):
         assert sorted(leader for leader, _ in sparse) == [1, 1, 2, 2, 3, 3]
         with nodes[1].raw() as raw:
             assert describe(raw, "missing", create=True).error_code == Code.UNKNOWN_TOPIC_OR_PARTITION
-            controller = nodes[raw.call(METADATA, 12, topics=[]).controller_id - 1]
+        for node in nodes:
+            with node.raw() as raw:
+                assert raw.call(METADATA, 12, topics=[]).controller_id == node.node_id
 
         inside = {node.node_id: node.ready["kafka_internal"] for node in nodes[:2]}
         wait_until(lambda: view(inside[1], "sparse")[0] == inside)
@@ -149,12 +151,12 @@ def test_three_nodes_agree_on_addresses_and_leaders_through_a_kill(tmp_path):
         wait_until(lambda: re.search(r"no --kafka-internal listener.*nodes\W+3 \(", nodes[0].log.read_text()))
 
         before = wait_until(lambda: agreed("full"))
-        controller.kill()
+        killed = KafkaCluster(nodes).catalogue_leader()
+        killed.kill()
         survivor = next(node for node in nodes if node.alive)
-        # librdkafka keeps waiting for the controller that its first metadata response names.
         with survivor.raw() as raw:
-            wait_until(lambda: raw.call(METADATA, 12, topics=[]).controller_id != controller.node_id)
-            assert controller.node_id in addresses(raw)  # for ten more seconds
+            wait_until(lambda: killed.node_id not in {each.leader_id for each in describe(raw, "full").partitions})
+            assert killed.node_id in addresses(raw)  # for ten more seconds
         admin = AdminClient({"bootstrap.servers": survivor.bootstrap, "log_level": 0})
         admin.create_topics([NewTopic("later", 1)])["later"].result(30)
         for old, new in zip(before, wait_until(lambda: agreed("full")), strict=True):
@@ -163,7 +165,7 @@ def test_three_nodes_agree_on_addresses_and_leaders_through_a_kill(tmp_path):
         with survivor.raw() as raw:
             assert elect(raw, "sparse", list(range(6))).count(Code.PREFERRED_LEADER_NOT_AVAILABLE) == 2
             assert elect(raw, "sparse", list(range(6)), 1).count(Code.ELIGIBLE_LEADERS_NOT_AVAILABLE) == 2
-        controller.start()
+        killed.start()
         assert [leader for leader, _ in wait_until(lambda: agreed("sparse"))] == [leader for leader, _ in sparse]
 
         nodes[0].kill()
@@ -184,3 +186,17 @@ def test_three_nodes_agree_on_addresses_and_leaders_through_a_kill(tmp_path):
 def test_wildcard_listeners_advertise_a_reachable_host(options, outside, inside):
     found = find_addresses(Settings(kafka="0.0.0.0:9092", kafka_internal="0.0.0.0:19092", **options)).kafka
     assert (found["kafka"][1], found["kafka_internal"][1]) == (outside, inside)
+
+
+@pytest.mark.verify
+def test_admin_clients_continue_when_the_catalogue_leader_is_killed(cluster):
+    admins = [AdminClient({"bootstrap.servers": cluster.bootstrap, "log_level": 0}) for _ in range(8)]
+    for admin in admins:
+        admin.list_topics(timeout=30)
+    cluster.catalogue_leader().kill()
+
+    def validates(admin):  # a request that is sent before the client notices the loss may time out
+        asked = admin.create_topics([NewTopic("later", 1, 1)], validate_only=True, request_timeout=3)
+        return not asked["later"].exception()
+
+    assert wait_until(lambda: all(map(validates, admins)))

@@ -23,8 +23,8 @@ def cluster(tmp_path_factory):
 
 @pytest.mark.parametrize("how", ["DEL", "FLUSHALL", "EXPIRE 0", "expiry", "native", "Kafka"])
 def test_deletion_waits_for_a_node_that_is_behind(cluster, key, how):
-    admin = AdminClient({"bootstrap.servers": cluster.bootstrap})
-    leader = cluster.node(admin.list_topics(timeout=30).controller_id)
+    leader = cluster.catalogue_leader()
+    admin = AdminClient({"bootstrap.servers": leader.bootstrap})
     behind = next(node for node in cluster.nodes if node is not leader)
     deleter, writer = leader.client(), behind.client()
     writer.xadd(key, {"data": "old"})
