@@ -221,8 +221,9 @@ def test_close_connections(api, broker):
         close("redis")
     close("amqp")
     consumer = kafka_consumer(broker, "closed")
-    consumer.list_topics(timeout=WAIT_S)
-    found = api.get("connections?q=kafka")["items"][-1]
+    # librdkafka closes its bootstrap connection by itself. The one that asks for offsets is newer, and stays.
+    consumer.committed([confluent_kafka.TopicPartition("closed", 0)], timeout=WAIT_S)
+    found = max(api.get("connections?q=kafka")["items"], key=lambda each: each["connected_ms"])
     api.post("connections/close", **{name: found[name] for name in ("node", "protocol", "id", "connected_ms")})
     api.get_when("connections", lambda page: found["address"] not in str(page["items"]))
     consumer.close()
