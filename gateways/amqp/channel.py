@@ -16,6 +16,7 @@ import trio
 from gateways.amqp import frames, methods
 from gateways.amqp.codec import Method, encode_method, name_of
 from gateways.amqp.errors import AmqpError, Code
+from gateways.amqp.limits import FINISH_S
 from gateways.amqp.parser import Command, Publish
 from gateways.amqp.scope import Scope
 from gateways.amqp.session import Session
@@ -79,7 +80,7 @@ class Channel(Scope):
         self.number = number
         self.closed = False
         self.released: Promise[None] = Promise()
-        """Resolves when the channel has closed and its states have released everything."""
+        """Resolves when the channel has closed and its states have released everything, or `fail` gave up."""
         self.last_queue = ""
         """The queue most recently declared on this channel."""
         self.transactional = False
@@ -120,15 +121,22 @@ class Channel(Scope):
             self.session.write_buffer.append(encoded)
 
     def fail(self, error: Exception, method: type[Method] | None = None) -> None:
-        """Close the channel or the connection because of `error`. Callbacks use this instead of raising."""
+        """Close the channel or the connection because of `error`. Callbacks use this instead of raising.
+
+        As in RabbitMQ, the client is told once its messages are requeued. An unavailable queue delays that by
+        FINISH_S at most.
+        """
         if self.closed:
             return
         failure = self.session.explain(error)
         if failure.closes_connection:
             self.session.fail(failure, method)
-        else:
-            self.send(methods.ChannelClose(failure.code, failure.text, *(method.ID if method else (0, 0))))
-            self.release()
+            return
+        close = methods.ChannelClose(failure.code, failure.text, *(method.ID if method else (0, 0)))
+        self.released.then(lambda _: self.session.send(close, self.number))
+        self.release()
+        if not self.released.done:
+            self.session.node.tasks.spawn("amqp channel close", self._limit_release)
 
     async def wait_in_flight(self) -> None:
         """Wait until the publishes and acknowledgements so far have committed or failed."""
@@ -178,12 +186,17 @@ class Channel(Scope):
             if isinstance(command, methods.ChannelClose):
                 self._receive_closed(command)
 
+    async def _limit_release(self) -> None:
+        with trio.move_on_after(FINISH_S):
+            await self.released.wait()
+        self.released.resolve(None)
+
     def _receive_closed(self, command: Command) -> None:
         """Ignore everything except the end of the close handshake."""
         if isinstance(command, methods.ChannelCloseOk):
             self.session.forget(self)
         elif isinstance(command, methods.ChannelClose):  # both sides closed at once
-            self.session.send(methods.ChannelCloseOk(), self.number)
+            self.released.then(lambda _: self.session.send(methods.ChannelCloseOk(), self.number))
 
     def _start(self, command: Command) -> Awaitable[None] | None:
         """Run a command, and return the rest of its work if it has to wait."""

@@ -125,7 +125,8 @@ class Session:
         self._exclusive: trio.CancelScope | None = None
         self._blocked: dict[object, None] = {}
         self._draining = False
-        self._finishing: PlaitError | None = None
+        self._failure: methods.ConnectionClose | None = None
+        self._finishing: Exception | None = None
         self._finishing_s = 0.0
         self._released = False
         self._since_heartbeat_s = 0.0
@@ -145,7 +146,7 @@ class Session:
         return not self.reading_paused and self._parser.pending_bytes > 0
 
     def receive(self, data: Buffer) -> None:
-        if self.closing:
+        if self.closing or self._failure is not None:
             return
         self.bytes_received += len(data)
         try:
@@ -176,7 +177,7 @@ class Session:
             self.fail(self._parse_error)
 
     def tick(self) -> None:
-        """Send two heartbeats per negotiated timeout, and limit the wait of `finish`. Called every TICK_S."""
+        """Send two heartbeats per timeout, and limit the waits of `finish` and `fail`. Runs every TICK_S."""
         if self._finishing is not None:
             self._finishing_s += TICK_S
             if self._finishing_s > FINISH_S:
@@ -198,8 +199,9 @@ class Session:
         self._finishing = error
         self._drain(lambda: self.end(error))
 
-    def end(self, error: PlaitError) -> None:
+    def end(self, error: Exception) -> None:
         self.fail(error)
+        self._send_close()
 
     def close(self) -> None:
         self.closing = True
@@ -239,10 +241,15 @@ class Session:
         return AmqpError(Code.INTERNAL_ERROR, "the broker failed on this connection; its log has the details")
 
     def fail(self, error: Exception, method: type[Method] | None = None) -> None:
-        """Close the connection with an error."""
+        """Close the connection with an error, which the client gets once its messages are requeued."""
         failure = self.explain(error)
-        self.send(methods.ConnectionClose(failure.code, failure.text, *(method.ID if method else (0, 0))))
-        self.disconnect()
+        if self._failure is None:
+            self._failure = methods.ConnectionClose(failure.code, failure.text, *(method.ID if method else (0, 0)))
+            self._finishing = failure
+            self._draining = self.reading_paused = True
+            self._commands.clear()
+            self._parse_error = None
+            self._release().then(self._send_close)
 
     def disconnect(self) -> None:
         """Flush the output and close the socket."""
@@ -332,7 +339,7 @@ class Session:
 
     def _connection_command(self, number: int, command: Command) -> None:
         if number == 0 and isinstance(command, methods.ConnectionClose):
-            self._drain(lambda: self._release().then(self._confirm_close))
+            self._drain(lambda: self._release().then(self._send_close))
         elif not self.established:
             assert self.handshake_step is not None, "commands follow the protocol header"
             self.handshake_step(self, number, command)
@@ -386,8 +393,8 @@ class Session:
             self._adjust()
             all_of([channel.drain() for channel in list(self._channels.values())]).then(lambda _: then())
 
-    def _confirm_close(self, _: Promise[None]) -> None:
-        self.send(methods.ConnectionCloseOk())
+    def _send_close(self, _: object = None) -> None:
+        self.send(self._failure or methods.ConnectionCloseOk())
         self.disconnect()
 
     def _release(self) -> Promise[None]:

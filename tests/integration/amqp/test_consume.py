@@ -104,8 +104,21 @@ def test_an_unknown_delivery_tag_closes_the_channel(connection, channel, tag, mu
     channel.basic_ack(tag, multiple)
     with pytest.raises(ChannelClosedByBroker, match=f"406.*unknown delivery tag {tag}"):
         ready(channel)
-    other = connection.channel()
-    assert wait_until(lambda: drain(other)) == [(1, True)]
+    assert drain(connection.channel()) == [(1, True)]
+
+
+@pytest.mark.parametrize("closed", [ChannelClosedByBroker, ConnectionClosedByBroker])
+def test_messages_are_requeued_before_the_client_gets_an_error(broker, channel, closed):
+    for _ in range(20):
+        fill(channel, 2)
+        failing = broker.connect().channel()
+        failing.basic_get("q")
+        Inbox(failing, exclusive=True).wait(1)
+        with pytest.raises(closed):
+            ready(failing, "missing") if closed is ChannelClosedByBroker else failing.basic_qos(prefetch_size=1)
+        assert drain(channel) == [(0, True), (1, True)]
+        if failing.connection.is_open:
+            failing.connection.close()
 
 
 def test_a_transaction_delays_settlements(connection, channel):

@@ -86,6 +86,28 @@ def test_a_consumer_outlasts_a_long_loss_of_the_majority(nodes):
 
 
 @pytest.mark.verify
+def test_an_error_reaches_a_client_whose_messages_cannot_be_requeued(nodes):
+    first, second = (nodes[0].connect().channel() for _ in range(2))
+    fill(first, 2)
+    first.basic_get("q")
+    second.basic_get("q")
+    for node in nodes[1:]:
+        node.process.send_signal(signal.SIGSTOP)
+    first.basic_ack(7)
+    with pytest.raises(pika.exceptions.ChannelClosedByBroker, match="unknown delivery tag 7"):
+        first.basic_qos(prefetch_count=1)
+    with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="prefetch_size"):
+        second.basic_qos(prefetch_size=1)
+    for node in nodes[1:]:
+        node.process.send_signal(signal.SIGCONT)
+    with first.connection as connection, nodes[0].native() as client:
+        client.queue("elected")  # the SDK waits through a catalogue election
+        channel = connection.channel()
+        wait_until(lambda: ready(channel) == 2)
+        assert drain(channel) == [(0, True), (1, True)]
+
+
+@pytest.mark.verify
 def test_losing_a_node_requeues_the_messages_of_its_channels(nodes):
     with nodes[0].connect() as connection:
         fill(connection.channel(), 6)
