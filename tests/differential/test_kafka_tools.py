@@ -1,5 +1,6 @@
 """`kafka-acls` and `kafka-configs` for users print the same on Plait as on Kafka."""
 
+import re
 import time
 
 import pytest
@@ -51,10 +52,10 @@ acls --list --topic shop.carts --resource-pattern-type match
 
 
 def run(tools, command):
-    """Ignores the order of lines, and Plait's administrator."""
+    """Ignores Plait's administrator, and the order of lines and configs, which varies between runs of Kafka."""
     status, output = tools.run(command)
     lines = [line for line in output.splitlines() if "user-principal 'admin'" not in line]
-    return status, [] if status else sorted(lines)
+    return status, [] if status else sorted(sorted(re.split(", | are ", line)) for line in lines)
 
 
 def test_acls_and_users(tmp_path):
