@@ -33,7 +33,8 @@ class PublishTracker(ChannelState):
         self._idle: Promise[None] | None = None
         self._flow = FlowControl(self._on_wait, unacknowledged=True)
 
-    def add(self, publish: Publish, store: Store, size_bytes: int) -> None:
+    def add(self, publish: Publish, store: Store, size_bytes: int) -> bool:
+        """Store a message. Return whether it may close the channel, so that later commands must wait for it."""
         if self._flow.unacknowledged and (self.confirming or self.channel.transactional):
             self._flow = self._flow._replace(unacknowledged=False)
         promise = store(self._flow)
@@ -41,6 +42,9 @@ class PublishTracker(ChannelState):
         self.channel.session.hold(size_bytes)
         if len(self._pending) == 1:
             promise.then(self._on_oldest_done)
+        if promise.error is not None:
+            return not (self.confirming and isinstance(promise.error, PlaitError) and promise.error.retriable)
+        return not self.channel.broker.exchanges.is_known(publish.method.exchange)
 
     @property
     def unconfirmed(self) -> int:
@@ -108,14 +112,8 @@ class PublishTracker(ChannelState):
 
     def _refuse(self, publish: Publish, error: Exception) -> None:
         """Send basic.nack, drop the message, or raise the error that closes the channel."""
-        exchange = publish.method.exchange
-        if isinstance(error, NotFound) and exchange:
-            raise self.channel.not_found("exchange", exchange)
-        if isinstance(error, PermissionDenied) and error.internal:
-            reason = f"cannot publish to internal {self.channel.describe('exchange', exchange)}"
-            raise AmqpError(Code.ACCESS_REFUSED, reason)
         if not (isinstance(error, PlaitError) and error.retriable):
-            raise error
+            raise explain_publish(self.channel, publish.method.exchange, error)
         if not self.confirming:
             if not self.channel.transactional and is_queue_full(error):
                 return  # dropped, as in RabbitMQ; the queue counts it
@@ -131,6 +129,17 @@ class PublishTracker(ChannelState):
             session.pause_until(copy)
         elif isinstance(error, Overloaded | StorageFull):
             session.block(copy, _blocked_reason(error))
+
+
+def explain_publish(channel: Channel, exchange: str, error: Exception) -> Exception:
+    """Use RabbitMQ's reply code and text where it has the same error."""
+    if isinstance(error, NotFound) and exchange:
+        return channel.not_found("exchange", exchange)
+    if isinstance(error, PermissionDenied) and error.internal:
+        return AmqpError(
+            Code.ACCESS_REFUSED, f"cannot publish to internal {channel.describe('exchange', exchange)}"
+        )
+    return error
 
 
 def _blocked_reason(error: PlaitError) -> str:

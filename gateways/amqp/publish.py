@@ -2,22 +2,25 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable
 from functools import partial
 
 from cluster.auth.accounts import IMPERSONATOR
 from gateways.amqp import methods
 from gateways.amqp.channel import Channel, Handlers
-from gateways.amqp.confirms import PublishTracker
+from gateways.amqp.confirms import PublishTracker, explain_publish
 from gateways.amqp.errors import AmqpError, Code
 from gateways.amqp.message import Incoming, read_incoming
 from gateways.amqp.parser import COMMAND_BYTES, Publish
 from gateways.amqp.reply_to import ADDRESS_PREFIX, REPLY_QUEUE_BYTES, send_reply, with_reply_address
 from gateways.amqp.tx import Transaction
 from node.broker import Broker, FlowControl
+from plait.wire.errors import PlaitError
 from replication.runtime.promise import Promise
 
 
-def _publish(channel: Channel, publish: Publish) -> None:
+def _publish(channel: Channel, publish: Publish) -> Awaitable[None] | None:
+    """As in RabbitMQ, a publish that closes the channel discards what follows it, such as the ack of its input."""
     if publish.method.immediate:
         raise AmqpError(Code.NOT_IMPLEMENTED, "immediate=true")
     limit_bytes = channel.broker.limits.max_record_bytes
@@ -33,14 +36,37 @@ def _publish(channel: Channel, publish: Publish) -> None:
     size_bytes = COMMAND_BYTES + publish.body_bytes + len(publish.properties) + 2 * len(message.headers)
     tracker = channel.state(PublishTracker)
     if not channel.transactional:
-        tracker.add(publish, store, size_bytes)
-    else:
-        channel.state(Transaction).add_publish(partial(tracker.add, publish, store, size_bytes), size_bytes)
+        return channel.wait_in_flight() if tracker.add(publish, store, size_bytes) else None
+    channel.state(Transaction).add_publish(partial(tracker.add, publish, store, size_bytes), size_bytes)
+    if _is_reply(publish.method):
+        return None
+    _authorize(channel, publish.method)
+    return None if channel.broker.exchanges.is_known(publish.method.exchange) else _find(channel, publish.method)
+
+
+def _authorize(channel: Channel, method: methods.BasicPublish) -> None:
+    try:
+        channel.broker.exchanges.authorize(method.exchange, method.routing_key)
+    except PlaitError as error:
+        raise explain_publish(channel, method.exchange, error) from None
+
+
+async def _find(channel: Channel, method: methods.BasicPublish) -> None:
+    """Look for an exchange that another node may just have declared."""
+    try:
+        await channel.broker.exchanges.describe(method.exchange).wait()
+    except PlaitError as error:
+        raise explain_publish(channel, method.exchange, error) from None
+    _authorize(channel, method)
+
+
+def _is_reply(method: methods.BasicPublish) -> bool:
+    return not method.exchange and method.routing_key.startswith(ADDRESS_PREFIX)
 
 
 def _store(channel: Channel, publish: Publish, message: Incoming, flow: FlowControl) -> Promise[int]:
     method, client = publish.method, channel.session.client
-    if not method.exchange and method.routing_key.startswith(ADDRESS_PREFIX):
+    if _is_reply(method):
         return send_reply(channel, method.routing_key, message.properties, publish.body)
     return channel.broker.exchanges.publish(
         method.exchange,

@@ -228,7 +228,7 @@ class Session:
         return bool(self._blocked)
 
     def send(self, method: Method, channel: int = 0) -> None:
-        if not self.closing:
+        if not self.closing and (self._failure is None or method is self._failure):
             self.write_buffer.append([frames.frame(frames.METHOD, channel, encode_method(method))])
 
     def explain(self, error: Exception) -> AmqpError:

@@ -126,6 +126,23 @@ class SessionExchanges(MeteredService):
         retry = partial(self._publish_now, exchange, routing_key, value, headers, client, key, more_keys, flow)
         return publisher.when_current(client, len(value or b"") + len(headers), retry, flow)
 
+    def is_known(self, exchange: str) -> bool:
+        """Return whether this node's catalogue has the exchange. If not, `publish` first lets it catch up."""
+        return not exchange or find_exchange(self._catalogue, self._namespace, exchange) is not None
+
+    def authorize(self, exchange: str, routing_key: str) -> None:
+        """Raise PermissionDenied if `publish` would."""
+        if exchange == DEFAULT_EXCHANGE:
+            self._default_destination(routing_key)
+            return
+        self.require("write", exchange)
+        start = find_exchange(self._catalogue, self._namespace, exchange)
+        if start is not None and start.internal:
+            raise PermissionDenied(
+                f"exchange {exchange!r} is internal; nothing was stored: publish to one that routes to it",
+                internal=True,
+            )
+
     def _publish_now(
         self,
         exchange: str,
@@ -189,13 +206,7 @@ class SessionExchanges(MeteredService):
         return plan
 
     def _route(self, exchange: str, routing_keys: Sequence[str], headers: Headers | bytes) -> Destinations | None:
-        self.require("write", exchange)
-        start = find_exchange(self._catalogue, self._namespace, exchange)
-        if start is not None and start.internal:
-            raise PermissionDenied(
-                f"exchange {exchange!r} is internal; nothing was stored: publish to one that routes to it",
-                internal=True,
-            )
+        self.authorize(exchange, "")
         route = partial(find_destinations, self._catalogue, self._namespace, exchange, routing_keys)
         found = route({})
         if found is not None and found.reads_headers:

@@ -5,11 +5,12 @@ from datetime import datetime
 from decimal import Decimal
 
 import pytest
-from pamqp.commands import Basic, Channel, Confirm, Connection, Queue
+from pamqp.commands import Basic, Channel, Confirm, Connection, Queue, Tx
 from pika import BasicProperties
 from pika.exceptions import ChannelClosedByBroker
 
 from tests.integration.amqp.broker import running_broker
+from tests.integration.amqp.consume_helpers import drain, fill
 from tests.integration.amqp.publishing_helpers import count
 from tests.integration.amqp.raw import RawClient, message
 
@@ -71,6 +72,29 @@ def test_invalid_publish_closes_the_channel(connection, channel, exchange, prope
     with pytest.raises(ChannelClosedByBroker, match=text):
         channel.basic_publish(exchange, "q", bytes(size), BasicProperties(**properties))
     assert count(connection.channel()) == 0
+
+
+@pytest.mark.parametrize("transactional", [False, True])
+@pytest.mark.parametrize(("exchange", "code"), [("missing", 404), ("internal", 403)])
+def test_a_publish_that_closes_the_channel_discards_what_follows(broker, channel, exchange, code, transactional):
+    fill(channel, 1)
+    channel.exchange_declare("internal", internal=True)
+    with RawClient(broker).open() as client:
+        client.send(*[Tx.Select()] * transactional, Basic.Get(queue="q"))
+        client.until(Basic.GetOk)
+        commands = message("q", b"1"), message("q", exchange=exchange), message("q", b"2"), Basic.Ack(1)
+        client.send(*commands, *[Tx.Commit()] * transactional)
+        assert client.until(Channel.Close).reply_code == code
+    assert drain(channel) == [(0, True)] + ([] if transactional else [(1, False)])
+
+
+def test_a_connection_error_is_not_preceded_by_replies_to_later_commands(broker, channel):
+    fill(channel, 2)
+    with RawClient(broker).open() as client:
+        client.send(Basic.Get(queue="q"), Basic.Get(queue="q"), Basic.Ack(1))
+        client.send(Basic.Recover(requeue=False), Channel.Close(200, "", 0, 0))
+        frames = [client.read() for _ in range(7)]  # each message takes three
+    assert (frames[-1].name, frames[-1].reply_code) == ("Connection.Close", 540)
 
 
 def test_confirms_are_coalesced_and_a_return_precedes_its_confirm(broker):
