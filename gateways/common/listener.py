@@ -199,6 +199,8 @@ class Listener(ABC):
             except OSError as error:
                 await self._back_off(error)
                 continue
+            except trio.ClosedResourceError:  # a client woke this task just before `run` closed the listener
+                return
             self._accept_failing = False
             if sum(each.counters.connections_now for each in self.siblings) < self.limits.connections_max:
                 self._serve(stream, nursery)

@@ -101,13 +101,17 @@ class Broker:
         self._process.wait()
 
     def start(self, version: Version, *flags: str) -> None:
+        self._version = version
         self._ready_file.unlink(missing_ok=True)
         with self._log_file.open("a") as log:
             self._process = version.spawn("plait", "serve", *self._flags, *flags, stderr=log)
 
     def stop(self) -> None:
         self._process.terminate()
-        assert self._process.wait(TIMEOUT_S) == 0, self._log_file.read_text()
+        code, log = self._process.wait(TIMEOUT_S), self._log_file.read_text()
+        # The releases can crash when a client connects just as they stop.
+        is_known_crash = self._version != CURRENT and "trio.ClosedResourceError" in "".join(log.splitlines()[-3:])
+        assert code == 0 or is_known_crash, log
 
     def wait(self) -> int:
         """Wait for the process to exit by itself, and return its exit code."""

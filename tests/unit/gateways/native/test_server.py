@@ -154,6 +154,34 @@ async def test_server_survives_accept_errors(autojump_clock: MockClock) -> None:
         assert server.counters.accept_errors == 5
 
 
+class Woken(SimNetwork):
+    """Listeners that a client wakes just before they close, too late for a cancellation."""
+
+    async def listen(self, host, port):
+        (listener,) = await super().listen(host, port)
+        closed, aclose = trio.Event(), listener.aclose
+
+        async def accept():
+            with trio.CancelScope(shield=True):
+                await closed.wait()
+            raise trio.ClosedResourceError
+
+        async def close():
+            closed.set()
+            await aclose()
+
+        listener.accept, listener.aclose = accept, close
+        return [listener]
+
+
+async def test_server_stops_cleanly_while_a_client_connects(autojump_clock: MockClock) -> None:
+    async with served(network=Woken) as server:
+        await trio.testing.wait_all_tasks_blocked()
+        await server.gateway.stop()
+        await trio.testing.wait_all_tasks_blocked()
+        assert server.counters.internal_errors == server.counters.accept_errors == 0
+
+
 async def test_oversized_frame_error_reaches_a_client_that_is_still_sending(autojump_clock: MockClock) -> None:
     async with served(ScriptedBroker(BatchLimits(1_000, 2_000))) as server:
         client = await server.client()
