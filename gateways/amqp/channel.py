@@ -24,12 +24,30 @@ from replication.runtime.promise import Promise, all_of
 
 Handlers = Mapping[type[Any], Callable[["Channel", Any], Awaitable[None] | None]]
 
+
+class _Drain(Method, frozen=True):
+    """A marker in a channel's sequence of commands."""
+
+    reached: Promise[None]
+
+
 _PIPELINED = frozenset((Publish, methods.BasicAck, methods.BasicNack, methods.BasicReject))
 """Commands that do not wait for earlier publishes and acknowledgements to commit."""
+_USES_MESSAGES = frozenset(
+    (methods.BasicCancel, methods.BasicConsume, methods.BasicGet, methods.QueueDelete, methods.QueuePurge)
+)
+"""Commands that wait for both. The rest give acknowledgements FINISH_S, since a queue may be unavailable."""
+_USES_NO_QUEUE = frozenset(
+    (methods.AccessRequest, methods.BasicQos, methods.BasicRecover, methods.ChannelFlow, methods.ExchangeDeclare)
+)
+"""Commands that give publishes only FINISH_S too."""
 
 
 class ChannelState:
     """A feature's state on one channel, created by `Channel.state` on first use."""
+
+    publishes = False
+    """Whether `in_flight` stands for publishes."""
 
     def __init__(self, channel: Channel) -> None:
         self.channel = channel
@@ -52,18 +70,13 @@ class ChannelState:
 S = TypeVar("S", bound=ChannelState)
 
 
-class _Drain(Method, frozen=True):
-    """A marker in a channel's sequence of commands."""
-
-    reached: Promise[None]
-
-
 class Channel(Scope):
     """Implements `SessionChannel`."""
 
     __slots__ = (
         "_backlog",
         "_handlers",
+        "_overdue",
         "_running",
         "_states",
         "closed",
@@ -80,7 +93,7 @@ class Channel(Scope):
         self.number = number
         self.closed = False
         self.released: Promise[None] = Promise()
-        """Resolves when the channel has closed and its states have released everything, or `fail` gave up."""
+        """Resolves when the channel has closed and its states have released everything, or `release` gave up."""
         self.last_queue = ""
         """The queue most recently declared on this channel."""
         self.transactional = False
@@ -90,6 +103,8 @@ class Channel(Scope):
         self._backlog: deque[tuple[Command, int]] | None = None
         """The commands that wait for a running handler. None if no handler is running."""
         self._running: trio.CancelScope | None = None
+        self._overdue: Promise[Any] | None = None
+        """What a command last gave up waiting for."""
 
     # called by handlers
 
@@ -134,13 +149,11 @@ class Channel(Scope):
             return
         close = methods.ChannelClose(failure.code, failure.text, *(method.ID if method else (0, 0)))
         self.released.then(lambda _: self.session.send(close, self.number))
-        self.release()
-        if not self.released.done:
-            self.session.node.tasks.spawn("amqp channel close", self._limit_release)
+        self.release(hurry=True)
 
-    async def wait_in_flight(self) -> None:
+    async def wait_in_flight(self, only_publishes: bool = False) -> None:
         """Wait until the publishes and acknowledgements so far have committed or failed."""
-        while (promise := self._in_flight()) is not None:
+        while (promise := self._in_flight(only_publishes)) is not None:
             await all_of([promise]).wait()
 
     # called by the session
@@ -170,8 +183,11 @@ class Channel(Scope):
             else:
                 state.pause()
 
-    def release(self) -> None:
-        """Stop the running handler, discard waiting commands and close the states. Idempotent."""
+    def release(self, hurry: bool = False) -> None:
+        """Stop the running handler, discard waiting commands and close the states. Idempotent.
+
+        With `hurry`, or if a queue is known to be unavailable, `released` takes FINISH_S at most.
+        """
         if self.closed:
             return
         self.closed = True
@@ -181,6 +197,8 @@ class Channel(Scope):
         closing = [state.close() for state in list(self._states.values())]
         self._states.clear()
         all_of(closing).then(lambda _: self.released.resolve(None))
+        if (hurry or self._is_overdue()) and not self.released.done:
+            self.session.node.tasks.spawn("amqp channel close", self._limit_release)
         for command, size_bytes in backlog:
             self.session.unhold(size_bytes)
             if isinstance(command, methods.ChannelClose):
@@ -216,12 +234,23 @@ class Channel(Scope):
 
     async def _after_in_flight(self, command: Command) -> None:
         try:
-            await self.wait_in_flight()
+            if type(command) not in _USES_NO_QUEUE:
+                await self.wait_in_flight(only_publishes=type(command) not in _USES_MESSAGES)
+            await self._wait_briefly()
         finally:
             if self.closed:
                 self._receive_closed(command)
         if not self.closed and (work := self._handle(command)) is not None:
             await work
+
+    async def _wait_briefly(self) -> None:
+        if not self._is_overdue():
+            with trio.move_on_after(FINISH_S):
+                await self.wait_in_flight()
+            self._overdue = self._in_flight()
+
+    def _is_overdue(self) -> bool:
+        return self._overdue is not None and not self._overdue.done
 
     async def _run(self, scope: trio.CancelScope, command: Command, work: Awaitable[None] | None) -> None:
         with scope:
@@ -244,9 +273,9 @@ class Channel(Scope):
     def _fail_command(self, error: Exception, command: Command) -> None:
         self.fail(error, _method_of(command))
 
-    def _in_flight(self) -> Promise[Any] | None:
+    def _in_flight(self, only_publishes: bool = False) -> Promise[Any] | None:
         for state in self._states.values():
-            promise = state.in_flight()
+            promise = state.in_flight() if state.publishes or not only_publishes else None
             if promise is not None and not promise.done:
                 return promise
         return None

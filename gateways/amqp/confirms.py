@@ -23,6 +23,8 @@ Store = Callable[[FlowControl], Promise[int]]
 
 
 class PublishTracker(ChannelState):
+    publishes = True
+
     def __init__(self, channel: Channel) -> None:
         super().__init__(channel)
         self.confirming = False
@@ -43,8 +45,8 @@ class PublishTracker(ChannelState):
         if len(self._pending) == 1:
             promise.then(self._on_oldest_done)
         if promise.error is not None:
-            return not (self.confirming and isinstance(promise.error, PlaitError) and promise.error.retriable)
-        return not self.channel.broker.exchanges.is_known(publish.method.exchange)
+            return self._closes_channel(promise.error)
+        return not self.channel.broker.exchanges.is_known(publish.method.exchange, publish.method.routing_key)
 
     @property
     def unconfirmed(self) -> int:
@@ -110,17 +112,21 @@ class PublishTracker(ChannelState):
         )
         self.channel.send_content(method, publish.properties, publish.body)
 
-    def _refuse(self, publish: Publish, error: Exception) -> None:
-        """Send basic.nack, drop the message, or raise the error that closes the channel."""
+    def _closes_channel(self, error: Exception) -> bool:
+        """If not, the message gets basic.nack, or its full queue drops and counts it, as in RabbitMQ."""
         if not (isinstance(error, PlaitError) and error.retriable):
-            raise explain_publish(self.channel, publish.method.exchange, error)
-        if not self.confirming:
-            if not self.channel.transactional and is_queue_full(error):
-                return  # dropped, as in RabbitMQ; the queue counts it
+            return True
+        return not self.confirming and (self.channel.transactional or not is_queue_full(error))
+
+    def _refuse(self, publish: Publish, error: Exception) -> None:
+        if not self._closes_channel(error):
+            self._confirm(1, False)
+        elif isinstance(error, PlaitError) and error.retriable:
             cause = self.channel.broker.names.text(error.message)
             prefix = "partial tx completion" if self.channel.transactional else "a message was refused"
             raise AmqpError(Code.PRECONDITION_FAILED, f"{prefix}: {cause}")
-        self._confirm(1, False)
+        else:
+            raise explain_publish(self.channel, publish.method.exchange, error)
 
     def _on_wait(self, error: PlaitError, copy: Promise[Any]) -> None:
         """Stop reading if the node holds too many messages for a queue, or else tell the client why it waits."""

@@ -14,7 +14,7 @@ from gateways.amqp.message import plain_value
 from gateways.amqp.queues import locked
 from gateways.amqp.scope import Scope
 from node.broker import BindingInfo, ExchangeInfo
-from plait.wire.errors import AlreadyExists, BadRequest, InUse, NameInvalid, NotFound
+from plait.wire.errors import AlreadyExists, BadRequest, InUse, NotFound
 from plait.wire.native.requests.exchanges import ALTERNATE_EXCHANGE
 
 _ARGUMENT_OF = {"declared_alternate": ALTERNATE_EXCHANGE, "matching": DELAYED_MATCHING}
@@ -24,10 +24,7 @@ _ARGUMENT_OF = {"declared_alternate": ALTERNATE_EXCHANGE, "matching": DELAYED_MA
 async def _declare(channel: Channel, method: methods.ExchangeDeclare) -> None:
     name = exchange_name(method.exchange)
     if method.passive:
-        try:
-            await channel.broker.exchanges.describe(name).wait()
-        except NotFound:
-            raise channel.not_found("exchange", name) from None
+        await require_exchange(channel, name)
     else:
         flags = method.durable, method.auto_delete, method.internal
         await create_exchange(channel, ExchangeInfo(name, method.type, *flags, plain_value(method.arguments)))
@@ -35,10 +32,20 @@ async def _declare(channel: Channel, method: methods.ExchangeDeclare) -> None:
         channel.send(methods.ExchangeDeclareOk())
 
 
+async def require_exchange(scope: Scope, name: str) -> None:
+    """Look for an exchange, which another node may just have declared."""
+    try:
+        await scope.broker.exchanges.describe(name).wait()
+    except NotFound:
+        raise scope.not_found("exchange", name) from None
+
+
 async def create_exchange(scope: Scope, exchange: ExchangeInfo) -> None:
     name = exchange.name
     if exchange.type not in TYPES:
         raise AmqpError(Code.PRECONDITION_FAILED, f"unknown exchange type '{exchange.type}'")
+    if name.startswith(RESERVED_PREFIX) and not scope.broker.exchanges.is_known(name):
+        raise AmqpError(Code.ACCESS_REFUSED, f"exchange name '{name}' contains reserved prefix 'amq.*'")
     try:
         await scope.broker.exchanges.declare(exchange).wait()
     except AlreadyExists as error:
@@ -48,12 +55,6 @@ async def create_exchange(scope: Scope, exchange: ExchangeInfo) -> None:
             f"inequivalent arg '{_ARGUMENT_OF.get(field, field)}' for {scope.describe('exchange', name)}: "
             f"received {_quoted(received)} but current is {_quoted(current)}",
         ) from None
-    except NameInvalid:
-        if name.startswith(RESERVED_PREFIX):
-            raise AmqpError(
-                Code.ACCESS_REFUSED, f"exchange name '{name}' contains reserved prefix 'amq.*'"
-            ) from None
-        raise
 
 
 async def _delete(channel: Channel, method: methods.ExchangeDelete) -> None:

@@ -10,6 +10,7 @@ from gateways.amqp import methods
 from gateways.amqp.channel import Channel, Handlers
 from gateways.amqp.confirms import PublishTracker, explain_publish
 from gateways.amqp.errors import AmqpError, Code
+from gateways.amqp.exchanges import require_exchange
 from gateways.amqp.message import Incoming, read_incoming
 from gateways.amqp.parser import COMMAND_BYTES, Publish
 from gateways.amqp.reply_to import ADDRESS_PREFIX, REPLY_QUEUE_BYTES, send_reply, with_reply_address
@@ -36,12 +37,13 @@ def _publish(channel: Channel, publish: Publish) -> Awaitable[None] | None:
     size_bytes = COMMAND_BYTES + publish.body_bytes + len(publish.properties) + 2 * len(message.headers)
     tracker = channel.state(PublishTracker)
     if not channel.transactional:
-        return channel.wait_in_flight() if tracker.add(publish, store, size_bytes) else None
+        return channel.wait_in_flight(only_publishes=True) if tracker.add(publish, store, size_bytes) else None
     channel.state(Transaction).add_publish(partial(tracker.add, publish, store, size_bytes), size_bytes)
     if _is_reply(publish.method):
         return None
     _authorize(channel, publish.method)
-    return None if channel.broker.exchanges.is_known(publish.method.exchange) else _find(channel, publish.method)
+    is_known = channel.broker.exchanges.is_known(publish.method.exchange, publish.method.routing_key)
+    return None if is_known else _find(channel, publish.method)
 
 
 def _authorize(channel: Channel, method: methods.BasicPublish) -> None:
@@ -52,11 +54,7 @@ def _authorize(channel: Channel, method: methods.BasicPublish) -> None:
 
 
 async def _find(channel: Channel, method: methods.BasicPublish) -> None:
-    """Look for an exchange that another node may just have declared."""
-    try:
-        await channel.broker.exchanges.describe(method.exchange).wait()
-    except PlaitError as error:
-        raise explain_publish(channel, method.exchange, error) from None
+    await require_exchange(channel, method.exchange)
     _authorize(channel, method)
 
 

@@ -126,15 +126,25 @@ class SessionExchanges(MeteredService):
         retry = partial(self._publish_now, exchange, routing_key, value, headers, client, key, more_keys, flow)
         return publisher.when_current(client, len(value or b"") + len(headers), retry, flow)
 
-    def is_known(self, exchange: str) -> bool:
+    def is_known(self, exchange: str, routing_key: str = "") -> bool:
         """Return whether this node's catalogue has the exchange. If not, `publish` first lets it catch up."""
-        return not exchange or find_exchange(self._catalogue, self._namespace, exchange) is not None
+        if not exchange or self._has_plan(exchange, routing_key):
+            return True
+        return find_exchange(self._catalogue, self._namespace, exchange) is not None
+
+    def _has_plan(self, exchange: str, routing_key: str) -> bool:
+        return (exchange, routing_key) in self._plans and self._version == self._catalogue.version
 
     def authorize(self, exchange: str, routing_key: str) -> None:
         """Raise PermissionDenied if `publish` would."""
+        if self._has_plan(exchange, routing_key):
+            return
         if exchange == DEFAULT_EXCHANGE:
             self._default_destination(routing_key)
-            return
+        else:
+            self._authorize_named(exchange)
+
+    def _authorize_named(self, exchange: str) -> None:
         self.require("write", exchange)
         start = find_exchange(self._catalogue, self._namespace, exchange)
         if start is not None and start.internal:
@@ -206,7 +216,7 @@ class SessionExchanges(MeteredService):
         return plan
 
     def _route(self, exchange: str, routing_keys: Sequence[str], headers: Headers | bytes) -> Destinations | None:
-        self.authorize(exchange, "")
+        self._authorize_named(exchange)
         route = partial(find_destinations, self._catalogue, self._namespace, exchange, routing_keys)
         found = route({})
         if found is not None and found.reads_headers:

@@ -108,6 +108,33 @@ def test_an_error_reaches_a_client_whose_messages_cannot_be_requeued(nodes):
 
 
 @pytest.mark.verify
+def test_acks_without_a_majority_stall_no_other_method(nodes):
+    channel, other = (nodes[0].connect().channel() for _ in range(2))
+    fill(channel, 4)
+    for each in (channel, channel, other):
+        each.basic_get("q")
+    for node in nodes[1:]:
+        node.process.send_signal(signal.SIGSTOP)
+    try:
+        channel.basic_ack(1)
+        channel.basic_qos(prefetch_count=1)
+        channel.confirm_delivery()
+        channel.close()
+        other.basic_ack(1)
+        with pytest.raises(pika.exceptions.ChannelClosedByBroker, match="reserved prefix"):
+            other.exchange_declare("amq.x")
+        other.connection.close()
+    finally:
+        for node in nodes[1:]:
+            node.process.send_signal(signal.SIGCONT)
+    with channel.connection as connection, nodes[0].native() as client:
+        client.queue("elected")  # the SDK waits through a catalogue election
+        channel = connection.channel()
+        wait_until(lambda: ready(channel) == 2)
+        assert drain(channel) == [(1, True), (3, False)]
+
+
+@pytest.mark.verify
 def test_losing_a_node_requeues_the_messages_of_its_channels(nodes):
     with nodes[0].connect() as connection:
         fill(connection.channel(), 6)
