@@ -79,4 +79,4 @@ class Report:
         told = [f"{state}: {count:,}" for state, count in sorted(self.events.states.items())]
         lines = ["what clients were told, and met:", *(f"  {each}" for each in told)]
         lines += [f"not done here: {kind}: {why}" for kind, why in self.skipped.items()]
-        return lines
+        return lines + [f"FAILED: {what}" for what in self.events.broken[:20]]

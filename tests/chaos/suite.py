@@ -284,10 +284,9 @@ def main() -> int:
     try:
         report = trio.run(_run, chaos)
         good = report.good
-        print(report.text())
         if not good:
-            print("\nthe last events:", *report.events.last, sep="\n")
-            print("\nFAILED:", *report.events.broken[:20], sep="\n  ")
+            print("the last events:", *report.events.last, "", sep="\n")
+        print(report.text())
         print("\nevery promise was kept" if good else f"\nFAILED: nodes' logs and all events are in {folder}")
     except* KeyboardInterrupt:
         print("interrupted", file=sys.stderr)
