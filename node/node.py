@@ -466,9 +466,7 @@ class Node:
             self._environment.clock, self.peers, lambda: list(self.groups.opened.values())
         )
         self._announcements = Announcements(host, self.peers, catalogue, self.groups.opened.get)
-        self._disk_alarms = DiskAlarms(
-            self.peers, self.pressure, self._space_changed, self._is_dead, self._other_hosts
-        )
+        self._disk_alarms = DiskAlarms(self.peers, self.pressure, self._space_changed, self._other_hosts)
         self._leader_balancer = LeaderBalancer(
             host,
             catalogue,
@@ -688,10 +686,6 @@ class Node:
         self.replicas.coordinators.rewind_if_ahead()
         if strings is not None:
             strings.rewind_if_ahead()
-
-    def _is_dead(self, node_id: int) -> bool:
-        node = self.metadata.catalogue.node(node_id)
-        return node is not None and node.dead
 
     def _space_changed(self) -> None:
         self._leader_balancer.on_disk_alarm(self._disk_alarms.is_low)

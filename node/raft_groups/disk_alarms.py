@@ -40,7 +40,6 @@ class DiskAlarms:
         peers: Peers,
         pressure: NodePressure,
         changed: Callable[[], None],
-        is_dead: Callable[[int], bool],
         other_hosts: Callable[[Iterable[int]], list[int]] = list,
     ) -> None:
         """`changed` is called when any node's disk pressure changes. `other_hosts` keeps one node per host."""
@@ -48,7 +47,6 @@ class DiskAlarms:
         self._other_hosts = other_hosts
         self._pressure = pressure
         self._changed = changed
-        self._is_dead = is_dead
         self._local = DiskPressure()
         self._acknowledged: dict[int, list[str]] = {}
         """The report that each peer last acknowledged."""
@@ -84,16 +82,15 @@ class DiskAlarms:
                 self._report(node, now_ns, report)
 
     def _others_can_serve(self) -> bool:
-        """Return whether a majority of the hosts remains without this one. If not, withdrawing helps no client.
+        """Return whether a majority of the hosts that are up remains without this one, so that withdrawing helps.
 
-        A node that is down and declared dead does not count, because its replicas move to the others.
+        A node that is down never counts: this one may lead the catalogue, and then nobody can declare it dead.
         Of nodes that withdrew at the same time, as when shared storage stalls, those with higher ids return.
         """
         peers = self._peers
         own, up = peers.identity.node_id, peers.nodes_up()
-        members = [node for node in peers.nodes_known() if node in up or not self._is_dead(node)]
         others = [node for node in up if node not in peers.withdrawn or (peers.has_withdrawn and node > own)]
-        return 2 * len(self._other_hosts(others)) > len(self._other_hosts(members)) + 1
+        return 2 * len(self._other_hosts(others)) > len(self._other_hosts(up)) + 1
 
     def _forget_removed(self) -> None:
         known = self._peers.nodes_known()

@@ -59,8 +59,7 @@ class Links:
 class Harness:
     def __init__(self) -> None:
         self.links, self.pressure, self.changes = Links(), NodePressure(), 0
-        self.dead: set[int] = set()
-        self.alarms = DiskAlarms(cast(Peers, self.links), self.pressure, self.changed, self.dead.__contains__)
+        self.alarms = DiskAlarms(cast(Peers, self.links), self.pressure, self.changed)
 
     def changed(self) -> None:
         self.changes += 1
@@ -129,12 +128,10 @@ def test_pressure_of_a_removed_node_is_cleared() -> None:
 
 
 @pytest.mark.parametrize(
-    ("up", "down", "dead", "withdraws"),
-    [([2, 3], [4], [], False), ([2, 3], [4], [4], True), ([2], [3], [3], False), ([2], [], [2], False)],
+    ("up", "down", "withdraws"), [([2, 3], [4], True), ([2, 3], [4, 5], True), ([2], [3], False), ([2], [], False)]
 )
-def test_dead_node_does_not_keep_a_hung_one_from_withdrawing(up, down, dead, withdraws):
+def test_node_that_is_down_does_not_keep_a_hung_one_from_withdrawing(up, down, withdraws):
     harness = Harness()
     harness.links.up, harness.links.known = up, up + down
-    harness.dead.update(dead)
     harness.alarms.update(0, "none", hung=True)
     assert harness.links.has_withdrawn == withdraws
