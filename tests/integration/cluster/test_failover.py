@@ -11,7 +11,7 @@ import trio
 from node.metadata import copier
 from node.node import Node
 from plait.client.client import Client
-from tests.integration.simulated_cluster import World, simulate
+from tests.integration.simulated_cluster import HOSTS, World, simulate
 from tests.sampling import sampled
 
 
@@ -203,3 +203,31 @@ async def _hang_all_disks(world: World) -> None:
 
 def test_a_majority_stays_in_replication_when_all_disks_hang() -> None:
     simulate(0, _hang_all_disks)
+
+
+async def _lose_a_node_and_hang_the_leader(world: World) -> None:
+    async with world.client() as client:
+        topic = await client.topic("events", partitions=8)
+        await _until(lambda: _is_settled(world), 60)
+        hung = next(node for node in world.nodes.values() if 0 in _led(node))
+        lost = max(world.nodes.keys() - {hung.node_id})
+        catalogue = hung.metadata.catalogue
+        partition = next(
+            index
+            for index, group in enumerate(catalogue.topic("events").groups)
+            if group not in world.nodes[lost].groups.opened
+        )
+        world.cut_off(lost)
+        world.disks[hung.node_id].hung = True
+        try:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(partial(topic.publish, b"served", partition=partition))
+                await _until(lambda: hung.peers.has_withdrawn and not _led(hung), 10)
+            assert not catalogue.node(lost).dead
+        finally:
+            world.disks[hung.node_id].hung = False
+
+
+def test_hung_node_withdraws_before_a_lost_one_is_declared_dead(monkeypatch) -> None:
+    monkeypatch.setitem(HOSTS, 4, "four")
+    simulate(0, _lose_a_node_and_hang_the_leader)
