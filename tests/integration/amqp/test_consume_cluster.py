@@ -5,7 +5,7 @@ import signal
 import socket
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 
 import aio_pika
 import pika
@@ -70,17 +70,33 @@ def test_a_leader_kill_is_invisible_to_a_consumer_on_a_follower(nodes):
         assert client.queue("q", create=False).describe().details["partitions_detail"][0]["backlog_records"] == 0
 
 
+@contextmanager
+def without_majority(nodes):
+    for node in nodes[1:]:
+        node.process.send_signal(signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        for node in nodes[1:]:
+            node.process.send_signal(signal.SIGCONT)
+
+
+def drain_after_outage(node, connection, count):
+    with connection, node.native() as client:
+        client.queue("elected")  # the SDK waits through a catalogue election
+        channel = connection.channel()
+        wait_until(lambda: ready(channel) == count)
+        return drain(channel)
+
+
 @pytest.mark.verify
 def test_a_consumer_outlasts_a_long_loss_of_the_majority(nodes):
     with nodes[0].connect() as connection:
         channel = connection.channel()
         fill(channel, 0)
         inbox = Inbox(channel)
-        for node in nodes[1:]:
-            node.process.send_signal(signal.SIGSTOP)
-        time.sleep(REATTACH_MS / 1_000 + 10)
-        for node in nodes[1:]:
-            node.process.send_signal(signal.SIGCONT)
+        with without_majority(nodes):
+            time.sleep(REATTACH_MS / 1_000 + 10)
         channel.basic_publish("", "q", b"7")
         assert inbox.wait(1) == [7]
 
@@ -91,20 +107,13 @@ def test_an_error_reaches_a_client_whose_messages_cannot_be_requeued(nodes):
     fill(first, 2)
     first.basic_get("q")
     second.basic_get("q")
-    for node in nodes[1:]:
-        node.process.send_signal(signal.SIGSTOP)
-    first.basic_ack(7)
-    with pytest.raises(pika.exceptions.ChannelClosedByBroker, match="unknown delivery tag 7"):
-        first.basic_qos(prefetch_count=1)
-    with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="prefetch_size"):
-        second.basic_qos(prefetch_size=1)
-    for node in nodes[1:]:
-        node.process.send_signal(signal.SIGCONT)
-    with first.connection as connection, nodes[0].native() as client:
-        client.queue("elected")  # the SDK waits through a catalogue election
-        channel = connection.channel()
-        wait_until(lambda: ready(channel) == 2)
-        assert drain(channel) == [(0, True), (1, True)]
+    with without_majority(nodes):
+        first.basic_ack(7)
+        with pytest.raises(pika.exceptions.ChannelClosedByBroker, match="unknown delivery tag 7"):
+            first.basic_qos(prefetch_count=1)
+        with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="prefetch_size"):
+            second.basic_qos(prefetch_size=1)
+    assert drain_after_outage(nodes[0], first.connection, 2) == [(0, True), (1, True)]
 
 
 @pytest.mark.verify
@@ -113,9 +122,7 @@ def test_acks_without_a_majority_stall_no_other_method(nodes):
     fill(channel, 4)
     for each in (channel, channel, other):
         each.basic_get("q")
-    for node in nodes[1:]:
-        node.process.send_signal(signal.SIGSTOP)
-    try:
+    with without_majority(nodes):
         channel.basic_ack(1)
         channel.basic_qos(prefetch_count=1)
         channel.confirm_delivery()
@@ -124,14 +131,7 @@ def test_acks_without_a_majority_stall_no_other_method(nodes):
         with pytest.raises(pika.exceptions.ChannelClosedByBroker, match="reserved prefix"):
             other.exchange_declare("amq.x")
         other.connection.close()
-    finally:
-        for node in nodes[1:]:
-            node.process.send_signal(signal.SIGCONT)
-    with channel.connection as connection, nodes[0].native() as client:
-        client.queue("elected")  # the SDK waits through a catalogue election
-        channel = connection.channel()
-        wait_until(lambda: ready(channel) == 2)
-        assert drain(channel) == [(1, True), (3, False)]
+    assert drain_after_outage(nodes[0], channel.connection, 2) == [(1, True), (3, False)]
 
 
 @pytest.mark.verify
