@@ -110,8 +110,8 @@ class Broker:
         self._process.terminate()
         code, log = self._process.wait(TIMEOUT_S), self._log_file.read_text()
         # The releases can crash when a client connects just as they stop.
-        is_known_crash = self._version != CURRENT and "trio.ClosedResourceError" in "".join(log.splitlines()[-3:])
-        assert code == 0 or is_known_crash, log
+        is_known_crash = "trio.ClosedResourceError" in "".join(log.splitlines()[-3:])
+        assert code == 0 or (is_known_crash and self._version.source != CURRENT.source), log
 
     def wait(self) -> int:
         """Wait for the process to exit by itself, and return its exit code."""
