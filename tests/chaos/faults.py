@@ -19,7 +19,7 @@ import plait
 from plait.client.client import Client
 from tests.chaos.boxes import Box, BoxFailed, is_running, until
 from tests.chaos.fleet import ASK_S, Fleet
-from tests.chaos.membership_faults import remove_while_down, shrink_while_down
+from tests.chaos.membership_faults import remove_while_down, shrink_while_down, until_healthy
 from tests.chaos.wires import Names, both
 
 DOWN_S_MAX = 4.0
@@ -315,6 +315,7 @@ async def hung_disk(fleet: Fleet, random: Random) -> None:
     """Writes block. The node must report that, lead no replicated group and still forward a publish."""
     with taken(fleet, random) as (box,):
         await fleet.ask(lambda client: client.queue(HUNG_QUEUE, replicas=3))
+        await fleet.ask(until_healthy)  # a group with a lost node and a hung one has no majority
         with box.disk.frozen():
             with trio.move_on_after(ASK_S) as limit:
                 async with plait.connect(box.native, deadline_s=ASK_S) as client:

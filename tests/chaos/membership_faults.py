@@ -50,7 +50,7 @@ async def shrink_while_down(fleet: Fleet, random: Random) -> None:
 
 async def _change_while_down(fleet: Fleet, down: Box, change: Callable[[Client], Awaitable[object]]) -> None:
     await fleet.ask(lambda client: client.queue(QUEUE, partitions=PARTITIONS, replicas=3))
-    await fleet.ask(_until_healthy)
+    await fleet.ask(until_healthy)
     down.busy = True
     try:
         fleet.kill(down)
@@ -66,7 +66,7 @@ async def _change_while_down(fleet: Fleet, down: Box, change: Callable[[Client],
     await fleet.ask(_delete)
 
 
-async def _until_healthy(client: Client) -> None:
+async def until_healthy(client: Client) -> None:
     """Wait for earlier faults to heal."""
     with trio.move_on_after(ASK_S / 2):
         while (await client.cluster_status())["unhealthy"]:  # noqa: ASYNC110 - it is asked

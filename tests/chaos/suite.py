@@ -8,6 +8,7 @@
 from __future__ import annotations
 
 import argparse
+import itertools
 import math
 import os
 import random
@@ -72,7 +73,7 @@ class Chaos:
         self._nodes = nodes
         self._shards = shards
         self._seed = seed
-        self._kinds = list(kinds)
+        self._kinds = itertools.cycle(kinds) if kinds else None
         self._quiet = quiet
         self._round_faults = round_faults
         self._minutes = minutes
@@ -154,7 +155,7 @@ class Chaos:
     async def _strike(self, until: int) -> None:
         if self._kinds:
             names = {kind.name: kind for kind in self._possible}
-            kind = names.get(self._kinds[self._struck % len(self._kinds)])
+            kind = names.get(next(self._kinds))
             if kind is None:
                 self._struck += 1
                 return
