@@ -61,6 +61,7 @@ class Controller(Actor):
         self._settings = settings
         self._leads = False
         self._in_flight = 0
+        self._declaring: set[int] = set()  # nodes whose change of liveness is in flight
         self._unreachable: dict[int, int] = {}  # monotonic ns at which each node became unreachable
         self._unscanned: Iterator[int] | None = None  # groups remaining in this scan
         self._rescan = False  # the cluster changed after the scan began
@@ -105,9 +106,14 @@ class Controller(Actor):
             if self._catalogue.is_removable(node):
                 _logger.info("node is removed", node=node.node_id, name=node.name)
                 self._propose(RemoveNode(node.node_id, 0))
-            elif is_dead != node.dead and node.incarnation:
+            elif is_dead != node.dead and node.incarnation and node.node_id not in self._declaring:
                 _logger.warning("node is dead" if is_dead else "node is back", node=node.node_id, name=node.name)
-                self._propose(SetLiveness(node.node_id, node.incarnation, is_dead, 0))
+                self._declare(node, is_dead)
+
+    def _declare(self, node: Node, is_dead: bool) -> None:
+        self._declaring.add(node.node_id)
+        pending = self._propose(SetLiveness(node.node_id, node.incarnation, is_dead, 0))
+        pending.then(lambda _: self._declaring.discard(node.node_id))
 
     def _is_dead(self, node: Node, now_ns: int) -> bool:
         if self._is_up(node.node_id):
@@ -185,7 +191,7 @@ class Controller(Actor):
 
     # Commands
 
-    def _propose(self, command: Command) -> None:
+    def _propose(self, command: Command) -> Promise[Any]:
         self._in_flight += 1
 
         def done(pending: Promise[Any]) -> None:
@@ -195,7 +201,9 @@ class Controller(Actor):
             if self._leads:
                 self._schedule_in(SCAN_INTERVAL_MS)
 
-        self._submit(command).then(done)
+        promise = self._submit(command)
+        promise.then(done)
+        return promise
 
     def _schedule_in(self, wait_ms: int) -> None:
         when_ns = self.host.clock.monotonic_ns() + wait_ms * 1_000_000

@@ -21,6 +21,8 @@ from cluster.model.commands import (
 from cluster.model.kafka_configs import CREATED
 from cluster.model.redis_key_commands import MoveStrings
 from node.metadata.controller import Controller, ControllerSettings
+from plait.wire.errors import Unavailable
+from replication.runtime.promise import Promise
 from tests.unit.node.metadata.controlled_cluster import Cluster, cluster
 
 
@@ -147,3 +149,16 @@ async def test_kafka_topic_with_two_replicas_gets_a_third_from_level_7(autojump_
         topics = [each for each in it.metadata.catalogue.topics() if not each.internal]
         voters = {each.name: len(it.assignment(each.groups[0]).voters) for each in topics}
         assert voters == {"kafka6": 3, "native6": 2, "kafka7": 3, "native7": 2}
+
+
+async def test_a_death_that_cannot_commit_is_proposed_again_only_after_it_fails(autojump_clock: MockClock) -> None:
+    async with cluster() as it:
+        proposals: list[Promise[Any]] = []
+        it.controller._submit = lambda command: proposals.append(Promise()) or proposals[-1]
+        it.up.discard(4)
+        it.controller.on_leadership(True)
+        await trio.sleep(30)
+        assert len(proposals) == 1
+        proposals[0].reject(Unavailable("no majority"))
+        await trio.sleep(30)
+        assert len(proposals) == 2
