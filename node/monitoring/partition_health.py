@@ -30,10 +30,12 @@ class PartitionHealth:
         up: Collection[int],
         reports: Mapping[int, Leaderships],
         local_replica: Callable[[int], Group | None],
+        withdrawn: Collection[int],
     ) -> None:
         """`reports` is by node. It lacks the nodes that are up but run an older version or answered too late."""
         self._catalogue = catalogue
         self._up = set(up)
+        self._replicating = self._up.difference(withdrawn)
         self._unreported = self._up - reports.keys()
         self._led: dict[int, Collection[int]] = {}
         for each in reports.values():
@@ -49,7 +51,7 @@ class PartitionHealth:
             if self._catalogue.group_is_deleted(group):
                 continue
             nodes = {each.node for each in (*assignment.target, *assignment.leaving)}
-            in_sync = (nodes & self._up).difference(self._led.get(group, ()))
+            in_sync = (nodes & self._replicating).difference(self._led.get(group, ()))
             wanted = self._plans.wanted_replicas(group)
             has_leader = group in self._led or self._may_have_unreported_leader(group, assignment)
             found = (

@@ -101,7 +101,8 @@ class StatusService:
         hosts: dict[int, list[Node]] = {}
         for node in nodes:
             hosts.setdefault(node.host_id, []).append(node)
-        partitions = await PartitionHealth(self._catalogue, up, led, self._groups.opened.get).summary(self._clock)
+        health = PartitionHealth(self._catalogue, up, led, self._groups.opened.get, self._peers.withdrawn)
+        partitions = await health.summary(self._clock)
         return {
             **{name: self._health.details()[name] for name in ("cluster_id", "catalogue_leader")},
             "asked_node": self._catalogue.host_of(own),

@@ -224,6 +224,10 @@ async def _lose_a_node_and_hang_the_leader(world: World) -> None:
                 nursery.start_soon(partial(topic.publish, b"served", partition=partition))
                 await _until(lambda: hung.peers.has_withdrawn and not _led(hung), 10)
             assert not catalogue.node(lost).dead
+            async with world.client(min(world.nodes.keys() - {lost, hung.node_id})) as other:
+                rows = (await other.cluster_status())["unhealthy"]
+            assert rows
+            assert not any(hung.node_id in row["in_sync"] for row in rows)
         finally:
             world.disks[hung.node_id].hung = False
 
