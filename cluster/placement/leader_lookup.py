@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Sequence
+from collections.abc import Sequence
 
 from msgspec import Struct
 
@@ -29,22 +29,14 @@ class PartitionChooser:
         self._current = start % partitions
         self._sent_bytes = 0
 
-    def choose(self, key: Buffer | None, size_bytes: int, without_leader: Container[int] = ()) -> int:
-        """Choose a partition. Keyless publishes avoid those in `without_leader` if possible."""
+    def choose(self, key: Buffer | None, size_bytes: int) -> int:
         if key is not None:
             return partition_for_key(key, self.partitions)
         if self._sent_bytes >= STICKY_BYTES:
-            self._advance()
-        for _ in range(self.partitions):
-            if self._current not in without_leader:
-                break
-            self._advance()
+            self._current = (self._current + 1) % self.partitions
+            self._sent_bytes = 0
         self._sent_bytes += size_bytes
         return self._current
-
-    def _advance(self) -> None:
-        self._current = (self._current + 1) % self.partitions
-        self._sent_bytes = 0
 
 
 class Leader(Struct, frozen=True):

@@ -23,7 +23,6 @@ from plait.wire.partitioning import partition_for_key
 def test_a_key_always_goes_to_the_same_partition(key, partitions, start):
     chooser = PartitionChooser(partitions, start)
     assert chooser.choose(key, 10) == partition_for_key(key, partitions)
-    assert chooser.choose(key, 10, range(partitions)) == partition_for_key(key, partitions)
 
 
 def test_keyless_publishes_use_a_sticky_partition():
@@ -34,13 +33,6 @@ def test_keyless_publishes_use_a_sticky_partition():
 
 def test_nodes_start_at_different_partitions():
     assert [PartitionChooser(3, node).choose(None, 1) for node in (1, 2, 3)] == [1, 2, 0]
-
-
-def test_partitions_without_a_leader_are_avoided_while_there_are_others():
-    chooser = PartitionChooser(3)
-    assert chooser.choose(None, 1, {0, 1}) == 2
-    assert chooser.choose(None, 1) == 2
-    assert chooser.choose(None, 1, {0, 1, 2}) in range(3)
 
 
 def test_stale_leader_update_is_ignored():
