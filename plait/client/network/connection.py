@@ -280,6 +280,7 @@ class Connection:
         """Run the retry loop, appending the errors of attempts with an unknown outcome to `ambiguous`."""
         deadline_s = self.deadline_at_s
         backoff = Backoff(self.environment.random)
+        cause = ""
         while True:
             await self.wait_until_up(deadline_s - anyio.current_time())
             future: Future[Ok] = Future()
@@ -289,7 +290,7 @@ class Connection:
                 with anyio.fail_after(max(0.0, deadline_s - anyio.current_time())):
                     return read_result(result, await future.wait())  # type: ignore[type-var]  # R is a result class
             except TimeoutError:
-                raise _timeout_error(self.deadline_s, idempotent and request.READ_ONLY) from None
+                raise _timeout_error(self.deadline_s, idempotent and request.READ_ONLY, cause) from None
             except PlaitError as error:
                 if error.unknown and not request.READ_ONLY:
                     ambiguous.append(error)
@@ -298,6 +299,7 @@ class Connection:
                 wait_s = max(error.retry_after_s, backoff.next_s())
                 if anyio.current_time() + wait_s >= deadline_s:
                     raise
+                cause = f" (last error: {error.message})"
                 await anyio.sleep(wait_s)
             finally:
                 self.end_poll(request)
@@ -593,10 +595,12 @@ def _complete(future: Future[Ok], reply: Reply) -> None:
         future.reject(reply)
 
 
-def _timeout_error(waited_s: float, read_only: bool) -> PlaitError:
+def _timeout_error(waited_s: float, read_only: bool, cause: str) -> PlaitError:
     if read_only:
-        return TimedOut(f"No response within {waited_s:g} s. Retry, or increase `deadline_s`.")
-    return OutcomeUnknown(f"No response within {waited_s:g} s: the request may or may not have been carried out.")
+        return TimedOut(f"No response within {waited_s:g} s{cause}. Retry, or increase `deadline_s`.")
+    return OutcomeUnknown(
+        f"No response within {waited_s:g} s{cause}: the request may or may not have been carried out."
+    )
 
 
 def ignore_reply(reply: Reply) -> None:

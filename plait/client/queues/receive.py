@@ -172,6 +172,7 @@ class Receivable:
         until_s = anyio.current_time() + wait_ms / 1000
         deadline_s = until_s + connection.deadline_s
         attempt = 0
+        refusal: PlaitError | None = None
         while True:
             await connection.wait_until_up(min(connection.deadline_s, deadline_s - anyio.current_time()))
             if not connection.supports(FEATURE_RECEIVE):
@@ -185,9 +186,10 @@ class Receivable:
             with anyio.move_on_after(deadline_s - anyio.current_time()):
                 await future.wait_done()
             if not future.done:
-                raise connection.unavailable(connection.deadline_s)
+                raise refusal or connection.unavailable(connection.deadline_s)
             reply = await future.wait()
             attempt += 1
+            refusal = None if isinstance(reply, Ok) else reply
             if isinstance(reply, Ok):
                 response = read_received(reply)
                 if response.runs or anyio.current_time() + 0.001 >= until_s:  # the broker limits each wait
