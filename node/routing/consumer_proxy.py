@@ -2,8 +2,8 @@
 
 After a leader change or a broken link, a proxy finds the new leader and attaches again with the same consumer id
 and its last delivery. Leases are replicated under that id, so the client sees only a delay. The consumer is
-cancelled if the queue is deleted or has no leader for REATTACH_MS. An AMQP consumer waits for as long as it takes,
-as on a quorum queue, because few AMQP programs consume again after a cancel.
+cancelled if the queue is deleted, or if a search takes REATTACH_MS while no other partition serves it. An AMQP
+consumer waits indefinitely, as on a quorum queue, because few AMQP programs consume again after a cancel.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from cluster.placement.leader_lookup import SEARCH_MS, Backoff, LeaderSearch
+from cluster.placement.leader_lookup import Backoff, LeaderSearch
 from node.delivery.lease_owners import NO_DEADLINE_MS
 from node.delivery.record_state import CRASHED, Blame, Loss
 from node.dispatch.consumer import (
@@ -77,6 +77,8 @@ class ConsumerProxy:
         """Called after a lease has timed out and the consumer was paused."""
         self.admits: Callable[[LeasedRun], bool] = lambda leased: True
         """Called before delivering a suspected poison message. Returning False withholds it."""
+        self.is_served: Callable[[], bool] = lambda: False
+        """Whether any partition of the queue serves this consumer."""
         self._router = router
         self._deliver = deliver
         self._on_cancelled = on_cancelled
@@ -85,9 +87,9 @@ class ConsumerProxy:
         self._searching = False
         self._release: tuple[bool, Loss] = False, CRASHED  # the arguments of `close`
 
-    async def attach(self) -> None:
-        """Attach to the partition's leader. Raises PlaitError."""
-        await self._attach_to_leader(SEARCH_MS)
+    @property
+    def is_attached(self) -> bool:
+        return not self._searching and (self.session is not None or self._local is not None)
 
     def copy_attach_time(self, first: ConsumerProxy) -> None:
         """Copy the attach time from `first`, so all partitions agree on which consumer attached earliest."""
@@ -182,12 +184,14 @@ class ConsumerProxy:
 
     async def _reattach(self) -> None:
         try:
-            await self._attach_to_leader(NO_DEADLINE_MS if self.lease_ms == NO_DEADLINE_MS else REATTACH_MS)
+            await self.attach(NO_DEADLINE_MS if self.lease_ms == NO_DEADLINE_MS else REATTACH_MS)
         except PlaitError as error:
-            if not self.closed:
+            if is_transient(error) and self.is_served():
+                self.on_detached(error)
+            elif not self.closed:
                 self._on_cancelled(error)
 
-    async def _attach_to_leader(self, search_ms: int) -> None:
+    async def attach(self, search_ms: int) -> None:
         """Find the leader and attach. Raises the first permanent error, or NotLeader after `search_ms`."""
         self._searching = True
         try:
@@ -204,7 +208,7 @@ class ConsumerProxy:
         while not self.closed:
             step = search.next(*self._router.candidates(self.group))
             if isinstance(step, Backoff):
-                await clock.sleep_ms(step.backoff_ms)
+                await clock.sleep_ms(min(step.backoff_ms, search_ms))
                 if self._router.is_deleted(self.group):
                     raise NotFound("the queue was deleted; no more messages will be delivered")
                 if clock.monotonic_ns() >= deadline_ns:

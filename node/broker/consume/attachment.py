@@ -14,11 +14,12 @@ import structlog
 from cluster.catalogue.machine import Catalogue
 from cluster.model.features import LEVEL_5, LEVEL_6, check_features
 from cluster.model.topic_settings import LEASE_MS_MAX
+from cluster.placement.leader_lookup import SEARCH_MS
 from node.delivery.record_state import Blame, Loss
 from node.delivery.subscription import Settled
 from node.dispatch.consumer import NOTHING_DELIVERED, Delivered, LeasedRun
 from node.routing.consumer_proxy import ConsumerProxy
-from node.routing.rpc_client import RpcClient
+from node.routing.rpc_client import RpcClient, is_transient
 from node.rpc.partition import CommandRpc, SettleLeasesRpc
 from node.state.commands import leases
 from plait.wire.errors import BadRequest, NotFound, PlaitError, SettingInvalid, Unavailable
@@ -29,6 +30,8 @@ CLAIM_RECORDS_MAX = 10_000
 """Maximum records that one claim request takes over from other consumers."""
 CLAIM_OFFSETS_MAX = 1_000
 """Maximum offsets that a claim may list, since each one is examined."""
+PARTITION_SEARCH_MS = 1_000
+"""How long a new consumer waits for one partition's leader before it starts with the others."""
 
 ProxyFactory = Callable[[int, int, int], ConsumerProxy]
 """Creates a proxy from (partition number, Raft group, partition count)."""
@@ -186,14 +189,12 @@ class Attachment:
         return self._rpc.call(proxy.group, CommandRpc(command))
 
     async def attach(self, groups: Sequence[int]) -> Attachment:
-        """Attach to every partition (one per Raft group). If one fails, detach from all and raise PlaitError."""
+        """Attach to every partition (one per Raft group). On failure, detach from all and raise PlaitError."""
         self._attachments.add(self)
         topic = self._attachments.catalogue.topic_by_id(self.topic_id)  # partitions may have been added
         self.grow(groups if topic is None else topic.groups)
         try:
-            for consumer in self._proxies:  # the list can grow during the loop
-                consumer.copy_attach_time(self._proxies[0])
-                await consumer.attach()
+            await self._attach_partitions()
         except PlaitError:
             self.detach()
             raise
@@ -201,12 +202,34 @@ class Attachment:
         self.resume()  # deliveries start only once the caller has the attachment
         return self
 
+    async def _attach_partitions(self) -> None:
+        """Partitions without a leader are attached later, unless all lack one or the consumer is exclusive."""
+        first: ConsumerProxy | None = None
+        missing: dict[ConsumerProxy, PlaitError] = {}
+        for consumer in self._proxies:  # the list can grow during the loop
+            is_needed = consumer.options.exclusive or (first is None and consumer is self._proxies[-1])
+            consumer.copy_attach_time(first or consumer)
+            try:
+                await consumer.attach(SEARCH_MS if is_needed else 0 if missing else PARTITION_SEARCH_MS)
+                first = first or consumer
+            except PlaitError as error:
+                if is_needed or not is_transient(error):
+                    raise
+                missing[consumer] = error
+        for consumer, refusal in missing.items():
+            consumer.copy_attach_time(first or consumer)
+            consumer.on_detached(refusal)
+
+    def _is_served(self) -> bool:
+        return any(consumer.is_attached for consumer in self._proxies)
+
     def grow(self, groups: Sequence[int]) -> None:
         """Create a `ConsumerProxy` for each new partition. `groups` has the Raft group id of every partition."""
         for number in range(len(self._proxies), len(groups)):
             consumer = self._create_proxy(number, groups[number], len(groups))
             self._proxies.append(consumer)
             consumer.timed_out, consumer.admits = self._timed_out, partial(self._admits, number)
+            consumer.is_served = self._is_served
             consumer.copy_attach_time(self._proxies[0])
             if self._attached:
                 consumer.throttle(self._proxies[0].throttled)

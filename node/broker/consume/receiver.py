@@ -2,6 +2,7 @@
 
 A single partition is long-polled directly. With several, a request first finds the partitions that have records,
 waiting on all of them if necessary, and then leases from one at a time so that it never exceeds its limits.
+It leaves out partitions that have no leader.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 
+import trio
 from msgspec.structs import replace
 
 from cluster.catalogue.topics import Topic
@@ -33,17 +35,19 @@ from node.delivery.subscription import Settled
 from node.dispatch.consumer import LeasedRun
 from node.partition.consuming.pull_receive import LeaseTimes, ReceiveResult, single_active_error
 from node.routing.consumer_proxy import ConsumerRouter
-from node.routing.rpc_client import RpcClient
+from node.routing.rpc_client import RpcClient, is_transient
 from node.rpc.partition import SettleLeasesRpc
 from node.rpc.receive import CancelReceiveRpc, ReceiveRpc, SettleReceivedRpc
 from plait.wire.errors import BadRequest, NotFound, PlaitError
 from plait.wire.queue_arguments import is_quorum
 from replication.runtime.actor import Host
 from replication.runtime.environment import NS_PER_MS, Clock
-from replication.runtime.promise import Promise, rejected
+from replication.runtime.promise import Promise, all_of, rejected
 
 RETRY_MS = 10
 """Pause before a request waits again, after another consumer took the records that woke it."""
+STRAGGLER_MS = 100
+"""How long a request waits for the other partitions once one has records."""
 _LAST_ATTEMPT = 1 << 32
 
 
@@ -195,6 +199,7 @@ class _Request:
         self._times: dict[int, list[LeaseTimes]] = {}
         self._calls: dict[int, Promise[ReceiveResult]] = {}  # the latest call to each partition
         self._asked: dict[int, None] = {}  # partitions that were asked to lease
+        self._partitions = list(range(len(topic.groups)))  # without those found to be unavailable
         self._abandoned = False
 
     def run_on_one_partition(self, partition: int) -> Promise[ReceivedRecords]:
@@ -257,23 +262,45 @@ class _Request:
 
         Also collects the records that earlier attempts leased.
         """
-        count = len(self._topic.groups)
-        start = zlib.crc32(self._owner.encode())  # spreads requests over the partitions
+        partitions = self._partitions
+        start = zlib.crc32(self._owner.encode()) % len(partitions)  # spreads requests over the partitions
         calls = {
-            number % count: self._call(number % count, 0, RECEIVE_BYTES, wait)
-            for number in range(start, start + count)
+            each: self._call(each, 0, RECEIVE_BYTES, wait) for each in partitions[start:] + partitions[:start]
         }
         if wait:
             first: Promise[None] = Promise()
             for call in calls.values():
                 call.then(lambda _: first.resolve(None))
             await first.wait()
-            calls = {partition: call for partition, call in calls.items() if call.done}
-            self._abandon_calls()
-        results = {partition: await call.wait() for partition, call in calls.items()}
+        else:
+            await self._wait_for_answers(list(calls.values()))
+        calls = {partition: call for partition, call in calls.items() if call.done}
+        self._abandon_calls()
+        answers = [call.value for call in calls.values() if call.value is not None]
+        # An empty result without a wait would say that the queue is drained.
+        if answers and (self._options.wait_ms or any(each.available or each.runs for each in answers)):
+            failed = {partition for partition, call in calls.items() if is_transient(call.error)}
+            self._partitions = [each for each in partitions if each not in failed]
+            calls = {partition: call for partition, call in calls.items() if partition not in failed}
+        results = {partition: call.result() for partition, call in calls.items()}
         for partition, result in results.items():
             self._keep(partition, result)
         return [] if self._runs else [partition for partition, result in results.items() if result.available]
+
+    async def _wait_for_answers(self, calls: list[Promise[ReceiveResult]]) -> None:
+        """Wait for all calls, or for STRAGGLER_MS after one finds records.
+
+        A repeated request waits for all, since any partition may hold the leases of an earlier attempt.
+        """
+        finished, found = all_of(calls), Promise[None]()
+        finished.then(found.complete_from)
+        if not self._options.attempt:
+            for call in calls:
+                call.then(lambda done: found.resolve(None) if done.value and done.value.available else None)
+        await found.wait()
+        if not finished.done:
+            with trio.move_on_after(STRAGGLER_MS / 1_000):
+                await finished.wait()
 
     async def _lease_from(self, partitions: list[int]) -> None:
         for partition in partitions:

@@ -39,6 +39,8 @@ from plait.wire.native.responses import Ok, ProducerCreated, Published, read_res
 from plait.wire.partitioning import partition_for_key
 from plait.wire.plural import plural
 
+AVOID_S = 30.0
+"""How long keyless records avoid a partition for which the broker found no leader."""
 BATCH_BYTES = 256 * 1024
 """Default size at which a batch is closed and sent."""
 BUFFER_BYTES_MAX = 8 * 1024 * 1024
@@ -216,6 +218,7 @@ class Accumulator:
         """Direct leader connections on which this accumulator is registered as a listener."""
         self._buffers: dict[int, PartitionBuffer] = {}
         self._sticky_partition = 0
+        self._avoid_until_s: dict[int, float] = {}  # by partition
         self._owners: dict[Batch, OpenBatch] = {}
         self._space: Future[None] | None = None
         self._identity: tuple[int, int] | None = options.transaction
@@ -440,8 +443,13 @@ class Accumulator:
             stored = read_result(Published, reply)
             self._settle(buffer.sequencer.on_stored(batch, stored, now_s))
             self._follow_leader_hint(buffer, stored)
+            self._avoid_until_s.pop(buffer.partition, None)
         elif not self._retry_valid_records(buffer, batch, reply):
             self._settle(buffer.sequencer.on_error(batch, reply, now_s))
+            if isinstance(reply, NotLeader) and reply.searched_ms:
+                self._avoid_until_s[buffer.partition] = now_s + AVOID_S
+                if buffer.partition == self._sticky_partition:
+                    self._next_sticky_partition()
             if isinstance(reply, NotLeader) and via is not self._connection:
                 self._leaders.on_not_leader(via)
                 buffer.target = self._connection
@@ -569,12 +577,20 @@ class Accumulator:
         if oldest_s is not None:
             self._connection.timers.call_at(oldest_s + self.options.linger_s, self._on_linger)
 
+    def _next_sticky_partition(self) -> None:
+        self.sticky = None
+        for _ in range(self.partitions + 1):  # ends on the next one if all are avoided
+            self._sticky_partition = (self._sticky_partition + 1) % self.partitions
+            until_s = self._avoid_until_s.get(self._sticky_partition)
+            if until_s is None or until_s <= self._now_s():
+                return
+
     def _close(self, buffer: PartitionBuffer, opened: OpenBatch) -> None:
         """Encode the open batch and queue it for sending. If keyless records went here, they switch partition."""
         if self.sticky is opened:
             self.sticky = None
         if buffer.partition == self._sticky_partition:
-            self._sticky_partition = (self._sticky_partition + 1) % self.partitions
+            self._next_sticky_partition()
         buffer.open = None
         buffer.due = False
         deadline_s = opened.opened_s + self.options.deadline_s
