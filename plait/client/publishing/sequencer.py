@@ -214,7 +214,7 @@ class Sequencer:
         for batch in self._in_flight:
             if batch.deadline_s <= now_s and not batch.failed:
                 batch.failed = batch.maybe_stored = True  # occupies the window until the broker responds
-                outcomes.append(Outcome(batch, None, _unknown(batch)))
+                outcomes.append(Outcome(batch, None, _unknown(batch, batch.last_error)))
         for source in (self._retries, self._waiting):
             late = [batch for batch in source if batch.deadline_s <= now_s]
             for batch in late:
@@ -316,8 +316,8 @@ def _unknown(batch: Batch, cause: PlaitError | None = None) -> OutcomeUnknown:
 
 def _deadline_error(batch: Batch) -> PlaitError:
     if batch.maybe_stored:
-        return _unknown(batch)
-    if batch.last_error is not None:
+        return _unknown(batch, batch.last_error)
+    if batch.last_error is not None and not isinstance(batch.last_error, SequenceOutOfOrder):
         return batch.last_error
     return TimedOut(
         f"A batch of {plural(batch.count, 'record')} could not be sent within its deadline; it was not stored. "

@@ -308,3 +308,13 @@ def test_random_faults_cause_no_duplicates_or_wrong_results(actions: list[str]) 
             assert log[outcome.stored.base_offset] == number
         elif not isinstance(outcome.error, OutcomeUnknown):
             assert number not in log, "reported as not stored, and is"
+
+
+def test_a_batch_that_expires_behind_a_refused_one_times_out():
+    sequencer, first, second = known(), batch_of(deadline_s=10), batch_of(deadline_s=10)
+    sequencer.add(first)
+    sequencer.add(second)
+    assert sequencer.take(0) == [first, second]
+    sequencer.on_error(first, Overloaded("full"), 0)
+    sequencer.on_error(second, SequenceOutOfOrder("behind"), 0)
+    assert [type(outcome.error) for outcome in sequencer.expire(10)] == [Overloaded, TimedOut]
