@@ -25,7 +25,7 @@ async def _new_consumer(channel: Channel, method: methods.BasicConsume) -> Consu
     name = channel.queue_name(method.queue)
     if name == REPLY_QUEUE:
         return ReplyConsumer(channel, method)
-    found = await find_queue(channel, name)
+    found = await find_queue(channel, name, exact=False)
     if found is None:
         raise channel.not_found("queue", name)
     consumer: Consumer

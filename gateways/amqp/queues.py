@@ -29,10 +29,10 @@ class _ExclusiveOwner(SessionState):
         return self.session.broker.declared.release(self.session.client)
 
 
-async def find_queue(scope: Scope, name: str, *, touch: bool = False) -> QueueStatus | None:
+async def find_queue(scope: Scope, name: str, *, touch: bool = False, exact: bool = True) -> QueueStatus | None:
     """Look up a queue with its current counts. Raises 405 if it is another connection's exclusive queue."""
     try:
-        return await scope.broker.declared.status(name, scope.client, touch).wait()
+        return await scope.broker.declared.status(name, scope.client, touch, exact).wait()
     except InUse:
         raise locked(scope, name) from None
 
@@ -53,7 +53,7 @@ async def _declare(channel: Channel, method: methods.QueueDeclare) -> None:
             raise channel.not_found("queue", name)
     elif method.passive:
         name = channel.queue_name(method.queue)
-        found = await find_queue(channel, name, touch=True)
+        found = await find_queue(channel, name, touch=True, exact=False)
         if found is None:
             raise channel.not_found("queue", name)
         counts = found.ready, found.consumers
@@ -85,7 +85,7 @@ async def find_or_create(
         exclusive=method.exclusive,
     )
     for _ in range(DECLARE_ATTEMPTS):
-        found = await find_queue(scope, name, touch=True) if method.queue else None
+        found = await find_queue(scope, name, touch=True, exact=False) if method.queue else None
         if found is not None:
             if method.exclusive != bool(found.settings.get("exclusive")):
                 raise locked(scope, name)

@@ -66,6 +66,8 @@ class TopicInfo(Struct, frozen=True):
     """The policy behind each setting that one determines."""
     declared_settings: dict[str, Any] | UnsetType = UNSET
     """The values that those settings have without policies."""
+    unavailable: list[int] | UnsetType = UNSET
+    """Partitions that keyless publishes should avoid."""
 
 
 class SubscriptionInfo(Struct, frozen=True):

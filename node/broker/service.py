@@ -8,6 +8,7 @@ from typing import Concatenate, ParamSpec, TypeVar
 
 from msgspec import Struct
 
+from cluster.catalogue.topics import Topic
 from node.broker.resolver import NameResolver
 from node.metadata.service import Metadata
 from node.replicas import Replicas
@@ -47,6 +48,25 @@ class BrokerService:
         self._tasks = context.tasks
         self._clock = context.clock
         self._limits = context.limits
+
+    def _unavailable(self, topic: Topic) -> list[int]:
+        """Return the partitions that a request may leave out, because most of their voters are down or hung.
+
+        The list is empty if that holds for all. It lacks those whose replicas move, since their voters vary.
+        """
+        down = {*self._metadata.unreachable_nodes(), *self._peers.withdrawn} if len(topic.groups) > 1 else ()
+        found = []
+        for number, group in enumerate(topic.groups if down else ()):
+            assignment = self._catalogue.assignment(group)
+            if assignment is not None and assignment.settled:
+                voters = assignment.voters.values()
+                if 2 * sum(node in down for node in voters) >= len(voters):
+                    found.append(number)
+        return found if len(found) < len(topic.groups) else []
+
+    def _available_groups(self, topic: Topic) -> list[int]:
+        unavailable = set(self._unavailable(topic))
+        return [group for number, group in enumerate(topic.groups) if number not in unavailable]
 
     def _spawn(self, name: str, work: Awaitable[T]) -> Promise[T]:
         return spawn(self._tasks, f"broker/{name}", work)

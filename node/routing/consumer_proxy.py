@@ -132,12 +132,15 @@ class ConsumerProxy:
     def close(self, *, cancelled: bool = False, loss: Loss = CRASHED) -> Promise[None]:
         """Close the consumer. Resolves once its leases are released or the release is queued for retry.
 
-        `cancelled` means that the client asked for this.
+        `cancelled` means that the client asked for this. A leader that is missing and has delivered nothing is not
+        waited for.
         """
         self.closed = True
         self._release = cancelled, loss
+        is_unused = self._searching and self.delivered == NOTHING_DELIVERED
         self._detach()
-        return self._router.release_leases(self, cancelled, loss)
+        released = self._router.release_leases(self, cancelled, loss)
+        return resolved(None) if is_unused else released
 
     def deliver(self, runs: list[LeasedRun]) -> None:
         """Pass records to the consumer in order, skipping duplicates. An empty list signals a lease timeout."""

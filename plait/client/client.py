@@ -20,6 +20,7 @@ from plait.client.network.address import from_environment, parse_target
 from plait.client.network.connection import Connection
 from plait.client.network.environment import ClientEnvironment
 from plait.client.network.login import find_login
+from plait.client.network.metadata import look_up
 from plait.client.network.tasks import BackgroundTasks
 from plait.client.network.tls import FilePath, tls_context, with_tls
 from plait.client.publishing.accumulator import Accumulator
@@ -506,6 +507,7 @@ class Client:
     async def _get_or_create(self, kind: Kind, name: str, create: bool, settings: dict[str, Any]) -> Description:
         found = await self._describe_or_create(kind, name, create, plain_settings(settings))
         self._accumulators.drop_stale(found.name, found.partitions)
+        self._accumulators.leaders.set_unavailable(found.name, found.details)
         return found
 
     async def _describe_or_create(
@@ -517,7 +519,7 @@ class Client:
             )
         try:
             if not create or not settings:
-                return self._check_kind(kind, await self.describe(name))
+                return self._check_kind(kind, _description(await look_up(self._connection, name)))
         except NotFound:
             if not create:
                 raise

@@ -9,6 +9,7 @@ from hashlib import sha256
 from typing import Any, NamedTuple
 
 from plait.client.client import Client
+from plait.client.network.metadata import look_up
 from plait.client.queues.browse import Browsable
 from plait.client.queues.consumer import Consumer
 from plait.client.topics.reader import Position
@@ -45,7 +46,7 @@ class QueueSource:
         if queue.settings.get("dead_letter_exchange") is not None:
             return Declared(queue, queue.settings)
         if target := queue.settings.get("dead_letter"):
-            if not client.user or (await client.describe(self.name)).details.get(TARGET_MISSING):
+            if not client.user or (await look_up(client._connection, self.name)).get(TARGET_MISSING):
                 await _create_if_missing(client, target)
         else:
             await _create_if_missing(client, self.dead_letter)

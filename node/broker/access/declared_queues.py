@@ -11,11 +11,13 @@ from replication.runtime.promise import Promise
 
 
 class SessionDeclaredQueues(GuardedService):
-    def status(self, name: str, client: str, touch: bool = False) -> Promise[QueueStatus | None]:
+    def status(
+        self, name: str, client: str, touch: bool = False, exact: bool = True
+    ) -> Promise[QueueStatus | None]:
         def localized(found: QueueStatus | None) -> QueueStatus | None:
             return found and replace(found, settings=self._guard.names.unqualify_settings(found.settings))
 
-        return self._broker.declared.status(self._guard.visible_key(name), client, touch).map(localized)
+        return self._broker.declared.status(self._guard.visible_key(name), client, touch, exact).map(localized)
 
     def delete(self, name: str, topic_id: int, if_empty: bool) -> Promise[bool]:
         key = self._guard.key("configure", name)

@@ -57,9 +57,10 @@ class DeclaredQueues(BrokerService):
         context.peers.serve(CHANNEL, lambda node, head, _: resolved(([exclusives.is_open(head[0])], ())))
 
     @spawned("queue-status")
-    async def status(self, name: str, client: str, touch: bool) -> QueueStatus | None:
+    async def status(self, name: str, client: str, touch: bool, exact: bool) -> QueueStatus | None:
         """Return the current status, or None if the name is free. `touch` restarts the queue's expiry period.
 
+        Unless `exact` is set, the counts leave out unavailable partitions.
         Waits for an automatic deletion that has begun. Rejects with InUse for another client's exclusive queue.
         """
         clock, pause_ms = self._clock, DELETION_POLL_MS
@@ -75,7 +76,7 @@ class DeclaredQueues(BrokerService):
             owner = _owner_of(topic)
             if owner is None or owner == own:
                 with suppress(NotFound):
-                    if (status := await self._count(topic, touch)) is not None:
+                    if (status := await self._count(topic, touch, exact)) is not None:
                         return status
             elif not await self._is_closing(owner):
                 raise InUse(f"{name} is an exclusive queue that belongs to another connection")
@@ -109,9 +110,12 @@ class DeclaredQueues(BrokerService):
             return False
         return not is_open
 
-    async def _count(self, topic: Topic, touch: bool) -> QueueStatus | None:
+    async def _count(self, topic: Topic, touch: bool, exact: bool) -> QueueStatus | None:
         """Ask the partitions' leaders. Return None if the queue is about to be deleted."""
-        pending = [self._rpc.call(group, QueueCountsRpc()) for group in topic.groups]
+        settings = settings_to_mapping(topic.settings)
+        may_end = settings.get("auto_delete") or settings.get("expires_ms")  # which the first partition decides
+        groups = topic.groups if exact or may_end else self._available_groups(topic)
+        pending = [self._rpc.call(group, QueueCountsRpc()) for group in groups]
         counts = [await each.wait() for each in pending]
         if counts[0].ending:
             return None
@@ -120,7 +124,6 @@ class DeclaredQueues(BrokerService):
             return None
         ready, consumers = sum(each.ready for each in counts), max(each.consumers for each in counts)
         leased, delayed = sum(each.leased for each in counts), sum(each.delayed for each in counts)
-        settings = settings_to_mapping(topic.settings)
         dead_letters = sum(each.dead_letters for each in counts)
         declared = settings_to_mapping(topic.declared) if topic.overlay else settings
         figures = ready, consumers, leased, delayed, dead_letters

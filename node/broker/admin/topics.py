@@ -82,7 +82,8 @@ class TopicAdmin(BrokerService):
             await self._touch(topic)
         warning = check_dead_letter(self._catalogue, settings.get("dead_letter"), name)
         info = convert(describe_topic(topic, self._local_stats(topic)) | warning, TopicInfo)
-        return replace(info, warnings=self._pair_warnings(topic) or UNSET) if settings.get("replicas") else info
+        warnings = self._pair_warnings(topic) if settings.get("replicas") else []
+        return replace(info, warnings=warnings or UNSET, unavailable=self._unavailable(topic) or UNSET)
 
     @spawned("describe")
     async def describe(self, name: str, local: bool = False) -> TopicInfo:
@@ -94,7 +95,8 @@ class TopicAdmin(BrokerService):
         shared = QUEUE_SUBSCRIPTION if topic.kind == "queue" else None
         stuck = [] if local else explain_stats(topic, stats, shared, await self._quotas.reached(topic.name))
         stuck = await self._with_purpose(topic, stuck)
-        return replace(convert(describe_topic(topic, stats) | warning, TopicInfo), stuck=stuck or UNSET)
+        info = convert(describe_topic(topic, stats) | warning, TopicInfo)
+        return replace(info, stuck=stuck or UNSET, unavailable=self._unavailable(topic) or UNSET)
 
     @spawned("resize")
     async def resize(self, name: str, partitions: int, replicas: int) -> TopicInfo:

@@ -88,7 +88,7 @@ class Receiver(BrokerService):
             if len(topic.groups) == 1 or options.partition is not None:
                 promise = request.run_on_one_partition(options.partition or 0)
             else:
-                promise = self._spawn("receive", request.run())
+                promise = self._spawn("receive", request.run(self._unavailable(topic) if options.wait_ms else ()))
             promise.when_abandoned(request.abandon)
             return promise
 
@@ -199,7 +199,7 @@ class _Request:
         self._times: dict[int, list[LeaseTimes]] = {}
         self._calls: dict[int, Promise[ReceiveResult]] = {}  # the latest call to each partition
         self._asked: dict[int, None] = {}  # partitions that were asked to lease
-        self._partitions = list(range(len(topic.groups)))  # without those found to be unavailable
+        self._partitions: list[int] = []  # without those found to be unavailable
         self._abandoned = False
 
     def run_on_one_partition(self, partition: int) -> Promise[ReceivedRecords]:
@@ -223,7 +223,8 @@ class _Request:
         self._call(partition, records, size_bytes, wait=True).then(on_result)
         return promise
 
-    async def run(self) -> ReceivedRecords:
+    async def run(self, unavailable: Sequence[int]) -> ReceivedRecords:
+        self._partitions = sorted(set(range(len(self._topic.groups))).difference(unavailable))
         try:
             await self._lease_from(await self._find_available(wait=False))
             while not self._runs and self._wait_left_ms():

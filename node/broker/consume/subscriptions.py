@@ -76,7 +76,9 @@ class TopicSubscriptions(BrokerService):
             await self._metadata.submit_nowait(Subscribe(name, subscription, dict(settings), 0)).wait()
             topic = await self._resolver.find_or_refresh(name, "topic")
             try:
-                return await self._sync_partitions(topic, subscription, settings.get("dead_letter"))
+                # A partition that returns catches up by itself, but may by then have passed its "end".
+                groups = topic.groups if settings.get("start") == "end" else self._available_groups(topic)
+                return await self._sync_partitions(topic, groups, subscription, settings.get("dead_letter"))
             except NotFound:  # its last consumer may just have cancelled, which deletes it
                 if not left:
                     raise
@@ -89,7 +91,7 @@ class TopicSubscriptions(BrokerService):
         check_features(LEVEL_6, self._catalogue.features)
         await self._metadata.submit_nowait(ChangeSubscription(name, subscription, dict(settings), 0)).wait()
         topic = await self._resolver.find_or_refresh(name, "topic")
-        return await self._sync_partitions(topic, subscription, settings.get("dead_letter"))
+        return await self._sync_partitions(topic, topic.groups, subscription, settings.get("dead_letter"))
 
     @spawned("unsubscribe")
     async def unsubscribe(self, name: str, subscription: str, shared: bool) -> None:
@@ -205,10 +207,12 @@ class TopicSubscriptions(BrokerService):
         promise.when_abandoned(scope.cancel)
         return promise
 
-    async def _sync_partitions(self, topic: Topic, subscription: str, dead_letter: str | None) -> SubscriptionInfo:
-        """Create or update the subscription in every partition, and describe it. Raises NotFound."""
+    async def _sync_partitions(
+        self, topic: Topic, groups: Sequence[int], subscription: str, dead_letter: str | None
+    ) -> SubscriptionInfo:
+        """Create or update the subscription in the partitions `groups`, and describe it. Raises NotFound."""
         found = self.find(topic, subscription)
-        for pending in [self._rpc.call(group, SubscribeRpc(found)) for group in topic.groups]:
+        for pending in [self._rpc.call(group, SubscribeRpc(found)) for group in groups]:
             await pending.wait()
         missing = check_dead_letter(self._catalogue, dead_letter, topic.name, subscription)
         return convert(describe_subscription(found) | missing, SubscriptionInfo)

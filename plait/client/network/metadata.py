@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from plait.client.network.connection import Connection
 from plait.wire.errors import NotFound
 from plait.wire.native.features import FEATURE_ID
@@ -54,5 +56,10 @@ async def current_partition_count(connection: Connection, name: str, known: int)
         await connection.request(lambda: Locate(0, name, known, "end"), Located)
     except NotFound:
         return known
-    found = await connection.request(lambda: Describe(0, name), Described)
-    return max(known, int(found.description["partitions"]))
+    return max(known, int((await look_up(connection, name))["partitions"]))
+
+
+async def look_up(connection: Connection, name: str) -> dict[str, Any]:
+    """Describe a topic or queue without waiting for its partitions' leaders. Raises PlaitError."""
+    found = await connection.request(lambda: Describe(0, name, connection.supports(FEATURE_ID)), Described)
+    return found.description

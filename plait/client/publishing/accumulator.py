@@ -21,7 +21,7 @@ from functools import partial
 from typing import Any, Literal
 
 from plait.client.network.connection import Connection, Reply, closed_error
-from plait.client.network.metadata import current_partition_count
+from plait.client.network.metadata import current_partition_count, look_up
 from plait.client.publishing.leaders import LeaderPool
 from plait.client.publishing.record_rules import RecordRules
 from plait.client.publishing.sequencer import Batch, Outcome, Sequencer
@@ -39,8 +39,8 @@ from plait.wire.native.responses import Ok, ProducerCreated, Published, read_res
 from plait.wire.partitioning import partition_for_key
 from plait.wire.plural import plural
 
-AVOID_S = 30.0
-"""How long keyless records avoid a partition for which the broker found no leader."""
+UNAVAILABLE_REFRESH_S = 5.0
+"""Interval between checks whether the partitions that keyless records avoid are back."""
 BATCH_BYTES = 256 * 1024
 """Default size at which a batch is closed and sent."""
 BUFFER_BYTES_MAX = 8 * 1024 * 1024
@@ -218,7 +218,7 @@ class Accumulator:
         """Direct leader connections on which this accumulator is registered as a listener."""
         self._buffers: dict[int, PartitionBuffer] = {}
         self._sticky_partition = 0
-        self._avoid_until_s: dict[int, float] = {}  # by partition
+        self._check_at_s = 0.0
         self._owners: dict[Batch, OpenBatch] = {}
         self._space: Future[None] | None = None
         self._identity: tuple[int, int] | None = options.transaction
@@ -228,6 +228,7 @@ class Accumulator:
         self._linger_armed = False
         self._refresh_at_s = self._now_s() + PARTITIONS_REFRESH_S
         connection.listeners[self] = None
+        self._skip_unavailable()
 
     # Adding records
 
@@ -443,13 +444,10 @@ class Accumulator:
             stored = read_result(Published, reply)
             self._settle(buffer.sequencer.on_stored(batch, stored, now_s))
             self._follow_leader_hint(buffer, stored)
-            self._avoid_until_s.pop(buffer.partition, None)
         elif not self._retry_valid_records(buffer, batch, reply):
             self._settle(buffer.sequencer.on_error(batch, reply, now_s))
-            if isinstance(reply, NotLeader) and reply.searched_ms:
-                self._avoid_until_s[buffer.partition] = now_s + AVOID_S
-                if buffer.partition == self._sticky_partition:
-                    self._next_sticky_partition()
+            if isinstance(reply, NotLeader | OutcomeUnknown):
+                self._check_unavailable(now_s)
             if isinstance(reply, NotLeader) and via is not self._connection:
                 self._leaders.on_not_leader(via)
                 buffer.target = self._connection
@@ -549,6 +547,8 @@ class Accumulator:
         if now_s >= self._refresh_at_s:
             self._refresh_at_s = now_s + PARTITIONS_REFRESH_S
             self._connection.spawn(self.refresh_partitions)
+        if self.name in self._leaders.unavailable:
+            self._check_unavailable(now_s)
         if self.options.linger_s > 0 and not self._linger_armed:
             self._linger_armed = True
             self._connection.timers.call_at(now_s + self.options.linger_s, self._on_linger)
@@ -577,20 +577,30 @@ class Accumulator:
         if oldest_s is not None:
             self._connection.timers.call_at(oldest_s + self.options.linger_s, self._on_linger)
 
-    def _next_sticky_partition(self) -> None:
-        self.sticky = None
-        for _ in range(self.partitions + 1):  # ends on the next one if all are avoided
-            self._sticky_partition = (self._sticky_partition + 1) % self.partitions
-            until_s = self._avoid_until_s.get(self._sticky_partition)
-            if until_s is None or until_s <= self._now_s():
+    def _check_unavailable(self, now_s: float) -> None:
+        async def refresh() -> None:
+            with suppress(PlaitError):
+                self._leaders.set_unavailable(self.name, await look_up(self._connection, self.name))
+                self._skip_unavailable()
+
+        if now_s >= self._check_at_s and self.partitions > 1:
+            self._check_at_s = now_s + UNAVAILABLE_REFRESH_S
+            self._connection.spawn(refresh)
+
+    def _skip_unavailable(self) -> None:
+        unavailable = self._leaders.unavailable.get(self.name, ())
+        for _ in unavailable:
+            if self._sticky_partition not in unavailable:
                 return
+            self._sticky_partition, self.sticky = (self._sticky_partition + 1) % self.partitions, None
 
     def _close(self, buffer: PartitionBuffer, opened: OpenBatch) -> None:
         """Encode the open batch and queue it for sending. If keyless records went here, they switch partition."""
         if self.sticky is opened:
             self.sticky = None
         if buffer.partition == self._sticky_partition:
-            self._next_sticky_partition()
+            self._sticky_partition = (self._sticky_partition + 1) % self.partitions
+            self._skip_unavailable()
         buffer.open = None
         buffer.due = False
         deadline_s = opened.opened_s + self.options.deadline_s

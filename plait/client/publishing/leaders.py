@@ -7,6 +7,7 @@ main connection whenever the direct one is unavailable.
 from __future__ import annotations
 
 import math
+from typing import Any
 
 import anyio
 
@@ -74,6 +75,14 @@ class LeaderPool:
     def __init__(self, main: Connection) -> None:
         self._main = main
         self._leaders: dict[int, _Leader] = {}
+        self.unavailable: dict[str, frozenset[int]] = {}
+        """The partitions of each topic or queue that keyless records avoid."""
+
+    def set_unavailable(self, name: str, description: dict[str, Any]) -> None:
+        if partitions := description.get("unavailable"):
+            self.unavailable[name] = frozenset(partitions)
+        else:
+            self.unavailable.pop(name, None)
 
     def connection_to(self, node_id: int, address: str) -> Connection | None:
         """Count a publish forwarded to `node_id`, and return a direct connection to it if one is ready."""

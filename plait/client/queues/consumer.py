@@ -685,6 +685,6 @@ def _unsent_error() -> LeaseLost:
 
 def _leader_changed_error() -> LeaseLost:
     return LeaseLost(
-        "The queue's leader changed before this settlement was applied, so the messages may be "
+        "The queue's leader changed or was lost before this settlement was applied, so the messages may be "
         "redelivered. Make processing idempotent."
     )

@@ -194,3 +194,18 @@ def test_revoking_read_permission_cancels_the_consumer(tmp_path):
             wait_until(lambda: not client.queue("q").describe().details["partitions_detail"][0]["leased"])
             with pytest.raises(pika.exceptions.ChannelClosedByBroker, match="403"):
                 channel.basic_get("q")
+
+
+@pytest.mark.verify
+def test_a_consumer_starts_while_some_partitions_are_unavailable(nodes):
+    with nodes[0].native() as client:
+        queue = client.queue("q", partitions=3, replicas=1)
+        for partition in range(3):
+            queue.publish(b"%d" % partition, partition=partition)
+        nodes[2].process.kill()
+        wait_until(lambda: client.cluster_status()["missing_nodes"])
+        client.queue("elected")  # the SDK waits through a catalogue election
+    with nodes[0].connect() as connection:
+        channel = connection.channel()
+        assert channel.queue_declare("q", passive=True).method.message_count == 2
+        assert len(Inbox(channel).wait(2)) == 2

@@ -1,7 +1,5 @@
 """A queue's other partitions keep serving while some have no leader. All times are simulated."""
 
-from functools import partial
-
 import pytest
 import trio
 
@@ -111,22 +109,59 @@ def test_receive_leaves_out_unavailable_partitions():
     with_lost_node(scenario)
 
 
-def test_keyless_publishes_avoid_partitions_that_were_found_unavailable():
+def test_keyless_publishes_avoid_unavailable_partitions_until_they_return():
+    async def scenario(world, queue, lost, healthy):
+        async def used():
+            with trio.fail_after(2):
+                return {(await queue.publish(b"job")).partition for _ in range(2 * PARTITIONS)}
+
+        world.cut_off(lost)
+        await trio.sleep(5)
+        with pytest.raises(plait.PlaitError, match="no leader"):
+            await queue.publish(b"to partition 0")
+        for _ in range(3):
+            assert await used() == set(healthy)
+            await trio.sleep(20)
+        world.internet.heal()
+        await trio.sleep(10)
+        assert await used() == set(range(PARTITIONS))
+
+    with_lost_node(scenario)
+
+
+def test_a_client_that_starts_in_the_outage_publishes_and_receives():
     async def scenario(world, queue, lost, healthy):
         world.cut_off(lost)
         await trio.sleep(5)
-        async with trio.open_nursery() as nursery:
-            for partition in set(range(PARTITIONS)).difference(healthy):
-                nursery.start_soon(partial(queue.publish, b"waiting", partition=partition))
-            await trio.sleep(7)
+        for settings in ({}, {"create": False}, {"partitions": PARTITIONS, "replicas": 1}):
             with trio.fail_after(2):
-                stored = [await queue.publish(b"job") for _ in range(2 * PARTITIONS)]
-            assert {each.partition for each in stored} == set(healthy)
-            world.internet.heal()
-        stored = [await queue.publish(b"job") for _ in range(PARTITIONS)]
-        assert {each.partition for each in stored} == set(range(PARTITIONS))
+                async with world.client(lost % 3 + 1) as client:
+                    opened = await client.queue("jobs", **settings)
+                    await opened.publish(b"job")
+                    (message,) = await opened.receive()
+                    await message.ack()
+                    assert await opened.receive(wait_s=1) == []
 
     with_lost_node(scenario)
+
+
+def test_a_shared_subscription_starts_in_the_outage_and_misses_nothing():
+    async def scenario(world):
+        async with world.client() as client:
+            topic = await client.topic("events", partitions=3, replicas=1)
+            for partition in range(3):
+                await topic.publish(b"event", partition=partition)
+        lost = world.leader("events")
+        world.cut_off(lost)
+        await trio.sleep(5)
+        async with world.client(lost % 3 + 1) as client:
+            with trio.fail_after(30):
+                async with (await client.topic("events")).subscribe("s", shared=True) as consumer:
+                    assert {(await anext(consumer)).partition for _ in range(2)} == {1, 2}
+                    world.internet.heal()
+                    assert (await anext(consumer)).partition == 0
+
+    simulate(0, scenario)
 
 
 def test_a_timeout_names_the_missing_leader():

@@ -88,13 +88,14 @@ async def test_multi_partition_consumer_is_notified_of_closure_once(tmp_path: Pa
         assert len(ends) == 1
 
 
-async def test_attach_is_all_or_nothing_across_partitions(tmp_path: Path) -> None:
+async def test_an_exclusive_attach_is_all_or_nothing_across_partitions(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
         broker = node.broker
         await broker.admin.create("queue", "jobs", {"partitions": 3}).wait()
         partition_of(node, "jobs", 2).group.fence("for the test")
+        options = ConsumerOptions(9, 0, "c", exclusive=True)
         with pytest.raises(PlaitError):
-            await consume(broker, "jobs")
+            await broker.consumers.attach("jobs", "", options, lambda *_: None, lambda _: None).wait()
         with trio.fail_after(60):
             while partition_of(node, "jobs", 0).dispatcher:
                 await trio.lowlevel.checkpoint()
