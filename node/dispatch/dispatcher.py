@@ -202,6 +202,13 @@ class Dispatcher:
     def ids(self) -> list[str]:
         return [consumer_id for pool in self._pools.values() for consumer_id in pool.consumers]
 
+    def has_exclusive(self) -> bool:
+        """Return whether an exclusive consumer is attached, which is then the only one."""
+        for pool in self._pools.values():
+            for consumer in pool.consumers.values():
+                return consumer.options.exclusive
+        return False
+
     def has_holders(self) -> bool:
         """Return whether any consumer gets leases without a deadline."""
         return any(each.holds for pool in self._pools.values() for each in pool.consumers.values())

@@ -98,7 +98,7 @@ class Partition(Actor):
         self.dispatcher.on_window_full = context.count_full_window
         self.policy = DeliveryPolicy(topic.settings, context.clock)
         self._settings_barrier = SettingsBarrier(context, self.state)
-        self.lifecycle = QueueLifecycle(topic, number, self.state, context, self.schedule_turn)
+        self.lifecycle = QueueLifecycle(topic, number, self.state, context, self.schedule_turn, self.dispatcher)
         post = self._post_always
         self.movers = Movers(context, topic, number, self.state, log, post, self.publishes.traffic)
         self.cleaner: LogCleaner | None = None  # only a topic is compacted

@@ -1,10 +1,11 @@
 """Exclusive consumers, auto-delete and queue expiry: the leader's side of node/state/queue_usage.py.
 
-The leader of a queue's first partition decides; the other partitions accept any consumer that it accepted. It
-registers consumers in the replicated state when these features need them, records idle time with UNUSED commands,
-and deletes the queue from the catalogue once it has expired. An auto-delete queue expires as soon as its last
-consumer cancels, or RECONNECT_GRACE_MS after that consumer disconnects. A queue does not expire while any of its
-partitions has pending dead letters.
+The leader of a queue's first partition decides. The other partitions only refuse consumers while an exclusive one
+is attached, because a consumer may start while the first is unavailable. The first partition's leader registers
+consumers in the replicated state when these features need them, records idle time with UNUSED commands, and
+deletes the queue from the catalogue once it has expired. An auto-delete queue expires as soon as its last consumer
+cancels, or RECONNECT_GRACE_MS after that consumer disconnects. A queue does not expire while any of its partitions
+has pending dead letters.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from cluster.catalogue.topics import Topic
 from cluster.model.topic_settings import QueueSettings, Settings, has_dead_letter_target
 from node.delivery.lease_owners import is_connection, is_node_owner
 from node.dispatch.consumer import Consumer
+from node.dispatch.dispatcher import Dispatcher
 from node.partition.context import PartitionContext
 from node.state.commands import usage as usage_commands
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
@@ -43,7 +45,7 @@ DEAD_LETTER_POLL_MS = 250
 
 
 class QueueLifecycle:
-    """Enforces consumer exclusivity and deletes an unused queue. Active only on a queue's first partition."""
+    """Enforces consumer exclusivity and deletes an unused queue."""
 
     __slots__ = (
         "_attaching",
@@ -52,6 +54,7 @@ class QueueLifecycle:
         "_clock",
         "_context",
         "_deleting",
+        "_dispatcher",
         "_drained_ms",
         "_expires_ms",
         "_expiry_changed",
@@ -74,6 +77,7 @@ class QueueLifecycle:
         state: PartitionState,
         context: PartitionContext,
         reschedule: Callable[[], None],
+        dispatcher: Dispatcher,
     ) -> None:
         """`reschedule` is called when the result of `next_ms` may have changed."""
         self._topic = topic
@@ -82,6 +86,7 @@ class QueueLifecycle:
         self._context = context
         self._clock = context.clock
         self._reschedule = reschedule
+        self._dispatcher = dispatcher
         self._term = 0
         self._term_start_ms = 0
         self._keep_until_ms = 0
@@ -135,6 +140,8 @@ class QueueLifecycle:
         Raises NotFound if the queue has expired, and InUse or Unavailable on an exclusivity conflict.
         """
         if not self._is_first_partition:
+            if not consumer.options.exclusive and self._dispatcher.has_exclusive():
+                raise self._refusal(HAS_EXCLUSIVE)
             return None
         name, usage, exclusive = consumer.consumer_id, self._state.usage, consumer.options.exclusive
         if usage.expired:
@@ -158,7 +165,7 @@ class QueueLifecycle:
             return None
         if self._state.usage.exclusive or any(each.options.exclusive for each in self._attaching.values()):
             return self._refusal(HAS_EXCLUSIVE)
-        return None
+        return self._refusal(HAS_EXCLUSIVE) if self._dispatcher.has_exclusive() else None
 
     def expect(self, consumer: Consumer) -> None:
         """Mark a consumer as attaching until `finish_attach` or `leave` is called."""

@@ -63,7 +63,7 @@ def test_a_new_consumer_starts_with_the_healthy_partitions():
         world.cut_off(lost)
         await trio.sleep(5)
         async with queue.consume() as consumer:
-            await trio.sleep(2)
+            await trio.sleep(6)
             await passes_through(queue, consumer, healthy)
             await trio.sleep(2 * REATTACH_MS / 1_000)
             world.internet.heal()
@@ -82,6 +82,34 @@ def test_an_exclusive_consumer_needs_every_partition():
         assert limit.cancelled_caught
 
     with_lost_node(scenario)
+
+
+def test_a_consumer_stays_exclusive_without_the_first_partition():
+    async def scenario(world, queue, lost, healthy):
+        async with queue.consume(exclusive=True) as consumer:
+            await (await anext(consumer)).ack()
+            world.cut_off(lost)
+            with trio.fail_after(20), pytest.raises(plait.InUse):
+                await anext(queue.consume())
+            with pytest.raises(plait.InUse):
+                await queue.receive()
+            await passes_through(queue, consumer, healthy)
+
+    with_lost_node(scenario)
+
+
+def test_every_partition_forgets_an_exclusive_consumer_whose_node_is_lost():
+    async def scenario(world):
+        async with world.client(1) as first, world.client(2) as second:
+            queue = await second.queue("jobs", partitions=6)
+            exclusive = (await first.queue("jobs")).consume(exclusive=True)
+            await trio.sleep(5)
+            await passes_through(queue, exclusive, range(6))
+            world.cut_off(1)
+            await trio.sleep(70)
+            await passes_through(queue, queue.consume(), range(6))
+
+    simulate(0, scenario)
 
 
 def test_receive_leaves_out_unavailable_partitions():

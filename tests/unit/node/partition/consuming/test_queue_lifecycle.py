@@ -60,7 +60,14 @@ class Queue:
             tasks=SimpleNamespace(spawn=lambda name, run, *args: self.tasks.append(partial(run, *args))),
             has_pending_dead_letters=self.has_pending_dead_letters,
         )
-        self.lifecycle = QueueLifecycle(self.topic, 0, self.state, cast(PartitionContext, context), lambda: None)
+        self.lifecycle = QueueLifecycle(
+            self.topic,
+            0,
+            self.state,
+            cast(PartitionContext, context),
+            lambda: None,
+            SimpleNamespace(has_exclusive=lambda: False),
+        )
         self.lifecycle.set_term(1, self.now_ms, alone=True)
 
     def apply(self, *command: Any) -> Any:
