@@ -184,8 +184,9 @@ def test_new_user_may_do_only_what_was_granted(page, broker, api):
 
 def test_chart_opens_with_history(page, broker, client, api):
     client.queue("busy").publish(b"x")
-    first = api.get_when("queues/busy/history", lambda found: found["points"])
-    sample = api.get_when("queues/busy", lambda found: found["time_ms"] > first["points"][0]["time_ms"])
+    # A point has no figures if it was taken before the new queue had a leader.
+    history = api.get_when("queues/busy/history", lambda found: any(each["published"] for each in found["points"]))
+    sample = api.get_when("queues/busy", lambda found: found["time_ms"] > history["points"][-1]["time_ms"])
     page.route("**/api/v1/queues/busy", lambda route: route.fulfill(json=sample))  # one sample alone has no rate
     log_in(page, broker, "queues/busy")
     expect(page.locator(".legend").first).to_contain_text("/s")
