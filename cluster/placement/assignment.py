@@ -9,7 +9,7 @@ the group may still need it for a quorum.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import NamedTuple
 
 from msgspec import Struct
@@ -83,6 +83,9 @@ class Assignment(Struct, frozen=True):
     def nodes(self) -> list[int]:
         """The ids of the nodes that should host a replica."""
         return [each.node for each in self.target]
+
+    def has_majority_without(self, nodes: Collection[int]) -> bool:
+        return sum(-1 if each.node in nodes else 1 for each in self.target if each.votes) > 0
 
     def replica_on(self, node: int) -> Replica | None:
         """Return the group's replica on a node, falling back to one that is being removed, or None."""

@@ -58,10 +58,8 @@ class BrokerService:
         found = []
         for number, group in enumerate(topic.groups if down else ()):
             assignment = self._catalogue.assignment(group)
-            if assignment is not None and assignment.settled:
-                voters = assignment.voters.values()
-                if 2 * sum(node in down for node in voters) >= len(voters):
-                    found.append(number)
+            if assignment is not None and assignment.settled and not assignment.has_majority_without(down):
+                found.append(number)
         return found if len(found) < len(topic.groups) else []
 
     def _available_groups(self, topic: Topic) -> list[int]:

@@ -21,6 +21,7 @@ REGISTERING = "registering with the cluster, which needs a majority of its nodes
 OPENING = "opening the partitions"
 SERVING = "serving"
 STOPPING = "stopping"
+HUNG_DISK = "the disk of this node is hung: writes to it do not complete"
 
 
 class Health:
@@ -50,7 +51,7 @@ class Health:
         """Return the reasons why the node cannot serve requests. The list is empty if it is ready."""
         found = self.liveness_failures()
         if self.store is not None and self.store.watchdog.hung:
-            found.append("the disk of this node is hung: writes to it do not complete")
+            found.append(HUNG_DISK)
         if self.stage != SERVING:
             found.append(f"this node is {self.stage}")
         if self.stage in (SERVING, REGISTERING, OPENING):

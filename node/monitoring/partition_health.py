@@ -30,12 +30,13 @@ class PartitionHealth:
         up: Collection[int],
         reports: Mapping[int, Leaderships],
         local_replica: Callable[[int], Group | None],
-        withdrawn: Collection[int],
+        hung: Collection[int],
     ) -> None:
         """`reports` is by node. It lacks the nodes that are up but run an older version or answered too late."""
         self._catalogue = catalogue
         self._up = set(up)
-        self._replicating = self._up.difference(withdrawn)
+        self._replicating = self._up.difference(hung)
+        self._stalled = {node.node_id for node in catalogue.nodes()} - self._replicating if hung else set()
         self._unreported = self._up - reports.keys()
         self._led: dict[int, Collection[int]] = {}
         for each in reports.values():
@@ -54,6 +55,8 @@ class PartitionHealth:
             in_sync = (nodes & self._replicating).difference(self._led.get(group, ()))
             wanted = self._plans.wanted_replicas(group)
             has_leader = group in self._led or self._may_have_unreported_leader(group, assignment)
+            if self._stalled and assignment.settled:  # a leader does not notice that a majority cannot write
+                has_leader &= assignment.has_majority_without(self._stalled)
             found = (
                 not has_leader,
                 has_leader and len(in_sync) < wanted,

@@ -17,7 +17,7 @@ from cluster.admission.limits import NodePressure
 from cluster.catalogue.machine import Catalogue
 from cluster.model.nodes import Node
 from node.metadata.host import other_hosts
-from node.monitoring.health import Health
+from node.monitoring.health import HUNG_DISK, Health
 from node.monitoring.hosts import host_status
 from node.monitoring.partition_health import Leaderships, PartitionHealth, partition_name
 from node.monitoring.totals import PartitionSum, ReplicaSum, in_slices
@@ -101,7 +101,8 @@ class StatusService:
         hosts: dict[int, list[Node]] = {}
         for node in nodes:
             hosts.setdefault(node.host_id, []).append(node)
-        health = PartitionHealth(self._catalogue, up, led, self._groups.opened.get, self._peers.withdrawn)
+        hung = {node for node, report in reports.items() if HUNG_DISK in report.get("not_ready", ())}
+        health = PartitionHealth(self._catalogue, up, led, self._groups.opened.get, hung | self._peers.withdrawn)
         partitions = await health.summary(self._clock)
         return {
             **{name: self._health.details()[name] for name in ("cluster_id", "catalogue_leader")},
