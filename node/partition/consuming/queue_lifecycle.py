@@ -19,7 +19,7 @@ import structlog
 from cluster.catalogue.topics import Topic
 from cluster.model.topic_settings import QueueSettings, Settings, has_dead_letter_target
 from node.delivery.lease_owners import is_connection, is_node_owner
-from node.dispatch.consumer import Consumer
+from node.dispatch.consumer import UNRANKED, Consumer
 from node.dispatch.dispatcher import Dispatcher
 from node.partition.context import PartitionContext
 from node.state.commands import usage as usage_commands
@@ -33,7 +33,7 @@ _logger = structlog.get_logger("plait.partition")
 IDLE_STEPS = 4
 """How often an unused queue's idle time is saved per expiry period. A leader change loses the unsaved part."""
 REATTACH_GRACE_MS = 3_000
-"""How long a new leader waits for existing consumers to reattach before it accepts an exclusive consumer."""
+"""How long a new leader waits for existing consumers to reattach before it judges exclusivity."""
 RECONNECT_GRACE_MS = 60_000
 """How long an `auto_delete` queue outlives its last consumer's connection, and how long a new leader waits before
 expiring any queue. A node with 10,000 queues takes about a quarter of this time to start.
@@ -142,6 +142,9 @@ class QueueLifecycle:
         if not self._is_first_partition:
             if not consumer.options.exclusive and self._dispatcher.has_exclusive():
                 raise self._refusal(HAS_EXCLUSIVE)
+            is_new = consumer.options.since_ms == UNRANKED  # no other partition has admitted it
+            if is_new and self._topic.kind == "queue":
+                self._check_reattached()
             return None
         name, usage, exclusive = consumer.consumer_id, self._state.usage, consumer.options.exclusive
         if usage.expired:
@@ -163,9 +166,9 @@ class QueueLifecycle:
             return self._refusal(QUEUE_EXPIRED)
         if is_node_owner(owner):  # AMQP's basic.get ignores an exclusive consumer
             return None
-        if self._state.usage.exclusive or any(each.options.exclusive for each in self._attaching.values()):
-            return self._refusal(HAS_EXCLUSIVE)
-        return self._refusal(HAS_EXCLUSIVE) if self._dispatcher.has_exclusive() else None
+        is_attaching = any(each.options.exclusive for each in self._attaching.values())
+        is_taken = self._state.usage.exclusive or is_attaching or self._dispatcher.has_exclusive()
+        return self._refusal(HAS_EXCLUSIVE) if is_taken else None
 
     def expect(self, consumer: Consumer) -> None:
         """Mark a consumer as attaching until `finish_attach` or `leave` is called."""
@@ -206,13 +209,16 @@ class QueueLifecycle:
 
         gone.then(on_result)
 
-    def _check_exclusive(self, consumer: Consumer, attached: list[str]) -> None:
-        """Raise InUse if the queue has other consumers, or Unavailable if others may still reattach."""
+    def _check_reattached(self) -> None:
         if self._clock.monotonic_ns() < self._reattach_deadline_ns:
             raise Unavailable(
                 f"the leader of {self._topic.name} is new and is waiting for existing consumers to "
                 "reattach; try again"
             )
+
+    def _check_exclusive(self, consumer: Consumer, attached: list[str]) -> None:
+        """Raise InUse if the queue has other consumers, or Unavailable if others may still reattach."""
+        self._check_reattached()
         # In AMQP, a channel that only holds unacknowledged messages is not a consumer.
         holders = () if consumer.holds else self._state.shared[QUEUE_SUBSCRIPTION].window.leases.holders()
         name = consumer.consumer_id
