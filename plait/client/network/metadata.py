@@ -19,6 +19,8 @@ class PinnedTopic:
         self.name = name
         self._connection = connection
         self._pinned: PinnedName | None = None
+        self.unavailable: frozenset[int] = frozenset()
+        """The partitions whose nodes were down at the last `refresh`."""
 
     @property
     def wire_name(self) -> str:
@@ -43,7 +45,7 @@ class PinnedTopic:
         current = PinnedName(self.name, cluster_id, found["id"])
         if self._pinned is not None and self._pinned != current:
             raise self._pinned.gone(cluster_id)
-        self._pinned = current
+        self._pinned, self.unavailable = current, frozenset(found.get("unavailable", ()))
         return int(found["partitions"])
 
 

@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from itertools import chain, repeat
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from plait.client.messages.types import Received
 from plait.client.network.connection import Connection, Reply
@@ -21,9 +21,9 @@ from plait.wire.errors import OffsetOutOfRange, PlaitError
 from plait.wire.filters import Filter
 from plait.wire.native.declaration import Request
 from plait.wire.native.features import FEATURE_NEAREST
-from plait.wire.native.requests.core import Fetch
+from plait.wire.native.requests.core import Fetch, Locate
 from plait.wire.native.requests.subscriptions import FetchMatching
-from plait.wire.native.responses import Fetched, Ok, read_result
+from plait.wire.native.responses import Fetched, Located, Ok, read_result
 
 FETCH_BYTES = 1024 * 1024
 """Bytes requested per FETCH."""
@@ -73,6 +73,15 @@ class Chunk:
         return (record for record in iterate(batch) if first <= record.offset <= last)
 
 
+class LateStart(NamedTuple):
+    """A start position that a fetcher looks up itself, because its partition has no leader yet."""
+
+    at: str | int
+    """The target of LOCATE."""
+    offset: int = 0
+    """The lowest offset to start at, if the partition reaches that far."""
+
+
 class ChunkReader(Protocol):
     """The interface through which a fetcher reports to its reader."""
 
@@ -102,15 +111,16 @@ class Fetcher:
         connection: Connection,
         topic: PinnedTopic,
         partition: int,
-        offset: int,
+        start: int | LateStart,
         reader: ChunkReader,
         stop_at: int | None,
     ) -> None:
         self.partition = partition
-        self.position = offset
+        self._late = start if isinstance(start, LateStart) else None
+        self.position = start if isinstance(start, int) else 0
         """Offset of the next record to fetch."""
         self.stop_at = stop_at
-        self.end_offset = offset
+        self.end_offset = self.position
         """The partition's end offset in the latest response."""
         self.error: PlaitError | None = None
         self.closed = False
@@ -150,6 +160,8 @@ class Fetcher:
         self._connection.end_poll(self._request)
 
     def _fetch(self) -> Request:
+        if self._late is not None:
+            return Locate(0, self._topic.wire_name, self.partition, self._late.at)
         nearest = self._reader.nearest and self._connection.supports(FEATURE_NEAREST)
         arguments = self._topic.wire_name, self.partition, self.position, FETCH_BYTES, FETCH_WAIT_MS, nearest
         if (record_filter := self._reader.filter) is not None:
@@ -173,14 +185,16 @@ class Fetcher:
         self._chunks.clear()
         self._ahead_bytes = 0
         self.position = offset
-        self.error = None
+        self.error = self._late = None
         self.pump()
 
     def _on_response(self, reply: Reply, request_id: int) -> None:
         if request_id != self._request_id or self.closed:
             return
         self._in_flight = False
-        if isinstance(reply, Ok):
+        if isinstance(reply, Ok) and self._late is not None:
+            self._located(read_result(Located, reply), self._late.offset)
+        elif isinstance(reply, Ok):
             self._backoff.reset()
             self._fetched(read_result(Fetched, reply), reply.payload)
         elif isinstance(reply, OffsetOutOfRange):
@@ -191,6 +205,13 @@ class Fetcher:
         else:
             self.error = reply
             self._reader.on_chunk(self)
+
+    def _located(self, located: Located, lowest: int) -> None:
+        self.position, self._late = min(max(located.offset, lowest), located.end), None
+        # The empty chunk gives a subscription its first offset to commit.
+        self._chunks.append(Chunk(self.partition, self.position, self.position, memoryview(b"")))
+        self._reader.on_chunk(self)
+        self.pump()
 
     def _fetched(self, fetched: Fetched, batches: memoryview) -> None:
         self.end_offset = fetched.end_offset

@@ -16,8 +16,9 @@ import anyio
 
 from plait.client.messages.types import Received
 from plait.client.network.connection import Connection, closed_error
+from plait.client.topics.fetcher import LateStart
 from plait.client.topics.membership import Membership
-from plait.client.topics.reader import FetcherSet, Position, locate
+from plait.client.topics.reader import FetcherSet, Position
 from plait.client.topics.subscription import Subscription
 from plait.wire.errors import PlaitError, StaleGeneration
 from plait.wire.filters import Filter
@@ -216,13 +217,13 @@ class GroupSubscription(Subscription):
         positions = await self._start_offsets(sorted(new))
         if losses != self._losses or self._closed:
             return
-        for partition, offset in positions.items():
-            self._start_partition(partition, offset)
+        for partition, start in positions.items():
+            self._start_partition(partition, start)
         self._active.update(positions)
         self._partitions = self.assigned
         await _call(self._on_assigned, positions)
 
-    async def _start_offsets(self, partitions: list[int]) -> dict[int, int]:
+    async def _start_offsets(self, partitions: list[int]) -> dict[int, int | LateStart]:
         """Return the starting offsets of newly assigned partitions.
 
         Initial positions other than "beginning" are committed immediately. Otherwise the next owner could resolve
@@ -230,15 +231,16 @@ class GroupSubscription(Subscription):
         """
         losses = self._losses
         known = await self._seek_watcher.fetch_committed()
-        offsets, movable = {}, {}
-        for partition in partitions:
-            if partition in known:
-                offsets[partition] = known[partition]
-                continue
-            position = self._initial_position(partition, known)
-            offsets[partition] = self._offset_at(await locate(self._connection, self._topic, partition, position))
-            if position != "beginning":
-                movable[partition] = offsets[partition]
+        if self._topic.unavailable and not known.keys() >= set(partitions):
+            await self._topic.refresh()
+        offsets = {partition: await self._start_of(partition, known) for partition in partitions}
+        movable = {
+            partition: start
+            for partition, start in offsets.items()
+            if partition not in known
+            and isinstance(start, int)
+            and self._initial_position(partition, known) != "beginning"
+        }
         if losses == self._losses:
             await self._commit(movable)
             for partition in partitions:

@@ -15,7 +15,7 @@ from anyio.lowlevel import checkpoint
 from plait.client.messages.types import Received
 from plait.client.network.connection import Connection, closed_error
 from plait.client.network.metadata import PinnedTopic
-from plait.client.topics.fetcher import Chunk, Fetcher
+from plait.client.topics.fetcher import Chunk, Fetcher, LateStart
 from plait.wire.errors import BadRequest, NotFound, OffsetOutOfRange
 from plait.wire.filters import Filter
 from plait.wire.native.requests.core import Locate
@@ -23,6 +23,8 @@ from plait.wire.native.responses import Located
 
 Position = int | datetime | Literal["beginning", "end"]
 """A start position: an offset, an aware datetime (the first record at or after it), "beginning" or "end"."""
+LOCATE_RECHECK_S = 2.0
+"""How long a reader waits for a start offset before it asks again which partitions are unavailable."""
 
 
 class FetcherSet:
@@ -60,8 +62,8 @@ class FetcherSet:
         self._ready[fetcher] = None
         self.notify()
 
-    def add(self, topic: PinnedTopic, partition: int, offset: int, stop_at: int | None = None) -> None:
-        fetcher = self.fetchers[partition] = Fetcher(self.connection, topic, partition, offset, self, stop_at)
+    def add(self, topic: PinnedTopic, partition: int, start: int | LateStart, stop_at: int | None = None) -> None:
+        fetcher = self.fetchers[partition] = Fetcher(self.connection, topic, partition, start, self, stop_at)
         fetcher.pump()
 
     def partitions_seen(self, count: int) -> None:
@@ -187,8 +189,8 @@ class Reader:
         fetching = self._fetching = FetcherSet(self._connection, self._nearest, self._filter)
         weakref.finalize(self, self._connection.schedule_cleanup, fetching.close).atexit = False
         fetching.on_partitions = weakref.WeakMethod(self._follow_partitions)
-        for partition, offset in positions.items():
-            fetching.add(self._topic, partition, offset, self._stop_at.get(partition))
+        for partition, start in positions.items():
+            self._start_partition(partition, start)
 
     def stop(self) -> None:
         """End iteration after the current message. Safe to call from a signal handler or any thread.
@@ -273,9 +275,9 @@ class Reader:
                 self._partitions.append(partition)
                 self._start_partition(partition, 0)
 
-    def _start_partition(self, partition: int, offset: int) -> None:
+    def _start_partition(self, partition: int, start: int | LateStart) -> None:
         assert self._fetching is not None, "started"
-        self._fetching.add(self._topic, partition, offset)
+        self._fetching.add(self._topic, partition, start, self._stop_at.get(partition))
 
     def _chunk_taken(self, chunk: Chunk) -> None:
         """Subclass hook, called before the messages of a FETCH response are read."""
@@ -283,16 +285,34 @@ class Reader:
     def _chunk_done(self) -> None:
         """Subclass hook, called once the messages of a FETCH response have been read."""
 
-    async def _positions(self) -> dict[int, int]:
+    async def _positions(self) -> dict[int, int | LateStart]:
         """Return each partition's start offset and, with `to_end`, record its stop offset."""
-        offsets = {}
+        starts: dict[int, int | LateStart] = {}
         for partition in self._partitions:
             position = self._from.get(partition, "beginning") if isinstance(self._from, dict) else self._from
-            located = await locate(self._connection, self._topic, partition, position)
-            offsets[partition] = located.offset
             if self._to_end:
-                self._stop_at[partition] = located.end
-        return offsets
+                located = await locate(self._connection, self._topic, partition, position)
+                starts[partition], self._stop_at[partition] = located.offset, located.end
+            elif isinstance(found := await self._locate_start(partition, position), Located):
+                starts[partition] = found.offset
+            else:
+                starts[partition] = position if isinstance(position, int) else found
+        return starts
+
+    async def _locate_start(self, partition: int, position: Position) -> Located | LateStart:
+        """Resolve a start position, or leave that to the fetcher if the partition is unavailable."""
+        start, at_ms = encode_position(position)
+        now_ms = self._connection.environment.wall_ms()
+        for limit_s in (LOCATE_RECHECK_S, None):
+            if partition in self._topic.unavailable:
+                break
+            with anyio.move_on_after(limit_s):
+                return await locate(self._connection, self._topic, partition, position)
+            await self._topic.refresh()
+        if isinstance(start, int):
+            return LateStart("start", start)
+        # The partition may have new records by the time it answers, so "end" becomes the present time.
+        return LateStart(now_ms if start == "end" else at_ms if at_ms >= 0 else "start")
 
 
 async def locate(connection: Connection, name: str | PinnedTopic, partition: int, position: Position) -> Located:

@@ -6,7 +6,7 @@ The seek epoch changes with every seek. Commits carry it, so a commit in flight 
 from __future__ import annotations
 
 import weakref
-from typing import Protocol
+from typing import Protocol, TypeVar
 
 from plait.client.network.connection import Connection, Reply
 from plait.client.network.metadata import PinnedTopic
@@ -16,6 +16,7 @@ from plait.wire.native.requests.core import Committed
 from plait.wire.native.requests.subscriptions import Position
 from plait.wire.native.responses import Ok, Positioned, Positions, read_result
 
+T = TypeVar("T")
 SEEK_WAIT_MS = 60_000
 """Long-poll timeout of a POSITION request."""
 UNKNOWN = -1
@@ -67,9 +68,9 @@ class SeekWatcher:
         """Record a seek on a partition that is not being read yet."""
         self._moved[partition] = offset
 
-    def corrected(self, positions: dict[int, int]) -> dict[int, int]:
-        """Return `positions` updated with the seeks received since `fetch_committed`."""
-        return {partition: self._moved.get(partition, offset) for partition, offset in positions.items()}
+    def corrected(self, partition: int, start: T) -> T | int:
+        """Return the offset of a seek received since `fetch_committed`, and otherwise `start`."""
+        return self._moved.get(partition, start)
 
     def on_connect(self) -> None:
         self._poll()

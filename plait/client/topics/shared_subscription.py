@@ -134,7 +134,7 @@ class SubscriptionAdmin:
     async def change_subscription(self, name: str, /, **settings: Any) -> dict[str, Any]:
         """Change a shared subscription's `max_deliveries` or `dead_letter`, even while in use. None removes one.
 
-        Returns its description once all partitions have applied the change. Raises NotFound or SettingInvalid.
+        Returns its description once the available partitions have the change. Raises NotFound or SettingInvalid.
         """
         return await _subscribe(self._connection, ChangeSubscription(0, self.name, name, plain_settings(settings)))
 

@@ -16,7 +16,7 @@ from plait.client.messages.types import Received
 from plait.client.network.connection import Connection, Reply
 from plait.client.runtime.event_loop import is_orderly
 from plait.client.runtime.future import Future
-from plait.client.topics.fetcher import Chunk
+from plait.client.topics.fetcher import Chunk, LateStart
 from plait.client.topics.reader import Position, Reader, locate
 from plait.client.topics.seek_watcher import SeekWatcher
 from plait.wire.errors import BadRequest, NotFound, PlaitError, StaleGeneration
@@ -255,31 +255,31 @@ class Subscription(Reader):
                 self._next[partition] = self._last_message.offset + 1
             self._last_message = None
 
-    async def _positions(self) -> dict[int, int]:
+    async def _positions(self) -> dict[int, int | LateStart]:
         known = await self._seek_watcher.fetch_committed()
         self._committed = {partition: known[partition] for partition in self._partitions if partition in known}
-        offsets = dict(self._committed)
-        for partition in self._partitions:
-            if partition not in known:
-                position = self._initial_position(partition, known)
-                offsets[partition] = self._offset_at(
-                    await locate(self._connection, self._topic, partition, position)
-                )
-        self._next = self._seek_watcher.corrected(offsets)
-        return dict(self._next)
+        return {partition: await self._start_of(partition, known) for partition in self._partitions}
+
+    async def _start_of(self, partition: int, committed: dict[int, int]) -> int | LateStart:
+        if partition in committed:
+            return committed[partition]
+        found = await self._locate_start(partition, self._initial_position(partition, committed))
+        return self._offset_at(found) if isinstance(found, Located) else found
 
     def _initial_position(self, partition: int, committed: dict[int, int]) -> Position:
         """Choose where to start in a partition that has no committed offset."""
         if isinstance(self._from, dict):
             return self._from.get(partition, "beginning")
-        # The first commit covers all partitions, so higher ones are newer than the subscription. That does not
-        # hold for programs that divide the partitions among themselves.
+        # The first commit covers all available partitions, so higher ones are newer than the subscription. That
+        # does not hold for programs that divide the partitions among themselves.
         added = not self._manual_partitions and partition > max(committed, default=partition)
-        return "beginning" if added else self._from
+        return "beginning" if added and partition not in self._topic.unavailable else self._from
 
-    def _start_partition(self, partition: int, offset: int) -> None:
-        self._next |= self._seek_watcher.corrected({partition: offset})
-        super()._start_partition(partition, self._next[partition])
+    def _start_partition(self, partition: int, start: int | LateStart) -> None:
+        start = self._seek_watcher.corrected(partition, start)
+        if isinstance(start, int):
+            self._next[partition] = start
+        super()._start_partition(partition, start)
 
     def _offset_at(self, located: Located) -> int:
         """Clamp an offset to the partition's range, so that an unreadable offset is never committed."""
