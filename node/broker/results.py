@@ -59,7 +59,7 @@ class TopicInfo(Struct, frozen=True):
     dead_letter_missing: bool | UnsetType = UNSET
     stuck: list[Stuck] | UnsetType = UNSET
     warnings: list[str] | UnsetType = UNSET
-    """About the replication factor that a create or resize request asked for."""
+    """About a requested replication factor, or the partitions that a change has not reached."""
     policy: str | UnsetType = UNSET
     operator_policy: str | UnsetType = UNSET
     setting_sources: dict[str, str] | UnsetType = UNSET

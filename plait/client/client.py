@@ -228,14 +228,16 @@ class Client:
         return _description(result.description)
 
     async def change(self, /, name: str, **settings: Any) -> Description:
-        """Update the given settings of a live topic or queue, and return once all partitions have applied them.
+        """Update the given settings of a live topic or queue, and return once its partitions have applied them.
 
+        Unless the change pauses a queue, it does not wait for partitions whose nodes are down, and logs a warning.
         Use `resize` for `partitions` and `replicas`. Raises NotFound or SettingInvalid without changing anything.
         Raises OutcomeUnknown if the settings are stored but an unreachable partition may not have applied them.
         """
         settings = plain_settings(settings)
         result = await self._connection.request(lambda: Change(0, name, settings), Described)
         warn_if_missing(result.description, name, settings)
+        log_warnings(result.description)
         return _description(result.description)
 
     async def change_node(self, node_id: int, state: Literal["active", "draining", "leaving"]) -> None:
@@ -504,6 +506,10 @@ class Client:
         self._tasks.stop_soon()
         self._closed.set()
 
+    async def _look_up(self, name: str) -> Description:
+        """Like `describe`, without current figures, so that it needs no partition's leader."""
+        return _description(await look_up(self._connection, name))
+
     async def _get_or_create(self, kind: Kind, name: str, create: bool, settings: dict[str, Any]) -> Description:
         found = await self._describe_or_create(kind, name, create, plain_settings(settings))
         self._accumulators.drop_stale(found.name, found.partitions)
@@ -519,7 +525,7 @@ class Client:
             )
         try:
             if not create or not settings:
-                return self._check_kind(kind, _description(await look_up(self._connection, name)))
+                return self._check_kind(kind, await self._look_up(name))
         except NotFound:
             if not create:
                 raise

@@ -81,6 +81,7 @@ class DestinationClient(Protocol):
     _accumulators: AccumulatorPool
 
     async def describe(self, name: str) -> Description: ...
+    async def _look_up(self, name: str) -> Description: ...
     async def change(self, /, name: str, **settings: Any) -> Description: ...
     async def delete(self, name: str) -> None: ...
 
@@ -202,7 +203,7 @@ class Destination:
         """Raise RecordTooLarge if a record is over the broker's limit or this topic's or queue's own."""
         limit = self.settings.get("max_record_bytes")
         if limit is not None and size_bytes > limit:  # an operator may have raised the limit since
-            self.settings = (await self.describe()).settings
+            self.settings = (await self._client._look_up(self.name)).settings
             limit = self.settings.get("max_record_bytes")
         if limit is not None and size_bytes > limit:
             raise RecordTooLarge(
@@ -221,7 +222,8 @@ class Destination:
     async def _refresh_partitions(self) -> None:
         """Reload the partition count, in case the topic or queue was recreated with fewer partitions."""
         with suppress(PlaitError):
-            found = await self.describe()
+            found = await self._client._look_up(self.name)
+            self.partitions = found.partitions
             self._accumulators.drop_stale(found.name, found.partitions)
 
     def producer(

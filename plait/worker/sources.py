@@ -76,9 +76,13 @@ class SubscriptionSource:
         options: dict[str, Any] = {"from_": self.from_, "filter": self.filter}
         settings = (await topic.create_subscription(self.name, **options))["settings"]
         if target := settings.get("dead_letter"):
-            if not client.user or any(
-                each["subscription"] == self.name and each.get(TARGET_MISSING)
-                for each in await topic.subscriptions()
+            if (
+                not client.user
+                or (await look_up(client._connection, self.topic)).get("unavailable")  # a listing would wait
+                or any(
+                    each["subscription"] == self.name and each.get(TARGET_MISSING)
+                    for each in await topic.subscriptions()
+                )
             ):
                 await _create_if_missing(client, target)
         else:

@@ -113,8 +113,9 @@ class DeclaredQueues(BrokerService):
     async def _count(self, topic: Topic, touch: bool, exact: bool) -> QueueStatus | None:
         """Ask the partitions' leaders. Return None if the queue is about to be deleted."""
         settings = settings_to_mapping(topic.settings)
-        may_end = settings.get("auto_delete") or settings.get("expires_ms")  # which the first partition decides
-        groups = topic.groups if exact or may_end else self._available_groups(topic)
+        groups = list(topic.groups) if exact else self._available_groups(topic)
+        if groups[0] != topic.groups[0] and (settings.get("auto_delete") or settings.get("expires_ms")):
+            groups.insert(0, topic.groups[0])  # it decides whether the queue has ended
         pending = [self._rpc.call(group, QueueCountsRpc()) for group in groups]
         counts = [await each.wait() for each in pending]
         if counts[0].ending:

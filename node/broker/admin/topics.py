@@ -115,14 +115,16 @@ class TopicAdmin(BrokerService):
 
     @spawned("change")
     async def change(self, name: str, settings: dict[str, Any], expected: Expected | None = None) -> TopicInfo:
-        """Change settings, and resolve once every partition has applied them.
+        """Change settings, and resolve once every available partition has applied them. A pause needs all.
 
         Rejects with OutcomeUnknown if a partition does not confirm the change, and with InUse if the
         attributes are not the `expected` ones.
         """
         topic = await self._metadata.change(name, settings, self._limits.max_record_bytes, expected)
         barrier = SettingsBarrierRpc(self._catalogue.version)
-        for number, pending in enumerate([self._rpc.call(group, barrier) for group in topic.groups]):
+        late = [] if settings.get("paused") else self._unavailable(topic)
+        needed = sorted(set(range(len(topic.groups))).difference(late))
+        for number, pending in [(each, self._rpc.call(topic.groups[each], barrier)) for each in needed]:
             try:
                 await pending.wait()
             except NotFound:
@@ -133,7 +135,9 @@ class TopicAdmin(BrokerService):
                     f"({error.code}) and may use the old ones for a while; repeat the request to be sure"
                 ) from error
         warning = check_dead_letter(self._catalogue, settings.get("dead_letter"), name)
-        return convert(describe_topic(topic, self._local_stats(topic)) | warning, TopicInfo)
+        info = convert(describe_topic(topic, self._local_stats(topic)) | warning, TopicInfo)
+        warnings = [f"{len(late)} of its partitions apply the change only once they have a leader again"]
+        return replace(info, warnings=warnings, unavailable=late) if late else info
 
     @spawned("delete")
     async def delete(self, name: str, topic_id: int = 0) -> None:

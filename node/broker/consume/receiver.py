@@ -2,7 +2,8 @@
 
 A single partition is long-polled directly. With several, a request first finds the partitions that have records,
 waiting on all of them if necessary, and then leases from one at a time so that it never exceeds its limits.
-It leaves out partitions that have no leader.
+It leaves out a partition without a leader: at once if its nodes are known to be down, after STRAGGLER_MS if
+another has records, and otherwise when the search for its leader fails.
 """
 
 from __future__ import annotations
@@ -88,7 +89,7 @@ class Receiver(BrokerService):
             if len(topic.groups) == 1 or options.partition is not None:
                 promise = request.run_on_one_partition(options.partition or 0)
             else:
-                promise = self._spawn("receive", request.run(self._unavailable(topic) if options.wait_ms else ()))
+                promise = self._spawn("receive", request.run(self._unavailable(topic)))
             promise.when_abandoned(request.abandon)
             return promise
 
@@ -277,9 +278,7 @@ class _Request:
             await self._wait_for_answers(list(calls.values()))
         calls = {partition: call for partition, call in calls.items() if call.done}
         self._abandon_calls()
-        answers = [call.value for call in calls.values() if call.value is not None]
-        # An empty result without a wait would say that the queue is drained.
-        if answers and (self._options.wait_ms or any(each.available or each.runs for each in answers)):
+        if any(call.value is not None for call in calls.values()):
             failed = {partition for partition, call in calls.items() if is_transient(call.error)}
             self._partitions = [each for each in partitions if each not in failed]
             calls = {partition: call for partition, call in calls.items() if partition not in failed}

@@ -41,6 +41,7 @@ from node.broker.service import BrokerContext, BrokerService, spawned
 from node.coordinator.offsets import ANY_SEEK, NO_SEEK_BASE, resolve_seek_epoch
 from node.coordinator.registry import coordinator_groups, coordinator_of
 from node.coordinator.seek_watchers import Position
+from node.partition.consuming.subscription_sync import LATE_START_MS
 from node.partition.discard_log import check_dead_letter
 from node.partition.reading.fetch import Fetched
 from node.rpc.consumer_groups import CommitOffsetsRpc, FetchOffsetsRpc, SeekStreamRpc, WatchSeekRpc
@@ -76,8 +77,9 @@ class TopicSubscriptions(BrokerService):
             await self._metadata.submit_nowait(Subscribe(name, subscription, dict(settings), 0)).wait()
             topic = await self._resolver.find_or_refresh(name, "topic")
             try:
-                # A partition that returns catches up by itself, but may by then have passed its "end".
-                groups = topic.groups if settings.get("start") == "end" else self._available_groups(topic)
+                groups = self._available_groups(topic)  # the others catch up when they return
+                if len(groups) < len(topic.groups) and settings.get("start") == "end":
+                    await self._clock.sleep_ms(LATE_START_MS)
                 return await self._sync_partitions(topic, groups, subscription, settings.get("dead_letter"))
             except NotFound:  # its last consumer may just have cancelled, which deletes it
                 if not left:
@@ -86,12 +88,13 @@ class TopicSubscriptions(BrokerService):
 
     @spawned("change subscription")
     async def change(self, name: str, subscription: str, settings: Mapping[str, Any]) -> SubscriptionInfo:
-        """Change a shared subscription's settings. Resolves once every partition has applied them."""
+        """Change a shared subscription's settings in every available partition. A pause needs all."""
         subscription_settings_changed(SubscriptionSettings(), settings)
         check_features(LEVEL_6, self._catalogue.features)
         await self._metadata.submit_nowait(ChangeSubscription(name, subscription, dict(settings), 0)).wait()
         topic = await self._resolver.find_or_refresh(name, "topic")
-        return await self._sync_partitions(topic, topic.groups, subscription, settings.get("dead_letter"))
+        groups = topic.groups if settings.get("paused") else self._available_groups(topic)
+        return await self._sync_partitions(topic, groups, subscription, settings.get("dead_letter"))
 
     @spawned("unsubscribe")
     async def unsubscribe(self, name: str, subscription: str, shared: bool) -> None:

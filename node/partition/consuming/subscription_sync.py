@@ -42,6 +42,10 @@ SUBSCRIPTION_ID_SHIFT = 32
 """A subscription identifies itself to its dead-letter queue as `(subscription id << shift) + Raft group id`.
 Queues use their plain Raft group id, so the two cannot collide.
 """
+LATE_START_MS = 1_000
+"""A partition that creates a subscription this late takes "end" to mean the time of the request. It may have
+accepted publishes before its node learned of the subscription.
+"""
 
 
 class SubscriptionSync:
@@ -141,7 +145,7 @@ class SubscriptionSync:
             promise = rejected(NotFound(f"subscription {subscription.name} was deleted; nothing was done"))
         if promise is None:
             rules, has_filter = _rules_of(subscription), subscription.settings.filter is not None
-            promise = self._in_flight[number] = self._locate(*self._start_of(subscription)).and_then(
+            promise = self._in_flight[number] = self._start_of(subscription).and_then(
                 lambda offset: self._submit(
                     subscriptions.create(subscription.name, number, offset, rules, has_filter)
                 )
@@ -188,17 +192,20 @@ class SubscriptionSync:
         mover = self._movers.get(subscription_id)
         return mover.problem if mover is not None else ""
 
-    def _start_of(self, subscription: Subscription) -> tuple[int, int | None]:
-        """Return a subscription's start offset, and its start timestamp, which takes precedence if set."""
+    def _start_of(self, subscription: Subscription) -> Promise[int]:
         if self._number >= subscription.partitions:
-            return 0, None  # the partition was added after the subscription
-        return _offset_of(subscription.settings.start), subscription.settings.start_ms
+            return resolved(0)  # the partition was added after the subscription
+        start, start_ms = subscription.settings.start, subscription.settings.start_ms
+        is_late = self._context.clock.wall_ms() - subscription.created_ms >= LATE_START_MS
+        if start == "end" and start_ms is None and is_late:
+            return self._locate(0, subscription.created_ms, by_log_time=True)
+        return self._locate(_offset_of(start), start_ms)
 
-    def _locate(self, offset: int, start_ms: int | None) -> Promise[int]:
+    def _locate(self, offset: int, start_ms: int | None, *, by_log_time: bool = False) -> Promise[int]:
         """Return `offset`, or the offset at `start_ms` if given. The state machine clamps it to the log."""
         if start_ms is None:
             return resolved(offset)
-        locate = Locate(start_ms)
+        locate = Locate(start_ms, by_log_time=by_log_time)
         self._post(locate)
         return locate.promise.map(lambda located: located.offset)
 

@@ -89,6 +89,8 @@ class Locate(Struct):
     promise: Promise[Located] = field(default_factory=Promise)
     uncommitted: bool = False
     """Whether the end is the high watermark instead of the last stable offset."""
+    by_log_time: bool = False
+    """Whether a timestamp is compared with the time of storing instead of the records' own."""
 
 
 class FetchHandler:
@@ -278,8 +280,9 @@ class FetchHandler:
 
     async def _search(self, request: Locate) -> None:
         search, end = TimestampSearch(self._state, self._log, self._tasks), self.end_offset(request.uncommitted)
+        first_at = search.first_stored_at if request.by_log_time else search.first_at
         try:
-            match = await (search.first_at(request.at, end) if isinstance(request.at, int) else search.latest(end))
+            match = await (first_at(request.at, end) if isinstance(request.at, int) else search.latest(end))
         except PlaitError as error:
             request.promise.reject(error)
             return

@@ -9,7 +9,7 @@ from typing import NamedTuple
 import trio
 
 from node.records.decompress import decode_in_thread, decode_inline
-from node.records.entries import batch_of
+from node.records.entries import batch_of, read_envelope
 from node.state.machine import PartitionState
 from plait.wire.batch import iterate, read_header
 from plait.wire.errors import BatchInvalid
@@ -43,6 +43,16 @@ class TimestampSearch:
             for entry in entries:
                 if matches := await self._matches(entry, timestamp_ms):
                     return matches[0]
+            offset = entries[-1].base_offset + entries[-1].record_count
+        return None
+
+    async def first_stored_at(self, log_time_ms: int, end: int) -> Match | None:
+        """Find the first batch that was stored at or after a log time, whatever its timestamps."""
+        offset = self._state.time_index.trim_point(log_time_ms, 1, None)
+        while entries := await self._read(offset, end):
+            for entry in entries:
+                if entry.payload and (stored_ms := read_envelope(entry.payload).log_time_ms) >= log_time_ms:
+                    return Match(entry.base_offset, stored_ms, entry.term)
             offset = entries[-1].base_offset + entries[-1].record_count
         return None
 

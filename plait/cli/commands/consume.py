@@ -70,7 +70,7 @@ def consume(
 
     async def work(client: Client) -> None:
         printer, to_end = Printer(max_, options.json), not follow and max_ is None
-        kind = (await client.describe(target)).kind
+        kind = (await client._look_up(target)).kind
         unsupported = (
             flags_given(consumer_flags) if kind == "topic" else [*flags_given(reading), *flags_given(filters)]
         )

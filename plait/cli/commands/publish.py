@@ -167,7 +167,7 @@ async def _publish_file(destination: Queue | Topic, file: InputFile, options: Op
 
 
 async def _target(client: Client, name: str) -> Queue | Topic:
-    found = await client.describe(name)
+    found = await client._look_up(name)
     if found.kind == "queue":
         return await client.queue(name, create=False)
     return await client.topic(name, create=False)

@@ -155,14 +155,14 @@ async def warn_missing_dead_letter_queue(client: Client, queue: str | None) -> N
     """Warn if the dead-letter queue does not exist, since its name may be mistyped."""
     if queue is not None:
         try:
-            await client.describe(queue)
+            await client._look_up(queue)
         except NotFound:
             print_error(f"queue {queue} does not exist yet; dead letters are kept until it is created")
 
 
 async def open_existing(client: Client, kind: Kind, name: str) -> Queue | Topic:
     """Open an existing queue or topic. Raises NotFound or WrongKind."""
-    found = await client.describe(name)
+    found = await client._look_up(name)
     if found.kind != kind:
         raise WrongKind(f"{name} is a {found.kind}, not a {kind}; use: plait {found.kind} ...")
     return await (client.queue(name, create=False) if kind == "queue" else client.topic(name, create=False))

@@ -11,9 +11,10 @@ from typing import Any, Literal
 
 from plait.client.destination import Description
 from plait.client.network.connection import Connection
+from plait.client.network.metadata import look_up
 from plait.wire.errors import NotFound, SettingInvalid, Unavailable
 from plait.wire.native.features import CLAIM_RANGES_MAX, FEATURE_ID, FEATURE_PAGES
-from plait.wire.native.requests.core import Delete, Describe, ListNames
+from plait.wire.native.requests.core import Delete, ListNames
 from plait.wire.native.requests.queue_admin import Claim, Overview, Purge, Redrive, Redrives
 from plait.wire.native.responses import Described, Empty, Listed
 
@@ -47,9 +48,9 @@ async def delete(connection: Connection, name: str) -> None:
     if not connection.supports(FEATURE_ID):  # an older broker deletes by name, so a retry is unsafe
         await connection.request(lambda: Delete(0, name), Empty, idempotent=False)
         return
-    found = await connection.request(lambda: Describe(0, name, connection.supports(FEATURE_ID)), Described)
+    found = await look_up(connection, name)
     with suppress(NotFound):  # deleted by an earlier attempt whose response was lost
-        await connection.request(lambda: Delete(0, name, _topic_id(connection, found.description)), Empty)
+        await connection.request(lambda: Delete(0, name, _topic_id(connection, found)), Empty)
 
 
 async def list_descriptions(connection: Connection, kind: str) -> list[dict[str, Any]]:

@@ -4,7 +4,9 @@ import pytest
 import trio
 
 import plait
-from node.routing.consumer_proxy import REATTACH_MS
+from node.routing.consumer_proxy import REATTACH_MS, ConsumerProxy
+from node.state.time_index import POINTS_MAX
+from plait.worker.sources import QueueSource, SubscriptionSource
 from tests.integration.simulated_cluster import simulate
 
 PARTITIONS = 9
@@ -122,8 +124,8 @@ def test_receive_leaves_out_unavailable_partitions():
                 (message,) = await queue.receive(wait_s=0)
             await message.ack()
         assert await queue.receive(wait_s=8) == []
-        with pytest.raises(plait.NotLeader):  # the queue is not known to be empty
-            await queue.receive(wait_s=0)
+        with trio.fail_after(0.5):
+            assert await queue.receive(wait_s=0) == []
 
         async def publish_late():
             await trio.sleep(12)
@@ -173,21 +175,211 @@ def test_a_client_that_starts_in_the_outage_publishes_and_receives():
     with_lost_node(scenario)
 
 
-def test_a_shared_subscription_starts_in_the_outage_and_misses_nothing():
-    async def scenario(world):
+def with_lost_topic_partition(scenario, lost_partition):
+    """Each of three partitions has one old message. The scenario starts as one of them loses its node."""
+
+    async def run(world):
         async with world.client() as client:
             topic = await client.topic("events", partitions=3, replicas=1)
             for partition in range(3):
-                await topic.publish(b"event", partition=partition)
-        lost = world.leader("events")
+                await topic.publish(b"old", partition=partition)
+        await trio.sleep(3)
+        group = world.nodes[1].metadata.catalogue.topic("events").groups[lost_partition]
+        (lost,) = (number for number, node in world.nodes.items() if group in node.groups.opened)
+        async with world.client(lost % 3 + 1) as client, world.client(lost) as isolated:
+            topic, beyond = await client.topic("events"), await isolated.topic("events")
+            await beyond.publish(b"old", partition=lost_partition)
+            await trio.sleep(1)
+            world.cut_off(lost)
+            with trio.fail_after(120):
+                await scenario(world, topic, beyond)
+
+    simulate(0, run)
+
+
+async def take(reader, count):
+    messages = [await anext(reader) for _ in range(count)]
+    return sorted((each.partition, each.value) for each in messages)
+
+
+OPENERS = {
+    "reader": lambda topic, start: topic.read(from_=start),
+    "subscription": lambda topic, start: topic.subscribe("s", from_=start),
+    "group": lambda topic, start: topic.subscribe("s", group=True, from_=start),
+    "shared": lambda topic, start: topic.subscribe("s", shared=True, from_=start),
+}
+
+
+@pytest.mark.parametrize("lost", [0, 2])
+@pytest.mark.parametrize("start", ["beginning", "end", 1])
+@pytest.mark.parametrize("kind", OPENERS)
+def test_a_topic_consumer_starts_in_the_outage_and_misses_nothing(kind, start, lost):
+    healthy = [number for number in range(3) if number != lost]
+    old = {"beginning": (1, 2), "end": (0, 0), 1: (0, 1)}[start]
+
+    async def scenario(world, topic, beyond):
+        await trio.sleep(5)
+        began = trio.current_time()
+        async with OPENERS[kind](topic, start) as reader:
+            await trio.sleep(1)
+            for partition in healthy:
+                await topic.publish(b"new", partition=partition)
+            expected = [(number, value) for number in healthy for value in [b"new", *[b"old"] * old[0]]]
+            assert await take(reader, len(expected)) == expected
+            assert trio.current_time() - began < 5
+            await beyond.publish(b"new", partition=lost)  # its node has not heard of the consumer
+            await trio.sleep(40)
+            world.internet.heal()
+            assert await take(reader, 1 + old[1]) == [(lost, b"new"), *[(lost, b"old")] * old[1]]
+            with trio.move_on_after(5) as idle:
+                await anext(reader)
+            assert idle.cancelled_caught
+
+    with_lost_topic_partition(scenario, lost)
+
+
+def test_a_late_shared_subscription_starts_exactly_despite_a_sparse_index():
+    async def scenario(world, topic, beyond):
+        for _ in range(POINTS_MAX - 10):
+            await beyond.publish(b"old", partition=0)
+        await trio.sleep(5)
+        async with topic.subscribe("s", shared=True, from_="end") as consumer:
+            for _ in range(20):
+                await beyond.publish(b"new", partition=0, timestamp_ms=0)
+            world.internet.heal()
+            assert await take(consumer, 20) == [(0, b"new")] * 20
+
+    with_lost_topic_partition(scenario, 0)
+
+
+@pytest.mark.parametrize("kind", ["subscription", "group"])
+def test_a_late_partition_commits_its_start_before_it_has_messages(kind):
+    async def scenario(world, topic, beyond):
+        async with OPENERS[kind](topic, "end") as reader:  # before the broker knows that the node is down
+            await trio.sleep(8)
+            await topic.publish(b"new", partition=1)
+            assert await take(reader, 1) == [(1, b"new")]
+            world.internet.heal()
+            with trio.move_on_after(10):
+                await anext(reader)
+        await topic.publish(b"while closed", partition=0)
+        async with OPENERS[kind](topic, "end") as reader:
+            assert await take(reader, 1) == [(0, b"while closed")]
+
+    with_lost_topic_partition(scenario, 0)
+
+
+def test_a_worker_sets_up_its_subscription_in_the_outage():
+    async def scenario(world, topic, beyond):
+        await trio.sleep(5)
+        source = SubscriptionSource("events", "s", "s.dead", "beginning", None)
+        with trio.fail_after(3):
+            assert (await source.declare(topic._client)).settings["dead_letter"] == "s.dead"
+        world.internet.heal()
+        async with await source.consume(topic._client, 10) as consumer:
+            await trio.sleep(5)
+            for _ in range(4):
+                await (await anext(consumer)).reject()
+        await trio.sleep(2)
+        assert (await (await topic._client.queue("s.dead")).backlog()).records == 4
+
+    with_lost_topic_partition(scenario, 0)
+
+
+def test_a_change_reaches_a_lost_partition_when_it_returns(caplog):
+    async def scenario(world, queue, lost, healthy):
         world.cut_off(lost)
         await trio.sleep(5)
-        async with world.client(lost % 3 + 1) as client:
-            with trio.fail_after(30):
-                async with (await client.topic("events")).subscribe("s", shared=True) as consumer:
-                    assert {(await anext(consumer)).partition for _ in range(2)} == {1, 2}
-                    world.internet.heal()
-                    assert (await anext(consumer)).partition == 0
+        with trio.fail_after(3):
+            await QueueSource("jobs", "jobs.dead", {}).declare(queue._client)
+        assert f"{PARTITIONS - len(healthy)} of its partitions apply the change only once" in caplog.text
+        world.internet.heal()
+        await trio.sleep(5)
+        (stranded,) = await queue.receive()
+        await stranded.reject()
+        (dead,) = await (await queue._client.queue("jobs.dead")).receive()
+        assert dead.value == b"stranded"
+
+    with_lost_node(scenario)
+
+
+def test_a_pause_is_not_confirmed_without_every_partition():
+    async def scenario(world, queue, lost, healthy):
+        world.cut_off(lost)
+        await trio.sleep(5)
+        with pytest.raises(plait.OutcomeUnknown):
+            await queue.pause()
+
+    with_lost_node(scenario)
+
+
+def test_a_new_leader_waits_for_an_exclusive_consumer_while_the_first_partition_is_lost(monkeypatch):
+    reattach = ConsumerProxy._reattach
+
+    async def reattach_slowly(proxy):
+        await trio.sleep(2 if proxy.options.exclusive else 0)
+        await reattach(proxy)
+
+    monkeypatch.setattr(ConsumerProxy, "_reattach", reattach_slowly)
+
+    async def scenario(world):
+        async with world.client() as client:
+            await client.queue("jobs", partitions=2, replicas=2)
+        await trio.sleep(5)
+        first, second = world.nodes[1].metadata.catalogue.topic("jobs").groups
+        (lost,) = (n for n, node in world.nodes.items() if second not in node.groups.opened)
+        assert first in world.nodes[lost].groups.opened
+        replicas = [node.groups.opened[second] for n, node in world.nodes.items() if n != lost]
+
+        async def move_leader():
+            await trio.sleep(4.5)  # just before the newcomer stops waiting for the first partition
+            leader, follower = sorted(replicas, key=lambda each: not each.ready)
+            await leader.transfer(follower.replica).wait()
+
+        async with world.client(lost % 3 + 1) as client, trio.open_nursery() as nursery:
+            queue = await client.queue("jobs")
+            async with queue.consume(exclusive=True) as consumer:
+                await passes_through(queue, consumer, [0, 1])
+                world.cut_off(lost)
+                await trio.sleep(5)
+                nursery.start_soon(move_leader)
+                with trio.fail_after(20), pytest.raises(plait.InUse):
+                    await anext(queue.consume())
+
+    simulate(0, scenario)
+
+
+def test_an_expiring_queue_is_looked_up_with_its_first_partition_alone():
+    async def scenario(world):
+        async with world.client() as client:
+            await (await client.queue("jobs", partitions=3, replicas=1, expires_ms=600_000)).publish(
+                b"job", partition=0
+            )
+        first = world.leader("jobs")
+        world.cut_off(first % 3 + 1)
+        await trio.sleep(5)
+        with trio.fail_after(1):
+            assert (await world.nodes[first].broker.declared.status("jobs", "", True, False).wait()).ready == 1
+
+    simulate(0, scenario)
+
+
+def test_the_status_reports_partitions_whose_majority_needs_a_hung_disk():
+    async def scenario(world):
+        async with world.client(1) as client:
+            queue = await client.queue("jobs")
+            await queue.publish(b"job")
+            world.cut_off(3)
+            await trio.sleep(5)
+            assert (await client.cluster_status())["leaderless"] == 0
+            world.disks[2].hung = True
+            try:
+                with trio.move_on_after(10):
+                    await queue.publish(b"job")
+                rows = (await client.cluster_status())["unhealthy"]
+                assert next(each["problems"] for each in rows if each["partition"] == "jobs/0") == ["no leader"]
+            finally:
+                world.disks[2].hung = False
 
     simulate(0, scenario)
 
