@@ -14,7 +14,7 @@ from typing import Annotated, Any
 import trio
 from cyclopts import Parameter
 
-from plait import Client, Consumer, Queue, Received, SettingInvalid, Subscription, Topic, WrongKind
+from plait import Client, Consumer, Leased, Queue, Received, SettingInvalid, Subscription, Topic, WrongKind
 from plait.cli.common.completers import TargetName
 from plait.cli.common.delivery_options import ConsumerFlags
 from plait.cli.common.filter_options import FilterFlags, ReadFlags
@@ -202,20 +202,34 @@ async def _from_consumer(
     """Print and acknowledge messages. Unless `follow` is set, stop when `has_ready` returns False."""
     async with consumer:
         while not printer.done:
-            message = None
-            with trio.move_on_after(IDLE_CHECK_S):
-                message = await anext(consumer)
-            if message is not None:
-                try:
-                    printer.write(message)
-                except OSError:
-                    consumer.release_soon(message)
-                    raise
-                message.ack_soon()
-            elif not follow:
-                await consumer.flush()
-                if not await has_ready():
-                    return
+            message = await (anext(consumer) if follow else _next_unless_drained(consumer, has_ready))
+            if message is None:
+                return
+            try:
+                printer.write(message)
+            except OSError:
+                consumer.release_soon(message)
+                raise
+            message.ack_soon()
+
+
+async def _next_unless_drained(consumer: Consumer, has_ready: Callable[[], Awaitable[bool]]) -> Leased | None:
+    """Keep receiving during the check, which may wait for a partition, and overlooks messages in flight."""
+    with trio.move_on_after(IDLE_CHECK_S):
+        return await anext(consumer)
+    message = None
+    async with trio.open_nursery() as nursery:
+
+        async def end_when_drained() -> None:
+            await consumer.flush()
+            while await has_ready():  # noqa: ASYNC110 - it polls the broker
+                await trio.sleep(IDLE_CHECK_S)
+            nursery.cancel_scope.deadline = trio.current_time() + IDLE_CHECK_S
+
+        nursery.start_soon(end_when_drained)
+        message = await anext(consumer)
+        nursery.cancel_scope.cancel()
+    return message
 
 
 async def _from_subscription(
