@@ -13,11 +13,12 @@ from cluster.model.topic_settings import QueueSettings, settings_to_mapping
 from node.broker.admin.topics import TopicAdmin
 from node.broker.auto_delete.exclusive_queues import ExclusiveQueues, node_of_owner
 from node.broker.service import BrokerContext, BrokerService, spawned
+from node.routing.rpc_client import is_transient
 from node.rpc.partition import IdempotentCommandRpc
 from node.rpc.queues import QueueCountsRpc
 from node.state.commands import usage
 from plait.wire.errors import InUse, NotFound, PlaitError, Unavailable
-from replication.runtime.promise import resolved
+from replication.runtime.promise import all_of, resolved
 
 CHANNEL = "exclusive-owner"
 """Peer channel that asks whether the connection that owns an exclusive queue is open."""
@@ -113,11 +114,13 @@ class DeclaredQueues(BrokerService):
     async def _count(self, topic: Topic, touch: bool, exact: bool) -> QueueStatus | None:
         """Ask the partitions' leaders. Return None if the queue is about to be deleted."""
         settings = settings_to_mapping(topic.settings)
-        groups = list(topic.groups) if exact else self._available_groups(topic)
-        if groups[0] != topic.groups[0] and (settings.get("auto_delete") or settings.get("expires_ms")):
-            groups.insert(0, topic.groups[0])  # it decides whether the queue has ended
-        pending = [self._rpc.call(group, QueueCountsRpc()) for group in groups]
-        counts = [await each.wait() for each in pending]
+        may_end = settings.get("auto_delete") or settings.get("expires_ms")  # which the first partition decides
+        needed = dict.fromkeys(topic.groups if exact else topic.groups[:1] if may_end else ())
+        groups = needed | dict.fromkeys(self._available_groups(topic))
+        pending = {group: self._rpc.call(group, QueueCountsRpc()) for group in groups}
+        await all_of(list(pending.values())).wait()
+        answered = [call for group, call in pending.items() if group in needed or not is_transient(call.error)]
+        counts = [call.result() for call in answered or pending.values()]
         if counts[0].ending:
             return None
         expires = isinstance(topic.settings, QueueSettings) and topic.settings.expires_ms is not None

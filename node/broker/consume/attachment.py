@@ -208,11 +208,9 @@ class Attachment:
         missing: dict[ConsumerProxy, PlaitError] = {}
         for consumer in self._proxies:  # the list can grow during the loop
             is_needed = consumer.options.exclusive or (first is None and consumer is self._proxies[-1])
-            # A queue's first partition knows of an exclusive consumer, which may be reattaching to the others.
-            is_patient = is_needed or (consumer is self._proxies[0] and not self.subscription_id)
             consumer.copy_attach_time(first or consumer)
             try:
-                await consumer.attach(SEARCH_MS if is_patient else 0 if missing else PARTITION_SEARCH_MS)
+                await consumer.attach(SEARCH_MS if is_needed else 0 if missing else PARTITION_SEARCH_MS)
                 first = first or consumer
             except PlaitError as error:
                 if is_needed or not is_transient(error):
