@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from cluster.catalogue.cluster_settings import validate_change
 from cluster.catalogue.command_features import feature_to_propose
-from cluster.catalogue.machine import Catalogue, ProducerBlock, Result, Value
+from cluster.catalogue.machine import METADATA_GROUP, Catalogue, ProducerBlock, Result, Value
 from cluster.catalogue.topics import Expected, Topic
 from cluster.model.commands import (
     AddNode,
@@ -211,6 +211,14 @@ class Metadata:
 
     def unreachable_nodes(self) -> list[int]:
         return [node.node_id for node in self.catalogue.nodes() if not self._peers.is_up(node.node_id)]
+
+    def is_offline(self, group: int) -> bool:
+        """Return whether most of a group's voters are down or hung, while this node has a majority."""
+        down = {*self.unreachable_nodes(), *self._peers.withdrawn}
+        assignment, of_catalogue = self.catalogue.assignment(group), self.catalogue.assignment(METADATA_GROUP)
+        if assignment is None or of_catalogue is None or not assignment.settled:
+            return False
+        return of_catalogue.has_majority_without(down) and not assignment.has_majority_without(down)
 
     def lacks_quorum(self) -> bool:
         """Return whether this node cannot reach a majority of the catalogue's voters."""

@@ -13,10 +13,15 @@ class LeaderCache:
     """Tracks the last known leader of each Raft group, including groups with no local replica."""
 
     def __init__(
-        self, node_id: int, group_of: Callable[[int], Group | None], replicas_of: Callable[[int], Sequence[int]]
+        self,
+        node_id: int,
+        group_of: Callable[[int], Group | None],
+        replicas_of: Callable[[int], Sequence[int]],
+        is_offline: Callable[[int], bool],
     ) -> None:
         """`group_of` returns a group's local replica; `replicas_of` returns its nodes, preferred leader first."""
         self.node_id = node_id
+        self.is_offline = is_offline
         self._group_of = group_of
         self._replicas_of = replicas_of
         self._table = LeaderTable()

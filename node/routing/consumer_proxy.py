@@ -215,7 +215,7 @@ class ConsumerProxy:
                 if self._router.is_deleted(self.group):
                     raise NotFound("the queue was deleted; no more messages will be delivered")
                 if clock.monotonic_ns() >= deadline_ns:
-                    raise search_timeout_error(error)
+                    raise search_timeout_error(error, self._router.is_offline(self.group))
                 continue
             try:
                 if step.node == self._router.node_id:
@@ -360,6 +360,7 @@ class ConsumerRouter:
         self.tasks = tasks
         self.clock = clock
         self.node_id = rpc.leaders.node_id
+        self.is_offline = rpc.leaders.is_offline
         self._rpc = rpc
         self._retry_release = retry_release
         self._peers = peers

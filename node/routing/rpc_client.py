@@ -165,7 +165,7 @@ class RpcClient:
                     promise.reject(NotFound("the topic or queue was deleted; nothing was done"))
                     return
                 if clock.monotonic_ns() >= deadline_ns:
-                    promise.reject(unknown_outcome or search_timeout_error(error))
+                    promise.reject(unknown_outcome or search_timeout_error(error, self.leaders.is_offline(group)))
                     return
                 continue
             attempt: Promise[T] = Promise()
@@ -206,10 +206,13 @@ def no_leader_error(group: int) -> NotLeader:
     return NotLeader(f"no leader of group {group} is known; nothing was done; try again", leader=0)
 
 
-def search_timeout_error(error: PlaitError) -> PlaitError:
-    details: dict[str, Any] = {"leader": 0, "searched_ms": SEARCH_MS}
+def search_timeout_error(error: PlaitError, is_offline: bool) -> PlaitError:
+    details: dict[str, Any] = {"leader": 0, "searched_ms": SEARCH_MS, **({"offline": True} if is_offline else {})}
+    advice = (
+        "when the partition's nodes are back"
+        if is_offline
+        else f"or use another node (last error: {error.message})"
+    )
     return NotLeader(
-        f"no leader was found within {SEARCH_MS / 1_000:g} s; nothing was done; try again or use another "
-        f"node (last error: {error.message})",
-        **details,
+        f"no leader was found within {SEARCH_MS / 1_000:g} s; nothing was done; try again {advice}", **details
     )

@@ -298,6 +298,8 @@ class NotLeader(PlaitError):
     term: int = detail(default=0)
     searched_ms: int = detail(default=0)
     """How long the node has already waited for a leader."""
+    offline: bool = detail(default=False)
+    """Whether the partition's own nodes are down, so that another node would find no leader either."""
 
 
 class Unavailable(PlaitError):

@@ -2,7 +2,8 @@
 
 - If the connection fails, try the next address.
 - On NotLeader with a known leader address, connect to the leader.
-- On NotLeader without a leader, allow NO_LEADER_S for an election, then try the next address.
+- On NotLeader without a leader, allow NO_LEADER_S for an election, then try the next address. Stay if the
+  partition is offline: a switch would not help it, and would restart the consumers of all other partitions.
 
 Leader hints can be stale, so rapid redirects back off. Otherwise two brokers that point at each other would keep
 the client in a busy loop.
@@ -103,8 +104,8 @@ class Failover:
     def on_not_leader(self, error: NotLeader, now_s: float) -> bool:
         """Handle NotLeader, and return whether to switch brokers now."""
         target = self._leader_of(error)
-        if target == self._current:
-            return False  # this broker is about to become leader
+        if error.offline or target == self._current:  # the latter is about to become leader
+            return False
         searched = bool(error.searched_ms)  # the broker has already waited for a leader
         if target is None and not error.leader and not searched:
             if self._leaderless_since_s is None:

@@ -6,6 +6,7 @@ import trio
 import plait
 from node.routing.consumer_proxy import REATTACH_MS, ConsumerProxy
 from node.state.time_index import POINTS_MAX
+from plait.cli.commands.consume import ConsumerFlags, Printer, _from_queue
 from plait.worker.sources import QueueSource, SubscriptionSource
 from tests.integration.simulated_cluster import simulate
 
@@ -65,7 +66,7 @@ def test_a_new_consumer_starts_with_the_healthy_partitions():
         world.cut_off(lost)
         await trio.sleep(5)
         async with queue.consume() as consumer:
-            await trio.sleep(6)
+            await trio.sleep(1.5)
             await passes_through(queue, consumer, healthy)
             await trio.sleep(2 * REATTACH_MS / 1_000)
             world.internet.heal()
@@ -269,6 +270,63 @@ def test_a_late_partition_commits_its_start_before_it_has_messages(kind):
     with_lost_topic_partition(scenario, 0)
 
 
+def test_a_client_keeps_its_node_and_its_group_while_a_partition_is_offline():
+    async def scenario(world, topic, beyond):
+        await trio.sleep(5)
+        revoked, received = [], []
+        async with world.client() as client:
+            topic = await client.topic("events")
+            async with topic.subscribe("s", group=True, on_revoked=revoked.append) as member:
+                queue = await client.queue("jobs")
+                await queue.publish(b"held")
+                async with queue.consume() as consumer:
+                    held = await anext(consumer)
+                    with trio.move_on_after(20):
+                        await topic.publish(b"keyed", partition=0)
+                    with trio.move_on_after(20):
+                        async for message in member:
+                            received.append(message.partition)
+                    await held.ack()
+                assert (revoked, sorted(received)) == ([], [1, 2])
+
+    with_lost_topic_partition(scenario, 0)
+
+
+def test_a_node_without_a_majority_sends_its_clients_elsewhere():
+    async def scenario(world, queue, lost, healthy):
+        world.cut_off(lost)
+        await trio.sleep(5)
+        groups = world.nodes[lost].metadata.catalogue.topic("jobs").groups
+        assert world.nodes[lost % 3 + 1].metadata.is_offline(groups[0])
+        assert not any(map(world.nodes[lost].metadata.is_offline, groups))
+
+    with_lost_node(scenario)
+
+
+def test_the_consume_command_prints_what_it_can_reach_and_then_waits(capfd):
+    async def scenario(world, queue, lost, healthy):
+        await queue.publish(b"reachable", partition=healthy[0])
+        world.cut_off(lost)
+        await trio.sleep(5)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(_from_queue, queue, Printer(None, False), ConsumerFlags(), False, True)
+            await trio.sleep(3)
+            assert "reachable" in capfd.readouterr().out.splitlines()
+            world.internet.heal()
+        assert "stranded" in capfd.readouterr().out.splitlines()
+
+    with_lost_node(scenario)
+
+
+def test_a_queue_is_counted_without_a_partition_that_has_just_been_lost():
+    async def scenario(world, queue, lost, healthy):
+        await queue.publish(b"job", partition=healthy[0])
+        world.cut_off(lost)
+        assert (await world.nodes[lost % 3 + 1].broker.declared.status("jobs", "", True, False).wait()).ready == 1
+
+    with_lost_node(scenario)
+
+
 def test_a_worker_sets_up_its_subscription_in_the_outage():
     async def scenario(world, topic, beyond):
         await trio.sleep(5)
@@ -332,7 +390,7 @@ def test_a_new_leader_waits_for_an_exclusive_consumer_while_the_first_partition_
         replicas = [node.groups.opened[second] for n, node in world.nodes.items() if n != lost]
 
         async def move_leader():
-            await trio.sleep(4.5)  # just before the newcomer stops waiting for the first partition
+            await trio.sleep(0.5)  # just before the newcomer stops waiting for the first partition
             leader, follower = sorted(replicas, key=lambda each: not each.ready)
             await leader.transfer(follower.replica).wait()
 

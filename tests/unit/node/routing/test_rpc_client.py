@@ -44,6 +44,9 @@ class FakeCluster:
     def node(self, group: int) -> int:
         return 2
 
+    def is_offline(self, group):
+        return False
+
     def replicas(self, group: int) -> list[int]:
         return [2]
 
