@@ -163,6 +163,7 @@ def test_new_user_may_do_only_what_was_granted(page, broker, api):
     link(row(page, "ann"), "ann").click()
     submit(page, "Set permissions", {"namespace": "shop", "configure": "own*\nmine"})
     submit(page, "Set permissions", {"read": "fixed"})
+    row(page, "(default)").wait_for()
     submit(page, "Edit", {"write": "own*"}, row(page, "shop"))
     [grant] = [each for each in api.get("users/ann")["permissions"] if each["namespace"]]
     assert (grant["configure"], grant["write"]) == (["own*", "mine"], ["own*"])
@@ -180,6 +181,17 @@ def test_new_user_may_do_only_what_was_granted(page, broker, api):
     button(page, "Create queue").click()
     button(fill(page, {"name": "own1"}), "Create").click()
     expect(notice(page, "quota")).to_be_visible()
+
+
+def test_a_button_stays_with_its_row_when_a_refresh_inserts_another(page, broker, api):
+    api.post("users", name="bob", password=PASSWORD)
+    api.put("users/bob/permissions", namespace="shop", read=["*"])
+    log_in(page, broker, "users/bob")
+    button(row(page, "shop"), "Edit").focus()
+    api.put("users/bob/permissions", namespace="", read=["*"])
+    row(page, "(default)").wait_for()
+    page.keyboard.press("Enter")
+    expect(page.get_by_role("dialog")).to_contain_text("Permissions in shop")
 
 
 def test_chart_opens_with_history(page, broker, client, api):

@@ -5,8 +5,8 @@ import { html, useState } from "../lib/preact.js";
 /**
  * An action is { name, Form, right, destructive }. Its button is disabled if `target.rights` lacks `right`.
  * The form gets the API path and the object that it acts on, and reports its result to `onDone`.
- * Returns `button(action, path, target)`, `column(actions, path, rights)` for the rows of a table, and `outlet`,
- * which shows the dialog and the result.
+ * Returns `button(action, path, target)`, `column(actions, path, identity, rights)` for the rows of a table, and
+ * `outlet`, which shows the dialog and the result. `identity` lists the fields that tell the rows apart.
  */
 export function useActions() {
   const [open, setOpen] = useState(null);
@@ -28,9 +28,10 @@ export function useActions() {
       </button>
     `;
   }
-  const column = (actions, path, rights) => ({
+  const column = (actions, path, identity, rights) => ({
     title: "Actions",
     number: true,
+    keyOf: (row) => JSON.stringify(identity.map((field) => row[field])),
     cell: (row) => actions.map((action) => button(action, path, { rights, ...row }, "link")),
   });
   const onDone = (text, tone = "good") => setResult({ text, tone });

@@ -17,6 +17,7 @@ export const argumentsColumn = {
   cell: (row) =>
     Object.keys(row.arguments ?? {}).length ? html`<code>${JSON.stringify(row.arguments)}</code>` : text(null),
 };
+const IDENTITY = ["source", "destination", "to", "routing_key", "arguments"];
 const SOURCE = [{ title: "Exchange", cell: (row) => html`<${Link} to=${["exchanges", row.source]} />` }];
 const DESTINATION = [
   { title: "Destination", cell: (row) => html`<${Link} to=${[`${row.to}s`, row.destination]} />` },
@@ -51,7 +52,7 @@ function Unbind({ target: { rights, ...binding }, onClose }) {
 export function Bindings({ bindings, fixed, rights, right }) {
   const { button, column, outlet } = useActions();
   const add = button({ name: "Add binding", Form: Bind, right }, [], { fixed, rights }, "push");
-  const remove = column([{ name: "Unbind", Form: Unbind, right, destructive: true }], [], rights);
+  const remove = column([{ name: "Unbind", Form: Unbind, right, destructive: true }], [], IDENTITY, rights);
   return html`
     ${outlet}
     <${Card} title="Bindings" tools=${add}>

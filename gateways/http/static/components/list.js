@@ -46,7 +46,7 @@ function Pager({ page: { offset, items, total } }) {
 }
 
 /** The page for the API's list `name`. `rights` are the user's, for the actions that need one. */
-export function ListPage({ name, title, columns, empty, canBeStuck, actions = [], rowActions, rights }) {
+export function ListPage({ name, title, columns, empty, canBeStuck, actions = [], rowActions, identity, rights }) {
   const { button, column, outlet } = useActions();
   const { q = "", sort, offset, stuck } = currentRoute().query;
   const resource = useResource(apiUrl([name], { q, sort, offset, stuck, limit: PAGE_ROWS }));
@@ -71,7 +71,7 @@ export function ListPage({ name, title, columns, empty, canBeStuck, actions = []
       ${(page) => html`
         <section class="card list">
           <${Table}
-            columns=${rowActions ? [...columns, column(rowActions, [name], rights)] : columns}
+            columns=${rowActions ? [...columns, column(rowActions, [name], identity, rights)] : columns}
             rows=${rows}
             empty=${q || stuck || page.total ? `No ${name} match.` : empty}
             complete=${page.complete}

@@ -1,6 +1,6 @@
 // A table. A column is { title, cell(row), number, sort, style }. `sort` names the field that the server sorts by.
 // `style` is "wrap" for text that must be shown whole, "whole" if it must not wrap either, or
-// "shrink" for text that gives way to other columns.
+// "shrink" for text that gives way to other columns. A column of buttons has `keyOf(row)`, which identifies the row.
 import { count } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 import { Empty, Notice } from "./basics.js";
@@ -34,6 +34,8 @@ const Incomplete = () => html`
 
 export function Table({ columns, rows, empty, sort, onSort, complete = true }) {
   if (!rows.length) return complete ? html`<${Empty}>${empty}<//>` : html`<${Incomplete} />`;
+  // A refresh can insert rows. The button under the pointer or the focus must not pass to another row.
+  const keyOf = columns.find((column) => column.keyOf)?.keyOf;
   const cells = (row) =>
     columns.map(
       ({ title, cell, number, style }) =>
@@ -51,7 +53,7 @@ export function Table({ columns, rows, empty, sort, onSort, complete = true }) {
         <tbody>
           ${rows.map(
             (row) =>
-              html`<tr>
+              html`<tr key=${keyOf?.(row)}>
                 ${cells(row)}
               </tr>`,
           )}

@@ -59,6 +59,7 @@ export const Connections = () => html`
     name="connections"
     title="Connections"
     columns=${COLUMNS}
+    identity=${["node", "protocol", "id", "connected_ms"]}
     rowActions=${ROW_ACTIONS}
     empty="No clients are connected."
   />

@@ -59,6 +59,7 @@ export const Policies = () => html`
     title="Policies"
     columns=${COLUMNS}
     actions=${[{ name: "Create policy", Form: Save }]}
+    identity=${["name", "operator"]}
     rowActions=${[
       { name: "Edit", Form: Save },
       { name: "Delete", Form: Delete, destructive: true },

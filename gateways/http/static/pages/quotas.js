@@ -87,6 +87,7 @@ export const Quotas = ({ session }) => html`
     columns=${COLUMNS}
     rights=${session.administrator ? [right] : []}
     actions=${[{ name: "Set quotas", Form: Save, right }]}
+    identity=${["kind", "name"]}
     rowActions=${[
       { name: "Edit", Form: Save, right },
       { name: "Clear", Form: Clear, right, destructive: true },

@@ -117,7 +117,7 @@ function Details({ path, user }) {
     <${Card} title="Account"><${Facts} items=${facts} /><//>
     <${Card} title="Permissions" tools=${button({ name: "Set permissions", Form: Grant }, endpoint, {}, "push")}>
       <${Table}
-        columns=${[...PERMISSION_COLUMNS, column(rowActions, endpoint)]}
+        columns=${[...PERMISSION_COLUMNS, column(rowActions, endpoint, ["namespace"])]}
         rows=${user.permissions}
         empty=${user.administrator ? "An administrator may do everything." : "This user has no permissions yet."}
       />
