@@ -143,8 +143,11 @@ class QueueLifecycle:
             if not consumer.options.exclusive and self._dispatcher.has_exclusive():
                 raise self._refusal(HAS_EXCLUSIVE)
             is_new = consumer.options.since_ms == UNRANKED  # no other partition has admitted it
-            if is_new and self._topic.kind == "queue":
-                self._check_reattached()
+            if is_new and self._awaits_exclusive():
+                raise self._reattaching_error()
+            if consumer.options.exclusive and self._topic.kind == "queue" and not self._state.usage.counted_ms:
+                self.expect(consumer)
+                return usage_commands.touch()  # see `_awaits_exclusive`
             return None
         name, usage, exclusive = consumer.consumer_id, self._state.usage, consumer.options.exclusive
         if usage.expired:
@@ -167,8 +170,9 @@ class QueueLifecycle:
         if is_node_owner(owner):  # AMQP's basic.get ignores an exclusive consumer
             return None
         is_attaching = any(each.options.exclusive for each in self._attaching.values())
-        is_taken = self._state.usage.exclusive or is_attaching or self._dispatcher.has_exclusive()
-        return self._refusal(HAS_EXCLUSIVE) if is_taken else None
+        if self._state.usage.exclusive or is_attaching or self._dispatcher.has_exclusive():
+            return self._refusal(HAS_EXCLUSIVE)
+        return self._reattaching_error() if self._awaits_exclusive() else None
 
     def expect(self, consumer: Consumer) -> None:
         """Mark a consumer as attaching until `finish_attach` or `leave` is called."""
@@ -191,7 +195,7 @@ class QueueLifecycle:
             del self._attaching[consumer.consumer_id]
         if isinstance(result, PlaitError):
             return result
-        if result:
+        if result and self._is_first_partition:
             return self._refusal(result)
         return None if still_attaching else Unavailable("the consumer left before it was attached")
 
@@ -209,16 +213,23 @@ class QueueLifecycle:
 
         gone.then(on_result)
 
-    def _check_reattached(self) -> None:
-        if self._clock.monotonic_ns() < self._reattach_deadline_ns:
-            raise Unavailable(
-                f"the leader of {self._topic.name} is new and is waiting for existing consumers to "
-                "reattach; try again"
-            )
+    def _awaits_exclusive(self) -> bool:
+        """Return whether an exclusive consumer may yet reattach to a partition other than the first.
+
+        Such a partition records usage only to tell later leaders that it has had an exclusive consumer.
+        """
+        had_exclusive = not self._is_first_partition and self._state.usage.counted_ms > 0
+        return had_exclusive and self._clock.monotonic_ns() < self._reattach_deadline_ns
+
+    def _reattaching_error(self) -> PlaitError:
+        return Unavailable(
+            f"the leader of {self._topic.name} is new and is waiting for existing consumers to reattach; try again"
+        )
 
     def _check_exclusive(self, consumer: Consumer, attached: list[str]) -> None:
         """Raise InUse if the queue has other consumers, or Unavailable if others may still reattach."""
-        self._check_reattached()
+        if self._clock.monotonic_ns() < self._reattach_deadline_ns:
+            raise self._reattaching_error()
         # In AMQP, a channel that only holds unacknowledged messages is not a consumer.
         holders = () if consumer.holds else self._state.shared[QUEUE_SUBSCRIPTION].window.leases.holders()
         name = consumer.consumer_id
