@@ -511,7 +511,14 @@ class Client:
         return _description(await look_up(self._connection, name))
 
     async def _get_or_create(self, kind: Kind, name: str, create: bool, settings: dict[str, Any]) -> Description:
-        found = await self._describe_or_create(kind, name, create, plain_settings(settings))
+        return self._note(await self._describe_or_create(kind, name, create, plain_settings(settings)))
+
+    async def _open_existing(self, name: str) -> Queue | Topic:
+        found = self._note(await self._look_up(name))
+        return Queue(self, found, self._replies) if found.kind == "queue" else Topic(self, found)
+
+    def _note(self, found: Description) -> Description:
+        """Tell the publishers a topic's or queue's current partitions."""
         self._accumulators.drop_stale(found.name, found.partitions)
         self._accumulators.leaders.set_unavailable(found.name, found.details)
         return found

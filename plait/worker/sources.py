@@ -9,7 +9,6 @@ from hashlib import sha256
 from typing import Any, NamedTuple
 
 from plait.client.client import Client
-from plait.client.network.metadata import look_up
 from plait.client.queues.browse import Browsable
 from plait.client.queues.consumer import Consumer
 from plait.client.topics.reader import Position
@@ -46,7 +45,7 @@ class QueueSource:
         if queue.settings.get("dead_letter_exchange") is not None:
             return Declared(queue, queue.settings)
         if target := queue.settings.get("dead_letter"):
-            if not client.user or (await look_up(client._connection, self.name)).get(TARGET_MISSING):
+            if not client.user or (await client._look_up(self.name)).details.get(TARGET_MISSING):
                 await _create_if_missing(client, target)
         else:
             await _create_if_missing(client, self.dead_letter)
@@ -78,7 +77,7 @@ class SubscriptionSource:
         if target := settings.get("dead_letter"):
             if (
                 not client.user
-                or (await look_up(client._connection, self.topic)).get("unavailable")  # a listing would wait
+                or (await client._look_up(self.topic)).details.get("unavailable")  # a listing would wait
                 or any(
                     each["subscription"] == self.name and each.get(TARGET_MISSING)
                     for each in await topic.subscriptions()

@@ -97,7 +97,7 @@ def publish(
     file = InputFile(descriptor, template, partition, BATCH_BYTES if batch in (None, NOT_GIVEN) else batch)
 
     async def work(client: Client) -> None:
-        destination = await _target(client, target)
+        destination = await client._open_existing(target)
         ignored = [name for name, _ in headers if name in ONCE or name in (PRIORITY, GROUP)]
         if ignored and isinstance(destination, Topic):
             exit_codes.print_error(
@@ -164,13 +164,6 @@ async def _publish_file(destination: Queue | Topic, file: InputFile, options: Op
     else:
         rate = f" ({count / seconds:,.0f} per second)" if seconds else ""
         print_line(f"published {plural(count, 'message')} to {destination.name} in {seconds:.2f} s{rate}")
-
-
-async def _target(client: Client, name: str) -> Queue | Topic:
-    found = await client._look_up(name)
-    if found.kind == "queue":
-        return await client.queue(name, create=False)
-    return await client.topic(name, create=False)
 
 
 class FilePublisher:

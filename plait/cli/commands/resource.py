@@ -162,10 +162,11 @@ async def warn_missing_dead_letter_queue(client: Client, queue: str | None) -> N
 
 async def open_existing(client: Client, kind: Kind, name: str) -> Queue | Topic:
     """Open an existing queue or topic. Raises NotFound or WrongKind."""
-    found = await client._look_up(name)
-    if found.kind != kind:
-        raise WrongKind(f"{name} is a {found.kind}, not a {kind}; use: plait {found.kind} ...")
-    return await (client.queue(name, create=False) if kind == "queue" else client.topic(name, create=False))
+    found = await client._open_existing(name)
+    found_kind = "queue" if isinstance(found, Queue) else "topic"
+    if found_kind != kind:
+        raise WrongKind(f"{name} is a {found_kind}, not a {kind}; use: plait {found_kind} ...")
+    return found
 
 
 def _row(found: Description) -> dict[str, Any]:

@@ -23,7 +23,6 @@ from plait.cli.common.message_text import describe_content, optional_time, table
 from plait.cli.common.options import Options, flags_given, parse_header, parse_past_time
 from plait.cli.common.output import Progress, format_cell, print_json, print_line, print_table
 from plait.cli.common.session import usage_error, with_client
-from plait.client.network.metadata import look_up
 from plait.client.queues.browse import Browsable, State
 from plait.wire.plural import plural
 
@@ -224,9 +223,9 @@ async def _follow(source: MessageSource, query: Query, flags: PeekOptions, optio
 
 async def _next_page(source: MessageSource, query: Query, limit: int) -> ScanPage:
     name = source.target.name
-    found = await look_up(source.client._connection, name)
+    found = await source.client._look_up(name)
     return await scan(
-        source, name, found["id"], found["partitions"], replace(query, limit=min(limit, PAGE_MESSAGES))
+        source, name, found.details["id"], found.partitions, replace(query, limit=min(limit, PAGE_MESSAGES))
     )
 
 
