@@ -9,7 +9,7 @@ the group may still need it for a quorum.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from msgspec import Struct
@@ -85,7 +85,7 @@ class Assignment(Struct, frozen=True):
         return [each.node for each in self.target]
 
     def has_majority_without(self, nodes: Collection[int]) -> bool:
-        return sum(-1 if each.node in nodes else 1 for each in self.target if each.votes) > 0
+        return has_majority(self.placements, lambda node: node not in nodes)
 
     def replica_on(self, node: int) -> Replica | None:
         """Return the group's replica on a node, falling back to one that is being removed, or None."""
@@ -149,3 +149,7 @@ def initial_metadata_assignment(nodes: Mapping[int, bool]) -> Assignment:
     """Build the metadata group's first assignment, in which replica ids equal node ids."""
     replicas = tuple(Replica(node, node, votes) for node, votes in sorted(nodes.items()))
     return Assignment(replicas, replicas, (), max(nodes, default=0) + 1)
+
+
+def has_majority(placements: Iterable[Placement], is_up: Callable[[int], bool]) -> bool:
+    return sum(1 if is_up(node) else -1 for node, votes in placements if votes) > 0

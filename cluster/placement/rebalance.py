@@ -13,7 +13,7 @@ from copy import copy
 from msgspec.structs import replace
 
 from cluster.model.nodes import Node
-from cluster.placement.assignment import Assignment, Placement
+from cluster.placement.assignment import Assignment, Placement, has_majority
 from cluster.placement.placer import REPLICAS_DEFAULT, NodeLoad, metadata_voters, pick, replica_counts
 from cluster.placement.shards import Hosts
 
@@ -78,7 +78,7 @@ class ClusterLoad:
 
     def has_majority(self, placements: Sequence[Placement]) -> bool:
         """Return whether most of the voters are up."""
-        return sum(1 if node in self.up else -1 for node, votes in placements if votes) > 0
+        return has_majority(placements, self.up.__contains__)
 
     def candidates(self, existing: Collection[int]) -> list[NodeLoad]:
         """Return the nodes that can receive a replica, other than the `existing` ones."""

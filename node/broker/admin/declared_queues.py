@@ -15,7 +15,7 @@ from node.broker.auto_delete.exclusive_queues import ExclusiveQueues, node_of_ow
 from node.broker.service import BrokerContext, BrokerService, spawned
 from node.routing.rpc_client import is_transient
 from node.rpc.partition import IdempotentCommandRpc
-from node.rpc.queues import QueueCountsRpc
+from node.rpc.queues import QueueCounts, QueueCountsRpc
 from node.state.commands import usage
 from plait.wire.errors import InUse, NotFound, PlaitError, Unavailable
 from replication.runtime.promise import all_of, resolved
@@ -115,12 +115,7 @@ class DeclaredQueues(BrokerService):
         """Ask the partitions' leaders. Return None if the queue is about to be deleted."""
         settings = settings_to_mapping(topic.settings)
         may_end = settings.get("auto_delete") or settings.get("expires_ms")  # which the first partition decides
-        needed = dict.fromkeys(topic.groups if exact else topic.groups[:1] if may_end else ())
-        groups = needed | dict.fromkeys(self._available_groups(topic))
-        pending = {group: self._rpc.call(group, QueueCountsRpc()) for group in groups}
-        await all_of(list(pending.values())).wait()
-        answered = [call for group, call in pending.items() if group in needed or not is_transient(call.error)]
-        counts = [call.result() for call in answered or pending.values()]
+        counts = await self._ask_counts(topic, len(topic.groups) if exact else 1 if may_end else 0)
         if counts[0].ending:
             return None
         expires = isinstance(topic.settings, QueueSettings) and topic.settings.expires_ms is not None
@@ -132,6 +127,16 @@ class DeclaredQueues(BrokerService):
         declared = settings_to_mapping(topic.declared) if topic.overlay else settings
         figures = ready, consumers, leased, delayed, dead_letters
         return QueueStatus(topic.topic_id, topic.kind, settings, *figures, declared)
+
+    async def _ask_counts(self, topic: Topic, needed: int) -> list[QueueCounts]:
+        """Ask the first `needed` partitions, and those of the others that have a leader. One must answer."""
+        skipped = {number for number in self._unavailable(topic) if number >= needed}
+        calls = [
+            self._rpc.call(each, QueueCountsRpc()) for at, each in enumerate(topic.groups) if at not in skipped
+        ]
+        await all_of(calls).wait()
+        answered = calls[:needed] + [call for call in calls[needed:] if not is_transient(call.error)]
+        return [call.result() for call in answered or calls]
 
     async def _apply(self, topic: Topic, command: list[Any]) -> bool:
         return bool(await self._rpc.call(topic.groups[0], IdempotentCommandRpc(command)).wait())
