@@ -509,7 +509,7 @@ class Node:
     def _make_broker(self) -> Broker:
         environment, metadata, replicas, peers = self._environment, self.metadata, self.replicas, self.peers
         deleted = metadata.catalogue.group_is_deleted
-        leaders = LeaderCache(self.node_id, replicas.group, metadata.leader_hints.nodes_of, metadata.is_offline)
+        leaders = LeaderCache(self.node_id, replicas.group, metadata.leader_hints.nodes_of, metadata.outages)
         rpc = self.rpc = RpcClient(
             leaders, replicas, replicas.leads, metadata.catalogue, peers, environment.tasks, environment.clock
         )

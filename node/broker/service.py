@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from functools import wraps
-from typing import Concatenate, ParamSpec, TypeVar
+from typing import Any, Concatenate, ParamSpec, TypeVar
 
 from msgspec import Struct
 
@@ -49,21 +49,18 @@ class BrokerService:
         self._clock = context.clock
         self._limits = context.limits
 
-    def _unavailable(self, topic: Topic) -> list[int]:
+    def _unavailable(self, topic: Topic, change: Mapping[str, Any] | None = None) -> list[int]:
         """Return the partitions that a request may leave out, because most of their voters are down or hung.
 
-        The list is empty if that holds for all. It lacks those whose replicas move, since their voters vary.
+        Never all of them, and none if `change` is a pause, whose caller relies on deliveries having stopped.
         """
-        down = {*self._metadata.unreachable_nodes(), *self._peers.withdrawn} if len(topic.groups) > 1 else ()
-        found = []
-        for number, group in enumerate(topic.groups if down else ()):
-            assignment = self._catalogue.assignment(group)
-            if assignment is not None and assignment.settled and not assignment.has_majority_without(down):
-                found.append(number)
+        if len(topic.groups) == 1 or (change and change.get("paused")):
+            return []
+        found = self._metadata.outages.unavailable(topic.groups)
         return found if len(found) < len(topic.groups) else []
 
-    def _available_groups(self, topic: Topic) -> list[int]:
-        unavailable = set(self._unavailable(topic))
+    def _available_groups(self, topic: Topic, change: Mapping[str, Any] | None = None) -> list[int]:
+        unavailable = set(self._unavailable(topic, change))
         return [group for number, group in enumerate(topic.groups) if number not in unavailable]
 
     def _spawn(self, name: str, work: Awaitable[T]) -> Promise[T]:

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from cluster.catalogue.cluster_settings import validate_change
 from cluster.catalogue.command_features import feature_to_propose
-from cluster.catalogue.machine import METADATA_GROUP, Catalogue, ProducerBlock, Result, Value
+from cluster.catalogue.machine import Catalogue, ProducerBlock, Result, Value
 from cluster.catalogue.topics import Expected, Topic
 from cluster.model.commands import (
     AddNode,
@@ -45,6 +45,7 @@ from node.metadata.quorum import Quorum, quorum_of
 from node.metadata.rpc import CatalogueRpc
 from node.raft_groups.command_replica import CommandReplica
 from node.raft_groups.leader_hints import LeaderHints
+from node.raft_groups.outages import Outages
 from plait.wire.errors import NameInvalid, OutcomeUnknown, PlaitError, StorageDamaged, Unavailable
 from plait.wire.native.pinning import parse_pinned
 from plait.wire.native.requests.backup import is_restore_marker
@@ -77,6 +78,8 @@ class Metadata:
         """`bootstrap` is the command that initializes a new cluster, or None if this node must not send it."""
         self.catalogue = Catalogue()
         self.leader_hints = LeaderHints(self.catalogue)
+        self.outages = Outages(host, peers, self.catalogue)
+        self.unreachable_nodes = self.outages.unreachable_nodes
         self.replica = CommandReplica(
             host, "metadata", self, self.leader_hints.refusal, lambda: self.on_role_change()
         )
@@ -208,17 +211,6 @@ class Metadata:
         """Change cluster settings, and restore the defaults of those in `reset`. Raises PlaitError."""
         given = validate_change(values, reset)
         await self.submit(ChangeClusterSettings(given, list(reset), self._clock.wall_ms()))
-
-    def unreachable_nodes(self) -> list[int]:
-        return [node.node_id for node in self.catalogue.nodes() if not self._peers.is_up(node.node_id)]
-
-    def is_offline(self, group: int) -> bool:
-        """Return whether most of a group's voters are down or hung, while this node has a majority."""
-        down = {*self.unreachable_nodes(), *self._peers.withdrawn}
-        assignment, of_catalogue = self.catalogue.assignment(group), self.catalogue.assignment(METADATA_GROUP)
-        if assignment is None or of_catalogue is None or not assignment.settled:
-            return False
-        return of_catalogue.has_majority_without(down) and not assignment.has_majority_without(down)
 
     def lacks_quorum(self) -> bool:
         """Return whether this node cannot reach a majority of the catalogue's voters."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from cluster.placement.leader_lookup import Leader, LeaderTable
+from node.raft_groups.outages import Outages
 from plait.wire.errors import NotLeader
 from replication.group.driver import Group
 
@@ -17,11 +18,11 @@ class LeaderCache:
         node_id: int,
         group_of: Callable[[int], Group | None],
         replicas_of: Callable[[int], Sequence[int]],
-        is_offline: Callable[[int], bool],
+        outages: Outages,
     ) -> None:
         """`group_of` returns a group's local replica; `replicas_of` returns its nodes, preferred leader first."""
         self.node_id = node_id
-        self.is_offline = is_offline
+        self.outages = outages
         self._group_of = group_of
         self._replicas_of = replicas_of
         self._table = LeaderTable()

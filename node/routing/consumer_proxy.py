@@ -189,7 +189,11 @@ class ConsumerProxy:
         try:
             await self.attach(NO_DEADLINE_MS if self.lease_ms == NO_DEADLINE_MS else REATTACH_MS)
         except PlaitError as error:
-            if is_transient(error) and self.is_served():
+            if (
+                is_transient(error)
+                and self.is_served()
+                and not self._router.outages.is_served_elsewhere(self.group)
+            ):
                 self.on_detached(error)
             elif not self.closed:
                 self._on_cancelled(error)
@@ -215,7 +219,7 @@ class ConsumerProxy:
                 if self._router.is_deleted(self.group):
                     raise NotFound("the queue was deleted; no more messages will be delivered")
                 if clock.monotonic_ns() >= deadline_ns:
-                    raise search_timeout_error(error, self._router.is_offline(self.group))
+                    raise search_timeout_error(error, self._router.outages.is_offline(self.group))
                 continue
             try:
                 if step.node == self._router.node_id:
@@ -360,7 +364,7 @@ class ConsumerRouter:
         self.tasks = tasks
         self.clock = clock
         self.node_id = rpc.leaders.node_id
-        self.is_offline = rpc.leaders.is_offline
+        self.outages = rpc.leaders.outages
         self._rpc = rpc
         self._retry_release = retry_release
         self._peers = peers

@@ -472,7 +472,7 @@ class PublishQueue(Actor):
                 error: PlaitError = NotFound(f"{self._partition_name} was deleted; nothing was stored")
             elif now_ns - started_ns >= SEARCH_MS * NS_PER_MS:
                 error = search_timeout_error(
-                    no_leader_error(self._group), self._forwarder.leaders.is_offline(self._group)
+                    no_leader_error(self._group), self._forwarder.leaders.outages.is_offline(self._group)
                 )
             else:
                 continue

@@ -165,7 +165,9 @@ class RpcClient:
                     promise.reject(NotFound("the topic or queue was deleted; nothing was done"))
                     return
                 if clock.monotonic_ns() >= deadline_ns:
-                    promise.reject(unknown_outcome or search_timeout_error(error, self.leaders.is_offline(group)))
+                    promise.reject(
+                        unknown_outcome or search_timeout_error(error, self.leaders.outages.is_offline(group))
+                    )
                     return
                 continue
             attempt: Promise[T] = Promise()

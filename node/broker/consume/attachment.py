@@ -203,11 +203,15 @@ class Attachment:
         return self
 
     async def _attach_partitions(self) -> None:
-        """Partitions without a leader are attached later, unless all lack one or the consumer is exclusive."""
+        """Partitions without a leader are attached later, unless all lack one or the consumer is exclusive.
+
+        One that another node serves is needed too, so that its error sends the client there.
+        """
         first: ConsumerProxy | None = None
         missing: dict[ConsumerProxy, PlaitError] = {}
         for consumer in self._proxies:  # the list can grow during the loop
             is_needed = consumer.options.exclusive or (first is None and consumer is self._proxies[-1])
+            is_needed |= self._rpc.leaders.outages.is_served_elsewhere(consumer.group)
             consumer.copy_attach_time(first or consumer)
             try:
                 await consumer.attach(SEARCH_MS if is_needed else 0 if missing else PARTITION_SEARCH_MS)

@@ -225,7 +225,8 @@ class _Request:
         return promise
 
     async def run(self, unavailable: Sequence[int]) -> ReceivedRecords:
-        self._partitions = sorted(set(range(len(self._topic.groups))).difference(unavailable))
+        self._partitions = list(range(len(self._topic.groups)))
+        self._leave_out(unavailable)
         try:
             await self._lease_from(await self._find_available(wait=False))
             while not self._runs and self._wait_left_ms():
@@ -239,6 +240,13 @@ class _Request:
         finally:
             self._abandon_calls()
         return self._result()
+
+    def _leave_out(self, partitions: Sequence[int]) -> set[int]:
+        """Return those left out. One that another node serves stays, so that its error sends the client there."""
+        outages, groups = self._router.outages, self._topic.groups
+        left_out = {each for each in partitions if not outages.is_served_elsewhere(groups[each])}
+        self._partitions = [each for each in self._partitions if each not in left_out]
+        return left_out
 
     def _on_failure(self) -> None:
         if self._options.hold and not self._abandoned:  # a lease whose response was lost would never end
@@ -279,8 +287,7 @@ class _Request:
         calls = {partition: call for partition, call in calls.items() if call.done}
         self._abandon_calls()
         if any(call.value is not None for call in calls.values()):
-            failed = {partition for partition, call in calls.items() if is_transient(call.error)}
-            self._partitions = [each for each in partitions if each not in failed]
+            failed = self._leave_out([each for each, call in calls.items() if is_transient(call.error)])
             calls = {partition: call for partition, call in calls.items() if partition not in failed}
         results = {partition: call.result() for partition, call in calls.items()}
         for partition, result in results.items():

@@ -93,7 +93,7 @@ class TopicSubscriptions(BrokerService):
         check_features(LEVEL_6, self._catalogue.features)
         await self._metadata.submit_nowait(ChangeSubscription(name, subscription, dict(settings), 0)).wait()
         topic = await self._resolver.find_or_refresh(name, "topic")
-        groups = topic.groups if settings.get("paused") else self._available_groups(topic)
+        groups = self._available_groups(topic, settings)
         return await self._sync_partitions(topic, groups, subscription, settings.get("dead_letter"))
 
     @spawned("unsubscribe")

@@ -65,7 +65,9 @@ class Node:
         groups = cast(GroupRegistry, SimpleNamespace(node_id=1))
         self.replicas = Replicas(groups, context, Catalogue())
         self.replicas._by_group[1] = self.queue.partition
-        leaders = LeaderCache(1, self.replicas.group, lambda group: [1], lambda group: False)
+        leaders = LeaderCache(
+            1, self.replicas.group, lambda group: [1], SimpleNamespace(is_offline=lambda group: False)
+        )
         peers, incarnation = cast(Peers, None), incarnation_of(1, 1)
         self.forwarder = PublishForwarder(
             self.queue.host,

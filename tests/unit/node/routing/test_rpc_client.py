@@ -44,8 +44,7 @@ class FakeCluster:
     def node(self, group: int) -> int:
         return 2
 
-    def is_offline(self, group):
-        return False
+    outages = SimpleNamespace(is_offline=lambda group: False)
 
     def replicas(self, group: int) -> list[int]:
         return [2]

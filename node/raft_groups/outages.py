@@ -1,0 +1,85 @@
+"""Tells the partitions whose nodes are down from those that only this node cannot reach.
+
+Clients should leave this node for the second kind only. While a peer is down, this node asks the others which
+nodes they reach.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from functools import partial
+from typing import Any
+
+from cluster.catalogue.machine import METADATA_GROUP, Catalogue
+from cluster.model.features import LEVEL_7
+from replication.peers.channels import ReceivedResponse
+from replication.peers.peers import Peers
+from replication.runtime.actor import Actor, Host
+from replication.runtime.environment import NS_PER_MS
+from replication.runtime.promise import Promise, resolved
+
+CHANNEL = "reach"
+ASK_MS = 1_000
+"""Interval and timeout of the requests."""
+AGREEING_ANSWERS = 5
+"""How many answers in a row must name a node. Nodes do not all notice a loss or a return at the same moment."""
+
+
+class Outages(Actor):
+    def __init__(self, host: Host, peers: Peers, catalogue: Catalogue) -> None:
+        super().__init__(host, "outages")
+        self._peers = peers
+        self._catalogue = catalogue
+        self._answers: dict[int, dict[int, int]] = {}
+        """By peer: the unreachable nodes that it reaches, each with its number of answers in a row."""
+        peers.serve(CHANNEL, lambda node, head, payload: resolved((peers.nodes_up(), ())))
+        peers.on_node.append(self._node_changed)
+
+    def unreachable_nodes(self) -> list[int]:
+        return [node.node_id for node in self._catalogue.nodes() if not self._peers.is_up(node.node_id)]
+
+    def unavailable(self, groups: Sequence[int]) -> list[int]:
+        """Return the indexes of the Raft groups in which most voters are unreachable or hung."""
+        down = self._down()
+        return [at for at, group in enumerate(groups if down else ()) if self._lacks_majority(group, down)]
+
+    def is_offline(self, group: int) -> bool:
+        """Return whether a group is unavailable, and no other node would serve a client better."""
+        return self.unavailable([group, METADATA_GROUP]) == [0] and not self.is_served_elsewhere(group)
+
+    def is_served_elsewhere(self, group: int) -> bool:
+        """Return whether a group is unavailable here, while a peer reaches most of its voters."""
+        reached = {node for each in self._answers.values() for node in each if each[node] >= AGREEING_ANSWERS}
+        if not reached or not self.unavailable([group]):
+            return False
+        return not self._lacks_majority(group, self._down() - reached)
+
+    def handle(self, messages: list[Any]) -> None:
+        if not self.unreachable_nodes():
+            self._answers.clear()
+            return
+        for peer in self._peers.nodes_up() if self._catalogue.features >= LEVEL_7 else ():
+            self._peers.call(peer, CHANNEL, [], timeout_ms=ASK_MS).then(partial(self._on_answer, peer))
+        self._schedule()
+
+    def _on_answer(self, peer: int, answer: Promise[ReceivedResponse]) -> None:
+        before = self._answers.pop(peer, {})
+        if answer.error is None:
+            reached = set(answer.result()[0]).intersection(self.unreachable_nodes())
+            self._answers[peer] = {node: before.get(node, 0) + 1 for node in reached}
+
+    def _node_changed(self, node: int, up: bool) -> None:
+        self._answers.pop(node, None)
+        if self.alarm_ns is None:
+            self._schedule()
+
+    def _schedule(self) -> None:
+        self.host.alarm(self.host.clock.monotonic_ns() + ASK_MS * NS_PER_MS, self, None)
+
+    def _down(self) -> set[int]:
+        return {*self.unreachable_nodes(), *self._peers.withdrawn}
+
+    def _lacks_majority(self, group: int, down: Collection[int]) -> bool:
+        """False for a group whose replicas move, since its voters vary."""
+        assignment = self._catalogue.assignment(group)
+        return assignment is not None and assignment.settled and not assignment.has_majority_without(down)
