@@ -43,6 +43,7 @@ class Session:
         "_has_queues",
         "_last_number",
         "_pending",
+        "accepts_pending",
         "broker",
         "bytes_received",
         "client",
@@ -105,6 +106,8 @@ class Session:
         self.transactions: dict[str, tuple[int, int] | None] = {}
         """Open transactions by id, with (producer id, epoch) once assigned."""
         self.bytes_received = 0
+        self.accepts_pending = False
+        """Whether POSITION responses include pending starts."""
         self.heartbeat_timeout_s = 0.0
         """How long the client may be silent, or 0 if no heartbeat was negotiated."""
         self.write_buffer = WriteBuffer(

@@ -68,6 +68,8 @@ class TopicInfo(Struct, frozen=True):
     """The values that those settings have without policies."""
     unavailable: list[int] | UnsetType = UNSET
     """Partitions that keyless publishes should avoid."""
+    time_ms: int | UnsetType = UNSET
+    """The node's time, from which a reader builds its pending starts in those partitions."""
 
 
 class SubscriptionInfo(Struct, frozen=True):

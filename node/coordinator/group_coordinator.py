@@ -401,7 +401,8 @@ class Coordinator(Actor):
 
     def _position(self, subscription: str, topic_id: int) -> Position:
         positions = self.state.positions
-        return Position(positions.seek_epoch(subscription, topic_id), positions.positions(subscription, topic_id))
+        offsets = positions.positions(subscription, topic_id, pending=True)
+        return Position(positions.seek_epoch(subscription, topic_id), offsets)
 
     def describe(self, name: str) -> list[dict[str, Any]]:
         """Describe one consumer group, or summarize all if `name` is empty. Topics and members appear by id."""

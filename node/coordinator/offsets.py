@@ -11,7 +11,9 @@ Log commands, big-endian:
     fenced commit        5 | seek epoch u64 | commit
 
 A Kafka client's commit ends with a CBOR array that has [leader epoch, metadata] for each offset. In such a
-commit, a negative offset deletes the stored one.
+commit, a negative offset deletes the stored one. In any other commit it is a pending start (feature level 7): the
+negated log time from which the subscription will read a partition that had no leader when it began. A pending
+start never replaces a stored value, and only native readers see it.
 
 The seek epoch is the log index of the subscription's latest seek, or 0 if there was none. A commit with another
 epoch is rejected, so a reader that missed a seek cannot undo it.
@@ -31,7 +33,7 @@ from msgspec.structs import replace
 
 from cluster.consumer_groups.limits import LIMITS
 from cluster.model.command_table import CommandUnknown
-from cluster.model.features import LEVEL_5
+from cluster.model.features import LEVEL_5, LEVEL_7
 from node.structures.run_map import HIGHEST_OFFSET
 from plait.wire.errors import BadRequest, LimitReached, NameInvalid, StaleGeneration
 from plait.wire.names import QUALIFIED_NAME_BYTES_MAX
@@ -154,9 +156,8 @@ def _encode_commit(command: CommitOffsets) -> bytes:
             limit=COMMIT_POSITIONS_MAX,
             reason="offsets",
         )
-    lowest = -(1 << 63) if command.annotations else 0
     for partition, offset in positions:
-        if not (0 <= partition <= PARTITION_MAX and lowest <= offset <= HIGHEST_OFFSET):
+        if not (0 <= partition <= PARTITION_MAX and ~HIGHEST_OFFSET <= offset <= HIGHEST_OFFSET):
             raise BadRequest(f"partition {partition}, offset {offset} is out of range; nothing was committed")
     name = _encode_name(command.subscription)
     kind = _SEEK if command.is_seek else _COMMIT
@@ -254,7 +255,8 @@ class OffsetStore:
         for command in commands:
             name, topic_id = command.subscription, command.topic_id
             stored = self._topics.get(name, {}).get(topic_id, {})
-            new += len({number for number, offset in command.positions if offset >= 0 and number not in stored})
+            kept = {number for number, offset in command.positions if offset >= 0 or not command.annotations}
+            new += len(kept.difference(stored))
             for (number, _), annotation in zip(command.positions, command.annotations, strict=False):
                 if annotation[1]:
                     replaced = self.annotation(name, topic_id, number)
@@ -294,9 +296,12 @@ class OffsetStore:
             target = self._topics.setdefault(command.subscription, {}).setdefault(command.topic_id, {})
             self._count -= len(target)
             for partition, offset in command.positions:
-                target[partition] = (offset, self.last_log_time_ms)
-                if offset < 0:
-                    del target[partition]
+                if offset >= 0:
+                    target[partition] = (offset, self.last_log_time_ms)
+                elif command.annotations:
+                    target.pop(partition, None)
+                else:
+                    target.setdefault(partition, (offset, self.last_log_time_ms))
             self._count += len(target)
             if not target:
                 self._forget(command.subscription, command.topic_id)
@@ -367,10 +372,10 @@ class OffsetStore:
 
     # Queries
 
-    def positions(self, subscription: str, topic_id: int) -> list[tuple[int, int]]:
-        """Return a subscription's (partition, offset) pairs in order, omitting partitions without a commit."""
+    def positions(self, subscription: str, topic_id: int, *, pending: bool = False) -> list[tuple[int, int]]:
+        """Return a subscription's committed (partition, offset) pairs in order, with `pending` starts or not."""
         stored = self._topics.get(subscription, {}).get(topic_id, {})
-        return [(partition, stored[partition][0]) for partition in sorted(stored)]
+        return [(number, stored[number][0]) for number in sorted(stored) if pending or stored[number][0] >= 0]
 
     def annotation(self, subscription: str, topic_id: int, partition: int) -> Annotation:
         kafka = self._kafka.get(subscription)
@@ -465,6 +470,11 @@ class OffsetStore:
             found._count += sum(map(len, found._topics[name].values()))
             yield
         return found
+
+
+def lowest_offset(features: int) -> int:
+    """Return the lowest offset that a native client may commit."""
+    return -HIGHEST_OFFSET if features >= LEVEL_7 else 0
 
 
 def resolve_seek_epoch(client_epoch: int, topic_id: int, features: int) -> int:

@@ -25,7 +25,7 @@ class Position(NamedTuple):
     seek_epoch: int
     """Log index of the latest seek, or 0 if there was none (sent to clients as NO_SEEK_BASE + topic id)."""
     offsets: list[tuple[int, int]]
-    """Pairs of (partition, next offset to read), omitting partitions without a commit."""
+    """Pairs of (partition, next offset to read or pending start), omitting partitions without a commit."""
 
 
 class SeekWatchers:

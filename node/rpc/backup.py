@@ -7,7 +7,7 @@ from bisect import bisect_right
 from msgspec import Struct
 
 from node.coordinator.group_coordinator import Coordinator
-from node.coordinator.kafka.group_offsets import GroupOffset, fetch_group_offsets
+from node.coordinator.kafka.group_offsets import GroupOffset, stored_offsets
 from node.rpc.base import (
     CoordinatorRead,
     rpc,
@@ -34,7 +34,7 @@ class ListOffsetsRpc(CoordinatorRead[list[StoredGroup]]):
         store = coordinator.state.positions
         names, page, count = store.names(), [], 0
         for name in names[bisect_right(names, self.after) :]:
-            offsets = fetch_group_offsets(coordinator.state, name, None).offsets
+            offsets = stored_offsets(store, name, store.topic_ids(name), pending=True)
             page.append(StoredGroup(name, offsets, store.is_kafka_group(name), store.expires(name)))
             count += len(offsets)
             if count >= PAGE_OFFSETS:

@@ -70,8 +70,11 @@ class FindOffsetRpc(MailboxRpc[Located]):
     """Look up the start offset, the end offset, or the first offset at or after a timestamp (ms)."""
 
     at: str | int
+    """If negative, a pending start (see node/coordinator/offsets.py)."""
 
     def message(self, promise: Promise[Located]) -> object:
+        if isinstance(self.at, int) and self.at < 0:
+            return Locate(-self.at, promise=promise, by_log_time=True)
         return Locate(self.at, promise=promise)
 
     @classmethod

@@ -89,8 +89,8 @@ class World:
         await gateway.start()
         self._nursery.start_soon(gateway.run)
 
-    def client(self, node_id: int = 0) -> plait.connect:
-        """An SDK client of one node, or by default of every node."""
+    def client(self, *node_ids: int) -> plait.connect:
+        """An SDK client of these nodes, or by default of every node."""
         network = self.internet.network(CLIENT)
 
         async def connect(host: str, port: int) -> ClientStream:
@@ -99,9 +99,8 @@ class World:
         client_environment = ClientEnvironment(
             connect, Random(self.random.getrandbits(64)), lambda: round(trio.current_time() * 1e3)
         )
-        return plait.connect(
-            f"{HOSTS[node_id]}:{NATIVE_PORT}" if node_id else ADDRESSES, environment=client_environment
-        )
+        addresses = ",".join(f"{HOSTS[each]}:{NATIVE_PORT}" for each in node_ids if each)
+        return plait.connect(addresses or ADDRESSES, environment=client_environment)
 
     def leader(self, name: str) -> int:
         """Return the leader of the first partition with the highest term."""

@@ -37,7 +37,7 @@ would_vote = elections._would_vote
         ("queues", [1]),
         ("gateways", [2]),
         pytest.param("groups", [1, 2], marks=pytest.mark.verify),
-        pytest.param("gateways", [0, 1, 3], marks=pytest.mark.verify),
+        pytest.param("gateways", [0, 1, 3, 28], marks=pytest.mark.verify),
     ],
 )
 def test_invariants_hold_and_runs_are_deterministic(layer: str, seeds: list[int]) -> None:

@@ -82,7 +82,7 @@ async def _plan(
     if numbers[-1] >= count:
         raise NotFound(f"{topic} has the partitions 0 to {count - 1}, not {numbers[-1]}")
     committed = dict(await call.broker.offsets.committed(group, topic).wait())
-    at = request.value or 0 if request.to == "time" else "start"
+    at = max(0, request.value or 0) if request.to == "time" else "start"
     changes = []
     for number, lookup in [(number, call.broker.reader.locate(topic, number, at)) for number in numbers]:
         found = await lookup.wait()

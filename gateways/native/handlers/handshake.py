@@ -27,6 +27,7 @@ from plait.wire.native.features import (
     FEATURE_WAIT,
     OPTION_HEARTBEAT,
     OPTION_LEADERS,
+    OPTION_PENDING,
     VERSION_MAX,
     VERSION_MIN,
 )
@@ -90,6 +91,7 @@ def _welcome(session: Session, request: core.Hello) -> None:
     session.establish(request.namespace)
     session.client_name = request.client
     session.publishing.leader_hints = request.options.get(OPTION_LEADERS) is True
+    session.accepts_pending = request.options.get(OPTION_PENDING) is True
     broker = session.node
     limits = {
         "max_frame_bytes": session.max_frame_bytes,

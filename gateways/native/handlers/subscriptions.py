@@ -51,7 +51,8 @@ def position(session: Session, request: subscriptions.Position, _: memoryview) -
     session.check_long_poll("ask")
 
     def encode(found: Position) -> list[Buffer]:
-        return responses.ok(request.correlation, found.seek_epoch, [list(each) for each in found.offsets])
+        offsets = [[number, offset] for number, offset in found.offsets if offset >= 0 or session.accepts_pending]
+        return responses.ok(request.correlation, found.seek_epoch, offsets)
 
     promise = session.broker.subscriptions.position(
         request.name,

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from cluster.catalogue.replica_plans import ReplicaPlans, describe_down
 from cluster.catalogue.topics import Expected, Topic
-from cluster.model.features import LEVEL_6
+from cluster.model.features import LEVEL_6, LEVEL_7
 from cluster.model.topic_settings import QueueSettings, settings_from
 from node.broker.catalogue_visibility import CatalogueVisibility
 from node.broker.consume.subscriptions import TopicSubscriptions
@@ -96,7 +96,9 @@ class TopicAdmin(BrokerService):
         stuck = [] if local else explain_stats(topic, stats, shared, await self._quotas.reached(topic.name))
         stuck = await self._with_purpose(topic, stuck)
         info = convert(describe_topic(topic, stats) | warning, TopicInfo)
-        return replace(info, stuck=stuck or UNSET, unavailable=self._unavailable(topic) or UNSET)
+        unavailable = self._unavailable(topic)
+        time_ms = self._clock.wall_ms() if unavailable and self._catalogue.features >= LEVEL_7 else UNSET
+        return replace(info, stuck=stuck or UNSET, unavailable=unavailable or UNSET, time_ms=time_ms)
 
     @spawned("resize")
     async def resize(self, name: str, partitions: int, replicas: int) -> TopicInfo:
@@ -122,7 +124,7 @@ class TopicAdmin(BrokerService):
         """
         topic = await self._metadata.change(name, settings, self._limits.max_record_bytes, expected)
         barrier = SettingsBarrierRpc(self._catalogue.version)
-        late = [] if settings.get("paused") else self._unavailable(topic)
+        late = self._unavailable(topic, settings)
         needed = sorted(set(range(len(topic.groups))).difference(late))
         for number, pending in [(each, self._rpc.call(topic.groups[each], barrier)) for each in needed]:
             try:

@@ -157,6 +157,7 @@ class BackupEntries(BrokerService):
         if entry.native:  # first, because it would erase Kafka's metadata
             positions = [(each.partition, each.offset) for each in rows]
             await self._rpc.call(coordinator, CommitOffsetsRpc(entry.group, topic.topic_id, positions)).wait()
+        rows = [each for each in rows if each.offset >= 0]  # a Kafka commit would delete a pending start
         for start in range(0, len(rows) if entry.kafka else 0, OFFSETS_PER_COMMIT):
             commit = CommitGroupOffsetsRpc(entry.group, "", -1, None, rows[start : start + OFFSETS_PER_COMMIT])
             await self._rpc.call(coordinator, commit).wait()

@@ -12,7 +12,7 @@ from cluster.model.features import LEVEL_2, check_features
 from cluster.model.names import check_subscription_name
 from node.broker.results import GroupInfo, GroupSummary
 from node.broker.service import BrokerService, spawned
-from node.coordinator.offsets import ANY_SEEK, resolve_seek_epoch
+from node.coordinator.offsets import ANY_SEEK, lowest_offset, resolve_seek_epoch
 from node.coordinator.registry import coordinator_groups, coordinator_of
 from node.rpc.base import Rpc
 from node.rpc.consumer_groups import DescribeGroupsRpc, HeartbeatRpc, JoinGroupRpc, LeaveGroupRpc, MemberCommitRpc
@@ -91,7 +91,7 @@ class ConsumerGroups(BrokerService):
             check_subscription_name(group)
             topic = self._resolver.find(name, "topic")
             for number, offset in positions:
-                if not 0 <= number < len(topic.groups) or offset < 0:
+                if not 0 <= number < len(topic.groups) or offset < lowest_offset(self._catalogue.features):
                     raise NotFound(
                         f"{name} has no partition {number} or no offset {offset}; no position was stored"
                     )

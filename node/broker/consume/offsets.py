@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from cluster.model.names import check_subscription_name
 from node.broker.resolver import TopicMissing
 from node.broker.service import BrokerService, spawned
-from node.coordinator.offsets import ANY_SEEK, resolve_seek_epoch
+from node.coordinator.offsets import ANY_SEEK, lowest_offset, resolve_seek_epoch
 from node.coordinator.registry import coordinator_of
 from node.rpc.consumer_groups import CommitOffsetsRpc, FetchOffsetsRpc
 from plait.wire.errors import NotFound, PlaitError
@@ -46,7 +46,7 @@ class CommittedOffsets(BrokerService):
             for number, offset in positions:
                 if not 0 <= number < len(topic.groups):
                     raise TopicMissing(f"{topic.name} has no partition {number}; no position was stored")
-                if offset < 0:
+                if offset < lowest_offset(self._catalogue.features):
                     raise NotFound(f"there is no offset {offset}; no position was stored")
             known = resolve_seek_epoch(seek_epoch, topic.topic_id, self._catalogue.features)
         except PlaitError as error:

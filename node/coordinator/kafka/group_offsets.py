@@ -144,9 +144,15 @@ def _delete(state: CoordinatorParts, command: DeleteGroupOffsets) -> list[int]:
 def fetch_group_offsets(state: CoordinatorParts, group: str, topic_ids: list[int] | None) -> FetchedOffsets:
     """Return a group's offsets in some topics, or in all if `topic_ids` is None."""
     store = state.positions
-    offsets = [
-        GroupOffset(topic_id, partition, offset, *store.annotation(group, topic_id, partition))
-        for topic_id in (store.topic_ids(group) if topic_ids is None else dict.fromkeys(topic_ids))
-        for partition, offset in store.positions(group, topic_id)
-    ]
+    offsets = stored_offsets(store, group, store.topic_ids(group) if topic_ids is None else topic_ids)
     return FetchedOffsets(offsets, sorted(state.transactions.staged.unstable(group)))
+
+
+def stored_offsets(
+    store: OffsetStore, group: str, topic_ids: list[int], pending: bool = False
+) -> list[GroupOffset]:
+    return [
+        GroupOffset(topic_id, partition, offset, *store.annotation(group, topic_id, partition))
+        for topic_id in dict.fromkeys(topic_ids)
+        for partition, offset in store.positions(group, topic_id, pending=pending)
+    ]

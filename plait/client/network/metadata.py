@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+import anyio
+
 from plait.client.network.connection import Connection
 from plait.wire.errors import NotFound
 from plait.wire.native.features import FEATURE_ID
@@ -20,7 +22,9 @@ class PinnedTopic:
         self._connection = connection
         self._pinned: PinnedName | None = None
         self.unavailable: frozenset[int] = frozenset()
-        """The partitions whose nodes were down at the last `refresh`."""
+        """The partitions whose nodes were down at the last `refresh`, if the broker has pending starts."""
+        self.clock_offset_ms = 0.0
+        """The broker's Unix time minus the event loop's time. Known while a partition is unavailable."""
 
     @property
     def wire_name(self) -> str:
@@ -45,7 +49,10 @@ class PinnedTopic:
         current = PinnedName(self.name, cluster_id, found["id"])
         if self._pinned is not None and self._pinned != current:
             raise self._pinned.gone(cluster_id)
-        self._pinned, self.unavailable = current, frozenset(found.get("unavailable", ()))
+        self._pinned, self.unavailable = current, frozenset()
+        if "time_ms" in found:
+            self.unavailable = frozenset(found["unavailable"])
+            self.clock_offset_ms = found["time_ms"] - 1_000 * anyio.current_time()
         return int(found["partitions"])
 
 

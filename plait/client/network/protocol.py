@@ -12,7 +12,7 @@ from typing import Generic, TypeVar
 from plait.wire import Buffer
 from plait.wire.errors import BadRequest, PlaitError
 from plait.wire.native.declaration import Request
-from plait.wire.native.features import OPTION_HEARTBEAT, OPTION_LEADERS, VERSION_MAX, VERSION_MIN
+from plait.wire.native.features import OPTION_HEARTBEAT, OPTION_LEADERS, OPTION_PENDING, VERSION_MAX, VERSION_MIN
 from plait.wire.native.frames import FrameReader, encode_frame
 from plait.wire.native.requests.core import Hello
 from plait.wire.native.requests.users import OPTION_SCRAM, Authenticate
@@ -56,7 +56,7 @@ class ConnectionCore(Generic[T]):
         self._pending: dict[int, T] = {}
         self._long_polls: dict[int, Request] = {}  # by correlation id
         self._correlation = 1
-        options = {OPTION_LEADERS: True, OPTION_HEARTBEAT: True, OPTION_SCRAM: client_first}
+        options = {OPTION_LEADERS: True, OPTION_HEARTBEAT: True, OPTION_PENDING: True, OPTION_SCRAM: client_first}
         self._send(Hello(1, client=name, namespace=namespace, options=options), ())
 
     @property

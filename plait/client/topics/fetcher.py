@@ -78,6 +78,8 @@ class LateStart(NamedTuple):
 
     at: str | int
     """The target of LOCATE."""
+    pending: int
+    """The pending start that a subscription commits meanwhile: the negated log time from which it will read."""
     offset: int = 0
     """The lowest offset to start at, if the partition reaches that far."""
 

@@ -235,11 +235,9 @@ class GroupSubscription(Subscription):
             await self._topic.refresh()
         offsets = {partition: await self._start_of(partition, known) for partition in partitions}
         movable = {
-            partition: start
+            partition: start if isinstance(start, int) else start.pending
             for partition, start in offsets.items()
-            if partition not in known
-            and isinstance(start, int)
-            and self._initial_position(partition, known) != "beginning"
+            if partition not in known and self._initial_position(partition, known) != "beginning"
         }
         if losses == self._losses:
             await self._commit(movable)

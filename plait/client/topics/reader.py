@@ -6,6 +6,7 @@ import weakref
 from collections.abc import Callable, Iterator, Sequence
 from datetime import datetime
 from itertools import islice
+from math import ceil
 from types import TracebackType
 from typing import Literal
 
@@ -302,17 +303,18 @@ class Reader:
     async def _locate_start(self, partition: int, position: Position) -> Located | LateStart:
         """Resolve a start position, or leave that to the fetcher if the partition is unavailable."""
         start, at_ms = encode_position(position)
-        now_ms = self._connection.environment.wall_ms()
+        began_ms = 1_000 * anyio.current_time()
         for limit_s in (LOCATE_RECHECK_S, None):
             if partition in self._topic.unavailable:
                 break
             with anyio.move_on_after(limit_s):
                 return await locate(self._connection, self._topic, partition, position)
             await self._topic.refresh()
-        if isinstance(start, int):
-            return LateStart("start", start)
-        # The partition may have new records by the time it answers, so "end" becomes the present time.
-        return LateStart(now_ms if start == "end" else at_ms if at_ms >= 0 else "start")
+        if start == "end":  # the partition may have new records by the time it answers
+            pending = -ceil(began_ms + self._topic.clock_offset_ms)
+            return LateStart(pending, pending)
+        lowest = start if isinstance(start, int) else 0
+        return LateStart(at_ms if at_ms >= 0 else "start", -max(1, at_ms), lowest)
 
 
 async def locate(connection: Connection, name: str | PinnedTopic, partition: int, position: Position) -> Located:

@@ -47,7 +47,7 @@ class SeekWatcher:
         self._backoff = Backoff(connection.environment.random)
 
     async def fetch_committed(self) -> dict[int, int]:
-        """Fetch committed offsets by partition and start watching for seeks, which `corrected` applies to them."""
+        """Fetch committed offsets and pending starts, and watch for seeks, which `corrected` applies to them."""
         connection = self._connection
         self._moved.clear()
         if not connection.supports(FEATURE_SEEK):
@@ -108,5 +108,5 @@ class SeekWatcher:
             self.close()
         elif response.sought != self.seek_epoch:
             if self.seek_epoch != UNKNOWN:
-                subscription.on_seek(dict(response.positions))
+                subscription.on_seek({number: offset for number, offset in response.positions if offset >= 0})
             self.seek_epoch = response.sought

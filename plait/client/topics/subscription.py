@@ -62,7 +62,7 @@ class Subscription(Reader):
         self._manual_partitions = bool(partitions)
         self._auto_commit_s = auto_commit_s
         self._next: dict[int, int] = {}
-        """The offset after the last message known to be processed, by partition."""
+        """The offset after the last message known to be processed, or else a pending start, by partition."""
         self._last_message: Received | None = None
         """The message most recently returned to the application."""
         self._chunk: Chunk | None = None
@@ -261,24 +261,26 @@ class Subscription(Reader):
         return {partition: await self._start_of(partition, known) for partition in self._partitions}
 
     async def _start_of(self, partition: int, committed: dict[int, int]) -> int | LateStart:
-        if partition in committed:
-            return committed[partition]
-        found = await self._locate_start(partition, self._initial_position(partition, committed))
+        stored, position = committed.get(partition), self._initial_position(partition, committed)
+        if stored is not None and stored >= 0:
+            return stored
+        if stored is not None and isinstance(position, str):  # an offset or a timestamp is more exact
+            return LateStart(stored, stored)
+        found = await self._locate_start(partition, position)
         return self._offset_at(found) if isinstance(found, Located) else found
 
     def _initial_position(self, partition: int, committed: dict[int, int]) -> Position:
         """Choose where to start in a partition that has no committed offset."""
         if isinstance(self._from, dict):
             return self._from.get(partition, "beginning")
-        # The first commit covers all available partitions, so higher ones are newer than the subscription. That
-        # does not hold for programs that divide the partitions among themselves.
+        # The first commit covers all partitions, so higher ones are newer than the subscription. That does not
+        # hold for programs that divide the partitions among themselves.
         added = not self._manual_partitions and partition > max(committed, default=partition)
-        return "beginning" if added and partition not in self._topic.unavailable else self._from
+        return "beginning" if added else self._from
 
     def _start_partition(self, partition: int, start: int | LateStart) -> None:
         start = self._seek_watcher.corrected(partition, start)
-        if isinstance(start, int):
-            self._next[partition] = start
+        self._next[partition] = start if isinstance(start, int) else start.pending
         super()._start_partition(partition, start)
 
     def _offset_at(self, located: Located) -> int:

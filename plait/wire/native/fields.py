@@ -63,8 +63,8 @@ def choice(*choices: str) -> Check:
 
 
 def locate_target(value: Any) -> Any:
-    """Validate the target of LOCATE: "start", "end" or a Unix time in milliseconds."""
-    if value in ("start", "end") or (type(value) is int and 0 <= value <= I63_MAX):
+    """Validate the target of LOCATE: "start", "end", a Unix time in milliseconds or a pending start."""
+    if value in ("start", "end") or (type(value) is int and abs(value) <= I63_MAX):
         return value
     raise ValueError("must be 'start', 'end' or a time in milliseconds since 1970")
 

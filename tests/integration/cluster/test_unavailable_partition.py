@@ -8,7 +8,7 @@ from node.routing.consumer_proxy import REATTACH_MS, ConsumerProxy
 from node.state.time_index import POINTS_MAX
 from plait.cli.commands.consume import ConsumerFlags, Printer, _from_queue
 from plait.worker.sources import QueueSource, SubscriptionSource
-from tests.integration.simulated_cluster import simulate
+from tests.integration.simulated_cluster import HOSTS, simulate
 
 PARTITIONS = 9
 
@@ -228,7 +228,7 @@ def test_a_topic_consumer_starts_in_the_outage_and_misses_nothing(kind, start, l
             expected = [(number, value) for number in healthy for value in [b"new", *[b"old"] * old[0]]]
             assert await take(reader, len(expected)) == expected
             assert trio.current_time() - began < 5
-            await beyond.publish(b"new", partition=lost)  # its node has not heard of the consumer
+            await beyond.publish(b"new", partition=lost, timestamp_ms=0)  # its node has not heard of the consumer
             await trio.sleep(40)
             world.internet.heal()
             assert await take(reader, 1 + old[1]) == [(lost, b"new"), *[(lost, b"old")] * old[1]]
@@ -270,6 +270,91 @@ def test_a_late_partition_commits_its_start_before_it_has_messages(kind):
     with_lost_topic_partition(scenario, 0)
 
 
+@pytest.mark.parametrize("lost", [0, 2])
+@pytest.mark.parametrize(("start", "again", "old"), [("end", "end", 0), ("beginning", "end", 2), (1, 1, 1)])
+@pytest.mark.parametrize("kind", ["subscription", "group"])
+def test_a_subscription_that_closes_in_the_outage_keeps_its_start(kind, start, again, old, lost):
+    async def scenario(world, topic, beyond):
+        await trio.sleep(5)
+        async with OPENERS[kind](topic, start) as reader:
+            with trio.move_on_after(3):
+                async for _ in reader:
+                    pass
+        world.internet.heal()
+        await trio.sleep(10)
+        await topic.publish(b"while closed", partition=lost, timestamp_ms=0)
+        (listed,) = await topic.subscriptions()
+        assert listed["subscription"] == "s"
+        async with OPENERS[kind](topic, again) as reader:
+            assert await take(reader, old + 1) == [*[(lost, b"old")] * old, (lost, b"while closed")]
+            with trio.move_on_after(5) as idle:
+                await anext(reader)
+            assert idle.cancelled_caught
+
+    with_lost_topic_partition(scenario, lost)
+
+
+def test_a_pending_start_survives_a_transaction_and_a_seek_of_another_partition():
+    async def scenario(world, topic, beyond):
+        await trio.sleep(5)
+        async with topic.subscribe("s", from_="end", auto_commit_s=None) as reader:
+            async with topic._client.transaction("t") as transaction:
+                await transaction.commit_position(reader)
+            await (
+                world.nodes[world.leader("events")]
+                .broker.subscriptions.seek_offsets("events", "s", [(0, 0)])
+                .wait()
+            )
+            assert await take(reader, 1) == [(0, b"old")]
+            await reader.commit()
+        world.internet.heal()
+        await trio.sleep(10)
+        await topic.publish(b"while closed", partition=2)
+        async with topic.subscribe("s", from_="end") as reader:
+            assert await take(reader, 1) == [(2, b"while closed")]
+
+    with_lost_topic_partition(scenario, 2)
+
+
+def test_an_added_partition_that_is_offline_is_read_from_its_beginning():
+    async def scenario(world, topic, beyond):
+        await trio.sleep(5)
+        await world.nodes[world.leader("events")].broker.offsets.commit("s", "events", [(0, 1), (1, 1)]).wait()
+        async with topic.subscribe("s", from_="end") as reader:
+            world.internet.heal()
+            assert await take(reader, 2) == [(2, b"old")] * 2
+
+    with_lost_topic_partition(scenario, 2)
+
+
+@pytest.mark.parametrize("wait_s", [2, 10])
+@pytest.mark.parametrize("way", ["consume", "receive", "read"])
+def test_a_client_leaves_a_node_that_alone_cannot_reach_a_partition(way, wait_s):
+    async def scenario(world):
+        async with world.client() as client:
+            create = client.topic if way == "read" else client.queue
+            source = await create("jobs", partitions=3, replicas=1)
+            await source.publish(b"job", partition=0)
+            await trio.sleep(3)
+            own = world.nodes[world.leader("jobs")].node_id
+        first = own % 3 + 1
+        world.internet.cut(HOSTS[own], HOSTS[first])
+        world.internet.cut(HOSTS[first], HOSTS[own])
+        await trio.sleep(wait_s)
+        async with world.client(first, first % 3 + 1) as client:
+            with trio.fail_after(40):
+                if way == "read":
+                    message = await anext((await client.topic("jobs")).read(from_="beginning"))
+                elif way == "consume":
+                    message = await anext((await client.queue("jobs")).consume())
+                else:
+                    queue = await client.queue("jobs")
+                    (message,) = await queue.receive(wait_s=10) or await queue.receive()
+            assert message.value == b"job"
+
+    simulate(0, scenario)
+
+
 def test_a_client_keeps_its_node_and_its_group_while_a_partition_is_offline():
     async def scenario(world, topic, beyond):
         await trio.sleep(5)
@@ -297,8 +382,8 @@ def test_a_node_without_a_majority_sends_its_clients_elsewhere():
         world.cut_off(lost)
         await trio.sleep(5)
         groups = world.nodes[lost].metadata.catalogue.topic("jobs").groups
-        assert world.nodes[lost % 3 + 1].metadata.is_offline(groups[0])
-        assert not any(map(world.nodes[lost].metadata.is_offline, groups))
+        assert world.nodes[lost % 3 + 1].metadata.outages.is_offline(groups[0])
+        assert not any(map(world.nodes[lost].metadata.outages.is_offline, groups))
 
     with_lost_node(scenario)
 
@@ -371,7 +456,8 @@ def test_a_pause_is_not_confirmed_without_every_partition():
     with_lost_node(scenario)
 
 
-def test_a_new_leader_waits_for_an_exclusive_consumer_while_the_first_partition_is_lost(monkeypatch):
+@pytest.mark.parametrize("way", ["consume", "receive"])
+def test_a_new_leader_waits_for_an_exclusive_consumer_while_the_first_partition_is_lost(monkeypatch, way):
     reattach = ConsumerProxy._reattach
 
     async def reattach_slowly(proxy):
@@ -401,8 +487,10 @@ def test_a_new_leader_waits_for_an_exclusive_consumer_while_the_first_partition_
                 world.cut_off(lost)
                 await trio.sleep(5)
                 nursery.start_soon(move_leader)
+                if way == "receive":
+                    await trio.sleep(1)
                 with trio.fail_after(20), pytest.raises(plait.InUse):
-                    await anext(queue.consume())
+                    await (anext(queue.consume()) if way == "consume" else queue.receive())
 
     simulate(0, scenario)
 

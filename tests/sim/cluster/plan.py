@@ -244,6 +244,8 @@ def _with_depth(shape: Shape, layer: str, seed: int) -> Shape:
     """Drawn apart, so that a plan stays what it was."""
     if layer == "groups":
         return shape
+    if layer == "gateways" and seed % 29 == 28:
+        return replace(shape, workload="pending starts")
     if layer == "gateways" and seed % 17 == 16:
         return replace(shape, workload="rights")
     if layer == "gateways" and seed % 19 == 18:

@@ -22,6 +22,7 @@ from tests.sim.cluster.brokers.world import BrokerWorld
 from tests.sim.cluster.gateways.consuming import LengthLimits, Visibility
 from tests.sim.cluster.gateways.kafka_groups import KafkaGroups
 from tests.sim.cluster.gateways.passwords import Passwords
+from tests.sim.cluster.gateways.pending_starts import PendingStarts
 from tests.sim.cluster.gateways.policies import Policies
 from tests.sim.cluster.gateways.publishing import Fanout, MergedPublishes, OrderedBatches
 from tests.sim.cluster.gateways.quotas import Quotas
@@ -46,6 +47,7 @@ WORKLOADS = {
     "quotas": Quotas,
     "rights": Rights,
     "share groups": ShareGroups,
+    "pending starts": PendingStarts,
 }
 
 

@@ -132,7 +132,7 @@ def test_offsets_per_commit_are_limited(monkeypatch: pytest.MonkeyPatch, count: 
             encode_command(commit)
 
 
-@pytest.mark.parametrize("position", [(-1, 0), (1 << 32, 0), (0, -1), (0, HIGHEST_OFFSET + 1)])
+@pytest.mark.parametrize("position", [(-1, 0), (1 << 32, 0), (0, -(1 << 64)), (0, HIGHEST_OFFSET + 1)])
 def test_invalid_partition_or_offset_is_rejected(position: tuple[int, int]) -> None:
     with pytest.raises(BadRequest):
         encode_command(CommitOffsets("audit", 1, (position,), 1))
@@ -157,3 +157,13 @@ def test_a_command_of_a_newer_version_stops_the_replica() -> None:
 def test_a_snapshot_of_a_newer_format_is_refused() -> None:
     with pytest.raises(ValueError, match="format"):
         run_steps(OffsetStore.from_snapshot(b"\x83\x05\x00\x80"))
+
+
+def test_a_pending_start_replaces_nothing_and_is_no_committed_offset():
+    store = positions_after(
+        CommitOffsets("s", 1, ((0, 7), (1, -100), (2, -100)), 0),
+        CommitOffsets("s", 1, ((0, -200), (1, -200), (2, 3)), 0),
+    )
+    restored = run_steps(OffsetStore.from_snapshot(run_steps(store.snapshot())))
+    assert restored.positions("s", 1, pending=True) == [(0, 7), (1, -100), (2, 3)]
+    assert restored.positions("s", 1) == [(0, 7), (2, 3)]
