@@ -309,7 +309,8 @@ POSITIONS = [
 ]
 POSITIONS += [
     ([[0]], False),
-    ([[0, -1]], False),
+    ([[0, -I63_MAX]], True),
+    ([[0, -I63_MAX - 1]], False),
     ([[0, I63_MAX]], True),
     ([[0, I63_MAX + 1]], False),
     ([0, 0], False),
@@ -335,7 +336,8 @@ AT = [
     (0, True),
     (I63_MAX, True),
     (I63_MAX + 1, False),
-    (-1, False),
+    (-1, True),
+    (-I63_MAX - 1, False),
     ("now", False),
 ]
 AT += [(True, False), (None, False), ([], False)]
