@@ -19,6 +19,11 @@ CHECK_MS = 2_000
 
 
 def owners_without_deadline(state: PartitionState) -> list[str]:
+    """Return the owners of leases without a deadline, and the exclusive consumer, which keeps all others out."""
+    return [*_lease_owners(state), *filter(None, [state.usage.exclusive])]
+
+
+def _lease_owners(state: PartitionState) -> list[str]:
     found: list[str] = []
     for shared in state.shared.values():
         leases = shared.window.leases
@@ -26,9 +31,6 @@ def owners_without_deadline(state: PartitionState) -> list[str]:
             for _, _, run in shared.window.runs_of_lease(leases.by_id[leases.lease_ids(owner, 1)[0]], 1):
                 if run.until_ms - run.leased_ms >= NO_DEADLINE_MS:
                     found.append(owner)
-    exclusive = state.usage.exclusive  # it would keep other consumers out for as long
-    if exclusive and not any(shared.leased_by(exclusive) for shared in state.shared.values()):
-        found.append(exclusive)
     return found
 
 
@@ -57,6 +59,10 @@ class OrphanedLeases:
         down = {owner: node for owner, node in nodes.items() if not self._is_up(node)}
         self._since_ms = {node: self._since_ms.get(node, now_ms) for node in down.values()}
         self.next_ms = now_ms + CHECK_MS if down else None
+        exclusive, shared = self._state.usage.exclusive, self._state.shared.values()
+        is_leasing = exclusive in down and any(each.leased_by(exclusive) for each in shared)
+        if is_leasing and exclusive not in _lease_owners(self._state):
+            del down[exclusive]  # its leases time out first
         return [
             owner
             for owner, node in down.items()

@@ -31,7 +31,7 @@ from plait.client.runtime.durations import Duration, seconds
 from plait.client.runtime.event_loop import Event, is_orderly, new_event
 from plait.client.runtime.future import Future
 from plait.wire.batch import RecordRun, iterate_run
-from plait.wire.errors import LeaseLost, NotFound, NotLeader, PlaitError, SettingInvalid
+from plait.wire.errors import InUse, LeaseLost, NotFound, NotLeader, PlaitError, SettingInvalid
 from plait.wire.headers.dead_letters import FEATURE_ERROR
 from plait.wire.native.declaration import Request
 from plait.wire.native.features import FEATURE_SEEN
@@ -49,6 +49,8 @@ DECODE_RECORDS = 1_000
 """Messages decoded at a time; the blocking client takes these without a call into the event loop."""
 TICK_MIN_S = 0.01
 """Minimum interval between a consumer's checks for a blocked event loop."""
+RECLAIM_S = 75.0
+"""How long after its leases the broker may keep an exclusive consumer whose node was lost. It waits a minute."""
 CANCEL_S = 5.0
 """Maximum time that closing a consumer waits for the broker's confirmation."""
 
@@ -104,6 +106,7 @@ class Attachment:
         self._abandoned = False
         self._stopped = False
         self._attached = False
+        self._reclaim_until_s = -math.inf  # until then, InUse may be due to this consumer's own lost attachment
         self.confirmed = False
         """Whether the broker has accepted the current registration."""
         self.subscribe_request: Request | None = None
@@ -248,6 +251,8 @@ class Attachment:
 
     def _detached(self) -> None:
         """Discard buffered messages and leases after the broker has dropped this consumer and requeued them."""
+        if self.confirmed and self.options.get("exclusive"):
+            self._reclaim_until_s = self.connection.loop.time() + self.lease_ms / 1000 + RECLAIM_S
         self._attached = self.confirmed = False
         self._runs.clear()
         self._flow.clear()
@@ -294,10 +299,10 @@ class Attachment:
         request = self.subscribe_request
         if isinstance(reply, NotFound) and request is not None and self.connection.up and not self.closed:
             self.connection.post(request, self._on_resubscribed)  # auto-deleted with its last consumer
-        elif not reply.retriable:
-            self.on_gone(reply)
-        else:
+        elif reply.retriable or (isinstance(reply, InUse) and self.connection.loop.time() < self._reclaim_until_s):
             self._attach_later()
+        else:
+            self.on_gone(reply)
 
     def _on_resubscribed(self, reply: Reply) -> None:
         if isinstance(reply, Ok) or reply.retriable:

@@ -8,7 +8,7 @@ from node.routing.consumer_proxy import REATTACH_MS, ConsumerProxy
 from node.state.time_index import POINTS_MAX
 from plait.cli.commands.consume import ConsumerFlags, Printer, _from_queue
 from plait.worker.sources import QueueSource, SubscriptionSource
-from tests.integration.simulated_cluster import HOSTS, simulate
+from tests.integration.simulated_cluster import CLIENT, HOSTS, simulate
 
 PARTITIONS = 9
 
@@ -111,6 +111,28 @@ def test_every_partition_forgets_an_exclusive_consumer_whose_node_is_lost():
             world.cut_off(1)
             await trio.sleep(70)
             await passes_through(queue, queue.consume(), range(6))
+
+    simulate(0, scenario)
+
+
+@pytest.mark.parametrize("holds", [False, True])
+def test_an_exclusive_consumer_reattaches_after_its_node_is_lost(holds):
+    async def scenario(world):
+        async with world.client(1, 2) as first, world.client(2) as second:
+            queue = await second.queue("jobs", partitions=3)
+            exclusive = (await first.queue("jobs")).consume(exclusive=True)
+            await trio.sleep(5)
+            await passes_through(queue, exclusive, range(3))
+            if holds:
+                await queue.publish(b"held", partition=0)
+                await anext(exclusive)
+            world.cut_off(1)
+            world.internet.cut(HOSTS[1], CLIENT)
+            await trio.sleep(5)
+            await queue.publish(b"later", partition=1)
+            with trio.fail_after(100):
+                values = {(await anext(exclusive)).value for _ in range(1 + holds)}
+            assert values == ({b"held", b"later"} if holds else {b"later"})
 
     simulate(0, scenario)
 
