@@ -127,6 +127,18 @@ class GroupSubscription(Subscription):
             return False  # the partition may have been reassigned
         return super().mark_delivered(message)
 
+    async def __aenter__(self) -> GroupSubscription:
+        try:
+            await self.start()
+        except BaseException:  # no `__aexit__` follows, and the member would keep partitions that nobody reads
+            if self._membership is not None:
+                self._closed = True
+                self._membership.abandon()
+                self._stop_fetching()
+                self._seek_watcher.close()
+            raise
+        return self
+
     async def __anext__(self) -> Received:
         if self._handing_over is not None:
             self._finish_current()

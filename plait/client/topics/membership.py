@@ -62,6 +62,8 @@ class Membership:
         self._closed = False
         self._changed = anyio.Event()
         self._joined = anyio.Event()
+        self._has_joined = False
+        """Whether a JOIN was answered, even if too late to begin a session."""
         self._scope = anyio.CancelScope()
         connection.memberships[self] = None
 
@@ -82,7 +84,7 @@ class Membership:
         await self._joined.wait()
         if self.error is not None:
             raise self.error
-        if not self.generation:
+        if not self._has_joined:
             raise closed_error()
 
     async def acknowledge(self, generation: int) -> None:
@@ -96,7 +98,7 @@ class Membership:
             return
         self._closed = True
         self._scope.cancel()
-        if self.generation and self._connection.up:
+        if self._has_joined and self._connection.up:
             with anyio.move_on_after(LEAVE_S), suppress(PlaitError):
                 await self._connection.request(lambda: Leave(0, self._group, self.member), Empty)
 
@@ -131,6 +133,7 @@ class Membership:
             while True:
                 sent_s = anyio.current_time()
                 self._on_assignment(sent_s, await self._connection.request(self._join, Assigned))
+                self._has_joined = True
                 self._joined.set()
                 while True:
                     try:
