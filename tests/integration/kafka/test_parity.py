@@ -3,11 +3,11 @@
 import os
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from functools import partial
 
 import pytest
-from confluent_kafka import Producer, TopicPartition
+from confluent_kafka import KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from cluster.model.kafka_configs import segment_rules
@@ -88,7 +88,14 @@ def test_a_new_leader_spares_the_active_segment(cluster, name):
     )
     cluster.leader(name).kill()
     compact = partial(alter, admin, name, "SET", "cleanup.policy", "compact", request_timeout=5)
-    wait_until(lambda: not next(iter(compact().values())).exception())  # it may wait for the killed node
+
+    def compacts():  # it may wait for the killed node
+        if error := next(iter(compact().values())).exception():
+            with suppress(KafkaException):  # librdkafka may not look for a new controller by itself
+                admin.list_topics(timeout=3)
+        return not error
+
+    wait_until(compacts)
     assert wait_until(lambda: (offsets := read(cluster, name))[0] and offsets) == [2, 3, 4, 5]
 
 
