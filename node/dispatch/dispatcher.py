@@ -566,8 +566,8 @@ class Dispatcher:
                 delivery = self._pending[0]
                 if self._still_leased(delivery):
                     await self._load(delivery)
-                else:
-                    self._pending.popleft()
+                else:  # cached records of a lease that has ended too must not overtake these
+                    self._pending = deque(filter(self._still_leased, self._pending))
         finally:
             self._reading = False
         if self._behind:

@@ -106,6 +106,18 @@ async def test_lease_expiry_during_a_disk_read_keeps_the_consumer(nursery: trio.
     assert queue.got == {"1.1.1": [4, 5]}
 
 
+async def test_cached_records_do_not_overtake_those_that_expired_unread(nursery: trio.Nursery) -> None:
+    queue = Queue(nursery)
+    queue.log.hot_from = 4
+    queue.consumer("1.1.1")
+    command = [Command.LEASE, QUEUE_SUBSCRIPTION, "1.1.1", 100, [(0, 5)]]
+    lease_id, _ = cast("tuple[int, object]", queue.command(command))
+    queue.consumers.deliver_lease("1.1.1", QUEUE_SUBSCRIPTION, lease_id, [(0, 3, 2), (4, 5, 1)])
+    queue.command([Command.DUE], stamp_ms=1_000)
+    await trio.testing.wait_all_tasks_blocked()
+    assert queue.got == {"1.1.1": []}
+
+
 async def test_corrupt_record_ends_only_its_consumer(nursery: trio.Nursery) -> None:
     queue = Queue(nursery)
     queue.consumer("1.1.1", prefetch=4)
