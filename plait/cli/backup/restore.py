@@ -126,11 +126,11 @@ class Restore:
             )
 
     def _offsets(self, topics: Container[str]) -> Iterator[Entry]:
-        # An omitted partition starts again at offset 0, so its old offsets would skip new records.
+        # An omitted partition starts again at offset 0, so an old offset, or none, could skip new records.
         omitted = {(each.name, each.partition) for each in self._manifest.omitted}
         for entry in read_entries(self._directory, OFFSETS):
-            rows = [row for row in entry["offsets"] if (entry["topic"], row[0]) not in omitted]
-            if rows and entry["topic"] in topics:
+            if (topic := entry["topic"]) in topics:
+                rows = [[row[0], 0, -1, ""] if (topic, row[0]) in omitted else row for row in entry["offsets"]]
                 yield entry | {"offsets": rows}
 
     async def _restore_entries(self, label: str, entries: Iterable[Entry], total: int | None) -> None:

@@ -158,6 +158,8 @@ def test_unavailable_partition_is_named_and_can_be_skipped(tmp_path, cli):
         with cluster.native() as client:
             wait_until(lambda: client.diagnose("events"))
             assert "plait recover" not in str(client.diagnose("events"))
+            with client.topic("events").subscribe("late", from_="end"):
+                pass  # commits a pending start in partition 1
         error = cli("backup", tmp_path / "copy", server=cluster, code=3)
         assert f"partition 1 of 'events' [down: node {lost.node_id} " in error
         assert "--skip-unavailable" in error
@@ -171,7 +173,12 @@ def test_unavailable_partition_is_named_and_can_be_skipped(tmp_path, cli):
         assert "lacks the messages of partition 1 of 'events'" in output
         with cluster.nodes[0].kafka_consumer() as consumer:
             found = consumer.committed([TopicPartition("events", each) for each in range(3)], timeout=30)
-        assert [each.offset == 1 for each in found] == [True, False, True]
+        assert [each.offset for each in found] == [1, 0, 1]
+        with cluster.native() as client:
+            topic = client.topic("events")
+            topic.publish(b"while closed", partition=1)
+            with topic.subscribe("late", from_="end") as reader:
+                assert reader.lag() == {0: 0, 1: 1, 2: 0}
 
 
 @pytest.mark.verify
