@@ -85,7 +85,7 @@ class Assignment(Struct, frozen=True):
         return [each.node for each in self.target]
 
     def has_majority_without(self, nodes: Collection[int]) -> bool:
-        return has_majority(self.placements, lambda node: node not in nodes)
+        return has_majority(self.target, lambda node: node not in nodes)
 
     def replica_on(self, node: int) -> Replica | None:
         """Return the group's replica on a node, falling back to one that is being removed, or None."""
@@ -151,5 +151,5 @@ def initial_metadata_assignment(nodes: Mapping[int, bool]) -> Assignment:
     return Assignment(replicas, replicas, (), max(nodes, default=0) + 1)
 
 
-def has_majority(placements: Iterable[Placement], is_up: Callable[[int], bool]) -> bool:
-    return sum(1 if is_up(node) else -1 for node, votes in placements if votes) > 0
+def has_majority(placements: Iterable[Placement | Replica], is_up: Callable[[int], bool]) -> bool:
+    return sum(1 if is_up(each.node) else -1 for each in placements if each.votes) > 0

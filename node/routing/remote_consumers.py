@@ -15,7 +15,7 @@ from typing import Any
 from msgspec import Struct
 
 from node.dispatch.consumer import Consumer, DispatchOptions, LeasedRun
-from node.partition.consuming.orphaned_leases import owners_without_deadline
+from node.partition.consuming.orphaned_leases import has_owner_without_deadline
 from node.partition.mailbox import Attach, Detach, PeerDown, Poll
 from node.replicas import Replicas
 from node.rpc.base import post
@@ -328,7 +328,7 @@ class RemoteConsumers:
             return
         for partition in self._replicas.all_partitions():
             leads = partition.leader is not None
-            if leads and (partition.dispatcher.has_holders() or owners_without_deadline(partition.state)):
+            if leads and (partition.dispatcher.has_holders() or has_owner_without_deadline(partition.state)):
                 partition.post(PeerDown(), always=True)
         if (session := self._sessions.pop(node, None)) is not None:
             session.close()

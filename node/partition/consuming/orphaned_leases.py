@@ -18,9 +18,9 @@ CHECK_MS = 2_000
 """Interval of checks while a node is unreachable. Longer than it takes a new lease to become durable."""
 
 
-def owners_without_deadline(state: PartitionState) -> list[str]:
-    """Return the owners of leases without a deadline, and the exclusive consumer, which keeps all others out."""
-    return [*_lease_owners(state), *filter(None, [state.usage.exclusive])]
+def has_owner_without_deadline(state: PartitionState) -> bool:
+    """Return whether there is a lease without a deadline, or an exclusive consumer, which keeps others out."""
+    return bool(state.usage.exclusive or _lease_owners(state))
 
 
 def _lease_owners(state: PartitionState) -> list[str]:
@@ -55,13 +55,13 @@ class OrphanedLeases:
 
     def check(self, now_ms: int) -> list[str]:
         """Return the owners whose leases must be released now."""
-        nodes = {owner: connection_of(owner)[0] for owner in owners_without_deadline(self._state)}
+        exclusive, shared = self._state.usage.exclusive, self._state.shared.values()
+        owners = _lease_owners(self._state)
+        nodes = {owner: connection_of(owner)[0] for owner in filter(None, [*owners, exclusive])}
         down = {owner: node for owner, node in nodes.items() if not self._is_up(node)}
         self._since_ms = {node: self._since_ms.get(node, now_ms) for node in down.values()}
         self.next_ms = now_ms + CHECK_MS if down else None
-        exclusive, shared = self._state.usage.exclusive, self._state.shared.values()
-        is_leasing = exclusive in down and any(each.leased_by(exclusive) for each in shared)
-        if is_leasing and exclusive not in _lease_owners(self._state):
+        if exclusive in down and exclusive not in owners and any(each.leased_by(exclusive) for each in shared):
             del down[exclusive]  # its leases time out first
         return [
             owner

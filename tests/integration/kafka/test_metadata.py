@@ -2,10 +2,8 @@
 
 import re
 import socket
-from contextlib import suppress
 
 import pytest
-from confluent_kafka import KafkaException
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from gateways.kafka.errors import Code
@@ -24,6 +22,7 @@ from tests.integration.clusters import free_port
 from tests.integration.kafka.broker import KafkaBroker, KafkaCluster, running
 from tests.integration.kafka.fetch_helpers import fetch, values
 from tests.integration.kafka.raw import RawClient
+from tests.integration.kafka.topic_admin_helpers import succeeds
 
 
 def describe(raw, name, version=12, create=False):
@@ -199,10 +198,6 @@ def test_admin_clients_continue_when_the_catalogue_leader_is_killed(cluster):
 
     def validates(admin):  # a request that is sent before the client notices the loss may time out
         asked = admin.create_topics([NewTopic("later", 1, 1)], validate_only=True, request_timeout=3)
-        if error := asked["later"].exception():
-            # A client that is still connected to another node does not ask for a new controller by itself.
-            with suppress(KafkaException):
-                admin.list_topics(timeout=3)
-        return not error
+        return succeeds(admin, asked)
 
     assert wait_until(lambda: all(map(validates, admins)))

@@ -3,11 +3,11 @@
 import os
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, closing
 from functools import partial
 
 import pytest
-from confluent_kafka import KafkaException, Producer, TopicPartition
+from confluent_kafka import Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from cluster.model.kafka_configs import segment_rules
@@ -18,7 +18,7 @@ from gateways.kafka.schemas.topic_admin import CREATE_TOPICS
 from tests.integration.amqp.broker import wait_until
 from tests.integration.kafka.consumer_groups_helpers import settle
 from tests.integration.kafka.list_offsets_helpers import EARLIEST, delete_records, list_offset
-from tests.integration.kafka.topic_admin_helpers import alter, overrides, result
+from tests.integration.kafka.topic_admin_helpers import alter, overrides, result, succeeds
 from tests.integration.kafka.transactions_helpers import WAIT_S, committed, consumer_of, producer_of
 
 HOUR_MS = 3_600_000
@@ -88,14 +88,7 @@ def test_a_new_leader_spares_the_active_segment(cluster, name):
     )
     cluster.leader(name).kill()
     compact = partial(alter, admin, name, "SET", "cleanup.policy", "compact", request_timeout=5)
-
-    def compacts():  # it may wait for the killed node
-        if error := next(iter(compact().values())).exception():
-            with suppress(KafkaException):  # librdkafka may not look for a new controller by itself
-                admin.list_topics(timeout=3)
-        return not error
-
-    wait_until(compacts)
+    wait_until(lambda: succeeds(admin, compact()))  # it may wait for the killed node
     assert wait_until(lambda: (offsets := read(cluster, name))[0] and offsets) == [2, 3, 4, 5]
 
 

@@ -1,5 +1,8 @@
 """What test_topic_admin.py shares with other tests."""
 
+from contextlib import suppress
+
+from confluent_kafka import KafkaException
 from confluent_kafka.admin import (
     AlterConfigOpType,
     ConfigEntry,
@@ -10,6 +13,15 @@ from confluent_kafka.admin import (
 def result(futures):
     (future,) = futures.values()
     return future.result(30)
+
+
+def succeeds(admin, futures):
+    """Return whether a request succeeded. If not, refresh: librdkafka may not look for a new controller itself."""
+    (future,) = futures.values()
+    if error := future.exception():
+        with suppress(KafkaException):
+            admin.list_topics(timeout=3)
+    return not error
 
 
 def overrides(admin, name):
