@@ -106,7 +106,8 @@ async def test_lease_expiry_during_a_disk_read_keeps_the_consumer(nursery: trio.
     assert queue.got == {"1.1.1": [4, 5]}
 
 
-async def test_cached_records_do_not_overtake_those_that_expired_unread(nursery: trio.Nursery) -> None:
+@pytest.mark.parametrize("again", [[], [0, 1, 2, 3, 4, 5]])
+async def test_cached_records_do_not_overtake_those_that_expired_unread(nursery: trio.Nursery, again) -> None:
     queue = Queue(nursery)
     queue.log.hot_from = 4
     queue.consumer("1.1.1")
@@ -114,8 +115,11 @@ async def test_cached_records_do_not_overtake_those_that_expired_unread(nursery:
     lease_id, _ = cast("tuple[int, object]", queue.command(command))
     queue.consumers.deliver_lease("1.1.1", QUEUE_SUBSCRIPTION, lease_id, [(0, 3, 2), (4, 5, 1)])
     queue.command([Command.DUE], stamp_ms=1_000)
+    if again:  # a live lease of the same records waits behind the ended one
+        lease_id, _ = cast("tuple[int, object]", queue.command(command, stamp_ms=1_000))
+        queue.consumers.deliver_lease("1.1.1", QUEUE_SUBSCRIPTION, lease_id, [(0, 3, 3), (4, 5, 2)])
     await trio.testing.wait_all_tasks_blocked()
-    assert queue.got == {"1.1.1": []}
+    assert queue.got == {"1.1.1": again}
 
 
 async def test_corrupt_record_ends_only_its_consumer(nursery: trio.Nursery) -> None:
