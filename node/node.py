@@ -250,7 +250,7 @@ class Node:
             shards=settings.shard.count,
         )
         environment.tasks.spawn("watch", self.watch.run)
-        environment.tasks.spawn("clock", self.clock_monitor.run, self.rewind_if_ahead)
+        environment.tasks.spawn("clock", self.clock_monitor.run, self._on_tick)
         self.peers.on_removed = self._on_removed
         health.stage = SERVING
 
@@ -673,6 +673,10 @@ class Node:
         if result is None or isinstance(result.command, ChangeClusterSettings | ActivateFeatures):
             for partition in self.replicas.all_partitions():
                 partition.update_limits()
+
+    def _on_tick(self) -> None:
+        self.rewind_if_ahead()
+        self.broker.pending_starts.check()
 
     def rewind_if_ahead(self) -> None:
         """Correct the log times of the internal Raft groups that this node leads. Partitions do so when used."""

@@ -23,6 +23,7 @@ from node.broker.consume.attachment import Attachments
 from node.broker.consume.consumer_groups import ConsumerGroups
 from node.broker.consume.consumers import ConsumerService
 from node.broker.consume.offsets import CommittedOffsets
+from node.broker.consume.pending_starts import PendingStarts
 from node.broker.consume.reader import Reader
 from node.broker.consume.receiver import Receiver
 from node.broker.consume.subscriptions import TopicSubscriptions
@@ -112,6 +113,7 @@ class Broker:
         self.policies = PolicyAdmin(context, visibility)
         self.pubsub = PubSub(context)
         self.reader = Reader(context)
+        self.pending_starts = PendingStarts(context)
         self.logs = TopicLogs(context)
         self.transfers = PartitionTransfers(context)
         self.streams = Streams(context, forwarder)

@@ -17,9 +17,10 @@ from cluster.model.features import LEVEL_5, LEVEL_7, check_features
 from cluster.model.names import check_subscription_name, check_transaction_name
 from cluster.transactions.fences import LATE_MS
 from cluster.transactions.table import FENCED, TRANSACTION_MS_MIN, Decision, ProducerEpoch
+from node.broker.consume.offsets import check_positions
 from node.broker.results import TransactionInfo
 from node.broker.service import BrokerService, spawned
-from node.coordinator.offsets import ANY_SEEK, lowest_offset, resolve_seek_epoch
+from node.coordinator.offsets import ANY_SEEK, resolve_seek_epoch
 from node.coordinator.registry import coordinator_groups, coordinator_of
 from node.delivery.subscription import Settled
 from node.rpc.base import Rpc
@@ -116,9 +117,7 @@ class BrokerTransactions(BrokerService):
         """
         check_subscription_name(subscription)
         topic = await self._resolver.find_or_refresh(name, "topic")
-        lowest = lowest_offset(self._catalogue.features)
-        if any(not 0 <= number < len(topic.groups) or offset < lowest for number, offset in positions):
-            raise NotFound(f"{name} has no such partition or offset; no position was committed")
+        check_positions(topic, positions, self._catalogue.features)
         seek_epoch = resolve_seek_epoch(seek_epoch, topic.topic_id, self._catalogue.features)
         if not positions:  # empty commits would escape the limit on staged offsets
             return

@@ -9,11 +9,13 @@ Log commands, big-endian:
     forget subscription  3 | topic id u64 (0 for all topics) | length u16 | name
     seek                 4 | same fields as commit
     fenced commit        5 | seek epoch u64 | commit
+    resolve start        6 | topic id u64 | length u16 | name | partition u32 | pending start i64 | offset i64
 
 A Kafka client's commit ends with a CBOR array that has [leader epoch, metadata] for each offset. In such a
 commit, a negative offset deletes the stored one. In any other commit it is a pending start (feature level 7): the
 negated log time from which the subscription will read a partition that had no leader when it began. A pending
-start never replaces a stored value, and only native readers see it.
+start never replaces a stored value, and only native readers see it. The coordinator resolves it to an offset when
+the partition returns, unless it is UNTIMED_START, which only the reader's own `from_` can resolve.
 
 The seek epoch is the log index of the subscription's latest seek, or 0 if there was none. A commit with another
 epoch is rejected, so a reader that missed a seek cannot undo it.
@@ -33,7 +35,7 @@ from msgspec.structs import replace
 
 from cluster.consumer_groups.limits import LIMITS
 from cluster.model.command_table import CommandUnknown
-from cluster.model.features import LEVEL_5, LEVEL_7
+from cluster.model.features import LEVEL_5
 from node.structures.run_map import HIGHEST_OFFSET
 from plait.wire.errors import BadRequest, LimitReached, NameInvalid, StaleGeneration
 from plait.wire.names import QUALIFIED_NAME_BYTES_MAX
@@ -52,6 +54,8 @@ EXPIRY_INTERVAL_MS = 600_000
 """Minimum time between searches for expired offsets."""
 PARTITION_MAX = (1 << 32) - 1
 """Highest partition number that the encoding can hold."""
+UNTIMED_START = -1
+"""The pending start of a reader that begins anywhere but at the end."""
 EVERY_TOPIC = 0
 """Wildcard topic id, which no real topic has."""
 
@@ -71,11 +75,12 @@ NO_SEEK_BASE = 1 << 62
 Readers send it back with each commit, so their commits cannot apply to a recreated topic with the same name.
 """
 
-_COMMIT, _FORGET_TOPIC, _FORGET_SUBSCRIPTION, _SEEK, _FENCED_COMMIT = 1, 2, 3, 4, 5
+_COMMIT, _FORGET_TOPIC, _FORGET_SUBSCRIPTION, _SEEK, _FENCED_COMMIT, _RESOLVE = range(1, 7)
 _HEAD = Struct(">BQ")
 _COMMIT_HEAD = Struct(">BQqHI")
 _NAMED_HEAD = Struct(">BQH")
 _POSITION = Struct(">Iq")
+_RESOLUTION = Struct(">Iqq")
 
 Annotation = tuple[int, str]
 """The (leader epoch, metadata) that a Kafka client stores with an offset."""
@@ -110,7 +115,17 @@ class ForgetSubscription(msgspec.Struct, frozen=True):
     topic_id: int = EVERY_TOPIC
 
 
-OffsetCommand = CommitOffsets | ForgetTopic | ForgetSubscription
+class ResolveStart(msgspec.Struct, frozen=True):
+    """Command that replaces a pending start with its offset, unless a commit or seek has replaced it first."""
+
+    subscription: str
+    topic_id: int
+    partition: int
+    pending: int
+    offset: int
+
+
+OffsetCommand = CommitOffsets | ForgetTopic | ForgetSubscription | ResolveStart
 
 
 def encode_command(command: OffsetCommand) -> bytes:
@@ -120,6 +135,9 @@ def encode_command(command: OffsetCommand) -> bytes:
     if isinstance(command, ForgetTopic):
         return _HEAD.pack(_FORGET_TOPIC, command.topic_id)
     name = _encode_name(command.subscription)
+    if isinstance(command, ResolveStart):
+        resolution = _RESOLUTION.pack(command.partition, command.pending, command.offset)
+        return _NAMED_HEAD.pack(_RESOLVE, command.topic_id, len(name)) + name + resolution
     return _NAMED_HEAD.pack(_FORGET_SUBSCRIPTION, command.topic_id, len(name)) + name
 
 
@@ -141,9 +159,12 @@ def decode_command(command: bytes) -> OffsetCommand:
         return CommitOffsets(name, topic_id, positions, log_time_ms, ANY_SEEK, kind == _SEEK, annotations)
     if kind == _FORGET_TOPIC:
         return ForgetTopic(topic_id)
-    if kind == _FORGET_SUBSCRIPTION:
-        length = _NAMED_HEAD.unpack_from(command)[2]
-        return ForgetSubscription(command[_NAMED_HEAD.size : _NAMED_HEAD.size + length].decode(), topic_id)
+    if kind in (_FORGET_SUBSCRIPTION, _RESOLVE):
+        end = _NAMED_HEAD.size + _NAMED_HEAD.unpack_from(command)[2]
+        name = command[_NAMED_HEAD.size : end].decode()
+        if kind == _RESOLVE:
+            return ResolveStart(name, topic_id, *_RESOLUTION.unpack_from(command, end))
+        return ForgetSubscription(name, topic_id)
     raise CommandUnknown(f"an offset command of kind {kind}")
 
 
@@ -156,8 +177,9 @@ def _encode_commit(command: CommitOffsets) -> bytes:
             limit=COMMIT_POSITIONS_MAX,
             reason="offsets",
         )
+    lowest = 0 if command.is_seek else ~HIGHEST_OFFSET
     for partition, offset in positions:
-        if not (0 <= partition <= PARTITION_MAX and ~HIGHEST_OFFSET <= offset <= HIGHEST_OFFSET):
+        if not (0 <= partition <= PARTITION_MAX and lowest <= offset <= HIGHEST_OFFSET):
             raise BadRequest(f"partition {partition}, offset {offset} is out of range; nothing was committed")
     name = _encode_name(command.subscription)
     kind = _SEEK if command.is_seek else _COMMIT
@@ -221,6 +243,8 @@ class OffsetStore:
         self._count = 0
         self._seek_epochs: dict[str, dict[int, int]] = {}  # by subscription and topic id
         self._kafka: dict[str, _KafkaState] = {}  # by subscription
+        self._pending: dict[tuple[int, int], dict[str, None]] = {}
+        """The subscriptions that may still have a pending start, by (topic id, partition)."""
         self._metadata_bytes = 0
         self._last_expiry_ms = 0
         self.last_log_time_ms = 0
@@ -239,6 +263,8 @@ class OffsetStore:
             self._commit(decoded)
             if decoded.is_seek:
                 self._seek_epochs.setdefault(decoded.subscription, {})[decoded.topic_id] = index
+        elif isinstance(decoded, ResolveStart):
+            self._resolve(decoded)
         elif isinstance(decoded, ForgetTopic):
             for subscription in self.subscriptions(decoded.topic_id):
                 self._forget(subscription, decoded.topic_id)
@@ -302,9 +328,16 @@ class OffsetStore:
                     target.pop(partition, None)
                 else:
                     target.setdefault(partition, (offset, self.last_log_time_ms))
+                    self._pending.setdefault((command.topic_id, partition), {})[command.subscription] = None
             self._count += len(target)
             if not target:
                 self._forget(command.subscription, command.topic_id)
+
+    def _resolve(self, command: ResolveStart) -> None:
+        if self._offset(command.subscription, command.topic_id, command.partition) == command.pending:
+            self._snapshot_views.before_change(command.subscription)
+            stored = self._topics[command.subscription][command.topic_id]
+            stored[command.partition] = (command.offset, stored[command.partition][1])
 
     def _annotate(self, command: CommitOffsets) -> None:
         name = command.subscription
@@ -376,6 +409,21 @@ class OffsetStore:
         """Return a subscription's committed (partition, offset) pairs in order, with `pending` starts or not."""
         stored = self._topics.get(subscription, {}).get(topic_id, {})
         return [(number, stored[number][0]) for number in sorted(stored) if pending or stored[number][0] >= 0]
+
+    def pending_partitions(self) -> list[tuple[int, int]]:
+        """Return each (topic id, partition) that may have pending starts."""
+        return sorted(self._pending)
+
+    def pending_starts(self, topic_id: int, partition: int) -> dict[str, int]:
+        """Return a partition's pending starts that the coordinator can resolve, by subscription."""
+        names = sorted(self._pending.pop((topic_id, partition), ()))
+        found = {name: at for name in names if (at := self._offset(name, topic_id, partition)) < UNTIMED_START}
+        if found:
+            self._pending[topic_id, partition] = dict.fromkeys(found)
+        return found
+
+    def _offset(self, subscription: str, topic_id: int, partition: int) -> int:
+        return self._topics.get(subscription, {}).get(topic_id, {}).get(partition, (0, 0))[0]
 
     def annotation(self, subscription: str, topic_id: int, partition: int) -> Annotation:
         kafka = self._kafka.get(subscription)
@@ -467,14 +515,12 @@ class OffsetStore:
                 found._kafka[name] = _KafkaState(expires, idle_since_ms, annotations)
                 found._metadata_bytes += sum(map(_size_bytes, annotations.values()))
             found._topics[name] = {topic_id: _positions(flat) for topic_id, flat in topics}
-            found._count += sum(map(len, found._topics[name].values()))
+            for topic_id, stored in found._topics[name].items():
+                found._count += len(stored)
+                for partition in (number for number, (offset, _) in stored.items() if offset < 0):
+                    found._pending.setdefault((topic_id, partition), {})[name] = None
             yield
         return found
-
-
-def lowest_offset(features: int) -> int:
-    """Return the lowest offset that a native client may commit."""
-    return -HIGHEST_OFFSET if features >= LEVEL_7 else 0
 
 
 def resolve_seek_epoch(client_epoch: int, topic_id: int, features: int) -> int:

@@ -88,6 +88,9 @@ class CoordinatorRegistry:
         entry = self._open.get(group_id)
         return entry.coordinator if entry is not None else None
 
+    def all(self) -> list[Coordinator]:
+        return [entry.coordinator for entry in self._open.values()]
+
     def forget_topic(self, topic_id: int) -> None:
         """Remove a deleted topic's state from the coordinators that this node leads."""
         for entry in self._open.values():

@@ -10,9 +10,10 @@ from msgspec import Struct, convert
 from cluster.consumer_groups.membership import MEMBER_TOPICS_MAX, SESSION_MS_MAX, SESSION_MS_MIN, MemberAssignment
 from cluster.model.features import LEVEL_2, check_features
 from cluster.model.names import check_subscription_name
+from node.broker.consume.offsets import check_positions
 from node.broker.results import GroupInfo, GroupSummary
 from node.broker.service import BrokerService, spawned
-from node.coordinator.offsets import ANY_SEEK, lowest_offset, resolve_seek_epoch
+from node.coordinator.offsets import ANY_SEEK, resolve_seek_epoch
 from node.coordinator.registry import coordinator_groups, coordinator_of
 from node.rpc.base import Rpc
 from node.rpc.consumer_groups import DescribeGroupsRpc, HeartbeatRpc, JoinGroupRpc, LeaveGroupRpc, MemberCommitRpc
@@ -90,11 +91,7 @@ class ConsumerGroups(BrokerService):
         try:
             check_subscription_name(group)
             topic = self._resolver.find(name, "topic")
-            for number, offset in positions:
-                if not 0 <= number < len(topic.groups) or offset < lowest_offset(self._catalogue.features):
-                    raise NotFound(
-                        f"{name} has no partition {number} or no offset {offset}; no position was stored"
-                    )
+            check_positions(topic, positions, self._catalogue.features)
             known = resolve_seek_epoch(seek_epoch, topic.topic_id, self._catalogue.features)
         except PlaitError as error:
             return rejected(error)

@@ -73,6 +73,10 @@ class Chunk:
         return (record for record in iterate(batch) if first <= record.offset <= last)
 
 
+UNTIMED_START = -1
+"""The pending start for any position but "end". The next reader applies its own offset or time, if it has one."""
+
+
 class LateStart(NamedTuple):
     """A start position that a fetcher looks up itself, because its partition has no leader yet."""
 
@@ -82,6 +86,11 @@ class LateStart(NamedTuple):
     """The pending start that a subscription commits meanwhile: the negated log time from which it will read."""
     offset: int = 0
     """The lowest offset to start at, if the partition reaches that far."""
+
+
+def committable(start: int | LateStart) -> int:
+    """Return the offset or pending start that a subscription commits for `start`."""
+    return start if isinstance(start, int) else start.pending
 
 
 class ChunkReader(Protocol):

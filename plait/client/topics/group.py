@@ -16,7 +16,7 @@ import anyio
 
 from plait.client.messages.types import Received
 from plait.client.network.connection import Connection, closed_error
-from plait.client.topics.fetcher import LateStart
+from plait.client.topics.fetcher import LateStart, committable
 from plait.client.topics.membership import Membership
 from plait.client.topics.reader import FetcherSet, Position
 from plait.client.topics.subscription import Subscription
@@ -132,10 +132,8 @@ class GroupSubscription(Subscription):
             await self.start()
         except BaseException:  # no `__aexit__` follows, and the member would keep partitions that nobody reads
             if self._membership is not None:
-                self._closed = True
-                self._membership.abandon()
-                self._stop_fetching()
-                self._seek_watcher.close()
+                self._membership.abandon()  # so that ending does not wait, even if cancelled
+                await self._end()
             raise
         return self
 
@@ -247,7 +245,7 @@ class GroupSubscription(Subscription):
             await self._topic.refresh()
         offsets = {partition: await self._start_of(partition, known) for partition in partitions}
         movable = {
-            partition: start if isinstance(start, int) else start.pending
+            partition: committable(start)
             for partition, start in offsets.items()
             if partition not in known and self._initial_position(partition, known) != "beginning"
         }

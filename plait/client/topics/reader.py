@@ -16,7 +16,7 @@ from anyio.lowlevel import checkpoint
 from plait.client.messages.types import Received
 from plait.client.network.connection import Connection, closed_error
 from plait.client.network.metadata import PinnedTopic
-from plait.client.topics.fetcher import Chunk, Fetcher, LateStart
+from plait.client.topics.fetcher import UNTIMED_START, Chunk, Fetcher, LateStart
 from plait.wire.errors import BadRequest, NotFound, OffsetOutOfRange
 from plait.wire.filters import Filter
 from plait.wire.native.requests.core import Locate
@@ -314,7 +314,7 @@ class Reader:
             pending = -ceil(began_ms + self._topic.clock_offset_ms)
             return LateStart(pending, pending)
         lowest = start if isinstance(start, int) else 0
-        return LateStart(at_ms if at_ms >= 0 else "start", -max(1, at_ms), lowest)
+        return LateStart(at_ms if at_ms >= 0 else "start", UNTIMED_START, lowest)
 
 
 async def locate(connection: Connection, name: str | PinnedTopic, partition: int, position: Position) -> Located:

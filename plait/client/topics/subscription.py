@@ -16,7 +16,7 @@ from plait.client.messages.types import Received
 from plait.client.network.connection import Connection, Reply
 from plait.client.runtime.event_loop import is_orderly
 from plait.client.runtime.future import Future
-from plait.client.topics.fetcher import Chunk, LateStart
+from plait.client.topics.fetcher import Chunk, LateStart, committable
 from plait.client.topics.reader import Position, Reader, locate
 from plait.client.topics.seek_watcher import SeekWatcher
 from plait.wire.errors import BadRequest, NotFound, PlaitError, StaleGeneration
@@ -261,9 +261,10 @@ class Subscription(Reader):
         return {partition: await self._start_of(partition, known) for partition in self._partitions}
 
     async def _start_of(self, partition: int, committed: dict[int, int]) -> int | LateStart:
-        stored, position = committed.get(partition), self._initial_position(partition, committed)
+        stored = committed.get(partition)
         if stored is not None and stored >= 0:
             return stored
+        position = self._initial_position(partition, committed)
         if stored is not None and isinstance(position, str):  # an offset or a timestamp is more exact
             return LateStart(stored, stored)
         found = await self._locate_start(partition, position)
@@ -280,7 +281,7 @@ class Subscription(Reader):
 
     def _start_partition(self, partition: int, start: int | LateStart) -> None:
         start = self._seek_watcher.corrected(partition, start)
-        self._next[partition] = start if isinstance(start, int) else start.pending
+        self._next[partition] = committable(start)
         super()._start_partition(partition, start)
 
     def _offset_at(self, located: Located) -> int:

@@ -138,6 +138,19 @@ def _are_numbers(items: list[Any], width: int, low: int) -> bool:
     return set(map(type, numbers)) == {int} and min(numbers) >= low and max(numbers) <= I63_MAX
 
 
+def positions(max_items: int) -> Check:
+    """Build a validator for (partition, offset) rows, in which a negative offset is a pending start."""
+    check_tuples = tuples("partition offset", max_items, -I63_MAX)
+
+    def check(value: Any) -> Any:
+        items = check_tuples(value)
+        if items and min(items)[0] < 0:
+            raise ValueError("has a negative partition")
+        return items
+
+    return check
+
+
 def ranges(names: str, max_items: int) -> Check:
     """Build a validator for rows of integers that end in (first, last), where first must not exceed last."""
     check_tuples = tuples(names, max_items)

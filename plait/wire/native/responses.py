@@ -29,6 +29,7 @@ from plait.wire.native.fields import (
     mapping,
     maps,
     partitions_by_topic,
+    positions,
     ranges,
     text,
     tuples,
@@ -381,7 +382,7 @@ _RESULTS: dict[type[Any], Layout[Any]] = {
         layout("the response to FETCH", Fetched, U63, U63, U63, U31, optional=1),
         layout("the response to LOCATE", Located, U63, U63, U63),
         layout("the response to COMMITTED", Positions, tuples("partition offset", I31_MAX)),
-        layout("the response to POSITION", Positioned, U63, tuples("partition offset", I31_MAX, -I63_MAX)),
+        layout("the response to POSITION", Positioned, U63, positions(I31_MAX)),
         layout("the response to JOIN or HEARTBEAT", Assigned, U63, partitions_by_topic),
         layout("the response to SETTLE", Settled, U63, ranges("first last", I31_MAX)),
     )

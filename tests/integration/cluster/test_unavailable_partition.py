@@ -316,6 +316,21 @@ def test_a_subscription_that_closes_in_the_outage_keeps_its_start(kind, start, a
     with_lost_topic_partition(scenario, lost)
 
 
+@pytest.mark.parametrize("kind", ["subscription", "group"])
+def test_a_closed_subscription_gets_its_offset_when_the_partition_returns(kind):
+    async def scenario(world, topic, beyond):
+        await trio.sleep(5)
+        async with OPENERS[kind](topic, "end"):
+            await trio.sleep(3)
+        await beyond.publish(b"new", partition=2)
+        world.internet.heal()
+        await trio.sleep(10)
+        broker = world.nodes[1].broker
+        assert await broker.offsets.committed("s", "events").wait() == [(0, 1), (1, 1), (2, 2)]
+
+    with_lost_topic_partition(scenario, 2)
+
+
 def test_a_pending_start_survives_a_transaction_and_a_seek_of_another_partition():
     async def scenario(world, topic, beyond):
         await trio.sleep(5)

@@ -16,7 +16,6 @@ from plait.wire.native.features import (
 from plait.wire.native.fields import (
     CORRELATION,
     I31_MAX,
-    I63_MAX,
     SETTINGS_MAX,
     U8_MAX,
     U31,
@@ -25,6 +24,7 @@ from plait.wire.native.fields import (
     choice,
     integer,
     locate_target,
+    positions,
     ranges,
     text,
     texts,
@@ -32,7 +32,7 @@ from plait.wire.native.fields import (
 )
 
 TAG = integer(0, U32_MAX)
-POSITIONS = tuples("partition offset", POSITIONS_MAX, low=-I63_MAX)
+POSITIONS = positions(POSITIONS_MAX)
 _SEEN = tuples("partition lease_id offset", POSITIONS_MAX)
 ACTION = choice("ack", "return", "extend", "reject", "release")
 LEASED = ranges("lease_id first_offset last_offset", SETTLE_RANGES_MAX)

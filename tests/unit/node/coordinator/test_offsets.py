@@ -17,6 +17,7 @@ from node.coordinator.offsets import (
     ForgetTopic,
     OffsetCommand,
     OffsetStore,
+    ResolveStart,
     decode_command,
     encode_command,
 )
@@ -132,7 +133,7 @@ def test_offsets_per_commit_are_limited(monkeypatch: pytest.MonkeyPatch, count: 
             encode_command(commit)
 
 
-@pytest.mark.parametrize("position", [(-1, 0), (1 << 32, 0), (0, -(1 << 64)), (0, HIGHEST_OFFSET + 1)])
+@pytest.mark.parametrize("position", [(-1, 0), (1 << 32, 0), (0, ~HIGHEST_OFFSET - 1), (0, HIGHEST_OFFSET + 1)])
 def test_invalid_partition_or_offset_is_rejected(position: tuple[int, int]) -> None:
     with pytest.raises(BadRequest):
         encode_command(CommitOffsets("audit", 1, (position,), 1))
@@ -167,3 +168,21 @@ def test_a_pending_start_replaces_nothing_and_is_no_committed_offset():
     restored = run_steps(OffsetStore.from_snapshot(run_steps(store.snapshot())))
     assert restored.positions("s", 1, pending=True) == [(0, 7), (1, -100), (2, 3)]
     assert restored.positions("s", 1) == [(0, 7), (2, 3)]
+
+
+def test_a_seek_to_a_pending_start_is_rejected():
+    with pytest.raises(BadRequest):
+        encode_command(CommitOffsets("s", 1, ((0, -1),), 0, is_seek=True))
+
+
+def test_a_resolution_replaces_only_the_pending_start_that_it_names():
+    store = positions_after(
+        CommitOffsets("s", 1, ((0, -100), (1, 7), (2, -200), (3, -1)), 0),
+        *(ResolveStart(name, 1, partition, -100, 5) for name in ("s", "gone") for partition in range(5)),
+    )
+    for each in store, run_steps(OffsetStore.from_snapshot(run_steps(store.snapshot()))):
+        assert each.positions("s", 1, pending=True) == [(0, 5), (1, 7), (2, -200), (3, -1)]
+        assert (each.names(), len(each)) == (["s"], 4)
+        found = [each.pending_starts(*place) for place in each.pending_partitions()]
+        assert list(filter(None, found)) == [{"s": -200}]
+        assert each.pending_partitions() == [(1, 2)]

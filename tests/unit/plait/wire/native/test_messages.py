@@ -310,6 +310,7 @@ POSITIONS = [
 POSITIONS += [
     ([[0]], False),
     ([[0, -I63_MAX]], True),
+    ([[0, 0], [-1, 0]], False),
     ([[0, -I63_MAX - 1]], False),
     ([[0, I63_MAX]], True),
     ([[0, I63_MAX + 1]], False),
