@@ -8,7 +8,7 @@ from typing import Any
 from msgspec import Struct
 
 from cluster.catalogue.topics import Topic
-from cluster.model.features import LEVEL_6, check_features
+from cluster.model.features import LEVEL_6, LEVEL_7, check_features
 from cluster.model.topic_settings import QueueSettings, settings_to_mapping
 from node.broker.admin.topics import TopicAdmin
 from node.broker.auto_delete.exclusive_queues import ExclusiveQueues, node_of_owner
@@ -79,7 +79,7 @@ class DeclaredQueues(BrokerService):
                 with suppress(NotFound):
                     if (status := await self._count(topic, touch, exact)) is not None:
                         return status
-            elif not await self._is_closing(owner):
+            elif not await self._may_be_closing(owner):
                 raise InUse(f"{name} is an exclusive queue that belongs to another connection")
             await clock.sleep_ms(pause_ms)
             pause_ms = min(2 * pause_ms, DELETION_POLL_MS_MAX)
@@ -100,15 +100,15 @@ class DeclaredQueues(BrokerService):
             await self._admin.delete(name, topic_id).wait()
         return True
 
-    async def _is_closing(self, owner: str) -> bool:
+    async def _may_be_closing(self, owner: str) -> bool:
         """Ask the owner's node, because a client that reconnects may reach another node or shard."""
         node, is_known = node_of_owner(owner), self._exclusives.is_closing(owner)
         if is_known or node == self._metadata.node_id:
             return is_known
         try:
             (is_open,), _ = await self._peers.call(node, CHANNEL, [owner], timeout_ms=ASK_MS).wait()
-        except PlaitError:  # an older version does not answer
-            return False
+        except PlaitError:  # it may be ending or starting, so ask again; an older version never answers
+            return self._catalogue.features >= LEVEL_7
         return not is_open
 
     async def _count(self, topic: Topic, touch: bool, exact: bool) -> QueueStatus | None:
