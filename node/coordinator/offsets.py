@@ -12,10 +12,10 @@ Log commands, big-endian:
     resolve start        6 | topic id u64 | length u16 | name | partition u32 | pending start i64 | offset i64
 
 A Kafka client's commit ends with a CBOR array that has [leader epoch, metadata] for each offset. In such a
-commit, a negative offset deletes the stored one. In any other commit it is a pending start (feature level 7): the
-negated log time from which the subscription will read a partition that had no leader when it began. A pending
-start never replaces a stored value, and only native readers see it. The coordinator resolves it to an offset when
-the partition returns, unless it is UNTIMED_START, which only the reader's own `from_` can resolve.
+commit, a negative offset deletes the stored one. In any other commit it is a pending start (feature level 7, see
+plait/wire/native/pending.py) in a partition that had no leader when the subscription began. A pending start never
+replaces a stored value, and only native readers see it. The coordinator resolves it to an offset when the
+partition returns.
 
 The seek epoch is the log index of the subscription's latest seek, or 0 if there was none. A commit with another
 epoch is rejected, so a reader that missed a seek cannot undo it.
@@ -23,7 +23,7 @@ epoch is rejected, so a reader that missed a seek cannot undo it.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 from struct import Struct
 from typing import Any
@@ -54,8 +54,6 @@ EXPIRY_INTERVAL_MS = 600_000
 """Minimum time between searches for expired offsets."""
 PARTITION_MAX = (1 << 32) - 1
 """Highest partition number that the encoding can hold."""
-UNTIMED_START = -1
-"""The pending start of a reader that begins anywhere but at the end."""
 EVERY_TOPIC = 0
 """Wildcard topic id, which no real topic has."""
 
@@ -244,7 +242,7 @@ class OffsetStore:
         self._seek_epochs: dict[str, dict[int, int]] = {}  # by subscription and topic id
         self._kafka: dict[str, _KafkaState] = {}  # by subscription
         self._pending: dict[tuple[int, int], dict[str, None]] = {}
-        """The subscriptions that may still have a pending start, by (topic id, partition)."""
+        """The subscriptions that have a pending start, by (topic id, partition)."""
         self._metadata_bytes = 0
         self._last_expiry_ms = 0
         self.last_log_time_ms = 0
@@ -326,10 +324,11 @@ class OffsetStore:
                     target[partition] = (offset, self.last_log_time_ms)
                 elif command.annotations:
                     target.pop(partition, None)
-                else:
-                    target.setdefault(partition, (offset, self.last_log_time_ms))
+                elif partition not in target:
+                    target[partition] = (offset, self.last_log_time_ms)
                     self._pending.setdefault((command.topic_id, partition), {})[command.subscription] = None
             self._count += len(target)
+            self._drop_pending(command.subscription, command.topic_id, (each[0] for each in command.positions))
             if not target:
                 self._forget(command.subscription, command.topic_id)
 
@@ -338,6 +337,16 @@ class OffsetStore:
             self._snapshot_views.before_change(command.subscription)
             stored = self._topics[command.subscription][command.topic_id]
             stored[command.partition] = (command.offset, stored[command.partition][1])
+            self._drop_pending(command.subscription, command.topic_id, [command.partition])
+
+    def _drop_pending(self, subscription: str, topic_id: int, partitions: Iterable[int]) -> None:
+        """Remove from the index those of `partitions` in which the subscription has no pending start."""
+        for partition in partitions if self._pending else ():
+            names = self._pending.get((topic_id, partition))
+            if names is not None and self._offset(subscription, topic_id, partition) >= 0:
+                names.pop(subscription, None)
+                if not names:
+                    del self._pending[topic_id, partition]
 
     def _annotate(self, command: CommitOffsets) -> None:
         name = command.subscription
@@ -394,6 +403,7 @@ class OffsetStore:
         removed = topics.pop(topic_id, None) if topics is not None else None
         if removed is not None:
             self._count -= len(removed)
+            self._drop_pending(subscription, topic_id, removed)
             if (kafka := self._kafka.get(subscription)) is not None:
                 for partition in removed:
                     self._metadata_bytes -= _size_bytes(
@@ -411,16 +421,13 @@ class OffsetStore:
         return [(number, stored[number][0]) for number in sorted(stored) if pending or stored[number][0] >= 0]
 
     def pending_partitions(self) -> list[tuple[int, int]]:
-        """Return each (topic id, partition) that may have pending starts."""
+        """Return each (topic id, partition) that has pending starts."""
         return sorted(self._pending)
 
     def pending_starts(self, topic_id: int, partition: int) -> dict[str, int]:
-        """Return a partition's pending starts that the coordinator can resolve, by subscription."""
-        names = sorted(self._pending.pop((topic_id, partition), ()))
-        found = {name: at for name in names if (at := self._offset(name, topic_id, partition)) < UNTIMED_START}
-        if found:
-            self._pending[topic_id, partition] = dict.fromkeys(found)
-        return found
+        """Return a partition's pending starts, by subscription."""
+        names = sorted(self._pending.get((topic_id, partition), ()))
+        return {name: self._offset(name, topic_id, partition) for name in names}
 
     def _offset(self, subscription: str, topic_id: int, partition: int) -> int:
         return self._topics.get(subscription, {}).get(topic_id, {}).get(partition, (0, 0))[0]

@@ -27,6 +27,7 @@ from node.rpc.base import (
 from node.rpc.encodings import HEADER, HEADER_NO_RESULT, Header
 from node.state.commands import queues
 from plait.wire.errors import StorageDamaged, Unavailable
+from plait.wire.native import pending
 from plait.wire.native.frames import decode_plain, encode_plain
 from replication.peers.channels import Response
 from replication.runtime.environment import Buffer
@@ -70,12 +71,15 @@ class FindOffsetRpc(MailboxRpc[Located]):
     """Look up the start offset, the end offset, or the first offset at or after a timestamp (ms)."""
 
     at: str | int
-    """If negative, a pending start (see node/coordinator/offsets.py)."""
+    """If negative, a pending start (see plait/wire/native/pending.py)."""
 
     def message(self, promise: Promise[Located]) -> object:
-        if isinstance(self.at, int) and self.at < 0:
-            return Locate(-self.at, promise=promise, by_log_time=True)
-        return Locate(self.at, promise=promise)
+        if isinstance(self.at, str) or self.at >= 0:
+            return Locate(self.at, promise=promise)
+        kind, value = pending.read_pending_start(self.at)
+        if kind == pending.OFFSET:
+            return Locate("start", promise=promise, lowest=value)
+        return Locate(value, promise=promise, by_log_time=kind == pending.LOG_TIME)
 
     @classmethod
     def encode_response(cls, result: Located) -> Response:

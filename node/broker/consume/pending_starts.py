@@ -21,24 +21,19 @@ class PendingStarts(BrokerService):
         """Start resolving in the available partitions, for the coordinators that this node leads."""
         for coordinator in self._replicas.coordinators.all():
             store = coordinator.state.positions
-            for topic_id, number in store.pending_partitions():
+            for topic_id, number in store.pending_partitions() if coordinator.replica.ready else ():
                 topic = self._catalogue.topic_by_id(topic_id)
-                group = topic.groups[number] if topic is not None and number < len(topic.groups) else 0
-                if group and (
-                    (coordinator, group) in self._resolving or self._metadata.outages.unavailable([group])
-                ):
+                if topic is None or number >= len(topic.groups):
                     continue
-                starts = store.pending_starts(topic_id, number)  # also on followers, to free resolved ones
-                if starts and group and coordinator.replica.ready:
+                group = topic.groups[number]
+                if (coordinator, group) not in self._resolving and not self._metadata.outages.unavailable([group]):
                     self._resolving.add((coordinator, group))
-                    self._spawn("pending starts", self._resolve(coordinator, group, topic_id, number, starts))
+                    self._spawn("pending starts", self._resolve(coordinator, group, topic_id, number))
 
-    async def _resolve(
-        self, coordinator: Coordinator, group: int, topic_id: int, number: int, starts: dict[str, int]
-    ) -> None:
+    async def _resolve(self, coordinator: Coordinator, group: int, topic_id: int, number: int) -> None:
         try:
             with suppress(PlaitError):  # the next check tries again
-                for name, pending in starts.items():
+                for name, pending in coordinator.state.positions.pending_starts(topic_id, number).items():
                     found = await self._rpc.call(group, FindOffsetRpc(pending)).wait()
                     command = ResolveStart(name, topic_id, number, pending, found.offset)
                     await coordinator.replica.submit(encode_command(command)).wait()

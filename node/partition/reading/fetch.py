@@ -91,6 +91,8 @@ class Locate(Struct):
     """Whether the end is the high watermark instead of the last stable offset."""
     by_log_time: bool = False
     """Whether a timestamp is compared with the time of storing instead of the records' own."""
+    lowest: int = 0
+    """With "start": the offset to give instead, as far as the partition reaches."""
 
 
 class FetchHandler:
@@ -191,7 +193,7 @@ class FetchHandler:
         """Serve an offset lookup. A search by timestamp runs in a background task."""
         start, end = self._state.start_offset, self.end_offset(request.uncommitted)
         if request.at == "start":
-            request.promise.resolve(Located(start, start, end))
+            request.promise.resolve(Located(max(start, min(request.lowest, end)), start, end))
         elif request.at == "end":
             request.promise.resolve(Located(end, start, end))
         else:

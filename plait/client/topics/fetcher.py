@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from itertools import chain, repeat
-from typing import NamedTuple, Protocol
+from typing import Protocol
 
 from plait.client.messages.types import Received
 from plait.client.network.connection import Connection, Reply
@@ -73,26 +73,6 @@ class Chunk:
         return (record for record in iterate(batch) if first <= record.offset <= last)
 
 
-UNTIMED_START = -1
-"""The pending start for any position but "end". The next reader applies its own offset or time, if it has one."""
-
-
-class LateStart(NamedTuple):
-    """A start position that a fetcher looks up itself, because its partition has no leader yet."""
-
-    at: str | int
-    """The target of LOCATE."""
-    pending: int
-    """The pending start that a subscription commits meanwhile: the negated log time from which it will read."""
-    offset: int = 0
-    """The lowest offset to start at, if the partition reaches that far."""
-
-
-def committable(start: int | LateStart) -> int:
-    """Return the offset or pending start that a subscription commits for `start`."""
-    return start if isinstance(start, int) else start.pending
-
-
 class ChunkReader(Protocol):
     """The interface through which a fetcher reports to its reader."""
 
@@ -122,13 +102,14 @@ class Fetcher:
         connection: Connection,
         topic: PinnedTopic,
         partition: int,
-        start: int | LateStart,
+        start: int,
         reader: ChunkReader,
         stop_at: int | None,
     ) -> None:
         self.partition = partition
-        self._late = start if isinstance(start, LateStart) else None
-        self.position = start if isinstance(start, int) else 0
+        self._pending = start if start < 0 else None
+        """A pending start that LOCATE has yet to resolve."""
+        self.position = max(start, 0)
         """Offset of the next record to fetch."""
         self.stop_at = stop_at
         self.end_offset = self.position
@@ -171,8 +152,8 @@ class Fetcher:
         self._connection.end_poll(self._request)
 
     def _fetch(self) -> Request:
-        if self._late is not None:
-            return Locate(0, self._topic.wire_name, self.partition, self._late.at)
+        if self._pending is not None:
+            return Locate(0, self._topic.wire_name, self.partition, self._pending)
         nearest = self._reader.nearest and self._connection.supports(FEATURE_NEAREST)
         arguments = self._topic.wire_name, self.partition, self.position, FETCH_BYTES, FETCH_WAIT_MS, nearest
         if (record_filter := self._reader.filter) is not None:
@@ -196,15 +177,15 @@ class Fetcher:
         self._chunks.clear()
         self._ahead_bytes = 0
         self.position = offset
-        self.error = self._late = None
+        self.error = self._pending = None
         self.pump()
 
     def _on_response(self, reply: Reply, request_id: int) -> None:
         if request_id != self._request_id or self.closed:
             return
         self._in_flight = False
-        if isinstance(reply, Ok) and self._late is not None:
-            self._located(read_result(Located, reply), self._late.offset)
+        if isinstance(reply, Ok) and self._pending is not None:
+            self._located(read_result(Located, reply).offset)
         elif isinstance(reply, Ok):
             self._backoff.reset()
             self._fetched(read_result(Fetched, reply), reply.payload)
@@ -217,8 +198,8 @@ class Fetcher:
             self.error = reply
             self._reader.on_chunk(self)
 
-    def _located(self, located: Located, lowest: int) -> None:
-        self.position, self._late = min(max(located.offset, lowest), located.end), None
+    def _located(self, offset: int) -> None:
+        self.position, self._pending = offset, None
         # The empty chunk gives a subscription its first offset to commit.
         self._chunks.append(Chunk(self.partition, self.position, self.position, memoryview(b"")))
         self._reader.on_chunk(self)

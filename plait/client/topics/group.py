@@ -16,7 +16,6 @@ import anyio
 
 from plait.client.messages.types import Received
 from plait.client.network.connection import Connection, closed_error
-from plait.client.topics.fetcher import LateStart, committable
 from plait.client.topics.membership import Membership
 from plait.client.topics.reader import FetcherSet, Position
 from plait.client.topics.subscription import Subscription
@@ -233,7 +232,7 @@ class GroupSubscription(Subscription):
         self._partitions = self.assigned
         await _call(self._on_assigned, positions)
 
-    async def _start_offsets(self, partitions: list[int]) -> dict[int, int | LateStart]:
+    async def _start_offsets(self, partitions: list[int]) -> dict[int, int]:
         """Return the starting offsets of newly assigned partitions.
 
         Initial positions other than "beginning" are committed immediately. Otherwise the next owner could resolve
@@ -245,7 +244,7 @@ class GroupSubscription(Subscription):
             await self._topic.refresh()
         offsets = {partition: await self._start_of(partition, known) for partition in partitions}
         movable = {
-            partition: committable(start)
+            partition: start
             for partition, start in offsets.items()
             if partition not in known and self._initial_position(partition, known) != "beginning"
         }

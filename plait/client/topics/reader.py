@@ -16,9 +16,10 @@ from anyio.lowlevel import checkpoint
 from plait.client.messages.types import Received
 from plait.client.network.connection import Connection, closed_error
 from plait.client.network.metadata import PinnedTopic
-from plait.client.topics.fetcher import UNTIMED_START, Chunk, Fetcher, LateStart
+from plait.client.topics.fetcher import Chunk, Fetcher
 from plait.wire.errors import BadRequest, NotFound, OffsetOutOfRange
 from plait.wire.filters import Filter
+from plait.wire.native.pending import LOG_TIME, OFFSET, TIMESTAMP, pending_start
 from plait.wire.native.requests.core import Locate
 from plait.wire.native.responses import Located
 
@@ -63,7 +64,7 @@ class FetcherSet:
         self._ready[fetcher] = None
         self.notify()
 
-    def add(self, topic: PinnedTopic, partition: int, start: int | LateStart, stop_at: int | None = None) -> None:
+    def add(self, topic: PinnedTopic, partition: int, start: int, stop_at: int | None = None) -> None:
         fetcher = self.fetchers[partition] = Fetcher(self.connection, topic, partition, start, self, stop_at)
         fetcher.pump()
 
@@ -276,7 +277,7 @@ class Reader:
                 self._partitions.append(partition)
                 self._start_partition(partition, 0)
 
-    def _start_partition(self, partition: int, start: int | LateStart) -> None:
+    def _start_partition(self, partition: int, start: int) -> None:
         assert self._fetching is not None, "started"
         self._fetching.add(self._topic, partition, start, self._stop_at.get(partition))
 
@@ -286,9 +287,9 @@ class Reader:
     def _chunk_done(self) -> None:
         """Subclass hook, called once the messages of a FETCH response have been read."""
 
-    async def _positions(self) -> dict[int, int | LateStart]:
+    async def _positions(self) -> dict[int, int]:
         """Return each partition's start offset and, with `to_end`, record its stop offset."""
-        starts: dict[int, int | LateStart] = {}
+        starts: dict[int, int] = {}
         for partition in self._partitions:
             position = self._from.get(partition, "beginning") if isinstance(self._from, dict) else self._from
             if self._to_end:
@@ -300,8 +301,8 @@ class Reader:
                 starts[partition] = position if isinstance(position, int) else found
         return starts
 
-    async def _locate_start(self, partition: int, position: Position) -> Located | LateStart:
-        """Resolve a start position, or leave that to the fetcher if the partition is unavailable."""
+    async def _locate_start(self, partition: int, position: Position) -> Located | int:
+        """Resolve a start position, or return a pending start if the partition is unavailable."""
         start, at_ms = encode_position(position)
         began_ms = 1_000 * anyio.current_time()
         for limit_s in (LOCATE_RECHECK_S, None):
@@ -311,10 +312,10 @@ class Reader:
                 return await locate(self._connection, self._topic, partition, position)
             await self._topic.refresh()
         if start == "end":  # the partition may have new records by the time it answers
-            pending = -ceil(began_ms + self._topic.clock_offset_ms)
-            return LateStart(pending, pending)
-        lowest = start if isinstance(start, int) else 0
-        return LateStart(at_ms if at_ms >= 0 else "start", UNTIMED_START, lowest)
+            return pending_start(LOG_TIME, ceil(began_ms + self._topic.clock_offset_ms))
+        if at_ms >= 0:
+            return pending_start(TIMESTAMP, at_ms)
+        return pending_start(OFFSET, start if isinstance(start, int) else 0)
 
 
 async def locate(connection: Connection, name: str | PinnedTopic, partition: int, position: Position) -> Located:

@@ -6,7 +6,7 @@ The seek epoch changes with every seek. Commits carry it, so a commit in flight 
 from __future__ import annotations
 
 import weakref
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from plait.client.network.connection import Connection, Reply
 from plait.client.network.metadata import PinnedTopic
@@ -16,7 +16,6 @@ from plait.wire.native.requests.core import Committed
 from plait.wire.native.requests.subscriptions import Position
 from plait.wire.native.responses import Ok, Positioned, Positions, read_result
 
-T = TypeVar("T")
 SEEK_WAIT_MS = 60_000
 """Long-poll timeout of a POSITION request."""
 UNKNOWN = -1
@@ -68,7 +67,7 @@ class SeekWatcher:
         """Record a seek on a partition that is not being read yet."""
         self._moved[partition] = offset
 
-    def corrected(self, partition: int, start: T) -> T | int:
+    def corrected(self, partition: int, start: int) -> int:
         """Return the offset of a seek received since `fetch_committed`, and otherwise `start`."""
         return self._moved.get(partition, start)
 

@@ -16,7 +16,7 @@ from plait.client.messages.types import Received
 from plait.client.network.connection import Connection, Reply
 from plait.client.runtime.event_loop import is_orderly
 from plait.client.runtime.future import Future
-from plait.client.topics.fetcher import Chunk, LateStart, committable
+from plait.client.topics.fetcher import Chunk
 from plait.client.topics.reader import Position, Reader, locate
 from plait.client.topics.seek_watcher import SeekWatcher
 from plait.wire.errors import BadRequest, NotFound, PlaitError, StaleGeneration
@@ -255,19 +255,16 @@ class Subscription(Reader):
                 self._next[partition] = self._last_message.offset + 1
             self._last_message = None
 
-    async def _positions(self) -> dict[int, int | LateStart]:
+    async def _positions(self) -> dict[int, int]:
         known = await self._seek_watcher.fetch_committed()
         self._committed = {partition: known[partition] for partition in self._partitions if partition in known}
         return {partition: await self._start_of(partition, known) for partition in self._partitions}
 
-    async def _start_of(self, partition: int, committed: dict[int, int]) -> int | LateStart:
-        stored = committed.get(partition)
-        if stored is not None and stored >= 0:
-            return stored
-        position = self._initial_position(partition, committed)
-        if stored is not None and isinstance(position, str):  # an offset or a timestamp is more exact
-            return LateStart(stored, stored)
-        found = await self._locate_start(partition, position)
+    async def _start_of(self, partition: int, committed: dict[int, int]) -> int:
+        """Return the offset or pending start at which to read a partition."""
+        if partition in committed:
+            return committed[partition]
+        found = await self._locate_start(partition, self._initial_position(partition, committed))
         return self._offset_at(found) if isinstance(found, Located) else found
 
     def _initial_position(self, partition: int, committed: dict[int, int]) -> Position:
@@ -279,9 +276,8 @@ class Subscription(Reader):
         added = not self._manual_partitions and partition > max(committed, default=partition)
         return "beginning" if added else self._from
 
-    def _start_partition(self, partition: int, start: int | LateStart) -> None:
-        start = self._seek_watcher.corrected(partition, start)
-        self._next[partition] = committable(start)
+    def _start_partition(self, partition: int, start: int) -> None:
+        start = self._next[partition] = self._seek_watcher.corrected(partition, start)
         super()._start_partition(partition, start)
 
     def _offset_at(self, located: Located) -> int:

@@ -1,5 +1,7 @@
 """A queue's other partitions keep serving while some have no leader. All times are simulated."""
 
+from datetime import UTC, datetime
+
 import pytest
 import trio
 
@@ -293,7 +295,7 @@ def test_a_late_partition_commits_its_start_before_it_has_messages(kind):
 
 
 @pytest.mark.parametrize("lost", [0, 2])
-@pytest.mark.parametrize(("start", "again", "old"), [("end", "end", 0), ("beginning", "end", 2), (1, 1, 1)])
+@pytest.mark.parametrize(("start", "again", "old"), [("end", 0, 0), ("beginning", "end", 2), (1, "end", 1)])
 @pytest.mark.parametrize("kind", ["subscription", "group"])
 def test_a_subscription_that_closes_in_the_outage_keeps_its_start(kind, start, again, old, lost):
     async def scenario(world, topic, beyond):
@@ -316,17 +318,37 @@ def test_a_subscription_that_closes_in_the_outage_keeps_its_start(kind, start, a
     with_lost_topic_partition(scenario, lost)
 
 
+FUTURE = datetime(2100, 1, 1, tzinfo=UTC)
+
+
+@pytest.mark.parametrize(("start", "offset"), [("beginning", 0), (1, 1), ("end", 2), (FUTURE, 3), (1 << 62, 4)])
 @pytest.mark.parametrize("kind", ["subscription", "group"])
-def test_a_closed_subscription_gets_its_offset_when_the_partition_returns(kind):
+def test_a_closed_subscription_gets_its_offset_when_the_partition_returns(kind, start, offset):
     async def scenario(world, topic, beyond):
         await trio.sleep(5)
-        async with OPENERS[kind](topic, "end"):
+        async with OPENERS[kind](topic, start):
             await trio.sleep(3)
         await beyond.publish(b"new", partition=2)
+        await beyond.publish(b"future", partition=2, timestamp_ms=int(FUTURE.timestamp() * 1_000))
         world.internet.heal()
         await trio.sleep(10)
-        broker = world.nodes[1].broker
-        assert await broker.offsets.committed("s", "events").wait() == [(0, 1), (1, 1), (2, 2)]
+        assert dict(await world.nodes[1].broker.offsets.committed("s", "events").wait())[2] == offset
+
+    with_lost_topic_partition(scenario, 2)
+
+
+@pytest.mark.parametrize("again", ["beginning", "end", 0])
+@pytest.mark.parametrize("kind", ["subscription", "group"])
+def test_a_start_at_a_time_outranks_the_next_readers_position_in_the_outage(kind, again):
+    async def scenario(world, topic, beyond):
+        await trio.sleep(5)
+        async with OPENERS[kind](topic, FUTURE):
+            await trio.sleep(3)
+        await beyond.publish(b"future", partition=2, timestamp_ms=int(FUTURE.timestamp() * 1_000))
+        async with OPENERS[kind](topic, again) as reader:
+            await trio.sleep(3)
+            world.internet.heal()
+            assert await take(reader, 1) == [(2, b"future")]
 
     with_lost_topic_partition(scenario, 2)
 

@@ -183,6 +183,19 @@ def test_a_resolution_replaces_only_the_pending_start_that_it_names():
     for each in store, run_steps(OffsetStore.from_snapshot(run_steps(store.snapshot()))):
         assert each.positions("s", 1, pending=True) == [(0, 5), (1, 7), (2, -200), (3, -1)]
         assert (each.names(), len(each)) == (["s"], 4)
-        found = [each.pending_starts(*place) for place in each.pending_partitions()]
-        assert list(filter(None, found)) == [{"s": -200}]
-        assert each.pending_partitions() == [(1, 2)]
+        assert [each.pending_starts(*place) for place in each.pending_partitions()] == [{"s": -200}, {"s": -1}]
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        CommitOffsets("s", 1, ((0, 3),), 0),
+        CommitOffsets("s", 1, ((0, -1),), 0, annotations=((-1, ""),)),
+        ResolveStart("s", 1, 0, -100, 5),
+        ForgetSubscription("s"),
+        ForgetTopic(1),
+    ],
+)
+def test_a_replaced_or_removed_pending_start_is_no_longer_listed(command):
+    store = positions_after(CommitOffsets("s", 1, ((0, -100),), 0), CommitOffsets("t", 2, ((0, -7),), 0), command)
+    assert store.pending_partitions() == [(2, 0)]
