@@ -2,6 +2,7 @@
 
 The first attempt goes to the local replica if it leads, otherwise to the cached leader, and needs no task. After a
 transient error, a task tries the hinted leader and each replica, with backoff, for up to SEARCH_MS.
+A long poll that is sent again waits only for the rest of its time.
 """
 
 from __future__ import annotations
@@ -103,15 +104,15 @@ class RpcClient:
         """
         if self._catalogue.features < request.SINCE:
             return rejected(feature_error(request.SINCE))
-        promise: RetryingPromise[T] = RetryingPromise(partial(self._start_search, group, request))
+        began_ns = self._clock.monotonic_ns()
+        promise: RetryingPromise[T] = RetryingPromise(partial(self._start_search, group, request, began_ns))
         self._call_leader(group, request, promise)
         return promise
 
     def call_nearest(self, group: int, request: FetchRpc) -> Promise[Fetched]:
         """Fetch from the local replica, even if it is a follower, and fall back to the leader."""
-        promise: RetryingPromise[Fetched] = RetryingPromise(
-            partial(self._start_search, group, request), partial(self._call_leader, group, request)
-        )
+        search = partial(self._start_search, group, request, self._clock.monotonic_ns())
+        promise: RetryingPromise[Fetched] = RetryingPromise(search, partial(self._call_leader, group, request))
         if self._leads(group):
             promise.reject(no_replica_error(group))
         else:
@@ -147,13 +148,17 @@ class RpcClient:
             self.leaders.invalidate(group, node)
         promise.reject(error)
 
-    def _start_search(self, group: int, request: Rpc[T], promise: RetryingPromise[T], error: PlaitError) -> None:
+    def _start_search(
+        self, group: int, request: Rpc[T], began_ns: int, promise: RetryingPromise[T], error: PlaitError
+    ) -> None:
         if self.stopped or (error.unknown and not request.IDEMPOTENT):
             promise.reject(error)
         else:
-            self._tasks.spawn(f"route/{group}", self._search, group, request, promise, error)
+            self._tasks.spawn(f"route/{group}", self._search, group, request, began_ns, promise, error)
 
-    async def _search(self, group: int, request: Rpc[T], promise: Promise[T], error: PlaitError) -> None:
+    async def _search(
+        self, group: int, request: Rpc[T], began_ns: int, promise: Promise[T], error: PlaitError
+    ) -> None:
         clock, search = self._clock, LeaderSearch()
         deadline_ns = clock.monotonic_ns() + SEARCH_MS * NS_PER_MS
         unknown_outcome = _unknown_outcome(request, error)
@@ -172,10 +177,11 @@ class RpcClient:
                 continue
             attempt: Promise[T] = Promise()
             promise.when_abandoned(attempt.abandon)
+            retry = request.for_retry((clock.monotonic_ns() - began_ns) // NS_PER_MS)
             if step.node == self.leaders.node_id:
-                run_rpc(request, self._replicas, group, attempt)
+                run_rpc(retry, self._replicas, group, attempt)
             else:
-                self._send(step.node, group, request, attempt)
+                self._send(step.node, group, retry, attempt)
             try:
                 result = await attempt.wait()
             except PlaitError as refusal:

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import Any, ClassVar, Generic, Protocol, Self, TypeVar, get_args
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from cluster.model.features import FIRST_FEATURE
 from node.coordinator.group_coordinator import Coordinator
@@ -66,6 +67,11 @@ class Rpc(Struct, Generic[T]):
     def wait_ms(self) -> int:
         """How long the handler may wait, which is added to the RPC timeout. A long poll has `max_wait_ms`."""
         return getattr(self, "max_wait_ms", self.WAIT_MS)
+
+    def for_retry(self, waited_ms: int) -> Self:
+        """Return the request to send again, which for a long poll has only the rest of its time."""
+        wait_ms = getattr(self, "max_wait_ms", 0)
+        return replace(self, max_wait_ms=max(0, wait_ms - waited_ms)) if wait_ms else self
 
     def handle(self, replicas: LocalReplicas, group: int, promise: Promise[T]) -> None:
         """Run the request on this node's replica of `group` and put the result into `promise`."""

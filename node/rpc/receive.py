@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any
 
 from node.delivery.history import ACKED, DISCARDED, REQUEUED
@@ -45,23 +44,10 @@ class ReceiveRpc(MailboxRpc[ReceiveResult]):
     max_bytes: int
     lease_ms: int
     whole_groups: bool
-    wait_left_ms: Callable[[], int]
-    """Evaluated for each attempt, so that a leader change does not restart the wait."""
-
-    @property
-    def wait_ms(self) -> int:
-        return self.wait_left_ms()
-
-    def encode_request(self) -> Response:
-        return [*HEADER.encode_request(self)[0][:-1], self.wait_ms], ()
-
-    @classmethod
-    def decode_request(cls, fields: list[Any], payload: memoryview) -> ReceiveRpc:
-        subscription, owner, attempt, max_records, max_bytes, lease_ms, whole_groups, wait_ms = fields
-        return cls(subscription, owner, attempt, max_records, max_bytes, lease_ms, whole_groups, lambda: wait_ms)
+    max_wait_ms: int
 
     def message(self, promise: Promise[ReceiveResult]) -> object:
-        limits = self.max_records, self.max_bytes, self.lease_ms, self.wait_ms
+        limits = self.max_records, self.max_bytes, self.lease_ms, self.max_wait_ms
         return Receive(self.subscription, self.owner, self.attempt, *limits, promise, self.whole_groups)
 
     @classmethod

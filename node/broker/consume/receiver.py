@@ -194,8 +194,7 @@ class _Request:
         self._subscription = subscription
         self._options = options
         self._owner = owner
-        # The RPCs hold this function, so a method would form a reference cycle.
-        self._wait_left_ms = partial(_left_ms, clock, clock.monotonic_ns() + options.wait_ms * NS_PER_MS)
+        self._deadline_ns = clock.monotonic_ns() + options.wait_ms * NS_PER_MS
         self._runs: dict[int, list[LeasedRun]] = {}
         self._times: dict[int, list[LeaseTimes]] = {}
         self._calls: dict[int, Promise[ReceiveResult]] = {}  # the latest call to each partition
@@ -229,7 +228,7 @@ class _Request:
         self._leave_out(unavailable)
         try:
             await self._lease_from(await self._find_available(wait=False))
-            while not self._runs and self._wait_left_ms():
+            while not self._runs and _left_ms(self._clock, self._deadline_ns):
                 available = await self._find_available(wait=True)
                 await self._lease_from(available)
                 if available and not self._runs:
@@ -340,7 +339,7 @@ class _Request:
     def _call(self, partition: int, max_records: int, max_bytes: int, wait: bool) -> Promise[ReceiveResult]:
         if self._abandoned:
             raise _abandoned_error()
-        options, wait_ms = self._options, self._wait_left_ms if wait else lambda: 0
+        options, wait_ms = self._options, _left_ms(self._clock, self._deadline_ns) if wait else 0
         limits = max_records, max_bytes, options.lease_ms, options.whole_groups
         request = ReceiveRpc(self._subscription, self._owner, options.attempt, *limits, wait_ms)
         call = self._calls[partition] = self._rpc.call(self._topic.groups[partition], request)

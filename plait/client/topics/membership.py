@@ -10,6 +10,7 @@ sending its last successful heartbeat, and the broker from receiving that heartb
 from __future__ import annotations
 
 import weakref
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Protocol
 
@@ -90,7 +91,7 @@ class Membership:
     async def acknowledge(self, generation: int) -> None:
         """Confirm to the coordinator that partitions revoked in `generation` are no longer being read."""
         self.acknowledged = generation
-        await self._send_heartbeat(wait_s=0)
+        await self._renew(lambda: self._heartbeat(0))
 
     async def leave(self) -> None:
         """Leave the group. If the request fails, the partitions are reassigned when the session expires."""
@@ -131,13 +132,12 @@ class Membership:
         try:
             await self._topic.refresh()
             while True:
-                sent_s = anyio.current_time()
-                self._on_assignment(sent_s, await self._connection.request(self._join, Assigned))
+                await self._renew(self._join)
                 self._has_joined = True
                 self._joined.set()
                 while True:
                     try:
-                        await self._send_heartbeat(self._wait_s)
+                        await self._renew(lambda: self._heartbeat(self._wait_s))
                     except StaleGeneration:
                         self._expire_session()
                         break
@@ -147,20 +147,28 @@ class Membership:
 
     @property
     def _wait_s(self) -> float:
-        return min(HEARTBEAT_WAIT_S, self._session_s / 3, self._connection.deadline_s / 2)
+        """How long a heartbeat sent now may wait, so that its response arrives well before the session expires."""
+        spare_s = self.deadline_s - anyio.current_time() - self._session_s / 4
+        return max(0, min(HEARTBEAT_WAIT_S, self._session_s / 3, self._connection.deadline_s / 2, spare_s))
 
-    async def _send_heartbeat(self, wait_s: float) -> None:
-        sent_s = anyio.current_time()
-        wait_ms = int(wait_s * 1000)
-        assignment = await self._connection.request(lambda: self._heartbeat(wait_ms), Assigned)
+    async def _renew(self, build_request: Callable[[], Join | Heartbeat]) -> None:
+        """Send a request, and count the session from the attempt that was answered."""
+        sent_s = 0.0
+
+        def attempt() -> Join | Heartbeat:
+            nonlocal sent_s
+            sent_s = anyio.current_time()
+            return build_request()
+
+        assignment = await self._connection.request(attempt, Assigned)
         self._on_assignment(sent_s, assignment)
 
     def _join(self) -> Join:
         return Join(0, self._group, self.member, self._connection.name, [self._topic.wire_name], self._session_ms)
 
-    def _heartbeat(self, wait_ms: int) -> Heartbeat:
+    def _heartbeat(self, wait_s: float) -> Heartbeat:
         known = self.generation if self.alive else 0  # 0 requests the assignment again
-        return Heartbeat(0, self._group, self.member, self.acknowledged, known, wait_ms)
+        return Heartbeat(0, self._group, self.member, self.acknowledged, known, int(wait_s * 1000))
 
     @property
     def _session_ms(self) -> int:
