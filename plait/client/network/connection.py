@@ -264,8 +264,8 @@ class Connection:
             ended = isinstance(error, Closed) or error is self.fatal
             if ambiguous and not error.unknown and (error.retriable or ended):
                 raise OutcomeUnknown(
-                    "A request got no response: it may or may not have been carried out. Retrying "
-                    f"failed: {error.message}"
+                    "A request got no response: it may or may not have been carried out. The last "
+                    f"retry failed: {error.message}"
                 ) from error
             raise
 

@@ -303,8 +303,8 @@ def _too_late_to_retry(batch: Batch, now_s: float) -> bool:
 def _unknown(batch: Batch, cause: PlaitError | None = None) -> OutcomeUnknown:
     if cause is not None:
         return OutcomeUnknown(
-            f"A batch of {plural(batch.count, 'record')} got no response: it may or may not be stored. Retrying "
-            f"failed: {cause.message}",
+            f"A batch of {plural(batch.count, 'record')} got no response: it may or may not be stored. The last "
+            f"retry failed: {cause.message}",
             records=batch.count,
         )
     return OutcomeUnknown(
