@@ -104,10 +104,18 @@ def strings(nodes) -> set[str]:
     return {node.value for node in nodes if isinstance(node, ast.Constant) and isinstance(node.value, str)}
 
 
-def calls(*names: str) -> Iterator[ast.Call]:
+@cache
+def _calls_by_name() -> dict[str, list[ast.Call]]:
+    found = defaultdict(list)
     for node in syntax_nodes():
-        if isinstance(node, ast.Call) and getattr(node.func, "attr", getattr(node.func, "id", "")) in names:
-            yield node
+        if isinstance(node, ast.Call):
+            found[getattr(node.func, "attr", getattr(node.func, "id", ""))].append(node)
+    return found
+
+
+def calls(*names: str) -> Iterator[ast.Call]:
+    for name in names:
+        yield from _calls_by_name()[name]
 
 
 def log_events() -> dict[str, list[str]]:

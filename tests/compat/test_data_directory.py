@@ -61,6 +61,7 @@ def check_clients_continue(address: str, namespace: str, saved: dict) -> None:
             assert next(subscription).offset == 1
 
 
+@pytest.mark.verify
 def test_stored_deadlines_fire_ten_years_later(tmp_path, release):
     with Broker(CURRENT.at(REOPENED_AT_S + 3650 * scenario.DAY_S), unpack_data(tmp_path, release)) as broker:
         for namespace in NAMESPACES:

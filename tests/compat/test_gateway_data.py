@@ -7,11 +7,14 @@ import pytest
 from tests.compat import gateways
 from tests.compat.processes import CURRENT, FIXTURES, RELEASES
 from tests.compat.recorded import load, unpack_data
+from tests.sampling import sampled
 
 pytestmark = pytest.mark.parametrize("release", RELEASES[1:])  # the first has only the native protocol
 
 
-@pytest.mark.parametrize("source", ["gateways-wal", "gateways-flushed", "backup"])
+@pytest.mark.parametrize(
+    "source", sampled(["gateways-wal", "gateways-flushed", "backup"], ["gateways-wal", "backup"])
+)
 def test_clients_of_every_protocol_continue(tmp_path, release, source):
     saved = load(release, "gateways")
     if source != "backup":

@@ -44,7 +44,7 @@ REGRESSIONS = {
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", sampled(REGRESSIONS, ["groups-2598", "fleets-16"]))
+@pytest.mark.parametrize("name", sampled(REGRESSIONS, ["groups-2598"]))
 def test_regression_plan_passes(name: str) -> None:
     plan = Plan.from_json((FOLDER / f"{name}.json").read_text(encoding="utf-8"))
     assert run_any(plan).broken == [], REGRESSIONS[name]

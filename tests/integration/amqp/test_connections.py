@@ -101,6 +101,7 @@ def test_exposed_listener_is_refused(tmp_path):
     assert "setting amqp: 0.0.0.0:0 can be reached from other machines" in result.stderr
 
 
+@pytest.mark.verify
 def test_tls_logins_revocation_and_shutdown(tmp_path):
     authority = Authority(tmp_path, "ca")
     (tmp_path / "password").write_text("admin-password")

@@ -135,6 +135,7 @@ def test_an_uploaded_export_is_imported_as_far_as_possible(api):
     api(200, "GET whoami", None, {"tags": ["administrator"]})
 
 
+@pytest.mark.verify
 def test_connections_of_every_shard_are_listed_and_closed(tmp_path):
     with running_broker(tmp_path, *FLAGS, "--shards", "2") as broker:
         api = replace(api_of(broker), vhost="unregistered")
@@ -155,6 +156,7 @@ def test_connections_of_every_shard_are_listed_and_closed(tmp_path):
                 connection.sleep(30)
 
 
+@pytest.mark.verify
 def test_a_cluster_is_reported_while_its_nodes_fail(tmp_path):
     with ExitStack() as stack, ThreadPoolExecutor() as pool:
         peers = [f"127.0.0.1:{stack.enter_context(reserve_port()).getsockname()[1]}" for _ in range(3)]
@@ -193,6 +195,7 @@ def test_a_full_disk_raises_the_alarm(tmp_path):
         api(200, "GET nodes", None, [{"disk_free_alarm": True, "mem_alarm": False}])
 
 
+@pytest.mark.verify
 def test_all_protocols_starts_although_the_usual_port_is_taken(tmp_path):
     others = [word for name in ("kafka", "sqs", "redis", "http") for word in (f"--{name}", "off")]
     flags = "--all-protocols", "--native", "127.0.37.1:0", *others

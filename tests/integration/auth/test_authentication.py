@@ -202,6 +202,7 @@ def test_user_commands(broker):
     assert cli(broker, "user", "list", "--timeout", "1ms", PLAIT_SERVER=url)[0] == 4
 
 
+@pytest.mark.verify
 def test_restarts_keep_the_password_and_a_lost_one_can_be_reset(tmp_path, monkeypatch):
     derived = []
     derive = login.derive_keys

@@ -30,6 +30,7 @@ async def said(brokers: Brokers, node: int, sentence: str) -> None:
             await anyio.sleep(0.01)
 
 
+@pytest.mark.verify
 async def test_node_with_wrong_or_missing_secret_is_rejected(
     brokers: Brokers,
 ) -> None:

@@ -134,6 +134,7 @@ def test_an_impersonator_may_publish_with_another_user_id(broker):
         assert channel.basic_get("q")[1].user_id == "other"
 
 
+@pytest.mark.verify
 def test_a_backup_keeps_the_hash_and_the_tags(tmp_path):
     for name in ("old", "new"):
         (folder := tmp_path / name).mkdir()

@@ -35,6 +35,7 @@ def cli(tmp_path_factory: pytest.TempPathFactory) -> Iterator[CommandLine]:
         yield CommandLine(broker.address)
 
 
+@pytest.mark.verify
 def test_backlog_of_a_damaged_queue_raises(cli: CommandLine) -> None:
     with connect(cli.server) as client:
         with pytest.raises(plait.StorageDamaged, match="jobs/0 cannot serve: storage is damaged") as raised:

@@ -74,6 +74,7 @@ async def test_acknowledged_messages_survive_killing_all_nodes(brokers: Brokers)
     assert seen == {b"%d" % number for number in range(10, 100)}
 
 
+@pytest.mark.verify
 async def test_wiped_node_cannot_rejoin_with_its_old_id(brokers: Brokers, tmp_path: Path) -> None:
     await brokers.start(*NODES)
     brokers.kill(3)

@@ -126,6 +126,7 @@ async def test_changes_are_not_proposed_while_a_node_is_older(
         assert await value(node, "moves") == 3
 
 
+@pytest.mark.verify
 async def test_cli_and_sdk_show_and_change_cluster_settings(brokers: Brokers) -> None:
     await brokers.start(*NODES)
     command = CommandLine(brokers.addresses)

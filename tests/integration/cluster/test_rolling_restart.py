@@ -136,6 +136,7 @@ async def test_rolling_restart_under_load_loses_nothing(brokers: Brokers) -> Non
         assert load.seen == {b"%d" % number for number in range(load.queued)}
 
 
+@pytest.mark.verify
 async def test_simultaneous_restart_loses_nothing(brokers: Brokers) -> None:
     await brokers.start(*NODES)
     async with plait.connect(brokers.addresses) as client:

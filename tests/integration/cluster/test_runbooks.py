@@ -218,6 +218,7 @@ signal.signal(signal.SIGUSR1, lambda *_: setattr(Peers, "deliver", deliver))
 """
 
 
+@pytest.mark.verify
 def test_restarted_node_is_not_ready_until_its_replicas_have_caught_up(machines):
     flags = bootstrap(machines)
     first, second, restarted = machines

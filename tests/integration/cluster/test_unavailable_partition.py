@@ -11,6 +11,7 @@ from node.state.time_index import POINTS_MAX
 from plait.cli.commands.consume import ConsumerFlags, Printer, _from_queue
 from plait.worker.sources import QueueSource, SubscriptionSource
 from tests.integration.simulated_cluster import CLIENT, HOSTS, simulate
+from tests.sampling import sampled
 
 PARTITIONS = 9
 
@@ -235,7 +236,7 @@ OPENERS = {
 }
 
 
-@pytest.mark.parametrize("lost", [0, 2])
+@pytest.mark.parametrize("lost", sampled([0, 2], [0]))
 @pytest.mark.parametrize("start", ["beginning", "end", 1])
 @pytest.mark.parametrize("kind", OPENERS)
 def test_a_topic_consumer_starts_in_the_outage_and_misses_nothing(kind, start, lost):
@@ -294,7 +295,7 @@ def test_a_late_partition_commits_its_start_before_it_has_messages(kind):
     with_lost_topic_partition(scenario, 0)
 
 
-@pytest.mark.parametrize("lost", [0, 2])
+@pytest.mark.parametrize("lost", sampled([0, 2], [2]))
 @pytest.mark.parametrize(("start", "again", "old"), [("end", 0, 0), ("beginning", "end", 2), (1, "end", 1)])
 @pytest.mark.parametrize("kind", ["subscription", "group"])
 def test_a_subscription_that_closes_in_the_outage_keeps_its_start(kind, start, again, old, lost):

@@ -57,6 +57,7 @@ def wait_for_placement(raw, name, replicas):
     wait_until(is_placed)
 
 
+@pytest.mark.verify
 def test_any_node_describes_the_quorum_and_the_lag_of_a_stopped_voter(cluster, name):
     for node in cluster.nodes:
         wait_until(lambda node=node: lags(node) == {1: 0, 2: 0, 3: 0})
@@ -70,6 +71,7 @@ def test_any_node_describes_the_quorum_and_the_lag_of_a_stopped_voter(cluster, n
     assert quorum(asked, name).error_code == Code.UNKNOWN_TOPIC_OR_PARTITION
 
 
+@pytest.mark.verify
 def test_a_partition_moves_under_load_and_a_stuck_move_is_cancelled(cluster, name):
     with cluster.nodes[0].native() as client, cluster.nodes[0].raw() as raw:
         topic = client.topic(name, replicas=1)

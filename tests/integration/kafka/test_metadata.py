@@ -115,6 +115,7 @@ def test_coordinators_and_cluster_description(broker, raw):
     assert raw.call(DESCRIBE_CLUSTER, 2, endpoint_type=2).error_code == Code.MISMATCHED_ENDPOINT_TYPE
 
 
+@pytest.mark.verify
 def test_three_nodes_agree_on_addresses_and_leaders_through_a_kill(tmp_path):
     """Node 3 lacks the internal listener, and no node has a replica of every partition of `sparse`."""
     peers = [f"127.0.0.1:{free_port()}" for _ in range(3)]

@@ -174,6 +174,7 @@ def test_offsets_and_configs_survive_a_backup(stack, tmp_path):
         assert member.fetch() == []
 
 
+@pytest.mark.verify
 def test_consumers_get_held_records_at_once_when_a_leader_is_killed(stack, cluster, name):
     with cluster.native() as client:
         topic = client.topic(name, partitions=20)

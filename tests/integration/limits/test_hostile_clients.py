@@ -84,6 +84,7 @@ async def test_pending_requests_of_disconnected_clients_free_their_capacity(
                 await trio.sleep(0.01)
 
 
+@pytest.mark.verify
 async def test_many_consumers_whose_client_does_not_read_take_little_memory(tmp_path: Path) -> None:
     async with served_broker(tmp_path, BatchLimits()) as broker:
         publisher, batch = await broker.client(), encode_batch([b"x" * 100_000] * 10, 1_000)

@@ -21,6 +21,7 @@ async def retry_odd(consumer, count):
     return seen
 
 
+@pytest.mark.verify
 async def test_retries_past_the_small_window_survive_failover_and_restart(tmp_path):
     half = inflight_window.WINDOW_RANGES_MAX + 500
     async with running_cluster(tmp_path) as cluster, plait.connect(cluster.addresses) as client:

@@ -21,6 +21,7 @@ def cli(host, *arguments, code=0):
     return (done.stdout + done.stderr).decode()
 
 
+@pytest.mark.verify
 def test_a_data_directory_gains_shards_and_gives_them_up(new_host):
     host = new_host().start(1)
     values, left_over = host.fill("events", 60, partitions=6), host.data.parent / "left-over"
@@ -40,6 +41,7 @@ def test_a_data_directory_gains_shards_and_gives_them_up(new_host):
     assert host.read("events") == values
 
 
+@pytest.mark.verify
 def test_a_missing_directory_is_refused_if_it_had_the_only_copy(new_host):
     host = new_host().start(2)
     values = host.fill("events", 20)

@@ -9,6 +9,7 @@ import pytest
 import plait
 
 
+@pytest.mark.verify
 def test_messages_survive_a_killed_and_an_isolated_leader(plait_cluster):
     assert os.environ["PLAIT_SERVER"] == plait_cluster.address
     with plait_cluster.connect_blocking() as client:

@@ -50,6 +50,7 @@ async def test_a_record_without_a_key_is_refused_by_a_compacted_topic(plait_brok
         assert await newest(prices) == []
 
 
+@pytest.mark.verify
 async def test_one_unacked_message_does_not_pin_later_disk_space(tmp_path: Path) -> None:
     """In batches of fifty, of which the first record and every thousandth are not acknowledged."""
     async with crashing_node(tmp_path, SMALL) as node:

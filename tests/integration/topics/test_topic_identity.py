@@ -129,6 +129,7 @@ async def test_publisher_recovers_when_the_new_topic_has_fewer_partitions(plait_
         assert [(await topic.publish(b"new")).offset for _ in range(4)] == [0, 1, 2, 3]
 
 
+@pytest.mark.verify
 @pytest.mark.usefixtures("no_read_ahead")
 async def test_clients_survive_a_wiped_broker_without_silent_loss(broker: Broker, tmp_path: Path) -> None:
     await broker.start()

@@ -25,6 +25,7 @@ def simulate(seed, counts, scenario):
     run_sim(seed, main)
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize(("shards", "lost"), [(2, 1), *(pytest.param(8, host, marks=LONG) for host in (1, 2, 3))])
 def test_every_partition_serves_through_the_loss_of_a_host(shards, lost):
     async def scenario(world):
@@ -47,7 +48,7 @@ def test_every_partition_serves_through_the_loss_of_a_host(shards, lost):
     simulate(lost, [shards] * 3, scenario)
 
 
-@pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=LONG) for seed in range(2, 40))])
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=LONG) for seed in range(1, 40))])
 def test_hosts_change_their_shards_under_load_and_crashes(seed):
     async def scenario(world):
         random = world.random

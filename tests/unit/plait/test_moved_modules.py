@@ -38,6 +38,7 @@ async def test_outside_is_an_alias_of_environment():
     assert plait.connect(outside=environment)._new_connection().environment is environment
 
 
+@pytest.mark.verify
 def test_a_program_with_old_names_and_its_own_error_details_passes_mypy(tmp_path):
     lines = [f"import {old}" for old in MOVED]
     lines += [f"from {old} import {name}" for old, names in RENAMED.items() for name in names]

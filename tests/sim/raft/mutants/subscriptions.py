@@ -22,7 +22,7 @@ MUTANTS = (
         "resumed subscription skips a message",
         (),
         "Whoever goes on where a subscription was committed misses the next message.",
-        (edit(OffsetStore.store, ("= (offset, self.last_log_time_ms)", "= (offset + 1, self.last_log_time_ms)")),),
+        (edit(OffsetStore.store, ("if offset >= 0:", "if offset >= 0 and (offset := offset + 1):")),),
         Layer.BROKERS,
     ),
     Mutant(

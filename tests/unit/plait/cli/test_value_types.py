@@ -40,6 +40,7 @@ def check_name(flag, shown):
         assert shown == expected or not re.search(pattern, flag), flag
 
 
+@pytest.mark.verify
 def test_every_flag_accepts_the_type_that_help_shows(capsys):
     root, seen = build(), set()
     for path, app in commands(root):
