@@ -30,7 +30,7 @@ def plain(value):
         return [plain(each) for each in (sorted(value) if isinstance(value, frozenset) else value)]
     if isinstance(value, bytes | memoryview):
         return value.hex()
-    return value() if callable(value) else value
+    return value
 
 
 def rpc(sample: bytes) -> dict:
