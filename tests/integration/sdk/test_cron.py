@@ -54,9 +54,12 @@ async def until(condition):
 
 
 async def idle(client):
-    """Wait until there is one timer, which is not due, and no tick."""
+    """Wait until there is one timer, which is not due, and no tick. Return the timer."""
     timers, jobs = await client.queue("cron.job.timer"), await client.queue("cron.job")
-    while [each.state for each in await timers.peek()] != ["delayed"] or (await jobs.backlog()).records:  # noqa: ASYNC110
+    while True:
+        found = await timers.peek()
+        if [each.state for each in found] == ["delayed"] and not (await jobs.backlog()).records:
+            return next(iter(found))
         await anyio.sleep(0.01)
 
 
@@ -81,8 +84,7 @@ async def test_missed_ticks(client, catch_up, count):
 async def test_new_job_has_no_missed_ticks_and_rereads_its_schedule_within_a_minute(client):
     ticks = []
     async with serving(client, recording(ticks, YEARLY)):
-        await idle(client)
-    [timer] = await (await client.queue("cron.job.timer")).peek()
+        timer = await idle(client)
     assert not ticks
     assert timer.until_ms <= datetime.now(UTC).timestamp() * 1000 + 60_000
 
