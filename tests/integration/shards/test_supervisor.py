@@ -21,6 +21,7 @@ def test_a_host_has_one_ready_file_log_status_and_metrics_page(new_host):
     ready = host.ready
     assert (ready["pid"], ready["native"], ready["http"]) == (host.process.pid, host.native, host.http)
     assert len({host.native, *(each["native"] for each in ready["shards"])}) == 4
+    until(lambda: host.events("started"))  # logged after the ready file is written
     assert len(host.events("started")) == 1
     assert {each["shard"] for each in host.events("listening")} == {0, 1, 2}
 
