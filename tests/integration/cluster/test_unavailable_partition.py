@@ -296,7 +296,10 @@ def test_a_late_partition_commits_its_start_before_it_has_messages(kind):
 
 
 @pytest.mark.parametrize("lost", sampled([0, 2], [2]))
-@pytest.mark.parametrize(("start", "again", "old"), [("end", 0, 0), ("beginning", "end", 2), (1, "end", 1)])
+@pytest.mark.parametrize(
+    ("start", "again", "old"),
+    [("end", "end", 0), ("end", 0, 0), ("beginning", "end", 2), (1, 1, 1), (1, "end", 1)],
+)
 @pytest.mark.parametrize("kind", ["subscription", "group"])
 def test_a_subscription_that_closes_in_the_outage_keeps_its_start(kind, start, again, old, lost):
     async def scenario(world, topic, beyond):
@@ -333,7 +336,8 @@ def test_a_closed_subscription_gets_its_offset_when_the_partition_returns(kind, 
         await beyond.publish(b"future", partition=2, timestamp_ms=int(FUTURE.timestamp() * 1_000))
         world.internet.heal()
         await trio.sleep(10)
-        assert dict(await world.nodes[1].broker.offsets.committed("s", "events").wait())[2] == offset
+        broker, healthy = world.nodes[1].broker, min(offset, 1)
+        assert await broker.offsets.committed("s", "events").wait() == [(0, healthy), (1, healthy), (2, offset)]
 
     with_lost_topic_partition(scenario, 2)
 
