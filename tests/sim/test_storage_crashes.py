@@ -42,7 +42,7 @@ def test_short_history_survives_every_crash_point() -> None:
     assert tally.recoveries > 100
 
 
-@pytest.mark.verify
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", sampled(range(4), [1]))
 def test_snapshot_install_survives_every_crash_point(seed: int) -> None:
     """With other entries before, behind and in the place of truncated ones."""

@@ -127,7 +127,6 @@ async def _hang_a_disk(world: World) -> None:
         assert led.items() <= _led(node).items(), "a healthy leader was deposed"
 
 
-@pytest.mark.verify
 @pytest.mark.parametrize("seed", sampled(range(4), [0]))
 def test_node_with_a_hung_disk_gives_up_its_leaderships_and_forwards_requests(seed: int) -> None:
     simulate(seed, _hang_a_disk)

@@ -120,7 +120,6 @@ def _leads_single(node: Node) -> bool:
     return bool(partitions) and partitions[0].failure is None
 
 
-@pytest.mark.verify
 @pytest.mark.parametrize("free_bytes", sampled([LOW, CRITICAL], [LOW]))
 async def test_full_disks_on_a_majority_reject_only_publishes_until_space_is_freed(
     tmp_path: Path, free_bytes: int

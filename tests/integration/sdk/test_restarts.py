@@ -67,7 +67,6 @@ async def test_consumers_and_subscriptions_survive_restart(broker: Broker) -> No
         assert (await queue.backlog()).records == 0
 
 
-@pytest.mark.verify
 @pytest.mark.parametrize("how", sampled([signal.SIGTERM, signal.SIGKILL], [signal.SIGKILL]))
 async def test_auto_delete_queue_survives_restart(broker: Broker, how: signal.Signals) -> None:
     await broker.start()

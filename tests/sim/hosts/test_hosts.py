@@ -25,7 +25,6 @@ def simulate(seed, counts, scenario):
     run_sim(seed, main)
 
 
-@pytest.mark.verify
 @pytest.mark.parametrize(("shards", "lost"), [(2, 1), *(pytest.param(8, host, marks=LONG) for host in (1, 2, 3))])
 def test_every_partition_serves_through_the_loss_of_a_host(shards, lost):
     async def scenario(world):

@@ -26,17 +26,10 @@ from tests.unit.node.state import test_transactions_mutants
 
 SAMPLE = {"log written and not synced", "a delivery counts twice", "delay ignored"}
 """Mutants of whole nodes that scripts/test runs. It also runs all Raft core mutants and directed tests."""
-SLOW = {
-    "no snapshot offered",
-    "installed snapshot's membership ignored",
-    "quiesced follower misses leader failure",
-}
-"""Except for these."""
 QUICK = [
     mutant
     for mutant in MUTANTS
     if mutant.layer in (Layer.CORES, Layer.SCRIPTS) or mutant.directed or mutant.name in SAMPLE
-    if mutant.name not in SLOW
 ]
 MUTANTS_LEAST = 40
 
