@@ -14,6 +14,8 @@ from urllib.parse import quote
 
 import pytest
 
+from plait.child_process import kill_and_reap
+
 POLL_S = 0.005
 LOG_TAIL_BYTES = 4_000
 LISTENERS = ("native", "http", "amqp", "kafka", "sqs", "redis", "rabbitmq_api")
@@ -101,8 +103,7 @@ class BrokerProcess:
             pytest.fail(f"the broker ended with code {self.process.returncode}\n{self._tail()}")
 
     def kill(self) -> None:
-        self.process.kill()
-        self.process.wait()
+        kill_and_reap(self.process)
 
     def call(self, method: str, *path: str, namespace: str = "", **body: object) -> Any:
         """Send a request to the HTTP API. Raises the PlaitError that it reports."""

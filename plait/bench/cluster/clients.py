@@ -14,6 +14,7 @@ import msgspec
 from plait.bench.cluster.plan import Job, JobResult, ProgressSample
 from plait.bench.harness.broker_process import environment
 from plait.bench.single.suite import LoadFailed
+from plait.child_process import kill_and_reap
 
 STDERR_TAIL_CHARACTERS = 4_000
 
@@ -68,8 +69,7 @@ class ClientProcess:
 
     def close(self) -> None:
         """Kill the process if it is still running, and close its pipes."""
-        self._process.kill()
-        self._process.wait()
+        kill_and_reap(self._process)
         for pipe in (self._process.stdin, self._process.stdout):
             assert pipe is not None, "the process was opened with pipes"
             pipe.close()
@@ -80,8 +80,7 @@ class ClientProcess:
         return self._process.stdout.readline()
 
     def _failure(self) -> LoadFailed:
-        self._process.kill()
-        self._process.wait()
+        kill_and_reap(self._process)
         self._stderr.seek(0)
         return LoadFailed(self._stderr.read().decode(errors="replace")[-STDERR_TAIL_CHARACTERS:])
 

@@ -13,6 +13,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
+from plait.child_process import kill_and_reap
+
 START_TIMEOUT_S = 60.0
 STOP_TIMEOUT_S = 30.0
 """A broker that takes longer to stop is killed."""
@@ -97,8 +99,7 @@ class BrokerProcess:
     def kill(self) -> None:
         """Kill the broker with SIGKILL and reap the process."""
         if self._process is not None:
-            self._process.send_signal(signal.SIGKILL)
-            self._process.wait()
+            kill_and_reap(self._process)
             self._process = None
 
     def log_tail(self) -> str:

@@ -17,6 +17,7 @@ from plait.bench.harness.results import Measurement
 from plait.bench.single.load import Job, Result
 from plait.bench.single.plan import TARGETS, WORKLOAD
 from plait.bench.single.quota import measure_quota
+from plait.child_process import kill_and_reap
 from plait.cli.common.output import Progress
 
 SETTLE_S = 1.0
@@ -233,8 +234,7 @@ def _run_client(command: list[str], bar: Progress) -> Result:
             if process.wait() == 0 and last:
                 return msgspec.json.decode(last, type=Result)
         finally:
-            process.kill()
-            process.wait()
+            kill_and_reap(process)
         stderr.seek(0)
         raise LoadFailed(stderr.read().decode(errors="replace")[-4000:])
 

@@ -15,6 +15,7 @@ import pytest
 from plait.bench.harness.broker_process import BrokerProcess
 from plait.cli.main import main
 from plait.config import exit_codes
+from plait.testing import process as plugin
 from tests.sampling import sampled
 
 SIZES = {
@@ -125,6 +126,32 @@ def test_broker_that_is_interrupted_while_it_is_launched_can_be_killed(tmp_path,
         signal.signal(signal.SIGINT, before)
     pid = broker.pid
     broker.kill()
+    assert not Path(f"/proc/{pid}").exists()
+
+
+@pytest.mark.timeout(60)
+@pytest.mark.parametrize("owner", ["benchmark", "pytest plugin"])
+def test_broker_that_is_interrupted_while_it_is_polled_can_be_killed(tmp_path, owner):
+    def interrupt(frame, event, function):
+        """Acts as a signal that arrives just after Popen has taken its lock."""
+        if event == "c_return" and function.__name__ == "acquire" and frame.f_globals is vars(subprocess):
+            raise KeyboardInterrupt
+
+    if owner == "benchmark":
+        broker = BrokerProcess(tmp_path)
+        broker.launch()
+        pid, wait = broker.pid, broker.wait_ready
+    else:
+        broker = plugin.BrokerProcess(tmp_path, 60, {})
+        broker.start()
+        pid, wait = broker.process.pid, broker.wait_until_ready
+    sys.setprofile(interrupt)
+    try:
+        with pytest.raises(KeyboardInterrupt):
+            wait()
+    finally:
+        sys.setprofile(None)
+        broker.kill()
     assert not Path(f"/proc/{pid}").exists()
 
 
