@@ -11,6 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
 
 import pytest
+from confluent_kafka import Consumer, TopicPartition
 from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic
 
 from gateways.kafka.topic_configs import CONFIGS, INTERNAL_CONFIG
@@ -92,7 +93,21 @@ def brokers(tmp_path_factory):
     ):
         servers.start_peer(processes, *KAFKA_SETTINGS, port=port, controller_port=controller_port)
         addresses = f"127.0.0.1:{port}", plait.bootstrap
+        wait_for_coordinators(addresses[0])
         yield [(AdminClient({"bootstrap.servers": each, "log_level": 0}), each) for each in addresses]
+
+
+def wait_for_coordinators(address):
+    """Kafka answers NOT_COORDINATOR while it creates its offsets topic, which crashes librdkafka's admin client.
+
+    See https://github.com/confluentinc/librdkafka/issues/5040.
+    """
+
+    def answers(group):
+        with closing(Consumer({"bootstrap.servers": address, "group.id": group, "log_level": 0})) as consumer:
+            return isinstance(outcome(consumer.committed, [TopicPartition("none", 0)], 5), list)
+
+    wait_for(lambda: answers("a") and answers("b"))  # one group for each partition of that topic
 
 
 @contextmanager
