@@ -40,11 +40,11 @@ def compare(name: str, scale: float) -> tuple[int, dict[str, tuple[Phase, Phase]
 
 
 def cheaper(*phases: Phase) -> Phase:
-    return min(phases, key=lambda phase: phase.cpu_us)
+    return min(phases, key=lambda phase: phase.cost)
 
 
 def growth(small: Phase, large: Phase) -> float:
-    return large.cpu_us / max(small.cpu_us, 1e-3)
+    return large.cost / small.cost
 
 
 def main() -> int:
@@ -54,7 +54,7 @@ def main() -> int:
     arguments = parser.parse_args()
     if unknown := set(arguments.rows) - set(ROWS):
         parser.error(f"unknown rows: {', '.join(sorted(unknown))}")
-    print("| Workload | Size | µs at a tenth | µs at full size | Ratio | MiB at a tenth | MiB at full size |")
+    print("| Workload | Size | µs at a tenth | µs at full size | Cost ratio | MiB at a tenth | MiB at full size |")
     print("|-|-:|-:|-:|-:|-:|-:|")
     failed = []
     for name in arguments.rows or ROWS:
