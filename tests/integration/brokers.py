@@ -15,6 +15,7 @@ from typing import Any
 import anyio
 
 import plait
+from plait.child_process import kill_and_reap
 from tests.integration.clusters import free_port
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -77,8 +78,7 @@ class Brokers:
 
     def kill(self, node: int) -> None:
         process = self._processes.pop(node)
-        process.send_signal(signal.SIGKILL)
-        process.wait()
+        kill_and_reap(process)
 
     def kill_all(self) -> None:
         for node in list(self._processes):

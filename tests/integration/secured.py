@@ -10,6 +10,7 @@ from contextlib import contextmanager
 
 import trustme
 
+from plait.child_process import kill_and_reap
 from tests.integration.brokers import READY_LIMIT_S, ROOT
 
 
@@ -57,8 +58,7 @@ class Broker:
         return self._log.read_text()
 
     def kill(self):
-        self.process.kill()
-        self.process.wait()
+        kill_and_reap(self.process)
 
 
 @contextmanager

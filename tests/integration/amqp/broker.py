@@ -15,6 +15,7 @@ from pathlib import Path
 import pika
 
 import plait.blocking
+from plait.child_process import kill_and_reap
 
 ROOT = Path(__file__).resolve().parents[3]
 WAIT_S = 30.0
@@ -76,5 +77,4 @@ def running_broker(folder, *flags):
         assert process.poll() is None, log.read_text()
         yield AmqpBroker(process, json.loads(ready.read_text()), log)
     finally:
-        process.kill()
-        process.wait()
+        kill_and_reap(process)

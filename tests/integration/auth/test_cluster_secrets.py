@@ -9,6 +9,7 @@ import anyio
 import pytest
 
 import plait
+from plait.child_process import kill_and_reap
 from tests.integration.brokers import NODES, READY_LIMIT_S, Brokers
 
 SECRET = "correct horse battery staple"
@@ -47,8 +48,7 @@ async def test_node_with_wrong_or_missing_secret_is_rejected(
             await said(brokers, 3, sentence)
             await queue.publish(b"%d" % number)  # the others do without it
             assert outsider.poll() is None
-            outsider.kill()
-            outsider.wait()
+            kill_and_reap(outsider)
             brokers.secrets[3] = SECRET
             await brokers.start(3)
         assert (await queue.backlog()).records == 3

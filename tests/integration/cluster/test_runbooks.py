@@ -15,6 +15,7 @@ import pytest
 
 import plait
 import plait.blocking
+from plait.child_process import kill_and_reap
 from tests.compat.processes import CURRENT, ROOT, TIMEOUT_S, Version, wait_until
 from tests.integration.brokers import page
 from tests.integration.clusters import free_port
@@ -41,8 +42,7 @@ class Machine:
 
     def kill(self):
         if self.process is not None:
-            self.process.kill()
-            self.process.wait()
+            kill_and_reap(self.process)
 
     def stop(self):
         self.process.terminate()

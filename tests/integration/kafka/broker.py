@@ -9,6 +9,7 @@ import sys
 from contextlib import contextmanager
 
 import plait.blocking
+from plait.child_process import kill_and_reap
 from tests.integration.amqp.broker import ROOT, wait_until
 from tests.integration.clusters import free_port
 from tests.integration.kafka.raw import RawClient
@@ -50,8 +51,7 @@ class KafkaBroker:
         self.wait_ready()
 
     def kill(self):
-        self.process.kill()
-        self.process.wait()
+        kill_and_reap(self.process)
 
     @property
     def alive(self):

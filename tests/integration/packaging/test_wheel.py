@@ -14,6 +14,8 @@ from pathlib import Path
 
 import pytest
 
+from plait.child_process import kill_and_reap
+
 ROOT = Path(__file__).resolve().parents[3]
 SERVER_PACKAGES = ("replication", "cluster", "node", "gateways")
 COMPILED_WHEEL = os.environ.get("TEST_WHEEL", "")
@@ -119,8 +121,7 @@ def broker(installed: Installed, folder: Path) -> Iterator[str]:
         assert process.returncode == 0, rest
         assert not ready_file.exists()
     finally:
-        process.kill()
-        process.wait()
+        kill_and_reap(process)
 
 
 def test_the_wheel_adds_nothing_but_plait(installed: Installed) -> None:

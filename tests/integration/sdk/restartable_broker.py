@@ -11,6 +11,7 @@ from pathlib import Path
 
 import anyio
 
+from plait.child_process import kill_and_reap
 from tests.integration.clusters import free_port
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -53,8 +54,7 @@ class Broker:
 
     def kill(self) -> None:
         if self._process is not None:
-            self._process.send_signal(signal.SIGKILL)
-            self._process.wait()
+            kill_and_reap(self._process)
 
     async def restart(self, how: signal.Signals) -> None:
         """End it with that signal, and start it again."""

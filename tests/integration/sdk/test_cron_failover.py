@@ -10,6 +10,7 @@ import anyio
 import pytest
 
 import plait
+from plait.child_process import kill_and_reap
 from tests.integration.brokers import NODES, ROOT, Brokers
 
 WORKER = """
@@ -88,5 +89,4 @@ async def test_each_tick_is_enqueued_once_through_crashes_and_failovers(tmp_path
     finally:
         brokers.kill_all()
         for worker in workers:
-            worker.kill()
-            worker.wait()
+            kill_and_reap(worker)

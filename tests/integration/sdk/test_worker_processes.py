@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 import plait.blocking
+from plait.child_process import kill_and_reap
 from plait.cli.main import main
 from tests.integration.clusters import free_port
 
@@ -52,8 +53,7 @@ def start(tmp_path):
 
     yield start
     for process in processes:
-        process.kill()
-        process.wait()
+        kill_and_reap(process)
 
 
 @pytest.fixture
@@ -141,8 +141,7 @@ def test_worker_and_request_survive_broker_outages(start, tmp_path):
         reply = threads.submit(client.queue("jobs").request, "wait", timeout_s=5 * HANG_S)
         wait_for_log(tmp_path, "started wait")
         for restarts in 1, 2:  # more lost deliveries than `max_attempts` allows
-            broker.kill()
-            broker.wait()
+            kill_and_reap(broker)
             if restarts == 1:  # longer than the deadline of both clients
                 wait_for_log(tmp_path, "Cannot consume queue jobs")
             broker = start(*serve)

@@ -11,6 +11,7 @@ import time
 
 import plait.blocking
 from plait.bench.harness.broker_process import environment
+from plait.child_process import kill_and_reap
 from tests.chaos.boxes import children, is_running
 from tests.integration.brokers import page
 from tests.integration.clusters import WAIT_S, free_port
@@ -66,8 +67,7 @@ class Host:
     def kill(self):
         if self.process is not None and self.process.poll() is None:
             shards = children(self.process.pid)
-            self.process.kill()
-            self.process.wait()
+            kill_and_reap(self.process)
             until(lambda: not any(map(is_running, shards)))
 
     def signal_shard(self, number, signal_number):
