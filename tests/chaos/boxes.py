@@ -16,6 +16,7 @@ from pathlib import Path
 import trio
 
 from plait.bench.harness.broker_process import environment
+from plait.child_process import kill_and_reap
 from tests.chaos.clocks.sitecustomize import OFFSET
 from tests.chaos.disks import Disk
 
@@ -181,8 +182,7 @@ class Box:
         if self._process is not None:
             self._process.send_signal(signal.SIGSTOP)  # so that it starts no further one
             shards = children(self._process.pid)
-            self._process.send_signal(signal.SIGKILL)
-            self._process.wait()
+            kill_and_reap(self._process)
             self._process = None
             deadline_s = time.monotonic() + STOP_S
             while any(map(is_running, shards)):

@@ -19,6 +19,8 @@ import pika
 import pytest
 import redis
 
+from plait.child_process import kill_and_reap
+
 READY_S = 120.0
 """Longest that a server may take to be ready: RabbitMQ takes 5 s, on a busy machine 20."""
 READY_POLL_S = 0.05
@@ -121,8 +123,7 @@ def _child(command: list[str], log: Path, environment: dict[str, str]) -> Iterat
     try:
         yield child
     finally:
-        child.kill()
-        child.wait()
+        kill_and_reap(child)
 
 
 def _until_ready(
