@@ -32,7 +32,16 @@ _plait_whole_words() {  # bash splits --server=HOST:PORT and orders:eu at each =
   _plait "$@"
   COMPREPLY=("${COMPREPLY[@]#"${typed%"$2"}"}")  # bash replaces only $2, the part after the last colon
 }
-complete -F _plait_whole_words plait"""
+complete -o default -F _plait_whole_words plait"""
+# The generated script only defines a function. This makes it work when it is sourced, or autoloaded as _plait.
+_ZSH_ENTRY = """
+_plait_or_files() {{
+  {function} "$@"
+  (( compstate[nmatches] )) || _files
+}}
+compdef _plait_or_files plait
+[[ $funcstack[1] != _plait ]] || _plait_or_files "$@"
+"""
 
 
 def completion(shell: Literal["bash", "zsh", "fish"], /) -> None:
@@ -48,8 +57,7 @@ def completion(shell: Literal["bash", "zsh", "fish"], /) -> None:
     if shell == "bash":
         print(_BASH_WHOLE_WORDS)
     if shell == "zsh" and (function := re.search(r"^(\w+)\(\) \{", script, re.MULTILINE)):
-        # The script only defines a function. This makes it work when it is sourced, or autoloaded as _plait.
-        print(f'compdef {function[1]} plait\n[[ $funcstack[1] != _plait ]] || {function[1]} "$@"')
+        print(_ZSH_ENTRY.format(function=function[1]))
 
 
 def build_for_completion() -> App:
@@ -71,7 +79,9 @@ def _serve_with_flags() -> Callable[..., None]:
 
     flags = [Argument("config", Argument.KEYWORD_ONLY, default=None, annotation=Path)]
     for each in fields():
-        kind = bool if each.is_switch else Path if each.shape in ("FILE", "DIR", "PATH") else str
+        kind: object = bool if each.is_switch else Path if each.shape in ("FILE", "DIR", "PATH") else str
+        if each.choices:
+            kind = Literal[each.choices]
         parameter = Parameter(name=each.flag, negative="", help=each.description)
         annotation = Annotated[kind, parameter]  # type: ignore[valid-type]  # built at run time
         name = each.flag.removeprefix("--").replace("-", "_")

@@ -58,6 +58,10 @@ def test_bash_completes_flag_values_and_words_with_colons(cli, tmp_path):
         "--context here consume orders:e": "u",
         "--context here consume events --subscription b": "illing",
         "--context here queue create new --dead-letter=j": "obs",
+        "serve --log-format js": "on",
+        "publish jobs --from scr": "ipt",
+        "context add new --password-file=scr": "ipt",
+        "import rabbitmq scr": "ipt",
     }
     path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
     env = environment(PLAIT_SERVER="127.0.0.1:1", PLAIT_NAMESPACE=os.environ["PLAIT_NAMESPACE"], PATH=path)
