@@ -18,6 +18,7 @@ import trio
 
 from plait import Leased, Message, PeekedMessage, Received
 from plait.config.escaping import escape_json
+from plait.config.exit_codes import print_error
 from plait.config.values import UTF16_MARKS
 from plait.wire.batch.builder import check_timestamp
 
@@ -33,6 +34,16 @@ class LineInvalid(Exception):
     """An input line cannot be read or parsed. The message gives the line number and the cause."""
 
 
+def _warn_if_misread(start: bytes) -> None:
+    """Warn if the input seems to be text in another format. It is not refused, because lines may be binary."""
+    if start.startswith(UTF16_MARKS):  # refused with its own error
+        return
+    if b"\0" in start:
+        print_error("warning: the input has NUL bytes, which are published too; if it is UTF-16, save it as UTF-8")
+    elif b"\n" not in start and b"\r" in start[:-1]:
+        print_error("warning: a CR alone does not end a line; for one message per line, save the input with LF")
+
+
 class LineReader:
     """Reads lines from a file or pipe without blocking the event loop."""
 
@@ -44,6 +55,8 @@ class LineReader:
     async def next(self) -> list[bytes] | None:
         """Return the next complete lines without line endings, or None at end of input. Raises LineInvalid."""
         while data := await self._read():
+            if self._number == 1 and not self._partial:
+                _warn_if_misread(data)
             first, *others = data.split(b"\n")
             self._partial += first
             if len(self._partial) > LINE_BYTES_MAX:

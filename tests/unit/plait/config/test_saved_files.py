@@ -60,3 +60,24 @@ async def test_only_a_files_first_mark_is_dropped_from_its_lines(tmp_path):
     assert (await lines_of(file, mark + b"a"), await lines_of(file, mark)) == ([b"a"], [])
     with pytest.raises(LineInvalid, match="UTF-16"):
         await lines_of(file, "a\nb\n".encode("utf-16"))
+
+
+@pytest.mark.parametrize(
+    ("data", "lines", "cause"),
+    [
+        ("a\nb".encode("utf-16-le"), [b"a\0", b"\0b\0"], "UTF-16"),
+        ("a\nb".encode("utf-16-be"), [b"\0a\0", b"\0b"], "UTF-16"),
+        ("\u4f60\n".encode("utf-16-le"), [b"`O", b"\0"], "UTF-16"),
+        (b"a\rb\r", [b"a\rb\r"], "CR alone"),
+    ],
+)
+async def test_lines_in_another_format_keep_their_bytes_and_get_a_warning(tmp_path, capsys, data, lines, cause):
+    assert await lines_of(tmp_path / "lines", data) == lines
+    assert capsys.readouterr().err.count(cause) == 1
+
+
+async def test_a_long_file_gets_one_warning_and_a_clean_one_none(tmp_path, capsys):
+    await lines_of(tmp_path / "lines", "a\n".encode("utf-16-le") * 200_000)
+    assert capsys.readouterr().err.count("warning") == 1
+    await lines_of(tmp_path / "lines", b"a\r\nb\rc\n")
+    assert capsys.readouterr().err == ""
