@@ -36,8 +36,12 @@ complete -o default -F _plait_whole_words plait"""
 # The generated script only defines a function. This makes it work when it is sourced, or autoloaded as _plait.
 _ZSH_ENTRY = """
 _plait_or_files() {{
+  local inserting=$compstate[insert]
   {function} "$@"
-  (( compstate[nmatches] )) || _files
+  compstate[insert]=$inserting  # describing an argument that has no choices turns insertion off
+  (( compstate[nmatches] )) && return
+  compset -P 1 '--*='
+  _files
 }}
 compdef _plait_or_files plait
 [[ $funcstack[1] != _plait ]] || _plait_or_files "$@"
