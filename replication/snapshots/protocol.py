@@ -46,7 +46,7 @@ class TransferSettings:
     retry_ms: int = 200
     """Delay before retrying a failed request."""
     idle_ms: int = 15_000
-    """Idle time after which the sender ends a transfer."""
+    """Idle time after which the sender ends a transfer. Its slot is free much sooner; see `TransferSlots`."""
     linger_ms: int = 5_000
     """How long log compaction stays paused after the last entry is sent."""
     paced_ms: int = 1_000
@@ -105,21 +105,29 @@ def decode_entries(data: memoryview) -> list[Entry] | None:
 
 
 class TransferSlots:
-    """Limits concurrent transfers. Waiters are admitted in arrival order and dropped if they stop polling."""
+    """Limits concurrent transfers. Waiters are admitted in arrival order.
+
+    A waiter or a slot's holder that stops asking is dropped. Its receiver may have restarted or given up, and a
+    Raft group that needs the next transfer for its quorum accepts no writes meanwhile.
+    """
 
     def __init__(self, active_max: int, waiting_max: int, idle_timeout_ns: int) -> None:
         self._active_max = active_max
         self._waiting_max = waiting_max
         self._idle_timeout_ns = idle_timeout_ns
-        self.active: dict[tuple[int, int], None] = {}
+        self.active: dict[tuple[int, int], int | None] = {}
+        """Time of each holder's last response, or None while a request is being served."""
         self._waiting: dict[tuple[int, int], int] = {}  # time of each waiter's last request
 
     def try_acquire(self, key: tuple[int, int], now_ns: int) -> bool:
-        """Try to take a slot, which is held until `release`. Raises Overloaded if the queue is full."""
+        """Try to take a slot for a request, which ends with `mark_idle`. Raises Overloaded if too many wait."""
         if key in self.active:
+            self.active[key] = None
             return True
-        for other in [other for other, at in self._waiting.items() if now_ns - at > self._idle_timeout_ns]:
-            del self._waiting[other]
+        for times in (self._waiting, self.active):
+            for other, at_ns in list(times.items()):
+                if at_ns is not None and now_ns - at_ns > self._idle_timeout_ns:
+                    del times[other]
         if key not in self._waiting and len(self._waiting) >= self._waiting_max:
             raise Overloaded(f"too many snapshot transfers are queued (limit {self._waiting_max}); try again")
         self._waiting[key] = now_ns
@@ -129,6 +137,11 @@ class TransferSlots:
         del self._waiting[key]
         self.active[key] = None
         return True
+
+    def mark_idle(self, key: tuple[int, int], now_ns: int) -> None:
+        """Start the holder's idle timeout, because its request has been served."""
+        if key in self.active:
+            self.active[key] = now_ns
 
     def release(self, key: tuple[int, int]) -> None:
         self.active.pop(key, None)

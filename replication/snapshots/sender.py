@@ -96,11 +96,17 @@ class SnapshotSender:
             throttled = self._is_throttled(key[1], key[0])
             slots = self._throttled_slots if throttled else self._slots
             if not slots.try_acquire(key, self._clock.monotonic_ns()):
+                if key in self._uploads:  # a slow receiver has lost its slot, but must not lose its snapshot
+                    self._upload_for(key, log)
                 promise.resolve(self._wait_response())
-            elif throttled:
-                promise.resolve(await self._respond_throttled(self._upload_for(key, log), size_bytes, work))
-            else:
-                promise.resolve(await work(self._upload_for(key, log)))
+                return
+            try:
+                upload = self._upload_for(key, log)
+                promise.resolve(
+                    await (self._respond_throttled(upload, size_bytes, work) if throttled else work(upload))
+                )
+            finally:
+                slots.mark_idle(key, self._clock.monotonic_ns())
         except PlaitError as error:
             promise.reject(error)
         except StorageFailed:

@@ -553,6 +553,54 @@ def test_slots_are_granted_in_order_and_expire_when_idle() -> None:
     assert not turns.try_acquire(keys[5], 200)
 
 
+@pytest.mark.parametrize("last_request", ["state", "entries"])
+@pytest.mark.parametrize("throttled", [False, True])
+@pytest.mark.parametrize("deleted", [False, True])
+async def test_abandoned_transfers_do_not_delay_others(autojump_clock, last_request, throttled, deleted):
+    """A receiver that restarts or gives up does not tell the sender."""
+    async with cluster(new_disk(), new_disk(), is_paced=lambda *_: throttled) as (net, (leader, follower)):
+        for group in (1, 2, 3):
+            await leading(leader, group)
+        for group in (2, 3):
+            skip = [[]] if last_request == "entries" else []
+            head, _ = await net.link(2).call(1, "snapshot", [last_request, group, 20, 0, 400, *skip]).wait()
+            assert head[0] == last_request
+            if deleted:
+                await delete(leader.store, group)
+        started_s = trio.current_time()
+        await follower.transfers.fetch(follower.log(1), 1, offer(), 0)
+        assert trio.current_time() - started_s < 2
+        assert await by_mark(follower.log(1)) == LIVE
+
+
+async def test_request_in_progress_keeps_its_slot(autojump_clock):
+    disk = new_disk()
+    async with cluster(disk, new_disk(), settings=replace(SETTINGS, transfers_max=1)) as (net, (leader, _)):
+        await leading(leader, 1)
+        await leading(leader, 2)
+        disk.latency_ns = lambda operation: 3_000_000_000
+        slow = net.link(2).call(1, "snapshot", ["state", 1, 20, 0, 400])
+        await trio.sleep(2)
+        head, _ = await net.link(3).call(1, "snapshot", ["state", 2, 20, 0, 400]).wait()
+        assert (head[0], slow.done) == ("wait", False)
+
+
+async def test_slow_receiver_keeps_its_snapshot_while_it_waits_for_a_slot_again(autojump_clock):
+    async with cluster(new_disk(), settings=replace(SETTINGS, transfers_max=1)) as (net, (leader,)):
+        log = await leading(leader, 1)
+        await leading(leader, 2)
+
+        async def ask(group):
+            return (await net.link(2).call(1, "snapshot", ["state", group, 20, 0, 400]).wait())[0][0]
+
+        assert await ask(1) == "state"
+        await trio.sleep(2)
+        for _ in range(2 * SETTINGS.idle_ms // SETTINGS.wait_ms):
+            assert (await ask(2), await ask(1)) == ("state", "wait")
+            await trio.sleep(SETTINGS.wait_ms / 1_000)
+        assert log.pins == 1
+
+
 async def test_slow_disk_does_not_trigger_the_idle_timeout(autojump_clock: MockClock) -> None:
     settings = replace(SETTINGS, idle_ms=1_000, linger_ms=400)
     disk = new_disk()
