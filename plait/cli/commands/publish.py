@@ -193,7 +193,8 @@ class FilePublisher:
             await self._flush()
         except LineInvalid as error:
             kind = type(error.__cause__) if isinstance(error.__cause__, PlaitError) else BadRequest
-            raise kind(f"{error}; the lines before it were published, and no later ones") from None
+            stored = "the lines before it were published, and no later ones" if self._count else "nothing was sent"
+            raise kind(f"{error}; {stored}") from None
         except PlaitError as error:
             raise type(error)(f"{self._progress()}. A batch failed: {error.message}", **error.details) from None
         return self._count

@@ -121,6 +121,13 @@ def test_publish_from_file_stops_exactly_at_an_invalid_line(cli, request, case, 
         assert target.describe().details["partitions_detail"][0]["end"] == 3_000
 
 
+def test_invalid_first_line_reports_that_nothing_was_sent(cli):
+    cli.run("topic", "create", "first-line")
+    report = cli.run("publish", "first-line", "--from", "-", "--ndjson", given=b"{\n", code=1)
+    assert "line 1 is not JSON" in report
+    assert "nothing was sent" in report
+
+
 async def test_publish_from_file_says_where_to_resume_after_a_failed_batch(cli: CommandLine, tmp_path) -> None:
     lines = [b"%999d" % number for number in range(1, 7_000)]
     lines[4_999] *= 2
