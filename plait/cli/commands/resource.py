@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import logging
 from collections import Counter
 from collections.abc import Mapping, Sequence
@@ -265,6 +266,8 @@ def format_setting(key: str, value: Any) -> str:
         return _UNSET.get(key, "none")
     if isinstance(value, bool):
         return "yes" if value else "no"
+    if isinstance(value, Mapping):
+        return json.dumps(value, ensure_ascii=False, default=str)
     if key.endswith("_ms"):
         return format_duration(value)
     return format_size(value) if key.endswith("_bytes") else str(value)

@@ -8,7 +8,7 @@ from cyclopts import Token
 from rich.console import Console
 
 from plait.cli.app import build
-from plait.cli.commands.resource import parse_setting
+from plait.cli.commands.resource import format_setting, parse_setting
 from plait.cli.common.options import parse_position
 from plait.config.settings import fields, help_text, load
 
@@ -90,3 +90,7 @@ def test_positions():
 )
 def test_queue_and_topic_settings(text, value):
     assert parse_setting(text)[1] == value
+
+
+def test_attributes_are_shown_as_json():
+    assert format_setting("attributes", {"amqp.durable": True, "é": "b"}) == '{"amqp.durable": true, "é": "b"}'
