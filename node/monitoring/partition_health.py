@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any
 
 from cluster.catalogue.machine import METADATA_GROUP, Catalogue
@@ -17,8 +17,18 @@ LISTED_UNHEALTHY = 30
 PROBLEMS = ("no leader", "too few replicas", "move deferred")
 """In order of severity."""
 
-Leaderships = Mapping[int, Collection[int]]
-"""The nodes whose replicas lag, for each Raft group that a node leads with a majority."""
+CaughtUp = Sequence[Collection[int]]
+"""The nodes of a Raft group's caught-up voters, and those of its caught-up learners."""
+Leaderships = Mapping[int, CaughtUp]
+"""By Raft group, for those that a node leads with a majority."""
+
+
+def caught_up(leader: Group, lagging: Collection[int]) -> CaughtUp:
+    """Report on a group, given its lagging replicas. A new voter counts once the old voters are not needed."""
+    membership = leader.membership
+    voters = membership.outgoing or membership.voters
+    members = voters, membership.learners
+    return [[node for replica, node in each.items() if replica not in lagging] for each in members]
 
 
 class PartitionHealth:
@@ -38,7 +48,7 @@ class PartitionHealth:
         self._replicating = self._up.difference(hung)
         self._stalled = {node.node_id for node in catalogue.nodes()} - self._replicating if hung else set()
         self._unreported = self._up - reports.keys()
-        self._led: dict[int, Collection[int]] = {}
+        self._led: dict[int, CaughtUp] = {}
         for each in reports.values():
             self._led.update(each)
         self._local_replica = local_replica
@@ -52,7 +62,7 @@ class PartitionHealth:
             if self._catalogue.group_is_deleted(group):
                 continue
             nodes = {each.node for each in (*assignment.target, *assignment.leaving)}
-            in_sync = (nodes & self._replicating).difference(self._led.get(group, ()))
+            in_sync = self._replicating & self._reported_in_sync(group, assignment, nodes)
             wanted = self._plans.wanted_replicas(group)
             has_leader = group in self._led or self._may_have_unreported_leader(group, assignment)
             if self._stalled and assignment.settled:  # a leader does not notice that a majority cannot write
@@ -79,6 +89,15 @@ class PartitionHealth:
             "deferral": describe_down(self._plans.down) if deferred else "",
             "unhealthy": [row for problem in PROBLEMS for row in rows[problem]][:LISTED_UNHEALTHY],
         }
+
+    def _reported_in_sync(self, group: int, assignment: Assignment, assigned: set[int]) -> set[int]:
+        """An assigned replica may not have joined yet. A learner does not count where a voter is wanted."""
+        if group not in self._led:
+            return assigned
+        voters, learners = self._led[group]
+        if group == METADATA_GROUP or not learners:
+            return set(voters)
+        return set(learners).difference(assignment.voters.values()).union(voters)
 
     def _may_have_unreported_leader(self, group: int, assignment: Assignment) -> bool:
         """Judge by the local replica or, without one, by whether the group could have elected such a node."""

@@ -5,7 +5,6 @@ The node list comes from the local catalogue, and the stats may be a second old.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Any
 
 import cbor2
@@ -19,7 +18,7 @@ from cluster.model.nodes import Node
 from node.metadata.host import other_hosts
 from node.monitoring.health import HUNG_DISK, Health
 from node.monitoring.hosts import host_status
-from node.monitoring.partition_health import Leaderships, PartitionHealth, partition_name
+from node.monitoring.partition_health import CaughtUp, Leaderships, PartitionHealth, caught_up, partition_name
 from node.monitoring.totals import PartitionSum, ReplicaSum, in_slices
 from node.raft_groups.registry import GroupRegistry
 from node.replicas import Replicas
@@ -125,15 +124,15 @@ class StatusService:
     async def _count(self) -> dict[str, Any]:
         replicas, partitions, lagging = ReplicaSum(), PartitionSum(), list[Group]()
         now_ns = self._clock.monotonic_ns()
-        led: dict[int, Sequence[int]] = {}
+        led: dict[int, CaughtUp] = {}
         async for group in in_slices(self._clock, list(self._groups.opened.values())):
             lags = replicas.count(group, now_ns)
             if lags and len(lagging) < LAGGING_PARTITIONS:
                 lagging.append(group)
             if group.ready and not lags:
-                led[group.group] = ()
+                led[group.group] = caught_up(group, ())
             elif group.ready and group.has_quorum(self._peers.is_up):
-                led[group.group] = [each.node for each in group.followers() if not each.caught_up]
+                led[group.group] = caught_up(group, [f.replica for f in group.followers() if not f.caught_up])
         async for partition in in_slices(self._clock, list(self._replicas.all_partitions())):
             partitions.count(partition)
         self._led = led

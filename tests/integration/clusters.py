@@ -84,7 +84,12 @@ class Cluster:
     """Its nodes by id; `addresses` is what clients are given."""
 
     def __init__(
-        self, folder: Path, nursery: trio.Nursery, storage: StorageSettings, spread_leaders: bool = False
+        self,
+        folder: Path,
+        nursery: trio.Nursery,
+        storage: StorageSettings,
+        spread_leaders: bool = False,
+        nodes=NODES,
     ) -> None:
         self.folder = folder
         self.clock = LoopClock.install()
@@ -93,8 +98,8 @@ class Cluster:
         self._spread_leaders = spread_leaders
         self._storage = storage
         self._nursery = nursery
-        self._peers = {node_id: ("127.0.0.1", free_port()) for node_id in NODES}
-        self._native = {node_id: ("127.0.0.1", free_port()) for node_id in NODES}
+        self._peers = {node_id: ("127.0.0.1", free_port()) for node_id in nodes}
+        self._native = {node_id: ("127.0.0.1", free_port()) for node_id in nodes}
         self.members: dict[int, Member] = {}
 
     @property
@@ -233,7 +238,7 @@ def _leads(node: Node, name: str, partition: int) -> bool:
     if not name:
         return node.metadata.replica.ready
     partitions = _partitions(node, name)
-    return partitions is not None and partitions[partition].failure is None
+    return partitions is not None and partition in partitions and partitions[partition].failure is None
 
 
 @asynccontextmanager
@@ -243,12 +248,13 @@ async def running_cluster(
     *,
     spread_leaders: bool = False,
     adjust: Callable[[int, Environment], Environment] | None = None,
+    nodes=NODES,
 ) -> AsyncIterator[Cluster]:
-    """Start a three-node cluster."""
+    """Start a cluster, by default of three nodes."""
     async with trio.open_nursery() as nursery:
-        cluster = Cluster(folder, nursery, storage or StorageSettings(), spread_leaders)
+        cluster = Cluster(folder, nursery, storage or StorageSettings(), spread_leaders, nodes)
         cluster.adjust = adjust or cluster.adjust
-        await cluster.start(*NODES)
+        await cluster.start(*nodes)
         yield cluster
         for node_id in list(cluster.members):
             await cluster.kill(node_id)

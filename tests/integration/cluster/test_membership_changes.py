@@ -12,9 +12,10 @@ import trio
 import plait
 from cluster.model.commands import Reassign
 from node.monitoring.partition_health import LISTED_UNHEALTHY
-from node.monitoring.status import CHANNEL
+from node.monitoring.status import CACHE_MS, CHANNEL
 from plait.cli.commands.node import _warning
-from replication.runtime.promise import resolved
+from replication.group.driver import Group
+from replication.runtime.promise import rejected, resolved
 from tests.integration.clusters import POLL_S, WAIT_S, Cluster, running_cluster, until
 
 
@@ -68,6 +69,45 @@ async def test_leader_gives_no_majority_to_a_node_that_went_down_after_the_plan(
         await cluster.start(gone)
         await until(lambda: not cluster.node(gone).metadata.catalogue.assignments.unsettled)
         assert list(cluster.replica(gone, "jobs").group.membership.voters.values()) == [gone]
+
+
+@pytest.mark.parametrize("may_learn", [False, pytest.param(True, marks=pytest.mark.verify)])
+async def test_replacement_replica_is_not_in_sync_until_it_votes(tmp_path, monkeypatch, may_learn):
+    change = Group.change_membership
+
+    def held_back(group, voters, learners):
+        if may_learn and voters == group.membership.voters:
+            return change(group, voters, learners)
+        return rejected(plait.Unavailable("held back"))
+
+    async with (
+        running_cluster(tmp_path, nodes=(1, 2, 3, 4)) as cluster,
+        plait.connect(cluster.addresses) as client,
+    ):
+        await (await client.queue("jobs", replicas=3)).publish(b"job")
+        catalogue = cluster.node(1).metadata.catalogue
+        await until(lambda: len(catalogue.assignment(0).voters) == 3)
+        await status_when(client, lambda found: not found["unhealthy"] and not catalogue.assignments.unsettled)
+        for node in cluster.nodes:
+            node._controller.stop()
+        number = catalogue.topic("jobs").groups[0]
+        assignment = catalogue.assignment(number)
+        gone = max(set(assignment.nodes) & set(catalogue.assignment(0).voters.values()))
+        others = sorted({1, 2, 3, 4} - {gone})
+        await stop(cluster, gone)
+        await status_when(client, lambda found: not found["leaderless"] and found["under_replicated"])
+        monkeypatch.setattr(Group, "change_membership", held_back)
+        move = Reassign(number, assignment.epoch, [[node, 1] for node in others], [], 0)
+        await (await cluster.leader()).metadata.submit(move)
+        group = cluster.replica((await cluster.leader("jobs")).node_id, "jobs").group
+        await until(lambda: sum(each.caught_up for each in group.followers()) == 1 + may_learn)
+        await trio.sleep(CACHE_MS / 1_000)
+        status = await client.cluster_status()
+        assert problems(status, "jobs/0") == ["too few replicas"]
+        assert problems(status, "catalogue") == ["too few replicas"], "its learner cannot replace a voter"
+        monkeypatch.undo()
+        await status_when(client, lambda found: not problems(found, "jobs/0"))
+        assert sorted(group.membership.voters.values()) == others
 
 
 @pytest.mark.verify
