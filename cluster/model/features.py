@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from plait.wire.errors import Unavailable
 
-FEATURES = 7
+FEATURES = 8
 """The highest level this version supports. New commands and command fields need a new level.
 
 1: joining nodes, placement and reassignment.
@@ -21,10 +21,11 @@ FEATURES = 7
    and batches over 16 MiB decompressed.
 7: the original brokers' rules for queue length, priorities, compaction and publish order; shards; policies;
    RabbitMQ's password hashes and consistent-hash exchanges; share groups and group configs.
+8: Kafka's transaction protocol 2.
 """
 FIRST_FEATURE = 0
 """The level that every version supports."""
-LEVEL_2, LEVEL_3, LEVEL_4, LEVEL_5, LEVEL_6, LEVEL_7 = range(2, FEATURES + 1)
+LEVEL_2, LEVEL_3, LEVEL_4, LEVEL_5, LEVEL_6, LEVEL_7, LEVEL_8 = range(2, FEATURES + 1)
 
 
 _DESCRIPTIONS = {
@@ -34,6 +35,7 @@ _DESCRIPTIONS = {
     LEVEL_5: "this queue or topic operation",
     LEVEL_6: "feature level 6",
     LEVEL_7: "feature level 7",
+    LEVEL_8: "feature level 8",
 }
 
 
