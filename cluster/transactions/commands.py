@@ -127,6 +127,10 @@ class CompleteTransaction(Struct, frozen=True):
     epoch: int
     committed: bool
     log_time_ms: int
+    next_id: int = -1
+    """In protocol 2, the producer id for the next transaction, which differs only after the highest epoch.
+    Encoded only if set; needs level 8.
+    """
 
 
 @command(TRANSACTION_COMMANDS, 178)

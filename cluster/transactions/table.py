@@ -8,7 +8,8 @@ delayed requests of earlier transactions are rejected everywhere. A partition mu
 it is used. Decisions are final, and each new leader resumes delivering them to the participants.
 
 A Kafka producer starts idle, and begins each transaction by adding a participant. An abort that it did not ask for
-raises the epoch. Otherwise it could continue in a new transaction and commit only the rest of its work.
+raises the epoch. Otherwise it could continue in a new transaction and commit only the rest of its work. In
+protocol 2 (KIP-890) every commit and abort raises it, so that a client's delayed requests are rejected too.
 """
 
 from __future__ import annotations
@@ -41,6 +42,7 @@ from plait.wire.errors import (
     LimitReached,
     NotFound,
     OutcomeUnknown,
+    Overloaded,
     ProducerFenced,
     TransactionAborted,
 )
@@ -62,6 +64,8 @@ OUTCOMES_KEPT = 5
 """Number of earlier outcomes kept per transactional id."""
 EPOCH_MAX = 32_766
 """The highest epoch. After it, the transactional id switches to a new producer id."""
+BEGIN_RETRY_MS = 20
+"""Retry delay suggested while the previous transaction with the same id is finishing."""
 
 SNAPSHOT_FORMAT = 1
 """Format version, stored as the first element of a snapshot."""
@@ -120,6 +124,13 @@ class Transaction(Struct):
     """Counts a Kafka producer's transactions, across epochs. 0 for a native transaction."""
     previous: ProducerEpoch | None = None
     """The id and epoch that a Kafka producer may exchange for the current ones, until those are first used."""
+    successor: ProducerEpoch | None = None
+    """The id and epoch for the next transaction, after an end in protocol 2. Markers still need the old ones."""
+
+    @property
+    def current(self) -> ProducerEpoch:
+        """The id and epoch that the producer's new requests must carry."""
+        return self.successor or ProducerEpoch(self.producer_id, self.epoch)
 
     @property
     def serial(self) -> int:
@@ -203,7 +214,7 @@ class TransactionTable:
             case ExtendTransaction():
                 return self._extend(command)
             case CompleteTransaction():
-                return self._complete(command)
+                return self._complete(command) if command.next_id < 0 else self._complete_epoch(command)
         return None
 
     def _begin(self, command: BeginTransaction) -> ProducerEpoch | None:
@@ -246,7 +257,11 @@ class TransactionTable:
 
     def _end(self, command: EndTransaction) -> Decision:
         transaction = self._by_name.get(command.name)
-        if transaction is not None and transaction.number and transaction.producer_id == command.producer_id:
+        if (
+            transaction is not None
+            and transaction.number
+            and transaction.current.producer_id == command.producer_id
+        ):
             return self._abort_kafka(transaction, command)
         if transaction is not None and _same_epoch(transaction, command):
             if transaction.state == ONGOING:
@@ -278,16 +293,17 @@ class TransactionTable:
         if known is None:
             self._expire_idle()
         else:
-            if held not in (None, known.previous, (known.producer_id, known.epoch)):
+            if held not in (None, known.previous, known.current):
                 raise _fenced_error(name, known, command.held_epoch)
             is_raised = held is not None and held == known.previous  # by an abort, or by a first attempt
             if known.state == ONGOING:
                 self._fence(known, FENCED, held)
             if not known.has_ended:
                 return None
-            epoch = known.epoch if is_raised else known.epoch + 1
-            if known.number and epoch <= EPOCH_MAX and not replaces(command.producer_id, known.producer_id):
-                given, number = ProducerEpoch(known.producer_id, epoch), known.number + 1
+            producer_id, epoch = known.current
+            epoch = epoch if is_raised else epoch + 1
+            if known.number and epoch <= EPOCH_MAX and not replaces(command.producer_id, producer_id):
+                given, number = ProducerEpoch(producer_id, epoch), known.number + 1
         self._by_name[name] = created = Transaction(*given, command.timeout_ms, now_ms, now_ms, IDLE)
         created.user, created.number, created.previous = command.user, number, held
         if known is not None:
@@ -303,23 +319,47 @@ class TransactionTable:
         transaction.groups = _with_groups(transaction, command.groups, self.limits.transaction_partitions)
         transaction.last_ms = self.log_time_ms
         if transaction.has_ended:
-            transaction.state, transaction.reason, transaction.previous = ONGOING, "", None
-            transaction.began_ms = self.log_time_ms
-            transaction.number += 1
+            self._begin_next(transaction)
         return ProducerEpoch(transaction.producer_id, transaction.serial)
+
+    def _begin_next(self, transaction: Transaction) -> None:
+        transaction.producer_id, transaction.epoch = transaction.current
+        transaction.state, transaction.reason, transaction.began_ms = ONGOING, "", self.log_time_ms
+        transaction.previous = transaction.successor = None
+        transaction.number += 1
 
     def _complete(self, command: CompleteTransaction) -> Decision:
         known = self._by_name.get(command.name)
-        if known is not None and not command.committed and known.previous == (command.producer_id, command.epoch):
+        held = (command.producer_id, command.epoch)
+        if known is not None and not command.committed and known.previous == held and not known.successor:
             return known.decision  # the broker has aborted it; the producer may now ask for the raised epoch
         transaction = self._of_producer(command)
         if transaction.state == ONGOING:
             self._decide(transaction, COMMITTING if command.committed else ABORTING, "")
         if transaction.decision.committed != command.committed:
-            raise TransactionAborted(
-                f"cannot {'commit' if command.committed else 'abort'} transaction {command.name}, which is "
-                f"{STATES[transaction.state]}; nothing was changed: begin a new one"
-            )
+            raise _state_error(command, transaction)
+        return transaction.decision
+
+    def _complete_epoch(self, command: CompleteTransaction) -> Decision:
+        """End a transaction in protocol 2. The previous epoch marks a retry, or an abort after a timeout."""
+        transaction, held = self._by_name.get(command.name), ProducerEpoch(command.producer_id, command.epoch)
+        if transaction is None or transaction.previous != held or transaction.state == IDLE:
+            transaction = self._of_producer(command)
+            if transaction.is_decided:
+                raise finishing_error(command.name)
+            if transaction.has_ended:
+                if command.committed:
+                    raise _state_error(command, transaction)
+                self._begin_next(transaction)  # the producer cannot know whether a write is still on its way
+            self._decide(transaction, COMMITTING if command.committed else ABORTING, "")
+            transaction.previous = held
+        elif transaction.decision.committed != command.committed:
+            if transaction.epoch > command.epoch:  # Kafka Streams recovers from this error, but not from the other
+                raise _fenced_error(command.name, transaction, command.epoch)
+            raise _state_error(command, transaction)
+        if transaction.successor is None:
+            is_exhausted = command.epoch == EPOCH_MAX
+            transaction.successor = ProducerEpoch(command.next_id, 0 if is_exhausted else command.epoch + 1)
         return transaction.decision
 
     def _abort_kafka(self, transaction: Transaction, command: EndTransaction) -> Decision:
@@ -342,7 +382,7 @@ class TransactionTable:
                 f"the transactional id {command.name} is unknown or has expired; initialize the producer again",
                 producer_id=command.producer_id,
             )
-        is_current = (transaction.producer_id, transaction.epoch) == (command.producer_id, command.epoch)
+        is_current = transaction.current == (command.producer_id, command.epoch)
         if not (is_current and transaction.number and command.epoch <= EPOCH_MAX):
             raise _fenced_error(command.name, transaction, command.epoch)
         return transaction
@@ -439,6 +479,7 @@ def _row(transactions: Mapping[str, Transaction], name: str) -> list[Any] | None
         [list(outcome) for outcome in transaction.outcomes],
         *([transaction.user] if transaction.user or transaction.number else []),  # only from feature level 6
         *([transaction.number, *(transaction.previous or ())] if transaction.number else []),
+        *(transaction.successor or ()),  # only from feature level 8, and only with `previous`
     ]
 
 
@@ -448,6 +489,7 @@ def _from_row(*fields: Any) -> Transaction:
     transaction.user = fields[9] if fields[9:] else ""
     transaction.number = fields[10] if fields[10:] else 0
     transaction.previous = ProducerEpoch(*fields[11:13]) if fields[11:] else None
+    transaction.successor = ProducerEpoch(*fields[13:15]) if fields[13:] else None
     transaction.state, transaction.reason = plain[5:]
     transaction.groups = set(groups)
     transaction.outcomes = [Outcome(*outcome) for outcome in outcomes]
@@ -474,10 +516,25 @@ def _with_groups(transaction: Transaction, added: tuple[int, ...], limit: int) -
     return groups
 
 
+def finishing_error(name: str) -> Overloaded:
+    return Overloaded(
+        f"the previous transaction of {name} is still finishing; try again",
+        reason="transaction",
+        retry_after_ms=BEGIN_RETRY_MS,
+    )
+
+
+def _state_error(command: CompleteTransaction, transaction: Transaction) -> TransactionAborted:
+    return TransactionAborted(
+        f"cannot {'commit' if command.committed else 'abort'} transaction {command.name}, which is "
+        f"{STATES[transaction.state]}; nothing was changed: begin a new one"
+    )
+
+
 def _fenced_error(name: str, transaction: Transaction, epoch: int) -> ProducerFenced:
     reason = transaction.reason or FENCED
     return ProducerFenced(
-        f"epoch {epoch} of {name} is fenced by epoch {transaction.epoch} ({reason}); nothing was done: create a "
-        "new producer",
+        f"epoch {epoch} of {name} is fenced by epoch {transaction.current.epoch} ({reason}); nothing was done: "
+        "create a new producer",
         why=reason,
     )

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import re
 
+from cluster.model.features import LEVEL_8
 from gateways.kafka.errors import Code
 from gateways.kafka.schemas.api_versions import API_VERSIONS
 from gateways.kafka.session import Handlers, Request, Response
 
 PRODUCE_KEY = 0
-FEATURES = {"group.version": (68, 0, 1), "share.version": (76, 1, 1)}
+FEATURES = {"group.version": (68, 0, 1), "share.version": (76, 1, 1), "transaction.version": (26, 5, 2)}
 """For each feature, the API key and version that implement it, and its level."""
 _SOFTWARE = re.compile(r"[a-zA-Z0-9]([a-zA-Z0-9.-]*[a-zA-Z0-9])?")
 
@@ -25,6 +26,7 @@ def api_versions(request: Request) -> Response:
         for name, (key, version, level) in FEATURES.items()
         if key in apis and version in apis[key].versions
     }
+    has_protocol_2 = request.session.node.access.catalogue.features >= LEVEL_8
     return {
         "error_code": Code.UNSUPPORTED_VERSION if body is None else Code.NONE,
         "api_keys": [
@@ -39,10 +41,11 @@ def api_versions(request: Request) -> Response:
         "supported_features": [
             {"name": name, "min_version": 1, "max_version": level} for name, level in levels.items()
         ],
-        "finalized_features_epoch": 0,
+        "finalized_features_epoch": int(has_protocol_2),  # a client keeps the features of the highest epoch
         "finalized_features": [
             {"name": name, "min_version_level": level, "max_version_level": level}
             for name, level in levels.items()
+            if has_protocol_2 or name != "transaction.version"
         ],
     }
 

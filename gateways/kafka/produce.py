@@ -11,12 +11,13 @@ from cluster.model.topic_settings import stamps_append_time
 from gateways.kafka.errors import Code, KafkaError
 from gateways.kafka.leader_hints import HINTED, add_hint
 from gateways.kafka.schemas.produce import PRODUCE
-from gateways.kafka.sequences import SequenceRuns
+from gateways.kafka.sequences import Publish, SequenceRuns
 from gateways.kafka.session import Handlers, Request, Response, Session
 from gateways.kafka.topics import Topics
-from node.broker import FlowControl, Published
+from gateways.kafka.transactions import ABORTABLE_SINCE, PROTOCOL_2_SINCE
+from node.broker import FlowControl, Published, TransactionKey
 from plait.wire.batch import BatchHeader, checksum, read_header
-from plait.wire.errors import BatchInvalid, Overloaded, PlaitError
+from plait.wire.errors import BatchInvalid, NotFound, Overloaded, PlaitError, TransactionAborted
 from replication.runtime.promise import Promise, rejected
 
 _logger = structlog.get_logger("plait.gateways.kafka")
@@ -58,6 +59,7 @@ class _Produce:
         self._pending = 1  # until all batches are submitted
         self._throttle_ms = 0
         self._failure = ""
+        self._joins = request.body.transactional_id and request.version >= PROTOCOL_2_SINCE[PRODUCE.key]
 
     def start(self) -> None:
         body = self._request.body
@@ -82,9 +84,10 @@ class _Produce:
         except (KafkaError, PlaitError) as error:
             promise: Promise[Published] = rejected(error)
         else:
-            promise = self._producer.runs.submit(
-                (key, partition), header, partial(self._publish, key, partition, batch, result)
-            )
+            publish: Publish = partial(self._publish, key, partition, batch, result)
+            if self._joins and header.is_transactional:
+                publish = partial(self._join, key, partition, header, publish)
+            promise = self._producer.runs.submit((key, partition), header, publish)
         self.response.when_abandoned(promise.abandon)
         promise.then(partial(self._on_result, key, batch, result))
 
@@ -96,6 +99,32 @@ class _Produce:
         if header.timestamp_type == "append":
             raise KafkaError(Code.INVALID_TIMESTAMP, "only the broker may mark a batch as LogAppendTime")
         return header
+
+    def _join(self, key: str | bytes, partition: int, header: BatchHeader, publish: Publish) -> Promise[Published]:
+        """Add the partition to the producer's transaction, and then publish."""
+        transaction = TransactionKey(
+            self._request.body.transactional_id, header.producer_id, header.producer_epoch
+        )
+        try:
+            topic = self._topics.find(key)
+            self._topics.check_leader(topic, partition)
+            joined = self._request.broker.producers.join_partition(transaction, topic.name, partition)
+        except (KafkaError, PlaitError) as error:
+            return rejected(error)
+        if joined is None:
+            return publish()
+        promise: Promise[Published] = Promise()
+
+        def on_joined(_: Promise[None]) -> None:
+            if joined.error is not None:
+                promise.reject(joined.error)
+            elif not promise.abandoned:
+                published = publish()
+                promise.when_abandoned(published.abandon)
+                published.then(promise.complete_from)
+
+        joined.then(on_joined)
+        return promise
 
     def _publish(
         self, key: str | bytes, partition: int, batch: memoryview | bytes, result: Response
@@ -153,6 +182,10 @@ class _Produce:
             return Code.NOT_ENOUGH_REPLICAS  # every client retries it, and knows that nothing was stored
         if isinstance(error, BatchInvalid) and _is_corrupt(batch):
             return Code.CORRUPT_MESSAGE
+        if isinstance(error, TransactionAborted) and self._request.version >= ABORTABLE_SINCE[PRODUCE.key]:
+            return Code.TRANSACTION_ABORTABLE
+        if isinstance(error, NotFound) and error.producer_id is not None:
+            return Code.INVALID_PRODUCER_ID_MAPPING
         return self._request.code(error)
 
     def _count_down(self) -> None:

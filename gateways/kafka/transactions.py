@@ -1,4 +1,4 @@
-"""The requests of transactional producers, in transaction protocol V1."""
+"""The requests of transactional producers, in transaction protocols 1 and 2 (KIP-890)."""
 
 from __future__ import annotations
 
@@ -21,6 +21,10 @@ from plait.wire import errors
 
 _FENCED_SINCE = {22: 4, 24: 2, 25: 2, 26: 2}
 """By API key, the first version that knows PRODUCER_FENCED."""
+PROTOCOL_2_SINCE = {0: 12, 26: 5, 28: 5}
+"""By API key, the first version that adds its partitions to the transaction, or raises the epoch."""
+ABORTABLE_SINCE = {0: 11, 28: 4}
+"""By API key, the first version whose writes outside a transaction get TRANSACTION_ABORTABLE."""
 _MEMBER_CODES = {"unknown_member": Code.UNKNOWN_MEMBER_ID, "fenced_instance": Code.FENCED_INSTANCE_ID}
 
 
@@ -71,7 +75,13 @@ async def add_offsets_to_txn(request: Request) -> Response:
 
 async def end_txn(request: Request) -> Response:
     body = request.body
-    return {"error_code": await _outcome(request, request.broker.producers.end(_key(body), body.committed))}
+    if request.version < PROTOCOL_2_SINCE[END_TXN.key]:
+        return {"error_code": await _outcome(request, request.broker.producers.end(_key(body), body.committed))}
+    try:
+        given = await request.broker.producers.end_epoch(_key(body), body.committed)
+    except errors.PlaitError as error:
+        return {"error_code": _code(request, error)}
+    return {"producer_id": given.producer_id, "producer_epoch": given.epoch} if given else {}
 
 
 async def txn_offset_commit(request: Request) -> Response:
@@ -95,7 +105,8 @@ async def txn_offset_commit(request: Request) -> Response:
                 )
         topics.append({"name": topic.name, "partitions": rows})
     committer = Committer(body.group_id, body.member_id, body.generation_id, body.group_instance_id or "")
-    code = await _outcome(request, request.broker.producers.commit(_key(body), committer, offsets))
+    joins = request.version >= PROTOCOL_2_SINCE[TXN_OFFSET_COMMIT.key]
+    code = await _outcome(request, request.broker.producers.commit(_key(body), committer, offsets, joins))
     for row in accepted:
         row["error_code"] = code
     return {"topics": topics}
@@ -145,6 +156,10 @@ def _code(request: Request, error: Exception) -> Code:
             return Code.CONCURRENT_TRANSACTIONS
         case errors.TransactionAborted() if api in (ADD_PARTITIONS_TO_TXN, ADD_OFFSETS_TO_TXN):
             return Code.CONCURRENT_TRANSACTIONS  # aborted while it was being opened; the retry learns why
+        case errors.TransactionAborted() if (
+            api is TXN_OFFSET_COMMIT and request.version >= ABORTABLE_SINCE[api.key]
+        ):
+            return Code.TRANSACTION_ABORTABLE
     return request.code(error, Scope.TRANSACTION)
 
 

@@ -22,16 +22,22 @@ from cluster.transactions.commands import (
     JoinTransaction,
     encode_transaction_command,
 )
-from cluster.transactions.table import IDLE, STATES, Decision, ProducerEpoch, Transaction, TransactionTable
+from cluster.transactions.table import (
+    IDLE,
+    STATES,
+    Decision,
+    ProducerEpoch,
+    Transaction,
+    TransactionTable,
+    finishing_error,
+)
 from node.raft_groups.command_replica import CommandReplica
-from plait.wire.errors import NotFound, Overloaded
+from plait.wire.errors import NotFound
 from replication.group.driver import Group
 from replication.runtime.actor import Actor, Host
 from replication.runtime.environment import NS_PER_MS
 from replication.runtime.promise import Promise
 
-BEGIN_RETRY_MS = 20
-"""Retry delay suggested while the previous transaction with the same id is finishing."""
 FINISH_WAIT_MS = 3_000
 """How long the response to a commit or abort waits for the participants to apply it."""
 MARKER_RETRY_MS = 200
@@ -88,11 +94,7 @@ class TransactionCoordinator(Actor):
 
         def begun(epoch: ProducerEpoch | None) -> ProducerEpoch:
             if epoch is None:
-                raise Overloaded(
-                    f"the previous transaction of {command.name} is still finishing; try again",
-                    reason="transaction",
-                    retry_after_ms=BEGIN_RETRY_MS,
-                )
+                raise finishing_error(command.name)
             return epoch
 
         return self._submit(command).map(begun)
@@ -273,8 +275,8 @@ def _describe(name: str, transaction: Transaction) -> dict[str, Any]:
     return {
         "name": name,
         "state": STATES[IDLE if transaction.number and transaction.has_ended else transaction.state],
-        "producer_id": transaction.producer_id,
-        "epoch": transaction.epoch,
+        "producer_id": transaction.current.producer_id,
+        "epoch": transaction.current.epoch,
         "began_ms": transaction.began_ms,
         "timeout_ms": transaction.timeout_ms,
         "why": transaction.reason,

@@ -5,7 +5,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from cluster.transactions.commands import OpenOffsets, SettleOffsets, StageOffsets, encode_transaction_command
+from cluster.model.features import LEVEL_8
+from cluster.transactions.commands import (
+    ExtendTransaction,
+    OpenOffsets,
+    SettleOffsets,
+    StageOffsets,
+    encode_transaction_command,
+)
 from cluster.transactions.table import Decision, ProducerEpoch
 from node.coordinator.group_coordinator import Coordinator
 from node.coordinator.offsets import ANY_SEEK, CommitOffsets, encode_command
@@ -21,6 +28,7 @@ from node.rpc.base import (
 from node.rpc.encodings import HEADER, HEADER_NO_RESULT, Header
 from node.rpc.partition import IdempotentCommandRpc
 from node.state.commands import transactions
+from plait.wire.errors import PermissionDenied
 from replication.runtime.promise import Promise
 
 
@@ -115,6 +123,26 @@ class OpenOffsetsRpc(CoordinatorRpc[None]):
     def execute(self, coordinator: Coordinator) -> Promise[None]:
         command = OpenOffsets(self.producer_id, self.serial, self.until_ms, coordinator.wall_ms())
         return coordinator.replica.submit(encode_transaction_command(command))
+
+
+@rpc(176, since=LEVEL_8)
+class ExtendTransactionRpc(CoordinatorRpc[tuple[int, int]]):
+    """Add Raft groups to a transaction in Kafka's protocol 2, and return its serial and deadline."""
+
+    name: str
+    producer_id: int
+    epoch: int
+    groups: Sequence[int]
+    owner: str | None
+    """The user to whom the id must belong, or None if the sender may use any user's."""
+
+    def execute(self, coordinator: Coordinator) -> Promise[tuple[int, int]]:
+        found = coordinator.state.transactions.table.get(self.name)
+        if found and found.current.producer_id == self.producer_id and self.owner not in (None, found.user):
+            raise PermissionDenied(f"the transactional id {self.name} belongs to another user; choose another id")
+        now_ms = coordinator.wall_ms()
+        command = ExtendTransaction(self.name, self.producer_id, self.epoch, tuple(self.groups), now_ms)
+        return coordinator.transactions.extend(command)
 
 
 @rpc(45, HEADER)

@@ -282,6 +282,9 @@ class Transactions:
 
     # Batches
 
+    def is_open(self, producer_id: int, epoch: int) -> bool:
+        return self._find(producer_id, epoch) is not None
+
     def check(self, name: str, header: BatchHeader, attribute_runs: int = 0) -> None:
         """Check that a batch can be stored. Raises TransactionAborted, ProducerFenced or LimitReached."""
         transaction = self._find(header.producer_id, header.producer_epoch)

@@ -1,12 +1,7 @@
-"""Transaction protocol V1 and its administration. Version 5 of EndTxn and TxnOffsetCommit belongs to V2."""
+"""Transactions and their administration. Version 5 of EndTxn and TxnOffsetCommit is transaction protocol 2."""
 
 from gateways.kafka.errors import Scope
 from gateways.kafka.schema import Api
-
-_CODE = """
-        throttle_time_ms int32
-        error_code int16
-"""
 
 ADD_PARTITIONS_TO_TXN = Api(
     24,
@@ -43,12 +38,15 @@ ADD_OFFSETS_TO_TXN = Api(
         producer_epoch int16
         group_id string
     """,
-    response=_CODE,
+    response="""
+        throttle_time_ms int32
+        error_code int16
+    """,
 )
 END_TXN = Api(
     26,
     "EndTxn",
-    "0-4",
+    "0-5",
     flexible=3,
     scope=Scope.TRANSACTION,
     request="""
@@ -57,12 +55,17 @@ END_TXN = Api(
         producer_epoch int16
         committed bool
     """,
-    response=_CODE,
+    response="""
+        throttle_time_ms int32
+        error_code int16
+        producer_id int64 5+ =-1
+        producer_epoch int16 5+ =-1
+    """,
 )
 TXN_OFFSET_COMMIT = Api(
     28,
     "TxnOffsetCommit",
-    "0-4",
+    "0-5",
     flexible=3,
     scope=Scope.TRANSACTION,
     request="""

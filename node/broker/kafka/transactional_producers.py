@@ -1,9 +1,11 @@
-"""Transactions of Kafka producers, which run many transactions in one epoch.
+"""Transactions of Kafka producers.
 
-A producer's request names only its epoch, so a delayed copy could be taken for part of the next transaction. These
-requests are therefore never forwarded or retried: the coordinator's leader puts them in its log, and any other
-node raises NotLeader. Everything that then travels between nodes carries the transaction's serial. The methods run
-in the caller's task, so that a request is dropped with its connection.
+In protocol 1 a producer runs many transactions in one epoch, so a delayed request could be taken for part of the
+next one. These requests are therefore never forwarded or retried: the coordinator's leader puts them in its log,
+and any other node raises NotLeader. Everything that then travels between nodes carries the transaction's serial.
+The methods run in the caller's task, so that a request is dropped with its connection.
+
+In protocol 2 (KIP-890) each transaction has its own epoch, and the node that gets a write adds the participant.
 """
 
 from __future__ import annotations
@@ -15,7 +17,7 @@ from typing import Any
 from msgspec import Struct
 from msgspec.structs import replace
 
-from cluster.model.features import LEVEL_6, check_features
+from cluster.model.features import LEVEL_6, LEVEL_8, check_features
 from cluster.model.names import check_subscription_name, check_transaction_name
 from cluster.transactions.commands import (
     CompleteTransaction,
@@ -25,15 +27,19 @@ from cluster.transactions.commands import (
     encode_transaction_command,
 )
 from cluster.transactions.serials import epoch_of
-from cluster.transactions.table import STATES, ProducerEpoch, Transaction
+from cluster.transactions.table import EPOCH_MAX, STATES, ProducerEpoch, Transaction
 from node.broker.service import BrokerContext, BrokerService
 from node.broker.transactions import BrokerTransactions, TransactionKey
 from node.coordinator.group_coordinator import Coordinator
 from node.coordinator.kafka.group_offsets import GroupOffset, encode_commits
 from node.coordinator.registry import coordinator_groups, coordinator_of
 from node.rpc.base import Rpc, no_replica_error
-from node.rpc.transactions import OpenOffsetsRpc
+from node.rpc.transactions import ExtendTransactionRpc, OpenOffsetsRpc
 from plait.wire.errors import NotLeader
+from replication.runtime.promise import Promise
+
+_Begin = Callable[[int, int], Rpc[Any]]
+"""Builds the request that opens a transaction on a participant, from its serial and deadline."""
 
 
 class Committer(Struct, frozen=True):
@@ -79,6 +85,8 @@ class TransactionalProducers(BrokerService):
     def __init__(self, context: BrokerContext, transactions: BrokerTransactions) -> None:
         super().__init__(context)
         self._transactions = transactions
+        self._joining: dict[tuple[TransactionKey, str | None], tuple[list[int], Promise[None]]] = {}
+        """The Raft groups that a task which has not started yet will add to each transaction."""
 
     async def init(self, name: str, timeout_ms: int, held: ProducerEpoch, user: str) -> ProducerEpoch:
         """Fence the id's previous producer and return a new epoch. `held` is (-1, -1) for a new producer."""
@@ -97,7 +105,37 @@ class TransactionalProducers(BrokerService):
     async def add_group(self, key: TransactionKey, group: str) -> None:
         """Let the producer commit a group's offsets, beginning a transaction if none is ongoing."""
         groups = [coordinator_of(self._catalogue, check_subscription_name(group))]
-        await self._extend(key, groups, lambda serial, until_ms: OpenOffsetsRpc(key.producer_id, serial, until_ms))
+        await self._extend(key, groups, partial(OpenOffsetsRpc, key.producer_id))
+
+    def join_partition(
+        self, key: TransactionKey, name: str, number: int, owner: str | None
+    ) -> Promise[None] | None:
+        """Add a partition before a write in protocol 2, or return None if the transaction is open there.
+
+        The partitions of one Produce request share a promise. See ExtendTransactionRpc for `owner`.
+        """
+        group = self._resolver.raft_group(name, number, "")
+        partition = self._replicas.partition_of(group)
+        if partition is not None and partition.state.transactions.is_open(key.producer_id, key.epoch):
+            return None
+
+        async def join() -> None:
+            groups, _ = self._joining.pop((key, owner))
+            await self._join(key, groups, partial(self._transactions.begin_request, key.producer_id), owner)
+
+        if (key, owner) not in self._joining:
+            check_transaction_name(key.name)
+            self._joining[key, owner] = [], self._spawn("join", join())
+        groups, joined = self._joining[key, owner]
+        groups.append(group)
+        return joined
+
+    async def join_group(self, key: TransactionKey, group: str, owner: str | None) -> None:
+        """Add a group that this node coordinates, before an offset commit in protocol 2."""
+        check_transaction_name(key.name)
+        self._coordinator(check_subscription_name(group))
+        groups = [coordinator_of(self._catalogue, group)]
+        await self._join(key, groups, partial(OpenOffsetsRpc, key.producer_id), owner)
 
     async def commit(self, key: TransactionKey, committer: Committer, offsets: list[GroupOffset]) -> None:
         """Stage offsets on the group's coordinator. Raises StaleGeneration or TransactionAborted."""
@@ -115,6 +153,21 @@ class TransactionalProducers(BrokerService):
         coordinator = self._coordinator(key.name)
         command = CompleteTransaction(key.name, key.producer_id, key.epoch, committed, coordinator.wall_ms())
         await coordinator.transactions.decide(command).wait()
+
+    async def end_epoch(self, key: TransactionKey, committed: bool, user: str) -> ProducerEpoch | None:
+        """Like `end`, in protocol 2. Return the next transaction's id and epoch, or None if they are unchanged."""
+        if not await self._has_protocol_2():
+            await self.end(key, committed)
+            return None
+        coordinator, held = self._coordinator(key.name), ProducerEpoch(key.producer_id, key.epoch)
+        is_exhausted = key.epoch == EPOCH_MAX
+        next_id = await self._transactions.new_producer_id(user) if is_exhausted else max(0, key.producer_id)
+        command = CompleteTransaction(key.name, *held, committed, coordinator.wall_ms(), next_id)
+        await coordinator.transactions.decide(command).wait()
+        found = coordinator.state.transactions.table.get(key.name)
+        if found is not None and found.previous == held:
+            return found.current
+        return ProducerEpoch(key.producer_id, key.epoch + 1)  # it has been fenced since, and learns that later
 
     def describe(self, name: str) -> ProducerStatus | None:
         found = self._coordinator(name).state.transactions.table.get(name)
@@ -155,10 +208,26 @@ class TransactionalProducers(BrokerService):
             if (each := producers.get(producer_id))
         ]
 
-    async def _extend(self, key: TransactionKey, groups: list[int], begin: Callable[[int, int], Rpc[Any]]) -> None:
+    async def _extend(self, key: TransactionKey, groups: list[int], begin: _Begin) -> None:
         coordinator = self._coordinator(key.name)
         command = ExtendTransaction(key.name, key.producer_id, key.epoch, tuple(groups), coordinator.wall_ms())
-        serial, until_ms = await coordinator.transactions.extend(command).wait()
+        await self._open(key, groups, begin, *await coordinator.transactions.extend(command).wait())
+
+    async def _join(self, key: TransactionKey, groups: list[int], begin: _Begin, owner: str | None) -> None:
+        if await self._has_protocol_2():
+            request = ExtendTransactionRpc(key.name, key.producer_id, key.epoch, groups, owner)
+            extended = self._rpc.call(coordinator_of(self._catalogue, key.name), request)
+            await self._open(key, groups, begin, *await extended.wait())
+
+    async def _has_protocol_2(self) -> bool:
+        """The client may have learnt of the feature from a node whose catalogue is ahead of this one's."""
+        if self._catalogue.features < LEVEL_8:
+            await self._metadata.read_barrier()
+        return self._catalogue.features >= LEVEL_8
+
+    async def _open(
+        self, key: TransactionKey, groups: list[int], begin: _Begin, serial: int, until_ms: int
+    ) -> None:
         await self._transactions.open_in_groups(
             replace(key, epoch=serial), groups, lambda deadline_ms: begin(serial, deadline_ms), until_ms
         )
@@ -177,5 +246,5 @@ class TransactionalProducers(BrokerService):
         found = map(self._catalogue.partition_of, sorted(row.groups))
         partitions = [(each[0].name, each[1]) for each in found if each is not None and not each[0].internal]
         return ProducerStatus(
-            name, STATES[row.state], row.producer_id, row.epoch, row.began_ms, row.timeout_ms, partitions, row.user
+            name, STATES[row.state], *row.current, row.began_ms, row.timeout_ms, partitions, row.user
         )

@@ -47,3 +47,18 @@ async def test_id_belongs_to_its_user_even_between_transactions(site):
     assert (await admin.producers.init("tx", 10_000, NEW)).producer_id != key.producer_id
     with pytest.raises(PlaitError):
         await alice.producers.add_partitions(key, [("a", 0)])
+
+
+@secured
+async def test_write_cannot_join_the_transaction_of_another_user(site):
+    await site.admin.topic("a")
+    for name in ("alice", "bob"):
+        await site.user(name, read="a", write="a")
+    alice, bob = (BrokerSession(site.broker, Principal(name), "") for name in ("alice", "bob"))
+    key = TransactionKey("tx", *await alice.producers.init("tx", 10_000, NEW))
+    with denied():
+        bob.producers.join_partition(key, "a", 0)
+    with denied():  # the coordinator's check, for a producer id of an older release, which names no user
+        await site.broker.producers.join_partition(key, "a", 0, "bob").wait()
+    await alice.producers.join_partition(key, "a", 0).wait()
+    assert alice.producers.join_partition(key, "a", 0) is None

@@ -15,6 +15,7 @@ from node.broker.access.guard import GuardedService
 from node.broker.kafka.transactional_producers import Committer, PartitionProducer, ProducerStatus
 from node.broker.transactions import TransactionKey
 from node.coordinator.kafka.group_offsets import GroupOffset
+from replication.runtime.promise import Promise
 
 
 class SessionProducers(GuardedService):
@@ -29,21 +30,32 @@ class SessionProducers(GuardedService):
         """Needs no right on the group, because `commit` checks each topic."""
         await self._broker.producers.add_group(self._key(key), self._guard.names.qualify(group))
 
-    async def commit(self, key: TransactionKey, committer: Committer, offsets: list[GroupOffset]) -> None:
-        """The group's coordinator does not know the transactional id's owner, but the producer id names it."""
+    def join_partition(self, key: TransactionKey, name: str, number: int) -> Promise[None] | None:
+        topic = self._guard.key("write", name)
+        key, owner = self._remote_key(key)
+        return self._broker.producers.join_partition(key, topic, number, owner)
+
+    async def commit(
+        self, key: TransactionKey, committer: Committer, offsets: list[GroupOffset], joins: bool = False
+    ) -> None:
+        """`joins` says to add the group to the transaction first, as protocol 2 does."""
         guard = self._guard
-        guard.require_own_producer(key.producer_id)
-        name = guard.shared_key("write", "transaction", key.name)
+        key, owner = self._remote_key(key)
         for topic_id in {each.topic_id for each in offsets}:
             topic = guard.catalogue.topic_by_id(topic_id)
             if topic is None:
                 guard.refuse(f"read permission on the topic with id {topic_id}")
             guard.require("read", topic.name)
         committer = replace(committer, group=guard.group_key(committer.group))
-        await self._broker.producers.commit(replace(key, name=name), committer, offsets)
+        if joins and offsets:
+            await self._broker.producers.join_group(key, committer.group, owner)
+        await self._broker.producers.commit(key, committer, offsets)
 
     async def end(self, key: TransactionKey, committed: bool) -> None:
         await self._broker.producers.end(self._key(key), committed)
+
+    async def end_epoch(self, key: TransactionKey, committed: bool) -> ProducerEpoch | None:
+        return await self._broker.producers.end_epoch(self._key(key), committed, self._guard.user)
 
     def describe(self, name: str) -> ProducerStatus | None:
         found = self._broker.producers.describe(self._guard.shared_key("write", "transaction", name))
@@ -65,6 +77,13 @@ class SessionProducers(GuardedService):
 
     def _key(self, key: TransactionKey) -> TransactionKey:
         return replace(key, name=self._name(key.name))
+
+    def _remote_key(self, key: TransactionKey) -> tuple[TransactionKey, str | None]:
+        """Check a key away from its coordinator, by its producer id. Also return the owner that it must have."""
+        guard = self._guard
+        guard.require_own_producer(key.producer_id)
+        name = guard.shared_key("write", "transaction", key.name)
+        return replace(key, name=name), None if guard.is_granted(name, "write") else guard.user
 
     def _name(self, name: str) -> str:
         key = self._guard.shared_key("write", "transaction", name)

@@ -17,7 +17,14 @@ from node.records.entries import KIND_BATCH, encode_batch
 from node.state.machine import PartitionState
 from plait.wire.batch import BatchBuilder, assigned, read_header
 from plait.wire.batch.header import transactional
-from plait.wire.errors import BadRequest, OutcomeUnknown, PlaitError, ProducerFenced, TransactionAborted
+from plait.wire.errors import (
+    BadRequest,
+    OutcomeUnknown,
+    Overloaded,
+    PlaitError,
+    ProducerFenced,
+    TransactionAborted,
+)
 from replication.machine.interface import Entry, run_steps
 from tests.partition_commands import Command
 from tests.unit.node.memory_log import command_entry
@@ -186,6 +193,40 @@ def test_exhausted_epoch_changes_the_producer_id():
     init(table)
     table.get(NAME).epoch = EPOCH_MAX
     assert init(table, 8, (7, EPOCH_MAX)) == init(table, 9, (7, EPOCH_MAX)) == (8, 0)
+
+
+def restored(table):
+    return run_steps(TransactionTable.restored(run_steps(table.snapshot())))
+
+
+@pytest.mark.parametrize("times_out", [False, True])
+def test_end_of_the_last_epoch_changes_the_producer_id_once(times_out):
+    table, last = TransactionTable(), (7, EPOCH_MAX)
+    init(table)
+    table.get(NAME).epoch = EPOCH_MAX
+    _, serial = table.apply(c.ExtendTransaction(NAME, *last, (PARTITION,), 1))
+    if times_out:
+        table.apply(c.EndTransaction(NAME, 7, serial, False, "timeout", 1))
+    for next_id in (8, 9):
+        assert table.apply(c.CompleteTransaction(NAME, *last, not times_out, 1, next_id)).committed != times_out
+        table = restored(table)
+    row = table.get(NAME)
+    assert (row.current, row.producer_id, row.serial) == ((8, 0), 7, serial + times_out)
+    assert table.apply(c.ExtendTransaction(NAME, 8, 0, (PARTITION,), 1)) is None
+    with pytest.raises(Overloaded):
+        table.apply(c.CompleteTransaction(NAME, 8, 0, False, 1, 8))
+    table.apply(c.FinishTransaction(NAME, 7, row.serial, 1))
+    assert table.apply(c.ExtendTransaction(NAME, 8, 0, (PARTITION,), 1)).producer_id == 8
+    with pytest.raises(ProducerFenced):
+        table.apply(c.CompleteTransaction(NAME, *last, not times_out, 1, 10))
+
+
+def test_producer_that_missed_its_next_epoch_gets_it_by_initializing():
+    table = TransactionTable()
+    first = init(table)
+    table.apply(c.CompleteTransaction(NAME, *first, False, 1, 7))
+    assert init(restored(table), held=first) == (7, 1)
+    assert init(restored(table), held=(7, 1)) == init(restored(table)) == (7, 2)
 
 
 def test_native_and_kafka_producers_of_one_id_never_share_a_producer_id():

@@ -15,6 +15,7 @@ from node.rpc.transactions import (
     BeginTransactionRpc,
     DescribeTransactionsRpc,
     EndTransactionRpc,
+    ExtendTransactionRpc,
     OpenOffsetsRpc,
     StageOffsetsRpc,
     TransactionalCommandRpc,
@@ -32,6 +33,7 @@ ASKED: list[tuple[Rpc[Any], Any, Any]] = [
     (TransactionalCommandRpc(TAKE), Settled(3, [(4, 9)]), [3, [[4, 9]]]),
     (TransactionalCommandRpc(TAKE), None, None),
     (OpenOffsetsRpc(7, 1 << 16, 80_000), None, None),
+    (ExtendTransactionRpc("w", 7, 1, [3, 4], None), (1 << 16, 80_000), (1 << 16, 80_000)),
     (TransactionMarkerRpc(7, 1, True, 80_000), None, None),
 ]
 
