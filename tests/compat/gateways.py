@@ -36,12 +36,13 @@ KAFKA_CONFIGS = {"cleanup.policy": "compact", "segment.ms": "86400000", "min.ins
 class Node(Broker):
     """A broker that serves every protocol and requires logins. Its clients log in as the administrator."""
 
-    def __init__(self, version: Version, folder, now_s: int, access_key=()) -> None:
+    def __init__(self, version: Version, folder, now_s: int, access_key=(), shards: int = 1) -> None:
         folder.mkdir(exist_ok=True)
         (folder / "password").write_text(PASSWORD)
         self.access_key, self._now = access_key, datetime.fromtimestamp(now_s, UTC).replace(tzinfo=None)
         listeners = dict.fromkeys(("amqp", "kafka", "redis", "sqs"), "127.0.0.1:0")
         settings = {"admin_password_file": folder / "password", "storage_wal_file_bytes": "4MiB"}
+        settings |= {"shards": shards} if shards > 1 else {}
         super().__init__(version.at(now_s), folder, **listeners, **settings)
 
     def native(self, user="admin", password=PASSWORD, **options):

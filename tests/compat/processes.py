@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Self
 
-RELEASES = ("bf10a36", "e57d41de")
+RELEASES = ("bf10a36", "e57d41de", "8c70b11f")
 """The released commits, oldest first."""
 ROOT = Path(__file__).resolve().parents[2]
 FIXTURES = Path(__file__).parent / "fixtures"
@@ -71,7 +71,7 @@ class Version:
 CURRENT = Version(ROOT)
 
 
-def extract_release(folder: Path, commit: str = RELEASES[-1]) -> Version:
+def extract_release(folder: Path, commit: str) -> Version:
     packages = ["plait", "replication", "cluster", "node", "gateways"]
     checkout = next((each for each in (ROOT, *ROOT.parents) if (each / ".git").exists()), ROOT)  # in build/ too
     archive = subprocess.run(["git", "archive", commit, *packages], cwd=checkout, capture_output=True)

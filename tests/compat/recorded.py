@@ -28,7 +28,7 @@ def load(release: str, name: str):
 
 def pack_data(folder: Path, release: str, name: str = "data") -> None:
     with tarfile.open(FIXTURES / release / f"{name}.tar.xz", "w:xz") as archive:
-        for path in sorted(filter(Path.is_file, (folder / "data").rglob("*"))):
+        for path in sorted(filter(Path.is_file, [*folder.glob("data/**/*"), *folder.glob("backup/*")])):
             member = tarfile.TarInfo(str(path.relative_to(folder)))
             member.size = path.stat().st_size
             with path.open("rb") as file:

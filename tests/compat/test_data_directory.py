@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from plait.wire.batch import encode_batch, read_header
 from tests.compat import outputs, scenario
 from tests.compat.processes import CURRENT, RELEASES, Broker, wait_until
 from tests.compat.recorded import NAMESPACES, REOPENED_AT_S, differences, load, missing, unpack_data
@@ -23,9 +24,16 @@ def test_state_outputs_and_metrics_match_the_release(tmp_path, release):
                 "stuck", None
             )  # it was wrongly no_consumers
             assert list(differences(recorded[namespace], state, namespace)) == []
+        seen = outputs.metrics(broker)
         assert missing(recorded["keys"], outputs.output_keys(broker)) == []
-        # The cluster-wide metrics may have been sampled while `output_keys` had its consumers.
-        wait_until(lambda: not missing(recorded["metrics"], outputs.metrics(broker)), "the release's metrics")
+
+        def has_metrics() -> bool:
+            """The release may have sampled the cluster-wide metrics before `output_keys` changed the state."""
+            for name, labels in outputs.metrics(broker).items():
+                seen.setdefault(name, []).extend(labels)
+            return not missing(recorded["metrics"], seen)
+
+        wait_until(has_metrics, "the release's metrics")
         assert broker.logged_errors() == []
 
 
@@ -51,6 +59,12 @@ def check_clients_continue(address: str, namespace: str, saved: dict) -> None:
 
         outputs.request(address, namespace, [PUBLISH, 2, "idempotent", 0], bytes.fromhex(saved["batch"]))
         assert scenario.read(client.topic("idempotent")) == [b"once"]
+        last = read_header(bytes.fromhex(saved["batch"]))
+        producer = {"producer_id": last.producer_id, "producer_epoch": last.producer_epoch, "base_sequence": 1}
+        for _ in range(2):
+            batch = encode_batch([b"next"], REOPENED_AT_S * 1000, **producer)
+            outputs.request(address, namespace, [PUBLISH, 2, "idempotent", 0], batch)
+        assert scenario.read(client.topic("idempotent")) == [b"once", b"next"]
 
         assert scenario.read(client.topic("uncommitted")) == []
         outputs.request(address, namespace, [END_TRANSACTION, 2, *saved["transaction"], True])

@@ -1,4 +1,4 @@
-"""A rolling upgrade from feature level 6 under load from AMQP, Kafka, SQS and Redis clients."""
+"""A rolling upgrade from each release with gateways, under load from AMQP, Kafka, SQS and Redis clients."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ import pika
 import pytest
 
 from tests.compat.gateway_load import COPIES, AmqpLoad, KafkaLoad, RedisLoad, SqsLoad, StringLoad, amqp
+from tests.compat.internals import FEATURES
 from tests.compat.processes import CURRENT, Broker, extract_release, wait_until
 from tests.compat.readiness import is_ready, wait_until_replicated
 from tests.compat.scenario import client_of
@@ -20,8 +21,9 @@ LEVEL_6, LEVEL_7 = ([b"1", b"2"], 1), ([b"2", b"1"], 2)
 
 
 @pytest.mark.verify
-def test_rolling_upgrade_under_gateway_load(tmp_path_factory, tmp_path):
-    release, stop = extract_release(tmp_path_factory.mktemp("release"), "e57d41de"), Event()
+@pytest.mark.parametrize(("commit", "before"), [("e57d41de", LEVEL_6), ("8c70b11f", LEVEL_7)])
+def test_rolling_upgrade_under_gateway_load(tmp_path_factory, tmp_path, commit, before):
+    release, stop = extract_release(tmp_path_factory.mktemp("release"), commit), Event()
     with three_nodes(release, tmp_path, *LOADS) as brokers, ThreadPoolExecutor(len(LOADS) + 1) as threads:
         for broker in brokers:
             broker.ready()
@@ -45,13 +47,13 @@ def test_rolling_upgrade_under_gateway_load(tmp_path_factory, tmp_path):
                 if upgraded:
                     wait_until(lambda: leaders(brokers[0]) == {1, 2, 3}, "leaders on both versions")
                 wait_for_progress()
-                assert [probe(each) for each in brokers] == [LEVEL_6] * len(brokers)
+                assert [probe(each) for each in brokers] == [before] * len(brokers)
                 broker.stop()
                 wait_for_progress()
                 broker.start(CURRENT)
                 wait_until(lambda broker=broker: is_ready(broker), "/readyz")
                 wait_until_replicated(broker)
-            wait_until(lambda: all(probe(each) == LEVEL_7 for each in brokers), "feature level 7")
+            wait_until(lambda: all(probe(each) == LEVEL_7 for each in brokers), "the rules of level 7")
             wait_for_progress()
         finally:
             stop.set()
@@ -60,6 +62,11 @@ def test_rolling_upgrade_under_gateway_load(tmp_path_factory, tmp_path):
             load.check()
         wait_until_replicated(brokers[0])
         assert [line for broker in brokers for line in broker.logged_errors()] == []
+
+        brokers[0].stop()
+        brokers[0].start(release)
+        with pytest.raises(AssertionError, match=f"but the cluster uses {FEATURES}"):
+            brokers[0].ready()
 
 
 def failed(future) -> bool:

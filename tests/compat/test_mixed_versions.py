@@ -35,6 +35,7 @@ def test_current_sdk_with_released_broker(release, tmp_path):
         assert broker.logged_errors() == []
 
 
+@pytest.mark.parametrize("release", RELEASES[:2], indirect=True)  # the later ones have shards
 def test_shards_are_refused_until_every_node_is_upgraded(release, tmp_path):
     shards = "--shards=2", "--shard-port-offset=0"
     with three_nodes(release, tmp_path) as brokers:

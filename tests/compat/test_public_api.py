@@ -63,7 +63,9 @@ def test_commands_keep_their_flags_and_arguments(api):
 def test_setting_is_read_from_its_flag_variable_and_file_key(release, key, tmp_path):
     flag, variable = APIS[release]["settings"][key]
     samples = {
-        **dict.fromkeys(("insecure", "all_protocols", "reset_admin_password"), True),
+        **dict.fromkeys(("insecure", "all_protocols", "reset_admin_password", "sqs_cooldowns", "testing"), True),
+        **dict.fromkeys(("shards", "shard_port_offset"), 7),
+        "sqs_region": "eu-west-1",
         "kafka_auto_create_topics": False,
         "console": "off",
         **dict.fromkeys(("amqp_consumer_timeout_s", "heartbeat_timeout_s", "kafka_default_partitions"), 7),

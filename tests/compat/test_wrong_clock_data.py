@@ -9,7 +9,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 import redis
 
-from tests.compat.processes import CURRENT, RELEASES, Broker, extract_release, wait_until
+from tests.compat.processes import CURRENT, Broker, extract_release, wait_until
 from tests.compat.scenario import client_of, read, take
 
 
@@ -25,7 +25,7 @@ def can_increment(keys: redis.Redis) -> bool:
 
 @pytest.mark.verify
 def test_log_time_recovers_in_data_of_the_release(tmp_path_factory, tmp_path):
-    ahead = extract_release(tmp_path_factory.mktemp("release"), RELEASES[-1]).at(int(time.time()) + 10 * 86_400)
+    ahead = extract_release(tmp_path_factory.mktemp("release"), "e57d41de").at(int(time.time()) + 10 * 86_400)
     with Broker(ahead, tmp_path, redis="127.0.0.1:0") as broker:
         with client_of(broker.address) as client, redis_of(broker) as keys:
             client.topic("events").publish(b"event")

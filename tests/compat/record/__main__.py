@@ -22,9 +22,10 @@ def formatted(value, depth: int) -> str:
     return "{\n" + re.sub("(?m)^", " ", lines) + "\n}"
 
 
-for name in sys.argv[1:] or ("data", "gateways", "api", "peers"):
+for name in sys.argv[1:] or ("data", "gateways", "sequences", "api", "peers"):
     with TemporaryDirectory() as folder:
-        output = extract_release(Path(folder)).at(WRITTEN_AT_S).run(f"tests.compat.record.{name}", folder)
-    (FIXTURES / RELEASES[-1] / f"{name}.json").write_text(
-        formatted(json.loads(output), 3 if name == "api" else 2) + "\n"
-    )
+        release = extract_release(Path(folder), RELEASES[-1]).at(WRITTEN_AT_S)
+        output = release.run(f"tests.compat.record.{name}", folder)
+    if output:
+        text = formatted(json.loads(output), 3 if name == "api" else 2)
+        (FIXTURES / RELEASES[-1] / f"{name}.json").write_text(text + "\n")

@@ -9,10 +9,12 @@ from typing import get_args
 import plait
 from cluster.admission.outcomes import Reason
 from cluster.transactions.table import FENCED
-from plait import blocking, pytest_plugin, settings
-from plait.client.delivery import DeliveryOptions
-from plait.client.sharing import SharedOptions
-from plait.wire import deaths, delivery
+from plait import blocking, pytest_plugin, testing
+from plait.client.messages.delivery import DeliveryOptions
+from plait.client.topics.shared_subscription import SharedOptions
+from plait.config import settings
+from plait.wire.headers import dead_letters as deaths
+from plait.wire.headers import delivery
 from tests.compat import surface
 
 INTERNAL = {
@@ -35,8 +37,7 @@ classes = [getattr(plait, name) for name in plait.__all__]
 classes += [DeliveryOptions, SharedOptions, deaths.Death, delivery.Delivery]
 classes += [settings.Settings, settings.Storage, settings.Log]
 classes += [getattr(blocking, name) for name in blocking.__all__]
-defined = inspect.getmembers(pytest_plugin, inspect.isclass)
-classes += [cls for name, cls in defined if name[0] != "_" and cls.__module__ == pytest_plugin.__name__]
+classes += [getattr(module, name) for module in (pytest_plugin, testing) for name in module.__all__]
 
 nodes = surface.syntax_nodes()
 reasons = [
@@ -54,6 +55,7 @@ channels = [
     "status",
     "snapshot",
     *("catch-up", "catalogue-version", "pubsub", "replies", "overview", "announce"),
+    *("exclusive-owner", "quotas", "clock", "catalogue-copy", "shard", "reach"),
 ]
 api = {
     "exports": {
@@ -62,7 +64,9 @@ api = {
         "plait.wire": [],
         "plait.version": ["__version__"],
         "plait.cli.main": ["main"],
-        "plait.pytest_plugin": ["plait_broker", "plait_broker_process"],
+        "plait.pytest_plugin": ["plait_broker", "plait_broker_process", "plait_cluster", *pytest_plugin.__all__],
+        "plait.testing": testing.__all__,
+        "plait.otel": ["instrument", "uninstrument", "process_span"],
     },
     "classes": {
         f"{cls.__module__}:{cls.__name__}": public_members(cls) for cls in classes if inspect.isclass(cls)

@@ -1,17 +1,21 @@
-"""Write through all five protocols, and save a backup and the data directory before and after a flush."""
+"""Write through all five protocols, and save a backup, and the data directory before and after a flush.
+
+A second directory has the same state on two shards.
+"""
 
 import json
 import shutil
 import sys
 from pathlib import Path
 
-from tests.compat import gateways
+from tests.compat import gateways, tenants
 from tests.compat.processes import FIXTURES, RELEASES, Version, wait_until
 from tests.compat.recorded import WRITTEN_AT_S, pack_data
 
 release, folder = Version(Path(sys.argv[1])), Path(sys.argv[1]) / "written"
 with gateways.Node(release, folder, WRITTEN_AT_S) as node:
     saved = gateways.populate(node)
+    tenants.populate(node)
     backup = FIXTURES / RELEASES[-1] / "backup"
     shutil.rmtree(backup, ignore_errors=True)
     release.run("plait", "backup", backup, "--server", f"plait://admin:{gateways.PASSWORD}@{node.address}")
@@ -23,4 +27,10 @@ with gateways.Node(release, folder, WRITTEN_AT_S + 60) as node, node.native() as
         client.topic("filler").publish(bytes(512 * 1024))
     wait_until(lambda: not first_wal.exists(), "the first WAL file to be flushed")
 pack_data(folder, RELEASES[-1], "gateways-flushed")
+
+with gateways.Node(release, folder.with_name("sharded"), WRITTEN_AT_S, shards=2) as node:
+    saved["shards"] = gateways.populate(node)
+    tenants.populate(node)
+    node.stop()
+pack_data(folder.with_name("sharded"), RELEASES[-1], "gateways-shards")
 print(json.dumps(saved))
