@@ -120,6 +120,23 @@ class AttributeIndex:
             self._orderings.assign(first, last, None)
         return heads
 
+    def has_priority(self, first: int, last: int, priority: int) -> bool:
+        runs = self._orderings.within(first, last)
+        if not priority:
+            return not any(each.priority for _, _, each in runs)
+        return sum(high - low + 1 for low, high, each in runs if each.priority == priority) == last - first + 1
+
+    def set_priority(self, first: int, last: int, priority: int) -> None:
+        """Change the priority of unsettled records. The caller moves them in the ready set."""
+        before = self._orderings.within(first, last)
+        self._orderings.assign(first, last, UNGROUPED[priority] if priority else None)
+        self.records += last - first + 1 if priority else 0
+        for low, high, ordering in before:
+            if ordering.group:
+                self._orderings.assign(low, high, Ordering(priority, ordering.group))
+            if priority or not ordering.group:
+                self.records -= high - low + 1
+
     def grouped(self, first: int, last: int) -> list[tuple[str, int, int]]:
         """Return (group, first, last) for the ranges in first..last that have a message group."""
         return [(each.group, low, high) for low, high, each in self._orderings.within(first, last) if each.group]

@@ -72,6 +72,7 @@ class PartitionState:
         self.log_time_ms = 0  # the highest log time applied; only REWIND_TIME lowers it
         self.rewound: TimeShift | None = None  # the last REWIND_TIME, until it is undone
         self.barrier_version = 0  # the catalogue version a leader needs to serve; never decreases
+        self.has_exact_priorities = False  # see node/partition/priority_upgrade.py
         self.producers = ProducerTable()
         self.forward_dedup = ForwardDedupTable()
         self.time_index = TimeIndex()
@@ -228,6 +229,7 @@ class PartitionState:
             "compacted": self.compaction.snapshot(),
             "discards": self.discards.snapshot(),
             "dropped_by": [[node, *each] for node, each in sorted(self.discards.node_totals.items())],
+            "exact_priorities": self.has_exact_priorities,
             "heeded": self.barrier_version,
             "imported": self.imported.snapshot(),
             "lost_several": {
@@ -282,6 +284,7 @@ class PartitionState:
         state.discards = DiscardCounts(parts.get("discards", {}))
         state.discards.node_totals = {node: (run, total) for node, run, total in parts.get("dropped_by", ())}
         state.barrier_version = parts.get("heeded", 0)
+        state.has_exact_priorities = parts.get("exact_priorities", False)
         state.rewound = TimeShift(*parts["rewound"]) if "rewound" in parts else None
         state.usage = QueueUsage.restored(parts.get("usage", ()))
         state.compaction = CompactionState.restored(parts.get("compacted", ()))

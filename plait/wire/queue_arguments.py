@@ -266,6 +266,11 @@ def scaled_priority_level(amqp_priority: int, max_priority: int, attributes: Map
     return min(min(amqp_priority, highest) * PRIORITY_MAX // highest, max_priority)
 
 
+def has_scaled_priorities(attributes: Mapping[str, Any] | None) -> bool:
+    """Return whether `scaled_priority_level` scales a queue's priorities, because it has more than ten."""
+    return _highest_priority(attributes) > PRIORITY_MAX
+
+
 def _highest_priority(attributes: Mapping[str, Any] | None) -> int:
     declared = attributes.get(ATTRIBUTE_PREFIX + "x-max-priority") if attributes else None
     return min(max(declared, PRIORITY_MAX), AMQP_PRIORITY_MAX) if type(declared) is int else PRIORITY_MAX

@@ -26,6 +26,7 @@ class State(Protocol):
     start_offset: int
     next_offset: int
     barrier_version: int
+    has_exact_priorities: bool
     shared: dict[str, SharedSubscription]
     topic_subscriptions: dict[str, TopicSubscription]
     subscriptions_changed: bool

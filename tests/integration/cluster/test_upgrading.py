@@ -10,8 +10,13 @@ import pytest
 import trio
 
 from cluster.model import commands
-from cluster.model.features import FEATURES, LEVEL_5
+from cluster.model.features import FEATURES, LEVEL_5, LEVEL_6
+from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
+from plait.wire.batch import BatchBuilder
 from plait.wire.errors import BadRequest, NotLeader, StorageDamaged, Unavailable
+from plait.wire.headers.delivery import DELAY, GROUP, PRIORITY
+from plait.wire.queue_arguments import AMQP_PRIORITY, parse_declaration
+from replication.machine.interface import run_steps
 from replication.runtime.promise import Promise
 from tests.integration.clusters import NODES, POLL_S, WAIT_S, Member, retrying, running_cluster, until
 from tests.integration.nodes import batch_of, running_node
@@ -92,3 +97,45 @@ async def test_single_broker_refuses_a_downgrade(tmp_path: Path, monkeypatch: py
     with pytest.RaisesGroup(pytest.RaisesExc(BadRequest, match="version")):
         async with running_node(tmp_path):
             pass
+
+
+@pytest.mark.parametrize("queue_type", ["classic", "quorum"])
+async def test_scaled_priorities_become_exact_on_every_replica_with_the_last_node(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, queue_type: str
+) -> None:
+    monkeypatch.setattr("node.node.FEATURES", LEVEL_6)
+    arguments = {"x-max-priority": 20, "x-queue-type": queue_type}
+    settings = parse_declaration("jobs", "/", arguments, durable=True, auto_delete=False).settings()
+    old = [(priority, ()) for priority in (0, 1, 4, 20, 19, 2) * 40]
+    old += [(18, [(GROUP, b"g")]), (3, [(GROUP, b"g")]), (17, [(DELAY, b"3600000")]), (1, ())]
+
+    async def publish(messages: list[tuple[int, Any]]) -> None:
+        builder = BatchBuilder()
+        for priority, more in messages:
+            ranks = [(PRIORITY, b"%d" % min(priority, 9)), (AMQP_PRIORITY, b"%d" % priority)]
+            builder.append(b"x", headers=[*ranks, *more], timestamp_ms=1_000)
+        batch = builder.build()
+        await retrying(lambda: cluster.node(1).broker.publisher.publish("jobs", 0, batch, "test"))
+
+    async with running_cluster(tmp_path) as cluster:
+        await retrying(lambda: cluster.node(1).broker.admin.create("queue", "jobs", settings))
+        await publish(old)
+        monkeypatch.undo()
+        for node_id in NODES:
+            await cluster.kill(node_id)
+            await cluster.start(node_id)
+        await until(lambda: all(node.metadata.catalogue.features == FEATURES for node in cluster.nodes))
+        await publish([(10, ())])
+        states = [each.state for node in cluster.nodes for each in node.replicas.all_partitions()]
+        await until(lambda: all(state.next_offset > len(old) for state in states))
+
+        levels = [priority if queue_type == "classic" else 5 * (priority >= 5) for priority, _ in [*old, (10, ())]]
+        waiting = {len(old) - 3, len(old) - 2}  # behind its group's first message, and delayed
+        expected = sorted(set(range(len(levels))) - waiting, key=lambda offset: (-levels[offset], offset))
+        assert len(states) == len(NODES)
+        for state in (*states, run_steps(PartitionState.restored(states[0].snapshot()))):
+            window = state.shared[QUEUE_SUBSCRIPTION].window
+            assert state.has_exact_priorities
+            assert [offset for first, last in window.ready for offset in range(first, last + 1)] == expected
+            assert all(window.attributes.has_priority(offset, offset, levels[offset]) for offset in waiting)
+            assert window.attributes.records == sum(map(bool, levels)) + (queue_type == "quorum")
