@@ -50,11 +50,11 @@ from node.raft_groups.command_replica import CommandReplica
 from node.raft_groups.registry import INITIAL_REPLICA, GroupRegistry, initial_membership
 from node.records.delivery_options import OptionRun
 from node.redis_strings.replica import StringReplica
-from node.rpc.base import post
+from node.rpc.base import no_replica_error, post
 from node.structures.shared_event import set_and_share
 from plait.wire.errors import NotFound, NotLeader, Unavailable
 from replication.group.driver import Group
-from replication.runtime.promise import Promise
+from replication.runtime.promise import Promise, rejected
 
 OPEN_SLICE = 16
 """Number of topics or partitions processed before yielding to the event loop."""
@@ -238,6 +238,11 @@ class Replicas:
             return partition.failure is None
         replica = self._command_replica(group_id)
         return replica is not None and replica.ready
+
+    def read_index(self, group_id: int) -> Promise[int]:
+        """Confirm that this node leads the group. Rejects with NotLeader otherwise."""
+        replica = self._by_group.get(group_id) or self._command_replica(group_id)
+        return replica.read_index() if replica is not None else rejected(no_replica_error(group_id))
 
     def store(self, group_id: int, publish: Publish) -> None:
         """Validate a batch and post it to the local partition, preserving each client's publish order."""

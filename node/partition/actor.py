@@ -87,6 +87,7 @@ class Partition(Actor):
         settings = topic.settings if isinstance(topic.settings, QueueSettings) else None
         self.publishes = PublishHandler(self.name, number, self.state, self.admission, settings)
         self.publishes.on_refused = self.limits.refused
+        self.publishes.read_index = self.read_index
         self.publishes.has_spare_memory = context.has_spare_memory
         self.publishes.features = context.features
         self.publishes.cluster_is_restoring = context.is_restoring

@@ -48,6 +48,7 @@ from node.partition.retention.compaction import LogCleaner
 from node.partition.retention.queue_retention import QueueRetention
 from node.partition.retention.topic_retention import Retention
 from node.partition.settings_barrier import configure_commands
+from node.raft_groups.final_answers import refuse
 from node.state.commands import dead_letters
 from node.state.commands import leases as lease_commands
 from node.state.commands.table import declaration_of
@@ -342,7 +343,7 @@ class PartitionLeader:
         try:
             command = self._lifecycle.attach(consumer, [*self._dispatcher.ids(), *self._dispatcher.soft.holders()])
         except PlaitError as error:
-            message.promise.reject(error)
+            refuse(self._replica.read_index, message.promise, error)
             return
         if command is None and consumer.consumer_id in self._dispatcher.soft.holders():
             self._lifecycle.expect(consumer)

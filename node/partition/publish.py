@@ -29,6 +29,7 @@ from node.partition.counters import TrafficCounters
 from node.partition.length_limit import LengthLimit, LengthLimiter
 from node.partition.mailbox import Published
 from node.partition.redis.stream_ids import AppendRequest, IdAssigner
+from node.raft_groups.final_answers import refuse
 from node.records.decompress import DECODED_BYTES_MAX
 from node.records.delivery_options import (
     OptionRun,
@@ -51,7 +52,7 @@ from plait.wire.errors import BadRequest, Closed, LimitReached, NotFound, Outcom
 from plait.wire.plural import plural
 from replication.machine.interface import Proposal
 from replication.runtime.environment import Buffer
-from replication.runtime.promise import Promise
+from replication.runtime.promise import Promise, resolved
 
 PUBLISH_WAIT_MS = 25_000
 """Default and maximum time that a publish waits under backpressure before it is rejected."""
@@ -157,6 +158,7 @@ class PublishHandler:
         self.evict: Callable[[Evict], None] = lambda outcome: None
         self.has_spare_memory: Callable[[], bool] = lambda: False
         self.on_refused: Callable[[PlaitError], None] = lambda error: None
+        self.read_index: Callable[[], Promise[int]] = lambda: resolved(0)
         self.length = LengthLimiter(state)
         self.may_drop_from: Callable[[int], bool] = lambda group: False
         """Whether a full queue drops the routed dead letters of a Raft group, instead of making them wait."""
@@ -204,7 +206,7 @@ class PublishHandler:
             publish.promise.reject(Overloaded("the merged publishes were not stored; send each", reason="order"))
             return
         if publish.validation_error is not None:
-            publish.promise.reject(publish.validation_error)
+            refuse(self.read_index, publish.promise, publish.validation_error)
             return
         if self._state.outbox and (error := self._check_outbox_limit(publish)) is not None:
             self._reject(publish, error)
@@ -213,7 +215,7 @@ class PublishHandler:
             self._reject(publish, error)
             return
         if self.needs_keys and (error := self._validate_keys(publish)) is not None:
-            publish.promise.reject(error)
+            refuse(self.read_index, publish.promise, error)
             return
         header = publish.header
         outcome = self._admission.request(
@@ -622,7 +624,7 @@ class PublishHandler:
         self.on_refused(error)
         self._forget(publish)
         for promise in (publish.promise, *(retry for retry, _ in publish.retries)):
-            promise.reject(error)
+            refuse(self.read_index, promise, error)
 
     def _forget(self, publish: Publish) -> None:
         if self._in_flight and self._in_flight.get(key := _key(publish.header)) is publish:

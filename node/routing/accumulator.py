@@ -21,6 +21,7 @@ from cluster.model.features import LEVEL_7
 from node.partition.length_limit import admission_limits, length_limit_of
 from node.partition.mailbox import Published
 from node.partition.publish import PUBLISH_WAIT_MS, BatchKind
+from node.raft_groups.final_answers import LASTING_REASONS
 from node.routing.drop_counter import DropCounter
 from node.routing.publish_forwarder import (
     FlowControl,
@@ -49,8 +50,6 @@ WAITING_MESSAGE_BYTES = 256
 RATE_BATCHES_PER_S = 10
 """Batches into which a second's publish rate limit is divided, so that clients take turns."""
 RETRY_MS = 100
-LASTING_REASONS = ("backlog", "specials", "dead-letters", "restore")
-"""Refusals that do not end by themselves."""
 
 
 class Copy(Promise[int]):

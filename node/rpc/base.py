@@ -7,6 +7,7 @@ only remote calls are encoded.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any, ClassVar, Generic, Protocol, Self, TypeVar, get_args
 
 from msgspec import Struct
@@ -16,6 +17,7 @@ from cluster.model.features import FIRST_FEATURE
 from node.coordinator.group_coordinator import Coordinator
 from node.partition.actor import Partition
 from node.partition.mailbox import Submit
+from node.raft_groups.final_answers import refuse
 from node.redis_strings.replica import StringReplica
 from node.rpc.encodings import MESSAGE_PACK, Encoding
 from plait.wire.errors import NotLeader, Overloaded, PlaitError
@@ -48,6 +50,9 @@ class LocalReplicas(Protocol):
     def strings(self, group: int) -> StringReplica | None:
         """Return this node's replica of the strings, if it has one and `group` is theirs."""
 
+    def read_index(self, group: int) -> Promise[int]:
+        """Confirm that this node leads the group."""
+
 
 class Rpc(Struct, Generic[T]):
     """A request to a Raft group's leader, with a result of type T. `rpc` sets the class variables.
@@ -76,6 +81,10 @@ class Rpc(Struct, Generic[T]):
     def handle(self, replicas: LocalReplicas, group: int, promise: Promise[T]) -> None:
         """Run the request on this node's replica of `group` and put the result into `promise`."""
         raise NotImplementedError
+
+    def needs_confirmation(self, result: T) -> bool:
+        """Return whether `result` may come from the leader's state alone, with no commit or ReadIndex."""
+        return False
 
     def encode_request(self) -> Response:
         return self.ENCODING.encode_request(self)
@@ -190,14 +199,25 @@ class CoordinatorRead(CoordinatorRpc[T]):
 
 
 def run_rpc(request: Rpc[T], replicas: LocalReplicas, group: int, promise: Promise[T]) -> None:
-    """Run a request on this node's replica. If a limit refuses it, `describe` will say so."""
+    """Run a request on this node's replica. A final refusal or an empty result waits for ReadIndex.
 
-    def note_limit(done: Promise[T]) -> None:
-        if done.error is not None and (partition := replicas.partition_of(group)) is not None:
-            partition.limits.refused(done.error)
+    If a limit refuses the request, `describe` will say so.
+    """
 
-    promise.then(note_limit)
-    request.handle(replicas, group, promise)
+    def on_result(done: Promise[T]) -> None:
+        if done.error is not None:
+            if (partition := replicas.partition_of(group)) is not None:
+                partition.limits.refused(done.error)
+            refuse(partial(replicas.read_index, group), promise, done.error)
+        elif request.needs_confirmation(result := done.result()):
+            replicas.read_index(group).map(lambda _: result).then(promise.complete_from)
+        else:
+            promise.resolve(result)
+
+    handled: Promise[T] = Promise()
+    handled.then(on_result)
+    promise.when_abandoned(handled.abandon)
+    request.handle(replicas, group, handled)
 
 
 def post(replicas: LocalReplicas, group: int, message: Any, promise: Promise[T], *, always: bool = False) -> None:

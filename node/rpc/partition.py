@@ -165,6 +165,9 @@ class ReleaseLeasesRpc(MailboxRpc[None]):
     def message(self, promise: Promise[None]) -> object:
         return ConsumersGone(self.consumers, promise, self.cancelled, self.loss)
 
+    def needs_confirmation(self, result: None) -> bool:
+        return True  # a newer leader may have granted the leases
+
     def encode_request(self) -> Response:
         # older nodes ignore the fields that they do not know
         return [self.cancelled, *map(int, self.loss)], [encode_plain(self.consumers)]

@@ -50,6 +50,9 @@ class ReceiveRpc(MailboxRpc[ReceiveResult]):
         limits = self.max_records, self.max_bytes, self.lease_ms, self.max_wait_ms
         return Receive(self.subscription, self.owner, self.attempt, *limits, promise, self.whole_groups)
 
+    def needs_confirmation(self, result: ReceiveResult) -> bool:
+        return not (result.runs or result.available)
+
     @classmethod
     def encode_response(cls, result: ReceiveResult) -> Response:
         rows = [
@@ -82,6 +85,9 @@ class CancelReceiveRpc(MailboxRpc[None]):
 
     def message(self, promise: Promise[None]) -> object:
         return CancelReceive(self.owner, self.attempt, promise)
+
+    def needs_confirmation(self, result: None) -> bool:
+        return True  # a newer leader may have granted the leases
 
 
 @rpc(112, HEADER, since=6)

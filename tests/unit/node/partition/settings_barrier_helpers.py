@@ -18,7 +18,7 @@ from replication.group.driver import Group
 from replication.machine.interface import Entry, Proposal, Role, RoleChange
 from replication.runtime.actor import Host
 from replication.runtime.environment import NS_PER_MS, Clock, Tasks
-from replication.runtime.promise import rejected
+from replication.runtime.promise import Promise, rejected, resolved
 from replication.storage.log import GroupLog
 from tests.unit.node.memory_log import MemoryLog
 
@@ -47,6 +47,9 @@ class SlowGroup:
             )
         self.log += self.proposed[-len(proposals) :]
         return first
+
+    def read_index(self) -> Promise[int]:
+        return resolved(self.last)
 
     def release(self) -> None:
         pass

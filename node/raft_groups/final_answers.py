@@ -1,0 +1,33 @@
+"""Confirms a leader's refusals, as a commit confirms its successes.
+
+A leader that was paused or cut off does not know that it was replaced, and decides from an outdated state. Its
+refusal therefore waits for ReadIndex. If that fails, the request gets NotLeader and goes to the new leader.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from plait.wire.errors import Closed, InternalError, LimitReached, Overloaded, PlaitError, StorageDamaged
+from replication.runtime.promise import Promise
+
+LASTING_REASONS = ("backlog", "specials", "dead-letters", "restore")
+"""The reasons for Overloaded that come from a partition's state, and do not end by themselves."""
+
+
+def is_final(error: Exception) -> bool:
+    """Return whether a client may give up on `error`, and a newer leader might not have raised it."""
+    if isinstance(error, Overloaded):
+        return error.reason in LASTING_REASONS
+    if not isinstance(error, PlaitError) or isinstance(error, Closed | InternalError | StorageDamaged):
+        return False
+    return not error.retriable or isinstance(error, LimitReached)
+
+
+def refuse(read_index: Callable[[], Promise[int]], promise: Promise[Any], error: Exception) -> None:
+    """Reject `promise` with `error`: at once, or if that is final, once `read_index` has confirmed the leader."""
+    if is_final(error):
+        read_index().then(lambda confirmed: promise.reject(confirmed.error or error))
+    else:
+        promise.reject(error)
