@@ -44,6 +44,8 @@ class Nemesis:
             "one way": self._one_way,
             "bridge": self._bridge,
             "pause": self._pause,
+            "paused leader": self._paused_leader,
+            "unstable node": self._unstable_node,
             "kill": self._kill,
             "power cut": self._power_cut,
             "power cut everywhere": self._power_cut_everywhere,
@@ -149,6 +151,23 @@ class Nemesis:
         self._break(fault, [(a, b) for a in names for b in names if a != b and (a in cut_off or b in cut_off)])
         return True
 
+    def _unstable_node(self, fault: PlannedFault, random: Random) -> bool:
+        """Cut off a node and reconnect it, several times. Half of the time only one of its links is affected."""
+        name = self._victim(fault).name
+        others = [box.name for box in self._world.machines if box.name != name]
+        others = others if random.random() < 0.5 else others[:1]
+        links = [link for other in others for link in ((name, other), (other, name))]
+
+        async def flap() -> None:
+            with trio.move_on_after(fault.for_ms / 1_000):
+                while not self._world.healed.is_set():
+                    cut_ms = random.randrange(300, 1_800)
+                    self._break(replace(fault, for_ms=cut_ms), links)
+                    await trio.sleep(cut_ms / 1_000 + random.uniform(0.1, 1.0))
+
+        self._world.nursery.start_soon(flap)
+        return bool(links)
+
     def _one_way(self, fault: PlannedFault, random: Random) -> bool:
         """A node can send and not hear, or hear and not send, to one other or to all."""
         box, other = self._victim(fault), self._box(fault.other)
@@ -182,6 +201,10 @@ class Nemesis:
         self._after(fault, mend)
 
     # ---- processes and clocks
+
+    def _paused_leader(self, fault: PlannedFault, random: Random) -> bool:
+        """Pause the leader of one of the newest groups, which hold messages, until the others have replaced it."""
+        return self._pause(replace(fault, draw=1, other=-1 - fault.other % 3 // 2), random)
 
     def _pause(self, fault: PlannedFault, random: Random) -> bool:
         box = self._victim(fault)

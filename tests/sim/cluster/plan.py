@@ -162,6 +162,8 @@ LONG_MS: Mapping[str, tuple[int, int]] = {
     "more partitions": (0, 0),
     "other replicas": (0, 0),
     "outage": (5_200, 7_000),
+    "paused leader": (1_500, 3_500),
+    "unstable node": (3_000, 6_000),
 }
 """Kinds of faults, each with the least and the longest time that one lasts."""
 GROUP_KINDS = ("restored disk", "move", "grow", "shrink", "burst")
@@ -171,8 +173,11 @@ FLEET_KINDS = (
     *("more partitions", "other replicas"),
 )
 """What is done to a cluster whose nodes come and go: by its operator, for the most part."""
+STALE_KINDS = ("paused leader", "unstable node")
+"""Faults that leave a node behind while it still has clients. They are added to STALE_SHARE of the plans."""
+STALE_SHARE = 0.2
 ABSENT: Mapping[str, tuple[str, ...]] = {
-    "groups": (*CLIENT_KINDS, *FLEET_KINDS, "outage"),
+    "groups": (*CLIENT_KINDS, *FLEET_KINDS, *STALE_KINDS, "outage"),
     "brokers": (*GROUP_KINDS, *FLEET_KINDS, "outage"),
     "fleets": (*GROUP_KINDS, "outage"),
     "queues": (*GROUP_KINDS, *FLEET_KINDS, "outage"),
@@ -223,8 +228,9 @@ def draw(seed: int, layer: str = "groups", *, kinds: tuple[str, ...] | None = No
     """The plan of a seed; `kinds`: of these faults only."""
     random = Random(f"plan {layer} {seed}")
     shape = _with_depth(_SHAPES[layer](random), layer, seed)
-    dealt = KINDS[layer][seed % len(KINDS[layer])]
-    chosen = list(kinds if kinds is not None else KINDS[layer])
+    usual = [kind for kind in KINDS[layer] if kind not in STALE_KINDS]
+    dealt = usual[seed % len(usual)]
+    chosen = list(kinds if kinds is not None else usual)
     if kinds is None:
         chosen = [kind for kind in chosen if random.random() < 0.4] or ["kill", "partition"]
         if layer == "fleets" and dealt in WRONG_DISKS:
@@ -235,8 +241,12 @@ def draw(seed: int, layer: str = "groups", *, kinds: tuple[str, ...] | None = No
     faults += _faults(random, [kind for kind in chosen if kind in FLEET_KINDS], shape, (0.5, 1))
     if kinds is None:
         faults += _dealt(random, dealt, shape.safety_ms, layer)
-    outage_ends_ms = [fault.at_ms + fault.for_ms for fault in faults if fault.kind == "outage"]
-    shape = replace(shape, safety_ms=max([shape.safety_ms, *outage_ends_ms]))
+        share = 1 if shape.workload == "final answers" else STALE_SHARE
+        added = [kind for kind in KINDS[layer] if kind in STALE_KINDS and random.random() < share]
+        faults += [_fault(random, kind, random.randrange(200, shape.safety_ms)) for kind in added]
+    ends_ms = [fault.at_ms + fault.for_ms for fault in faults if fault.kind == "outage"]
+    ends_ms += [fault.at_ms + fault.for_ms + 200 for fault in faults if fault.kind in STALE_KINDS]
+    shape = replace(shape, safety_ms=max([shape.safety_ms, *ends_ms]))
     return Plan(seed, layer, shape, tuple(sorted(faults, key=lambda fault: fault.at_ms)))
 
 
@@ -244,6 +254,8 @@ def _with_depth(shape: Shape, layer: str, seed: int) -> Shape:
     """Drawn apart, so that a plan stays what it was."""
     if layer == "groups":
         return shape
+    if layer == "gateways" and seed % 13 == 12:
+        return replace(shape, workload="final answers")
     if layer == "gateways" and seed % 29 == 28:
         return replace(shape, workload="pending starts")
     if layer == "gateways" and seed % 17 == 16:

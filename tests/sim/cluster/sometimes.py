@@ -137,6 +137,8 @@ QUEUE_STATES = (
 )
 """Of the layer of queues."""
 GATEWAY_STATES = (
+    "full queue refused",
+    "empty queue reported",
     "string replaced",
     "leader changed",
     "snapshot installed",

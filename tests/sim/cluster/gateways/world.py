@@ -20,6 +20,7 @@ from tests.sim.cluster.brokers.process import BrokerBox, BrokerProcess
 from tests.sim.cluster.brokers.watching import LIFE, ReplicaChecker, check_time
 from tests.sim.cluster.brokers.world import BrokerWorld
 from tests.sim.cluster.gateways.consuming import LengthLimits, Visibility
+from tests.sim.cluster.gateways.final_answers import FinalAnswers
 from tests.sim.cluster.gateways.kafka_groups import KafkaGroups
 from tests.sim.cluster.gateways.passwords import Passwords
 from tests.sim.cluster.gateways.pending_starts import PendingStarts
@@ -34,6 +35,7 @@ from tests.sim.cluster.gateways.workload import Client, Workload, until
 from tests.sim.cluster.plan import Plan
 
 WORKLOADS = {
+    "final answers": FinalAnswers,
     "fanout": Fanout,
     "ordered batches": OrderedBatches,
     "length limits": LengthLimits,

@@ -100,6 +100,8 @@ FIRST_SEEDS: dict[str, int] = {
     "votes go to nodes that are down": 12,
     "voters ignore racks": 79,
     "batch overtakes a refused one": 9,
+    "stale leader refuses": 25,
+    "stale leader reports an empty queue": 51,
     "cancelled consumers not in the snapshot": 2,
     "SQS message received too often": 11,
     "pending entries not in the snapshot": 6,

@@ -5,13 +5,33 @@ from __future__ import annotations
 from node.coordinator.kafka import group_offsets
 from node.delivery import visibility
 from node.partition.publish import PublishHandler
+from node.raft_groups import final_answers
 from node.routing.accumulator import Accumulator
+from node.rpc.receive import ReceiveRpc
 from node.state.machine import PartitionState
 from node.state.redis.stream_groups import StreamGroups
 from tests.sim.raft.mutants.mutant import Layer, Mutant, edit
 from tests.unit.node.coordinator.kafka import test_group_offsets
 
 MUTANTS = (
+    Mutant(
+        "stale leader refuses",
+        (),
+        "A leader that was replaced during a pause refuses a publish because its old state has a full queue.",
+        (edit(final_answers.is_final, ("return error.reason in LASTING_REASONS", "return False")),),
+        Layer.GATEWAYS,
+        kinds=("paused leader",),
+        workload="final answers",
+    ),
+    Mutant(
+        "stale leader reports an empty queue",
+        (),
+        "A leader that was replaced during a pause answers a receive from its old state.",
+        (edit(ReceiveRpc.needs_confirmation, ("return not (result.runs or result.available)", "return False")),),
+        Layer.GATEWAYS,
+        kinds=("paused leader",),
+        workload="final answers",
+    ),
     Mutant(
         "routed publish gives up during an outage",
         (),
