@@ -59,6 +59,10 @@ async def _cancel(channel: Channel, method: methods.BasicCancel) -> None:
         channel.send(methods.BasicCancelOk(method.consumer_tag))
 
 
+async def _get(channel: Channel, method: methods.BasicGet) -> None:
+    await channel.broker.through_election(lambda: channel.state(Gets).get(method))
+
+
 def _qos(channel: Channel, method: methods.BasicQos) -> None:
     if method.prefetch_size:
         raise AmqpError(Code.NOT_IMPLEMENTED, f"prefetch_size!=0 ({method.prefetch_size})")
@@ -120,7 +124,7 @@ HANDLERS: Handlers = {
     methods.BasicCancel: _cancel,
     methods.BasicCancelOk: lambda channel, _: None,  # some clients answer a cancel notification
     methods.BasicQos: _qos,
-    methods.BasicGet: lambda channel, method: channel.state(Gets).get(method),
+    methods.BasicGet: _get,
     methods.BasicAck: _ack,
     methods.BasicNack: _nack,
     methods.BasicReject: _reject,

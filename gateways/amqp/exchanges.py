@@ -35,7 +35,7 @@ async def _declare(channel: Channel, method: methods.ExchangeDeclare) -> None:
 async def require_exchange(scope: Scope, name: str) -> None:
     """Look for an exchange, which another node may just have declared."""
     try:
-        await scope.broker.exchanges.describe(name).wait()
+        await scope.call(lambda: scope.broker.exchanges.describe(name))
     except NotFound:
         raise scope.not_found("exchange", name) from None
 
@@ -47,7 +47,7 @@ async def create_exchange(scope: Scope, exchange: ExchangeInfo) -> None:
     if name.startswith(RESERVED_PREFIX) and not scope.broker.exchanges.is_known(name):
         raise AmqpError(Code.ACCESS_REFUSED, f"exchange name '{name}' contains reserved prefix 'amq.*'")
     try:
-        await scope.broker.exchanges.declare(exchange).wait()
+        await scope.call(lambda: scope.broker.exchanges.declare(exchange))
     except AlreadyExists as error:
         field, received, current = error.field, error.received, error.current
         raise AmqpError(
@@ -68,7 +68,7 @@ async def delete_exchange(scope: Scope, name: str, if_unused: bool) -> None:
     if name.startswith(RESERVED_PREFIX):
         raise AmqpError(Code.ACCESS_REFUSED, f"deletion of system {label} not allowed")
     try:
-        await scope.broker.exchanges.delete(name, if_unused).wait()
+        await scope.call(lambda: scope.broker.exchanges.delete(name, if_unused))
     except InUse:
         raise AmqpError(Code.PRECONDITION_FAILED, f"{label} in use") from None
 
@@ -80,7 +80,7 @@ async def _bind_exchange(channel: Channel, method: methods.ExchangeBind) -> None
 
 
 async def _unbind_exchange(channel: Channel, method: methods.ExchangeUnbind) -> None:
-    await channel.broker.exchanges.unbind(_exchange_binding(method)).wait()
+    await channel.call(lambda: channel.broker.exchanges.unbind(_exchange_binding(method)))
     if not method.no_wait:
         channel.send(methods.ExchangeUnbindOk())
 
@@ -98,12 +98,12 @@ async def _unbind_queue(channel: Channel, method: methods.QueueUnbind) -> None:
 
 async def unbind(scope: Scope, binding: BindingInfo) -> None:
     with _binding_errors(scope, binding):
-        await scope.broker.exchanges.unbind(binding, scope.client).wait()
+        await scope.call(lambda: scope.broker.exchanges.unbind(binding, scope.client))
 
 
 async def bind(scope: Scope, binding: BindingInfo) -> None:
     with _binding_errors(scope, binding):
-        await scope.broker.exchanges.bind(binding, scope.client).wait()
+        await scope.call(lambda: scope.broker.exchanges.bind(binding, scope.client))
 
 
 @contextmanager

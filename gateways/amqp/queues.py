@@ -32,7 +32,7 @@ class _ExclusiveOwner(SessionState):
 async def find_queue(scope: Scope, name: str, *, touch: bool = False, exact: bool = True) -> QueueStatus | None:
     """Look up a queue with its current counts. Raises 405 if it is another connection's exclusive queue."""
     try:
-        return await scope.broker.declared.status(name, scope.client, touch, exact).wait()
+        return await scope.call(lambda: scope.broker.declared.status(name, scope.client, touch, exact))
     except InUse:
         raise locked(scope, name) from None
 
@@ -106,7 +106,7 @@ async def _create(scope: Scope, name: str, declaration: Declaration, owner: Call
     if owner is not None:
         settings |= {"exclusive": owner(), "replicas": 1}
     try:
-        await scope.broker.admin.create(declaration.kind, name, settings).wait()
+        await scope.call(lambda: scope.broker.admin.create(declaration.kind, name, settings))
     except (AlreadyExists, NotFound):
         return False
     return True
@@ -125,7 +125,7 @@ async def delete_queue(scope: Scope, name: str, if_unused: bool, if_empty: bool)
         if if_unused and found.consumers:
             raise AmqpError(Code.PRECONDITION_FAILED, f"{scope.describe('queue', name)} in use")
         has_messages = if_empty and found.ready
-        if has_messages or not await scope.broker.declared.delete(name, found.id, if_empty).wait():
+        if has_messages or not await scope.call(lambda: scope.broker.declared.delete(name, found.id, if_empty)):
             raise AmqpError(Code.PRECONDITION_FAILED, f"{scope.describe('queue', name)} not empty")
     return found
 
@@ -144,7 +144,7 @@ async def purge_queue(scope: Scope, name: str) -> int:
         raise AmqpError(
             Code.NOT_IMPLEMENTED, f"queue.purge not supported by stream queues {scope.describe('queue', name)}"
         )
-    return await scope.broker.queues.purge(name, False, None, found.id).wait()
+    return await scope.call(lambda: scope.broker.queues.purge(name, False, None, found.id))
 
 
 HANDLERS: Handlers = {methods.QueueDeclare: _declare, methods.QueueDelete: _delete, methods.QueuePurge: _purge}

@@ -2,8 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from typing import TypeVar
+
 from gateways.amqp.errors import AmqpError, Code
 from node.broker import BrokerSession
+from replication.runtime.promise import Promise
+
+T = TypeVar("T")
 
 
 class Scope:
@@ -13,6 +19,10 @@ class Scope:
         self.broker = broker
         self.client = client
         self.virtual_host = virtual_host
+
+    async def call(self, request: Callable[[], Promise[T]]) -> T:
+        """Make an idempotent request. An election only delays it, because an error would close the connection."""
+        return await self.broker.through_election(lambda: request().wait())
 
     def not_found(self, kind: str, name: str) -> AmqpError:
         """Build the error for a missing "queue" or "exchange"."""

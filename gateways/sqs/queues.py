@@ -12,7 +12,7 @@ from cluster.model.topic_settings import QueueSettings
 from gateways.sqs import queue_policy, queue_tags
 from gateways.sqs.cooldowns import COOLDOWN_S
 from gateways.sqs.errors import SQS, AwsError
-from gateways.sqs.failover import retrying, through_failover
+from gateways.sqs.failover import retrying
 from gateways.sqs.queue import (
     FIFO_SUFFIX,
     MODIFIED,
@@ -33,6 +33,7 @@ from gateways.sqs.queue_attributes import (
 )
 from gateways.sqs.request import Handlers, Params, QueueParams, Request, Result
 from gateways.sqs.topics import SEPARATOR, check_can_receive, find_any, parent_topic
+from node.broker import through_failover
 from plait.wire.errors import AlreadyExists, NotFound
 
 NAME_CHARACTERS_MAX = 80
@@ -218,13 +219,15 @@ async def _purge(request: Request, params: QueueParams) -> Result:
 
 async def _delete(request: Request, params: QueueParams) -> Result:
     broker, name = request.broker, request.queue_name(params.queue_url)
-    queue = await through_failover(request, lambda: find_any(broker, name, current=True))
+    queue = await through_failover(request.env.clock, lambda: find_any(broker, name, current=True))
     check_can_receive(queue)
     with suppress(NotFound):  # an earlier attempt, or another request, deleted it
         if queue.subscription:
-            await through_failover(request, lambda: broker.subscriptions.unsubscribe(*queue.source, True).wait())
+            await through_failover(
+                request.env.clock, lambda: broker.subscriptions.unsubscribe(*queue.source, True).wait()
+            )
         else:
-            await through_failover(request, lambda: broker.admin.delete(name, queue.id).wait())
+            await through_failover(request.env.clock, lambda: broker.admin.delete(name, queue.id).wait())
     if request.context.cooldowns:
         request.context.cooldowns.start("delete", name)
     return {}

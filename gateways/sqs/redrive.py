@@ -9,12 +9,12 @@ import msgspec
 
 from gateways.sqs.addresses import arn_resource
 from gateways.sqs.errors import SQS, AwsError, invalid_parameter
-from gateways.sqs.failover import retrying, through_failover
+from gateways.sqs.failover import retrying
 from gateways.sqs.message import MESSAGE_ID
 from gateways.sqs.queue import FIFO_SUFFIX, find_queue, list_queues
 from gateways.sqs.redrive_policy import queue_of_arn
 from gateways.sqs.request import Handlers, Params, QueueParams, Request, Result
-from node.broker import NO_QUEUE, TARGET_DELETED, RedriveProgress, RedriveSpec, TaskRecord
+from node.broker import NO_QUEUE, TARGET_DELETED, RedriveProgress, RedriveSpec, TaskRecord, through_failover
 from plait.wire.errors import InUse
 
 SOURCES_MAX = 1_000
@@ -67,7 +67,7 @@ async def start_task(request: Request, params: StartTask) -> Result:
     # An SDK sends the same invocation id with each retry, so a retry finds its own task.
     invocation = request.http.headers.get(b"amz-sdk-invocation-id", b"")[:64].decode("latin-1")
     token = invocation or request.context.new_id()
-    await through_failover(request, lambda: _start(request, params, token))
+    await through_failover(request.env.clock, lambda: _start(request, params, token))
     return {"TaskHandle": _Handle(token, params.source_arn).encode()}
 
 

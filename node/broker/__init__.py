@@ -55,6 +55,7 @@ from node.partition.dead_letters.redrive_mover import NO_QUEUE
 from node.partition.mailbox import Published
 from node.partition.reading.fetch import Fetched, Located
 from node.routing.accumulator import is_buffer_full
+from node.routing.failover import through_failover
 from node.routing.publish_forwarder import FlowControl
 from node.state.redrive import NO_LIMIT, TARGET_DELETED, RedriveSpec, TaskRecord
 
@@ -129,4 +130,5 @@ __all__ = [
     "compile_glob",
     "is_buffer_full",
     "is_queue_full",
+    "through_failover",
 ]

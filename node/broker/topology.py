@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
+from typing import TypeVar
 
 from msgspec import Struct
 
@@ -15,8 +16,11 @@ from node.coordinator.registry import coordinator_of
 from node.metadata.quorum import Quorum
 from node.raft_groups.announcements import Address, Announcements
 from node.raft_groups.registry import GroupRegistry
-from plait.wire.errors import NotFound
+from node.routing.failover import through_failover
+from plait.wire.errors import NotFound, NotLeader, PlaitError
 from replication.runtime.promise import Promise
+
+T = TypeVar("T")
 
 
 class Endpoint(Struct, frozen=True):
@@ -44,6 +48,14 @@ class Topology(BrokerService):
     def refresh(self) -> Promise[None]:
         """Bring the local catalogue up to date."""
         return self._spawn("refresh", self._metadata.read_barrier())
+
+    async def through_election(self, attempt: Callable[[], Awaitable[T]]) -> T:
+        """Repeat an idempotent request while the catalogue elects a leader, unless this node lacks a majority."""
+
+        def gives_up(error: PlaitError) -> bool:
+            return self._metadata.lacks_quorum() or (isinstance(error, NotLeader) and error.searched_ms > 0)
+
+        return await through_failover(self._clock, attempt, gives_up)
 
     def quorum(self) -> Promise[Quorum]:
         return self._spawn("quorum", self._metadata.quorum())

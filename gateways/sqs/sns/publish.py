@@ -11,7 +11,6 @@ import msgspec
 from gateways.sqs import fifo
 from gateways.sqs.batches import batch_result, check_entry_ids, single_result
 from gateways.sqs.errors import SNS, AwsError
-from gateways.sqs.failover import through_failover
 from gateways.sqs.message import Message, headers_of
 from gateways.sqs.pending import when_done
 from gateways.sqs.queue import ATTRIBUTE_PREFIX, FIFO_SUFFIX
@@ -21,6 +20,7 @@ from gateways.sqs.sns.notification import Content, Notification, notification_of
 from gateways.sqs.sns.partial_publishes import Attempt, PartialPublishes
 from gateways.sqs.sns.resources import TopicParams, find_topic, invalid, subscription_arn, topic_name
 from gateways.sqs.sns.subscriptions import BODY_SCOPE, FILTER, RAW, SCOPE
+from node.broker import through_failover
 from node.broker.access.fanouts import Orphan, Subscriber
 from plait.wire.batch.builder import Headers
 from plait.wire.errors import NotFound, PlaitError
@@ -102,9 +102,9 @@ async def _topic(request: Request, arn: str) -> Topic:
     try:
         attributes = fanouts.attributes(name)
     except NotFound:  # this node may not have heard of it yet
-        _, attributes = await through_failover(request, lambda: find_topic(request, arn))
+        _, attributes = await through_failover(request.env.clock, lambda: find_topic(request, arn))
     if orphans := fanouts.orphans(name):  # this node may not have heard that a queue is back
-        _, attributes = await through_failover(request, lambda: find_topic(request, arn))
+        _, attributes = await through_failover(request.env.clock, lambda: find_topic(request, arn))
         orphans = fanouts.orphans(name)
     return Topic(name, attributes, fanouts.subscribers(name), orphans)
 

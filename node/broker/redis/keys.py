@@ -6,11 +6,11 @@ Every operation waits through an election of the catalogue's leader and takes ef
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
 from itertools import count
 from math import inf
-from typing import Any, TypeVar
+from typing import Any
 
 import trio
 from msgspec import Struct
@@ -25,14 +25,10 @@ from cluster.model.redis_key_commands import ChangeKeys, ExpireKeys, MoveStrings
 from node.broker.admin.topics import TopicAdmin
 from node.broker.catalogue_visibility import CatalogueVisibility
 from node.broker.service import BrokerContext, BrokerService, spawned
-from node.routing.rpc_client import is_transient
+from node.routing.failover import through_failover
 from plait.wire.errors import AlreadyExists, NotFound, OutcomeUnknown, PlaitError
 from replication.runtime.promise import Promise
 
-T = TypeVar("T")
-FAILOVER_WAIT_MS = 10_000
-"""How long an operation is retried while the catalogue has no leader."""
-RETRY_MS = 25
 EXPIRY_INTERVAL_MS = 250
 """Interval between searches for expired keys, while any key has a deadline."""
 
@@ -115,7 +111,7 @@ class KeyService(BrokerService):
         A topic that is then missing here is missing on every connected node, whatever its clock says. Otherwise
         a client could see that a stream is gone, and then add an entry to it through a node that is behind.
         """
-        await self._through_failover(self._metadata.read_barrier)
+        await through_failover(self._clock, self._metadata.read_barrier)
         now_ms = self._now_ms()
         if self._next_expiry_ms <= now_ms:
             await self._record_expiries()
@@ -134,7 +130,7 @@ class KeyService(BrokerService):
         """Create a topic unless the name is in use. Call `peek` for the result: it may be deleted again."""
         await self._delete_if_expired([name])
         with suppress(AlreadyExists, NotFound):
-            await self._through_failover(lambda: self._admin.create("topic", name, settings, user).wait())
+            await through_failover(self._clock, lambda: self._admin.create("topic", name, settings, user).wait())
 
     def delete_topic(self, topic: Topic) -> Promise[bool]:
         """Delete a topic, and resolve with whether it still existed."""
@@ -151,8 +147,9 @@ class KeyService(BrokerService):
         if not command.topic_id:
             await self._delete_if_expired(command.names)
         request = [metadata.node_id, metadata.incarnation, next(self._numbers)]
-        await self._through_failover(
-            lambda: metadata.submit(replace(command, request=request, log_time_ms=self._clock.wall_ms()))
+        await through_failover(
+            self._clock,
+            lambda: metadata.submit(replace(command, request=request, log_time_ms=self._clock.wall_ms())),
         )
         outcome = self._table.outcome(request)
         if outcome is None:
@@ -164,8 +161,8 @@ class KeyService(BrokerService):
 
     async def submit(self, command: ExpireKeys | MoveStrings) -> None:
         """Submit a command that is safe to repeat."""
-        await self._through_failover(
-            lambda: self._metadata.submit(replace(command, log_time_ms=self._clock.wall_ms()))
+        await through_failover(
+            self._clock, lambda: self._metadata.submit(replace(command, log_time_ms=self._clock.wall_ms()))
         )
 
     async def _record_expiries(self) -> None:
@@ -195,7 +192,7 @@ class KeyService(BrokerService):
                 raise
             return True
 
-        return await self._through_failover(attempt)
+        return await through_failover(self._clock, attempt)
 
     async def _delete_if_expired(self, names: list[str]) -> None:
         """Free the names that expired topics still hold."""
@@ -227,21 +224,6 @@ class KeyService(BrokerService):
             topic = self._catalogue.topic(name)
             if topic is not None and self._table.is_expired(name, self._catalogue.log_time_ms):
                 await self._delete_topic(topic)
-
-    async def _through_failover(self, attempt: Callable[[], Awaitable[T]]) -> T:
-        until_ns = self._clock.monotonic_ns() + FAILOVER_WAIT_MS * 1_000_000
-        unknown: PlaitError | None = None
-        while True:
-            try:
-                return await attempt()
-            except PlaitError as error:
-                if not is_transient(error):
-                    raise
-                if isinstance(error, OutcomeUnknown):
-                    unknown = error
-                if self._clock.monotonic_ns() >= until_ns:
-                    raise unknown or error
-            await self._clock.sleep_ms(RETRY_MS)
 
     def _now_ms(self) -> int:
         log_time_ms, wall_ms = self._catalogue.log_time_ms, self._clock.wall_ms()

@@ -1,5 +1,8 @@
 """Temporary queues and direct reply-to on three broker processes."""
 
+import signal
+from concurrent.futures import ThreadPoolExecutor
+
 import pika
 import pytest
 
@@ -37,3 +40,29 @@ def test_replies_and_exclusive_queues_across_nodes(tmp_path):
         with pytest.raises(pika.exceptions.UnroutableError):
             serving.basic_publish("", address, b"late", mandatory=True)
         serving.queue_declare("mine", exclusive=True)
+
+
+@pytest.mark.parametrize("how", [signal.SIGKILL, signal.SIGSTOP])
+def test_a_catalogue_election_closes_no_connection(tmp_path, how):
+    steps = [
+        lambda channel, name: channel.queue_declare(name),
+        lambda channel, name: channel.queue_declare("", exclusive=True),
+        lambda channel, name: channel.exchange_declare(name),
+        lambda channel, name: channel.queue_bind("kept", "amq.direct", name),
+        lambda channel, name: channel.queue_unbind("kept", "amq.direct", name),
+        lambda channel, name: channel.basic_cancel(channel.basic_consume("kept", print)),
+        lambda channel, name: channel.queue_purge("kept"),
+        lambda channel, name: channel.queue_delete(name),
+        lambda channel, name: channel.exchange_delete(name),
+    ]
+    with three_brokers(tmp_path) as brokers, brokers[1].native() as client, ThreadPoolExecutor(16) as pool:
+        wait_until(lambda: all(node.get("replicas") for node in client.cluster_status()["nodes"]))
+        wait_until(lambda: not client.cluster_status()["under_replicated"])
+        assert client.cluster_status()["catalogue_leader"] == 1
+        channels = [brokers[1].connect().channel() for _ in range(len(steps) + 1)]
+        channels[0].queue_declare("kept")
+        brokers[0].process.send_signal(how)
+        missing = pool.submit(channels.pop().basic_get, "missing")
+        for done in [pool.submit(step, channels[at], f"name-{at}") for at, step in enumerate(steps)]:
+            done.result()
+        assert missing.exception().reply_code == 404
