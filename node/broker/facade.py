@@ -84,7 +84,9 @@ class Broker:
         self.incarnation = metadata.incarnation
         self.tasks = context.tasks
         self.pressure = forwarder.pressure
-        self.access = AccessControl(metadata.catalogue, context.clock, lambda: self.auth.required, limits_reached)
+        self.access = AccessControl(
+            metadata.catalogue, context.clock, lambda: self.auth.required, limits_reached, metadata.check_current
+        )
         self.permissions = PermissionAdmin(context)
         self.exclusives = exclusives
         self.replies = DirectReplies(context.peers, metadata.node_id)

@@ -99,6 +99,7 @@ class Metadata:
         )
         self._version_waiters: list[tuple[int, int, trio.Event]] = []  # heap of (version, tie-breaker, event)
         self._waits = 0
+        self._current_ns = 0  # when the last successful read barrier began
         self._block = ProducerBlock(1, 0)  # producer ids that this node can still issue
         self._block_lock = trio.Lock()
 
@@ -249,10 +250,25 @@ class Metadata:
 
         Raises NotLeader or Unavailable if that cannot be confirmed.
         """
-        leader = self._remote_leader()
-        if not leader:
-            await self.replica.read_index().wait()
-            return
+        began_ns = self._clock.monotonic_ns()
+        await (self._catch_up(leader) if (leader := self._remote_leader()) else self.replica.read_index().wait())
+        self._current_ns = max(self._current_ns, began_ns)
+
+    def check_current(self) -> None:
+        """Raise Unavailable if the local catalogue may lack changes that were made while this node was away.
+
+        Call this before a final refusal that cannot wait for `read_barrier`.
+        """
+        interrupted_ns = self._peers.interrupted_ns(self.leader)
+        is_recent = self._clock.monotonic_ns() - interrupted_ns < CATCH_UP_MS * 1_000_000
+        if not self.leader or (is_recent and self._current_ns < interrupted_ns):
+            spawn(self._tasks, "catalogue/catch up", self.read_barrier())
+            raise Unavailable(
+                "the request is not allowed by this node's copy of the permissions, which may be outdated; "
+                "nothing was done; try again"
+            )
+
+    async def _catch_up(self, leader: int) -> None:
         cause = f"the catalogue's leader, node {leader}, did not answer"
         try:
             version = await self._rpc.read(leader)

@@ -98,6 +98,7 @@ class PeerLink(Actor):
         self._channels = Channels(node, self._settings, self._serve)
         self.dialers = {kind: Dialer(self, kind, owner) for kind in KINDS}
         self._heard_ns = 0  # last receive time of the previous control connection
+        self._interrupted_ns = 0  # when the control connection was last replaced, or this process paused
         self._heartbeats_received_ns = deque([0] * PROMPT_HEARTBEATS, PROMPT_HEARTBEATS)
         self._peer_process: tuple[Incarnation, int] | None = None  # (incarnation, process) that last connected
         self._heartbeat_due_ns = 0
@@ -159,6 +160,15 @@ class PeerLink(Actor):
         """
         return self.connections[CONTROL] is not None and self._heartbeats_received_ns[0] <= since_ns
 
+    def interrupted_ns(self) -> int:
+        """Return the last time at which the peer may have taken this node to be down, and left it out."""
+        now_ns = self._clock.monotonic_ns()
+        return now_ns if self.connections[CONTROL] is None or self._was_paused(now_ns) else self._interrupted_ns
+
+    def _was_paused(self, now_ns: int) -> bool:
+        settings = self._settings
+        return 0 < self._tick_ns <= now_ns - (settings.silence_ms - settings.beat_ms) * NS_PER_MS
+
     def adopt(self, connection: Connection, identity: Identity, process: int) -> None:
         """Replace the control or bulk connection. Raises Refusal for a removed peer or rolled-back disk."""
         if self.stopped:
@@ -175,7 +185,7 @@ class PeerLink(Actor):
         self._owner.counters.connections_made += 1
         if kind == CONTROL:
             self._heartbeats = HeartbeatState(*self._quiesced, self._settings.mismatch_beats)
-            self._heartbeat_due_ns = now_ns
+            self._heartbeat_due_ns = self._interrupted_ns = now_ns
             if not self.up:
                 self.up, self.has_exited = True, False
                 _logger.info("node is up", node=self.node, life=identity.incarnation.number)
@@ -324,6 +334,8 @@ class PeerLink(Actor):
         """Extend the peer's heartbeat timeout by the time this process was stalled and not reading."""
         late_ns = now_ns - self._tick_ns if self._tick_ns else 0
         if late_ns > self._settings.silence_ms * NS_PER_MS // 4:
+            if self._was_paused(now_ns):
+                self._interrupted_ns = now_ns
             for connection in self.connections.values():
                 if connection is not None:
                     connection.received_ns = min(connection.received_ns + late_ns, now_ns)

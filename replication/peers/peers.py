@@ -164,6 +164,11 @@ class Peers:
         link = self._links.get(node_id)
         return link is not None and link.is_slow(since_ns)
 
+    def interrupted_ns(self, node_id: int) -> int:
+        """Return when this node was last out of touch with a peer, or for its own id, with all of them."""
+        links = [self._links[node_id]] if node_id in self._links else self._links.values()
+        return min((link.interrupted_ns() for link in links), default=0)
+
     def has_exited(self, node_id: int) -> bool:
         """Return whether a node's process is known to have ended. A silent one may be paused or cut off."""
         link = self._links.get(node_id)

@@ -186,10 +186,11 @@ class Guard:
         return self.unrestricted or any(rule.pattern in _EVERY_NAME for rule in self.rules_here(right))
 
     def refuse(self, missing: str, advice: str = GRANT_ADVICE) -> NoReturn:
-        """Raise PermissionDenied, or AuthenticationFailed if the user was deleted."""
+        """Raise PermissionDenied, AuthenticationFailed for a deleted user, or Unavailable on a stale node."""
         if self.user and self.catalogue.definitions.users.get(self.user) is None:
             raise AuthenticationFailed(f"user {self.user!r} was deleted; connect as another user")
         if self.user:
+            self._control.check_current()
             reason = f"user {self.user!r} has no {missing}; {advice}"
         else:
             reason = "this cluster requires a login; connect with a user and password"
@@ -242,7 +243,7 @@ class Guard:
         try:
             self.require("read", key)
             self._require_group(group)
-        except (PermissionDenied, AuthenticationFailed) as error:
+        except PlaitError as error:
             return error
         return None
 

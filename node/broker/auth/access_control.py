@@ -35,8 +35,15 @@ class AccessControl:
     """Reads permissions from the local catalogue, and tells open sessions when they change (`Broker.access`)."""
 
     def __init__(
-        self, catalogue: Catalogue, clock: Clock, enforced: Callable[[], bool], limits_reached: LimitLog
+        self,
+        catalogue: Catalogue,
+        clock: Clock,
+        enforced: Callable[[], bool],
+        limits_reached: LimitLog,
+        check_current: Callable[[], None] = lambda: None,
     ) -> None:
+        self.check_current = check_current
+        """Raises Unavailable if this node may have missed a grant."""
         self.catalogue = catalogue
         self.enforced = enforced
         """Returns whether authentication is on."""
@@ -66,6 +73,7 @@ class AccessControl:
         host = self.catalogue.definitions.hosts.get(virtual_host)
         namespace = virtual_host.removeprefix("/") if host is None else host.namespace
         if not self.is_member(user, namespace):
+            self.check_current()
             self.log_refusal(user, f"no permission in virtual host {virtual_host!r}")
             raise PermissionDenied(f"user {user!r} has no permission in virtual host {virtual_host!r}")
         return namespace
