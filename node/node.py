@@ -69,6 +69,7 @@ from node.raft_groups.announcements import Announcements
 from node.raft_groups.controlled_shutdown import ControlledShutdown
 from node.raft_groups.disk_alarms import DiskAlarms
 from node.raft_groups.leader_cache import LeaderCache
+from node.raft_groups.leadership_offers import HOLD_MS, LeadershipOffers
 from node.raft_groups.preferred_leader import LeaderBalancer
 from node.raft_groups.reassignment import Reassigner
 from node.raft_groups.registry import GroupRegistry
@@ -97,6 +98,7 @@ from replication.raft.membership import Membership
 from replication.raft.settings import RaftSettings
 from replication.runtime.actor import Actor, Host
 from replication.runtime.environment import Environment
+from replication.runtime.promise import spawn
 from replication.storage.store import StorageFailed, StorageSettings, Store
 
 Address = tuple[str, int]
@@ -138,6 +140,7 @@ class NodeSettings:
     peers: PeerSettings = field(default_factory=PeerSettings)
     spread_leaders: bool = True
     """Whether to transfer leadership to the preferred leaders."""
+    unstable_hold_ms: int = HOLD_MS
     controller: ControllerSettings = field(default_factory=ControllerSettings)
     tap: Tap | None = None
 
@@ -469,6 +472,15 @@ class Node:
         )
         self._announcements = Announcements(host, self.peers, catalogue, self.groups.opened.get)
         self._disk_alarms = DiskAlarms(self.peers, self.pressure, self._space_changed, self._other_hosts)
+        outages, tasks = metadata.outages, self._environment.tasks
+        offers = LeadershipOffers(
+            host.clock,
+            self.peers,
+            outages,
+            catalogue,
+            lambda version: spawn(tasks, "leadership offer", metadata.wait_for_version(version)),
+            self._settings.unstable_hold_ms,
+        )
         self._leader_balancer = LeaderBalancer(
             host,
             catalogue,
@@ -476,7 +488,9 @@ class Node:
             lambda node: self.handover.may_lead(node) and self._disk_alarms.has_space(node),
             self.pressure.transferring,
             use_preferred=self._settings.spread_leaders,
+            offer=offers.offer,
         )
+        outages.on_bridges = lambda: self._leader_balancer.on_bridges(outages.bridges)
         self._controller = Controller(
             host, catalogue, self.node_id, is_up, metadata.submit_nowait, self._settings.controller
         )

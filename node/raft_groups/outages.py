@@ -1,28 +1,34 @@
 """Tells the partitions whose nodes are down from those that only this node cannot reach.
 
 Clients should leave this node for the second kind only. While a peer is down, this node asks the others which
-nodes they reach.
+nodes they reach. If one reaches them all, this node hands its leaderships over (preferred_leader.py).
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from typing import Any
 
+import structlog
+
 from cluster.catalogue.machine import METADATA_GROUP, Catalogue
-from cluster.model.features import LEVEL_7
+from cluster.model.features import LEVEL_7, LEVEL_8
 from replication.peers.channels import ReceivedResponse
 from replication.peers.peers import Peers
 from replication.runtime.actor import Actor, Host
 from replication.runtime.environment import NS_PER_MS
 from replication.runtime.promise import Promise, resolved
 
+_logger = structlog.get_logger("plait.node")
+
 CHANNEL = "reach"
 ASK_MS = 1_000
 """Interval and timeout of the requests."""
 AGREEING_ANSWERS = 5
 """How many answers in a row must name a node. Nodes do not all notice a loss or a return at the same moment."""
+BRIDGE_ANSWERS = 3
+"""How many are enough to move leaderships, which is harmless if the link is about to return."""
 
 
 class Outages(Actor):
@@ -32,6 +38,11 @@ class Outages(Actor):
         self._catalogue = catalogue
         self._answers: dict[int, dict[int, int]] = {}
         """By peer: the unreachable nodes that it reaches, each with its number of answers in a row."""
+        self.bridges: set[int] = set()
+        """While this node lacks links that others have, the peers that have them all."""
+        self.on_bridges: Callable[[], None] = lambda: None
+        """Called when `bridges` changes."""
+        self._bridged_ns: int | None = None  # when `bridges` last changed
         peers.serve(CHANNEL, lambda node, head, payload: resolved((peers.nodes_up(), ())))
         peers.on_node.append(self._node_changed)
 
@@ -54,6 +65,9 @@ class Outages(Actor):
             return False
         return not self._lacks_majority(group, self._down() - reached)
 
+    def lacked_link_since(self, time_ns: int) -> bool:
+        return bool(self.bridges) or (self._bridged_ns is not None and self._bridged_ns > time_ns)
+
     def handle(self, messages: list[Any]) -> None:
         if not self.unreachable_nodes():
             self._answers.clear()
@@ -67,9 +81,25 @@ class Outages(Actor):
         if answer.error is None:
             reached = set(answer.result()[0]).intersection(self.unreachable_nodes())
             self._answers[peer] = {node: before.get(node, 0) + 1 for node in reached}
+        self._update_bridges()
+
+    def _update_bridges(self) -> None:
+        lacking = {
+            peer: {node for node, count in each.items() if count >= BRIDGE_ANSWERS and not self._peers.is_up(node)}
+            for peer, each in self._answers.items()
+            if self._catalogue.features >= LEVEL_8  # an older node would hand the leaderships back
+        }
+        wanted = set[int]().union(*lacking.values())
+        bridges = {peer for peer, nodes in lacking.items() if nodes and nodes == wanted}
+        if bridges != self.bridges:
+            self.bridges, self._bridged_ns = bridges, self.host.clock.monotonic_ns()
+            if bridges:
+                _logger.warning("no link to nodes that others reach", nodes=sorted(wanted), via=sorted(bridges))
+            self.on_bridges()
 
     def _node_changed(self, node: int, up: bool) -> None:
         self._answers.pop(node, None)
+        self._update_bridges()
         if self.alarm_ns is None:
             self._schedule()
 

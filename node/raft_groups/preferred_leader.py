@@ -1,30 +1,33 @@
 """Leader balancing: transfer leaderships that belong on another node.
 
-A group moves back to its preferred leader once that node is up. The catalogue moves away from a node that is
-draining or leaving. A node that is low on disk space transfers all its leaderships immediately; publishes wait for
-the transfer (cluster/admission/partition.py), so producers see only a delay.
+A group moves back to its preferred leader once that node accepts (leadership_offers.py). The catalogue moves away
+from a node that is draining or leaving. A node that is low on disk space transfers all its leaderships
+immediately; publishes wait for the transfer (cluster/admission/partition.py), so producers see only a delay. So
+does a node with a broken peer link, since the node at its other end could not forward requests to it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
+from functools import partial
 from typing import Any
 
 from cluster.catalogue.machine import METADATA_GROUP, Catalogue
 from node.raft_groups.controlled_shutdown import choose_successor
 from replication.group.driver import Group
 from replication.runtime.actor import Actor, Host
+from replication.runtime.promise import Promise, resolved
 
 BALANCE_DELAY_MS = 500
 """Delay before rebalancing after a change, which lets a newly started node settle."""
 BALANCE_INTERVAL_MS = 500
 """Initial interval between rounds of leadership transfers."""
-LOW_DISK_INTERVAL_MS = 50
-"""Initial interval between transfer rounds while this node is low on disk space."""
+URGENT_INTERVAL_MS = 50
+"""Initial interval between transfer rounds while this node gives up all its leaderships."""
 BACKOFF_MAX_MS = 16_000
 """Maximum backoff between transfer rounds."""
 TRANSFERS = 64
-"""Maximum leadership transfers per round."""
+"""Maximum leadership transfers per round and node."""
 
 
 class LeaderBalancer(Actor):
@@ -39,11 +42,12 @@ class LeaderBalancer(Actor):
         leaving: dict[int, None],
         *,
         use_preferred: bool,
+        offer: Callable[[int], Promise[bool]] = lambda node: resolved(True),
     ) -> None:
         """`may_lead` returns whether a peer can take over leadership now.
 
         The balancer fills `leaving` with the groups it will transfer for lack of disk space. `use_preferred`
-        enables transfers to preferred leaders.
+        enables transfers to preferred leaders. `offer` asks whether a peer should take over.
         """
         super().__init__(host, "leading")
         self._catalogue = catalogue
@@ -51,7 +55,9 @@ class LeaderBalancer(Actor):
         self._may_lead = may_lead
         self._use_preferred = use_preferred
         self._leaving = leaving
+        self._offer = offer
         self._low_disk = False
+        self._bridges: Collection[int] = ()
         self._offers: dict[int, int] = {}  # transfers offered, by node
         self._misplaced = 0  # misplaced leaderships in the previous round
         self._led: dict[int, Group] = {}
@@ -78,8 +84,17 @@ class LeaderBalancer(Actor):
 
     def _schedule_round(self) -> None:
         self._update_leaving()
-        self._pause_ms = LOW_DISK_INTERVAL_MS if self._low_disk else BALANCE_INTERVAL_MS
-        self._schedule_in(0 if self._low_disk else BALANCE_DELAY_MS)
+        self._pause_ms = URGENT_INTERVAL_MS if self._is_urgent else BALANCE_INTERVAL_MS
+        self._schedule_in(0 if self._is_urgent else BALANCE_DELAY_MS)
+
+    @property
+    def _is_urgent(self) -> bool:
+        return self._low_disk or bool(self._bridges)
+
+    def on_bridges(self, bridges: Collection[int]) -> None:
+        """Hand all leaderships to these peers, which reach nodes that this one does not."""
+        self._bridges = bridges
+        self.reconcile()
 
     def on_disk_alarm(self, low_disk: bool) -> None:
         """Rebalance after any node's disk alarm changes. `low_disk` is this node's state."""
@@ -96,14 +111,22 @@ class LeaderBalancer(Actor):
         self._update_leaving()
         groups = self._led if self._gained is None else self._gained
         misplaced = [(group, replica) for group in groups.values() if (replica := self._successor(group))]
-        self._gained = None if misplaced or self._low_disk else {}
-        for group, replica in misplaced[:TRANSFERS]:
-            group.transfer(replica)  # the next round retries a failure
+        self._gained = None if misplaced or self._is_urgent else {}
+        by_node: dict[int, list[tuple[Group, int]]] = {}
+        for group, replica in misplaced[:TRANSFERS] if self._low_disk else misplaced:
+            by_node.setdefault(group.membership.members()[replica], []).append((group, replica))
+        for node, transfers in by_node.items():
+            accepted = resolved(True) if self._low_disk else self._offer(node)
+            accepted.then(partial(self._transfer, transfers[:TRANSFERS]))
         if misplaced or self._leaving:
             self._schedule_in(self._pause_ms)
-            if not self._low_disk or len(misplaced) >= self._misplaced:
+            if not self._is_urgent or len(misplaced) >= self._misplaced:
                 self._pause_ms = min(2 * self._pause_ms, BACKOFF_MAX_MS)
         self._misplaced = len(misplaced)
+
+    def _transfer(self, transfers: list[tuple[Group, int]], accepted: Promise[bool]) -> None:
+        for group, replica in transfers if accepted.value and not self.stopped else ():
+            group.transfer(replica)  # the next round retries a failure
 
     def _update_leaving(self) -> None:
         """While disk space is low, list the groups that another node could lead, possibly after catching up."""
@@ -119,13 +142,18 @@ class LeaderBalancer(Actor):
 
     def _successor(self, group: Group) -> int:
         """Return the replica to transfer leadership to, or 0 to keep it."""
-        if self._low_disk:
-            successor = choose_successor(group, self._may_lead, self._offers)
+        if self._is_urgent:
+            successor = choose_successor(
+                group, self._may_lead if self._low_disk else self._is_bridge, self._offers
+            )
             if successor is None or not successor.caught_up:
                 return 0  # keep leading until a follower has caught up
             self._offers[successor.node] = self._offers.get(successor.node, 0) + 1
             return successor.replica
         return self._preferred(group) if self._use_preferred else 0
+
+    def _is_bridge(self, node: int) -> bool:
+        return node in self._bridges and self._may_lead(node)
 
     def _preferred(self, group: Group) -> int:
         """Return the replica on the group's preferred node, or 0 if a transfer is unnecessary or impossible."""
@@ -156,6 +184,6 @@ class LeaderBalancer(Actor):
 
     def _schedule_in(self, wait_ms: int) -> None:
         when_ns = self.host.clock.monotonic_ns() + wait_ms * 1_000_000
-        sooner = self.alarm_ns is None or (self._low_disk and when_ns < self.alarm_ns)
+        sooner = self.alarm_ns is None or when_ns < self.alarm_ns
         if self._led and sooner and not self.stopped:
             self.host.alarm(when_ns, self, None)

@@ -247,6 +247,7 @@ class BrokerProcess:
             rack=f"rack {max(number, 2 * (world.plan.seed % 2)) % shape.racks}" if shape.racks else "",
             raft=world.settings.raft,
             peers=world.settings.peers,
+            unstable_hold_ms=1_000,
             controller=ControllerSettings(shape.dead_after_ms),
         )
 

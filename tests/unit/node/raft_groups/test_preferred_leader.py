@@ -10,7 +10,7 @@ from trio.testing import MockClock
 
 from cluster.catalogue.machine import METADATA_GROUP
 from cluster.model.commands import Bootstrap, ChangeNode, RegisterNode
-from node.raft_groups.preferred_leader import BALANCE_INTERVAL_MS, LOW_DISK_INTERVAL_MS, TRANSFERS, LeaderBalancer
+from node.raft_groups.preferred_leader import BALANCE_INTERVAL_MS, TRANSFERS, URGENT_INTERVAL_MS, LeaderBalancer
 from replication.group.driver import Group
 from replication.raft.follower_lag import FollowerStatus
 from replication.raft.membership import Membership
@@ -85,7 +85,7 @@ async def test_low_disk_transfers_all_leaderships_round_robin(harness: Harness, 
     assert [group.asked for group in groups] == [[], [], [], []]
     harness.balancer.on_disk_alarm(True)
     assert harness.leaving.keys() == {METADATA_GROUP, 7, 8, 9}
-    await trio.sleep(LOW_DISK_INTERVAL_MS / 2_000)
+    await trio.sleep(URGENT_INTERVAL_MS / 2_000)
     assert sorted(group.asked[0] for group in groups) == [OTHER, OTHER, THIRD, THIRD]
     for group in groups:
         harness.lost(group)
@@ -98,14 +98,14 @@ async def test_transfers_run_in_rounds_and_include_new_leaderships(
     groups = [Led(number) for number in range(1, TRANSFERS + 11)]
     harness.leads(*groups)
     harness.balancer.on_disk_alarm(True)
-    await trio.sleep(LOW_DISK_INTERVAL_MS / 2_000)
+    await trio.sleep(URGENT_INTERVAL_MS / 2_000)
     asked = [group for group in groups if group.asked]
     assert len(asked) == TRANSFERS
     for group in asked:
         harness.lost(group)
     late = Led(1_000)
     harness.leads(late)
-    await trio.sleep(LOW_DISK_INTERVAL_MS / 1_000)
+    await trio.sleep(URGENT_INTERVAL_MS / 1_000)
     assert all(group.asked for group in [*groups, late])
 
 
