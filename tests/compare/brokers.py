@@ -92,18 +92,26 @@ def rabbitmq(processes: Processes, nodes: int, extra_settings: str = "", plugins
 
 
 def kafka(processes: Processes, nodes: int) -> Cluster:
-    java = ["java", "-Xmx1g", "-cp", f"{install.kafka()}/*"]
     ports = free_ports(2 * nodes)
-    clients, controllers = ports[:nodes], ports[nodes:]
-    files = [processes.folder / f"node-{n}.properties" for n in range(nodes)]
+    addresses = [f"127.0.0.1:{port}" for port in ports]
+    for command in kafka_commands(processes.folder, addresses[:nodes], addresses[nodes:]):
+        processes.spawn(*command)
+    wait_for_ports(processes, ports[:nodes])
+    return Cluster(processes, nodes, {"kafka": ports[0]})
+
+
+def kafka_commands(folder: Path, clients: list[str], controllers: list[str]) -> list[list[str | Path]]:
+    """Format a data directory for each pair of addresses, and return the commands that start the nodes."""
+    java, nodes = ["java", "-Xmx1g", "-cp", f"{install.kafka()}/*"], len(clients)
+    files = [folder / f"node-{n}.properties" for n in range(nodes)]
     for n, file in enumerate(files):
         settings = {
             "node.id": n,
             "process.roles": "broker,controller",
-            "listeners": f"PLAINTEXT://127.0.0.1:{clients[n]},CONTROLLER://127.0.0.1:{controllers[n]}",
+            "listeners": f"PLAINTEXT://{clients[n]},CONTROLLER://{controllers[n]}",
             "controller.listener.names": "CONTROLLER",
-            "controller.quorum.voters": ",".join(f"{m}@127.0.0.1:{port}" for m, port in enumerate(controllers)),
-            "log.dirs": processes.folder / f"node-{n}",
+            "controller.quorum.voters": ",".join(f"{m}@{address}" for m, address in enumerate(controllers)),
+            "log.dirs": folder / f"node-{n}",
             "min.insync.replicas": nodes // 2 + 1,
             "offsets.topic.replication.factor": nodes,
             "share.coordinator.state.topic.replication.factor": nodes,
@@ -114,10 +122,7 @@ def kafka(processes: Processes, nodes: int) -> Cluster:
         }
         file.write_text("".join(f"{key}={value}\n" for key, value in settings.items()))
         install.run(*java, "kafka.tools.StorageTool", "format", "-t", KAFKA_CLUSTER_ID, "-c", file)
-    for file in files:
-        processes.spawn(*java, "kafka.Kafka", file)
-    wait_for_ports(processes, clients)
-    return Cluster(processes, nodes, {"kafka": clients[0]})
+    return [[*java, "kafka.Kafka", file] for file in files]
 
 
 def moto(processes: Processes, nodes: int) -> Cluster:
