@@ -172,7 +172,7 @@ async def _serve(settings: Settings, plan: StartupPlan, link: SupervisorLink | N
     from plait.wire.errors import AlreadyExists
     from replication.runtime.real import real_environment
 
-    health = Health()
+    health = Health(is_listening=False)
     if link is None:
         remove_ready_file(settings)
     with trio.open_signal_receiver(signal.SIGTERM, *([] if link else [signal.SIGINT])) as signals:
@@ -278,6 +278,7 @@ async def _serve(settings: Settings, plan: StartupPlan, link: SupervisorLink | N
             ready = Ready(node.broker.cluster_id, node.node_id, listening | {"http": http}, console)
             if testing is not None:
                 testing.serve(routes, gateways, ready)
+            health.is_listening = True
             if link is None:
                 write_ready_file(settings, ready)
                 print_banner(settings, ready)

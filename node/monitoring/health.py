@@ -19,6 +19,7 @@ RECOVERING = "recovering what is in the data directory"
 CONNECTING = "meeting the other nodes"
 REGISTERING = "registering with the cluster, which needs a majority of its nodes"
 OPENING = "opening the partitions"
+LISTENING = "opening its listeners"
 SERVING = "serving"
 STOPPING = "stopping"
 HUNG_DISK = "the disk of this node is hung: writes to it do not complete"
@@ -27,8 +28,10 @@ HUNG_DISK = "the disk of this node is hung: writes to it do not complete"
 class Health:
     """Health state, which the node fills in as it starts."""
 
-    def __init__(self) -> None:
-        self.stage = RECOVERING
+    def __init__(self, *, is_listening: bool = True) -> None:
+        self._stage = RECOVERING
+        self.is_listening = is_listening
+        """Whether every listener accepts clients. They open after the node."""
         self.store: Store | None = None
         self.peers: Peers | None = None
         self.metadata: Metadata | None = None
@@ -36,6 +39,14 @@ class Health:
         """Why the replicas have not caught up since startup. Empty once they have."""
         self.of_shards: Callable[[], Awaitable[tuple[list[str], list[str]]]] | None = None
         """Returns the liveness and readiness failures of the host's other shards."""
+
+    @property
+    def stage(self) -> str:
+        return LISTENING if self._stage == SERVING and not self.is_listening else self._stage
+
+    @stage.setter
+    def stage(self, stage: str) -> None:
+        self._stage = stage
 
     async def of_host(self) -> tuple[list[str], list[str]]:
         """Return the liveness and readiness failures of this node and of the host's other shards."""
