@@ -166,7 +166,11 @@ def _create_copy(disk: Disk, name: str, body: bytes) -> None:
     finally:
         file.close()
     disk.rename(temp_name, name)
-    disk.sync_folder("")
+    try:
+        disk.sync_folder("")
+    except OSError:
+        disk.unlink(name)  # a later sync would not write this name, so the next start must create it again
+        raise
 
 
 def _write_copy(file: File, body: bytes) -> None:

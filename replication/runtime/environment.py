@@ -80,7 +80,8 @@ class Disk(Protocol):
     def list(self, folder: str) -> list[str]:
         """Return the sorted file names in a folder, or [] if the folder does not exist."""
 
-    def make_folder(self, folder: str) -> None: ...
+    def make_folder(self, folder: str) -> bool:
+        """Create a folder if it is missing, and return whether it was."""
 
     def link(self, source: str, target: str) -> None:
         """Give a file a second name, which is durable after `sync_folder`. Some file systems raise OSError."""
@@ -91,6 +92,9 @@ class Disk(Protocol):
     def unlink(self, name: str) -> None: ...
 
     def sync_folder(self, folder: str) -> None: ...
+
+    def sync_parents(self) -> None:
+        """Make the path to the data directory durable."""
 
     def free_bytes(self) -> int: ...
 

@@ -155,8 +155,10 @@ class RealDisk:
         except FileNotFoundError:
             return []
 
-    def make_folder(self, folder: str) -> None:
+    def make_folder(self, folder: str) -> bool:
+        is_new = not os.path.isdir(self._path(folder))
         os.makedirs(self._path(folder), exist_ok=True)
+        return is_new
 
     def link(self, source: str, target: str) -> None:
         os.link(self._path(source), self._path(target))
@@ -173,6 +175,14 @@ class RealDisk:
             portable.sync_directory(descriptor)
         finally:
             os.close(descriptor)
+
+    def sync_parents(self) -> None:
+        """Any of them may be new, also if an earlier start created it. A read-only or unreadable one is not."""
+        path = os.path.realpath(self.root)
+        while not os.path.ismount(path):
+            path = os.path.dirname(path)
+            if os.access(path, os.R_OK | os.W_OK):
+                self.sync_folder(path)
 
     def free_bytes(self) -> int:
         found = os.statvfs(self.root)

@@ -6,6 +6,8 @@ itself crash and be repeated. `storage.rebuild` builds the group logs from the r
 
 from __future__ import annotations
 
+import errno
+
 from msgspec import Struct, field
 
 from replication.machine.interface import Range
@@ -108,9 +110,7 @@ def read_disk(
     disk: Disk, snapshot_files: SnapshotFiles, segment_files: SegmentFiles, manifest: Manifest | None
 ) -> RecoveredFiles:
     """Read the data directory at startup (blocking). Raises OSError, or StorageFailed if the WAL's end is lost."""
-    for folder in (wal.FOLDER, SEGMENT_FOLDER, SNAPSHOT_FOLDER):
-        disk.make_folder(folder)
-    disk.sync_folder("")
+    _make_folders(disk, has_started=manifest is not None)
     for folder in (wal.FOLDER, SEGMENT_FOLDER, SNAPSHOT_FOLDER):
         for name in disk.list(folder):
             if name.endswith(".tmp"):
@@ -132,6 +132,21 @@ def read_disk(
         _mark_missing_segments(disk, manifest)
     _read_segments(disk, segment_files, snapshot_files.flushed_through, result)
     return result
+
+
+def _make_folders(disk: Disk, has_started: bool) -> None:
+    """Create the folders durably. Until a start has completed, the sync of those that exist may have failed."""
+    found = [each for each in (wal.FOLDER, SEGMENT_FOLDER, SNAPSHOT_FOLDER) if not disk.make_folder(each)]
+    if not has_started:
+        disk.sync_parents()
+        for folder in found:
+            try:
+                if not disk.list(folder):  # a crash between the renames must hide no file
+                    _relink(disk, "", [folder])
+            except OSError as error:
+                if error.errno != errno.EBUSY:  # a mount point
+                    raise
+    disk.sync_folder("")
 
 
 def truncate_wal_tail(disk: Disk, result: RecoveredFiles) -> None:

@@ -49,7 +49,10 @@ class _UnchangedDisk:
     def _ignore(self, *_: str, **__: str) -> None:
         pass
 
-    make_folder = link = rename = unlink = sync_folder = lock = unlock = _ignore
+    link = rename = unlink = sync_folder = sync_parents = lock = unlock = _ignore
+
+    def make_folder(self, folder: str) -> bool:
+        return False
 
 
 class SalvagedStore:

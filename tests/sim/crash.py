@@ -58,6 +58,8 @@ class Names:
     def apply(self, change: NameChange) -> None:
         """Make one change."""
         if change.makes_folder:
+            if change.gone is not None:
+                self.folders.pop(change.gone, None)
             self.folders[change.name] = None
             return
         if change.gone is not None and self.files.get(change.gone) is change.inode:

@@ -152,15 +152,17 @@ class SimDisk:
         self.begin(OperationKind.LIST, folder)
         return sorted(name.rpartition("/")[2] for name in self._seen.files if _folder_of(name) == folder)
 
-    def make_folder(self, folder: str) -> None:
+    def make_folder(self, folder: str) -> bool:
         """See environment.Disk. Durable when the folder around it is synced."""
         fault = self.begin(OperationKind.MAKE_FOLDER, folder)
+        is_new = folder not in self._seen.folders
         parts = folder.split("/") if folder else []
         for depth in range(1, len(parts) + 1):
             path = "/".join(parts[:depth])
             if path not in self._seen.folders:
                 self._change(NameChange(self._next(), _folder_of(path), path, None, makes_folder=True))
         self._end(fault)
+        return is_new
 
     def link(self, source: str, target: str) -> None:
         """See environment.Disk."""
@@ -174,9 +176,11 @@ class SimDisk:
     def rename(self, source: str, target: str) -> None:
         """See environment.Disk."""
         fault = self.begin(OperationKind.RENAME, target)
-        inode = self._find(source)
+        is_folder = source in self._seen.folders
+        assert not is_folder or all(_folder_of(name) != source for name in self._seen.files), "it must be empty"
+        inode = None if is_folder else self._find(source)
         self._need_folder(target)
-        self._change(NameChange(self._next(), _folder_of(target), target, inode, gone=source))
+        self._change(NameChange(self._next(), _folder_of(target), target, inode, source, is_folder))
         self._end(fault)
 
     def unlink(self, name: str) -> None:
@@ -199,6 +203,9 @@ class SimDisk:
         if fault is not None and fault.kind is FaultKind.IO_ERROR:
             raise OSError(errno.EIO, "folder sync failed", folder)
         self._end(fault)
+
+    def sync_parents(self) -> None:
+        """See environment.Disk. The simulated directory is the root of its drive."""
 
     def free_bytes(self) -> int:
         """See environment.Disk."""

@@ -240,18 +240,9 @@ def failing_disk(history: History, tally: Tally, fault: Fault) -> None:
         after = disk.copy(Random(0)).crash(survival, Random(seed))
         with _telling(f"{disk.struck}, then {survival}"):
             found = recover(after, history.shape, seed, possible, tally)
-        if survival is Survival.KILLED and _lost_its_folders(disk):
-            continue
         with _telling(f"{disk.struck}, then {survival}, then a power cut"):
             after = after.crash(Survival.NOTHING, random)
             recover(after, history.shape, seed, _shown(found), tally)
-
-
-def _lost_its_folders(disk: SimDisk) -> bool:
-    """Whether the sync of a new directory's folders failed. They stay visible, but a power cut removes them with
-    all their files, and the store then correctly refuses to open."""
-    failed = any(each.kind is OperationKind.SYNC_FOLDER and not each.name for each, _ in disk.struck)
-    return failed and not any(name.startswith("wal/") for name in disk.names())
 
 
 def full_disk(history: History, tally: Tally) -> None:

@@ -35,6 +35,17 @@ def test_identity_survives_any_crash(identity: NodeIdentity, survival: Survival)
     assert read_identity(disk.crash(survival, Random(2))) == identity
 
 
+@pytest.mark.parametrize("failing", range(len(FILES)))
+@pytest.mark.parametrize("seed", range(4))
+def test_copy_whose_folder_sync_failed_is_created_again(failing: int, seed: int) -> None:
+    fault = Fault(failing, FaultKind.IO_ERROR, only=OperationKind.SYNC_FOLDER)
+    disk = SimDisk(Random(seed), faults=PlannedFaults([fault]))
+    with pytest.raises(OSError, match="folder sync failed"):
+        write_identity(disk, FIRST)
+    write_identity(disk, FIRST)
+    assert set(FILES) <= set(disk.crash(Survival.NOTHING, Random(0)).list(""))
+
+
 @pytest.mark.parametrize("name", FILES)
 def test_one_corrupt_copy_is_tolerated(name: str) -> None:
     disk = SimDisk(Random(1))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import os
 from dataclasses import replace
 from pathlib import Path
 from random import Random
@@ -366,6 +367,47 @@ async def test_unreadable_disk_fails_open(autojump_clock: MockClock) -> None:
     disk.faults = PlannedFaults([Fault(0, FaultKind.IO_ERROR, only=OperationKind.SYNC_FOLDER)])
     with pytest.raises(StorageFailed):
         await Store.open(sim_environment(None, 2, disk).environment, TINY)  # type: ignore[arg-type]
+
+
+@pytest.mark.parametrize("failing", range(6))
+@pytest.mark.parametrize("seed", range(4))
+async def test_failed_folder_sync_of_the_first_start_is_made_up(
+    autojump_clock: MockClock, failing: int, seed: int
+) -> None:
+    fault = Fault(failing, FaultKind.IO_ERROR, only=OperationKind.SYNC_FOLDER)
+    disk = SimDisk(Random(seed), faults=PlannedFaults([fault]))
+    with pytest.raises(StorageFailed):
+        await Store.open(sim_environment(None, 2, disk).environment, TINY)  # type: ignore[arg-type]
+    disk = killed(disk)
+    async with opened(disk) as store:
+        await append(store.create(5), batches(1, 3))
+    async with opened(disk.crash(Survival.NOTHING, Random(0))) as store:
+        assert await replayed(store.log(5)) == plain(batches(1, 3))
+
+
+def inode_of(path: Path) -> int:
+    return path.stat().st_ino
+
+
+async def test_parents_of_a_new_directory_are_synced_until_a_start_succeeds(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    folder, synced, failing = tmp_path / "data" / "shards" / "1", set(), {inode_of(tmp_path)}
+
+    def sync(descriptor: int) -> None:
+        if (inode := os.fstat(descriptor).st_ino) in failing:
+            failing.clear()
+            raise OSError(errno.EIO, "sync failed")
+        synced.add(inode)
+
+    monkeypatch.setattr("replication.runtime.portable.sync_directory", sync)
+    async with trio.open_nursery() as nursery:
+        with pytest.raises(StorageFailed, match="sync failed"):
+            await Store.open(real_environment(str(folder), nursery), TINY)
+        synced.clear()
+        await Store.open(real_environment(str(folder), nursery), TINY)
+        nursery.cancel_scope.cancel()
+    assert {inode_of(each) for each in (folder, *folder.parents[:3])} <= synced
 
 
 async def test_close_writes_pending_appends_and_seals(autojump_clock: MockClock) -> None:
