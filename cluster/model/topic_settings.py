@@ -24,6 +24,7 @@ from plait.wire.errors import NameInvalid, SettingInvalid
 from plait.wire.headers.delivery import PRIORITY_MAX
 from plait.wire.names import NAME_BYTES_MAX
 from plait.wire.setting_limits import DELIVERIES_MAX, QUANTITY_MAX
+from plait.wire.setting_limits import REPLICAS_MAX as REPLICAS_MAX
 
 Kind = Literal["topic", "queue"]
 KINDS: tuple[Kind, ...] = ("topic", "queue")
@@ -46,8 +47,6 @@ TIMESTAMPS: tuple[Timestamps, ...] = ("create", "append")
 PARTITIONS_MAX = 4_096
 """Maximum partitions per topic or queue. Each is a Raft group, and a node opens those of a new topic together."""
 LEVEL_6_PARTITIONS_MAX = 1_024
-REPLICAS_MAX = 7
-"""Maximum replication factor. Must not exceed the placement package's `INITIAL_REPLICAS_MAX`."""
 RETENTION_MS_DEFAULT = 7 * 24 * 3_600_000
 TOMBSTONE_MS_DEFAULT = 24 * 3_600_000
 """Default tombstone retention of a compacted topic, as in Kafka."""

@@ -83,11 +83,11 @@ def _layout(request: Request, topic: Any) -> dict[str, Any]:
             Code.INVALID_REPLICATION_FACTOR,
             f"the replication factor must be from 1 to {REPLICAS_MAX}, not {replicas}",
         )
-    if replicas > (nodes := len(request.broker.topology.active_nodes())):
+    if replicas > (hosts := len(set(request.broker.topology.active_nodes().values()))):
         raise KafkaError(
             Code.INVALID_REPLICATION_FACTOR,
-            f"replication factor {replicas} exceeds the cluster's {plural(nodes, 'node')}; "
-            "omit it to use the cluster's default, or add nodes",
+            f"replication factor {replicas} exceeds the cluster's {plural(hosts, 'node')}; "
+            "omit it to use the cluster's default, or add nodes (a host's shards count as one)",
         )
     return {"partitions": partitions, "replicas": replicas}
 

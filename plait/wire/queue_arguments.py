@@ -13,7 +13,7 @@ from typing import Any
 
 from plait.wire.errors import SettingInvalid
 from plait.wire.headers.delivery import PRIORITY_MAX
-from plait.wire.setting_limits import DELIVERIES_MAX, QUANTITY_MAX
+from plait.wire.setting_limits import DELIVERIES_MAX, QUANTITY_MAX, REPLICAS_MAX
 
 ATTRIBUTE_PREFIX = "amqp."
 """Prefix of the queue attributes that record the declaration."""
@@ -46,6 +46,7 @@ _CHOICES = {
 _TEXTS = ("x-dead-letter-exchange", "x-dead-letter-routing-key", "x-max-age")
 ARGUMENTS = (*_CHOICES, *_INTEGERS, *_TEXTS, "x-single-active-consumer")
 """The arguments that have an effect."""
+_GROUP_SIZE_OF = {"quorum": "x-quorum-initial-group-size", "stream": "x-initial-cluster-size"}
 _STREAM_ARGUMENTS = ("x-queue-type", "x-max-age", "x-max-length-bytes", "x-consumer-timeout")
 _NEVER_COMPARED = ("x-consumer-timeout", "x-dead-letter-strategy")
 """RabbitMQ does not compare the first when a queue is declared again, and Plait 0.1 did not record the second."""
@@ -79,6 +80,8 @@ class Declaration:
     auto_delete: bool
     arguments: Mapping[str, Any]
     """The declared arguments that are in ARGUMENTS, and always `x-queue-type`."""
+    replicas: int | None = None
+    """The initial group size, if one was given. It is not compared, because `resize` may have changed it."""
 
     @property
     def kind(self) -> str:
@@ -90,6 +93,7 @@ class Declaration:
         if declared["x-queue-type"] == "quorum":
             declared.setdefault("x-dead-letter-strategy", "at-most-once")
         settings = self._stream_settings() if self.kind == "topic" else self._queue_settings()
+        settings |= {"replicas": self.replicas} if self.replicas else {}
         return settings | {"attributes": {ATTRIBUTE_PREFIX + name: value for name, value in declared.items()}}
 
     def check_equivalent(self, kind: str, settings: Mapping[str, Any]) -> None:
@@ -201,7 +205,11 @@ def parse_declaration(
     ):
         if is_set and queue_type != "classic":
             raise SettingInvalid(f"invalid property '{flag}' for {label}")
-    return Declaration(label, durable and not exclusive, auto_delete, known)
+    size_key = _GROUP_SIZE_OF.get(queue_type, "")
+    size = arguments.get(size_key) if size_key else None
+    if size is not None and (type(size) is not int or size < 1):
+        raise SettingInvalid(f"invalid arg '{size_key}' for {label}: give a positive integer, not {size!r:.40}")
+    return Declaration(label, durable and not exclusive, auto_delete, known, size and min(size, REPLICAS_MAX))
 
 
 def declared_arguments(settings: Mapping[str, Any]) -> dict[str, Any]:

@@ -82,7 +82,7 @@ class TopicAdmin(BrokerService):
             await self._touch(topic)
         warning = check_dead_letter(self._catalogue, settings.get("dead_letter"), name)
         info = convert(describe_topic(topic, self._local_stats(topic)) | warning, TopicInfo)
-        warnings = self._pair_warnings(topic) if settings.get("replicas") else []
+        warnings = self._replica_warnings(topic) if settings.get("replicas") else []
         return replace(info, warnings=warnings or UNSET, unavailable=self._unavailable(topic) or UNSET)
 
     @spawned("describe")
@@ -111,7 +111,7 @@ class TopicAdmin(BrokerService):
         topic = await self._metadata.resize(name, partitions, replicas)
         if partitions:  # new replicas may have to wait for a node that is down
             await self._replicas.wait_opened(topic)
-        warnings = self._pair_warnings(topic) + self._deferral_warnings(topic) if replicas else []
+        warnings = self._replica_warnings(topic) + self._deferral_warnings(topic) if replicas else []
         info = convert(describe_topic(topic, self._local_stats(topic)), TopicInfo)
         return replace(info, warnings=warnings or UNSET)
 
@@ -251,9 +251,12 @@ class TopicAdmin(BrokerService):
             for name, unread, pending, consumers, codes in rows
         ]
 
-    def _pair_warnings(self, topic: Topic) -> list[str]:
-        catalogue = self._catalogue
-        if catalogue.replication_factor(topic.settings, len(catalogue.hosts())) != 2:
+    def _replica_warnings(self, topic: Topic) -> list[str]:
+        hosts = len(self._catalogue.hosts())
+        factor = self._catalogue.replication_factor(topic.settings, hosts)
+        if factor is not None and factor > hosts:
+            return [f"only {hosts} of {factor} replicas are kept until more hosts join; a host's shards keep one"]
+        if factor != 2:
             return []
         return ["with 2 replicas, a partition is unavailable when either node stops; use 3 to survive that"]
 

@@ -11,11 +11,14 @@ from contextlib import ExitStack
 import pika
 import pytest
 import redis
-from confluent_kafka import Producer
-from confluent_kafka.admin import AdminClient, NewTopic
+from confluent_kafka import KafkaException, Producer
+from confluent_kafka.admin import AdminClient, NewPartitions, NewTopic
 
+from gateways.kafka.errors import Code
+from gateways.kafka.schemas.reassignments import ALTER_PARTITION_REASSIGNMENTS
 from plait.config.settings import parse_address
 from tests.integration.clusters import WAIT_S
+from tests.integration.kafka.raw import RawClient
 from tests.integration.shards.hosts import PROTOCOLS, Host, until
 
 
@@ -149,3 +152,44 @@ def test_a_console_login_holds_on_every_connection_and_all_shards_require_one(ne
             pytest.raises(redis.AuthenticationError),
         ):
             client.xlen("stream")
+
+
+def test_kafka_refuses_replicas_that_would_share_the_host(host):
+    admin = AdminClient({"bootstrap.servers": host.ready["kafka"]})
+    nodes = [each["node_id"] for each in host.ready["shards"]]
+    for topic, code in (
+        (NewTopic("twice", 2, 2), "INVALID_REPLICATION_FACTOR"),
+        (NewTopic("twice", 1, replica_assignment=[nodes]), "INVALID_REPLICA_ASSIGNMENT"),
+    ):
+        for validate_only in (True, False):
+            with pytest.raises(KafkaException, match=code):
+                admin.create_topics([topic], validate_only=validate_only)["twice"].result(WAIT_S)
+    admin.create_topics([NewTopic("once", 1, 1)])["once"].result(WAIT_S)
+    with pytest.raises(KafkaException, match="INVALID_REPLICA_ASSIGNMENT"):
+        admin.create_partitions([NewPartitions("once", 2, [nodes])])["once"].result(WAIT_S)
+    with RawClient(host.ready["kafka"]) as raw:
+        topics = [{"name": "once", "partitions": [{"partition_index": 0, "replicas": nodes}]}]
+        response = raw.call(ALTER_PARTITION_REASSIGNMENTS, 0, timeout_ms=30_000, topics=topics)
+    assert response.responses[0].partitions[0].error_code == Code.INVALID_REPLICA_ASSIGNMENT
+
+
+def test_sdk_warns_of_replicas_that_wait_for_another_host(host, caplog):
+    with host.connect() as client:
+        client.queue("copies", replicas=2)
+        client.resize("copies", replicas=3)
+    for wanted in (2, 3):
+        assert f"only 1 of {wanted} replicas are kept until more hosts join" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("kind", "argument"), [("quorum", "x-quorum-initial-group-size"), ("stream", "x-initial-cluster-size")]
+)
+def test_amqp_group_size_is_the_replication_factor(host, kind, argument):
+    with pika.BlockingConnection(pika.URLParameters(f"amqp://{host.ready['amqp']}")) as connection:
+        channel = connection.channel()
+        for size in (5, 3):
+            channel.queue_declare(f"sized-{kind}", durable=True, arguments={"x-queue-type": kind, argument: size})
+        with pytest.raises(pika.exceptions.ChannelClosedByBroker, match=f"invalid arg '{argument}'"):
+            channel.queue_declare("unsized", durable=True, arguments={"x-queue-type": kind, argument: 0})
+    with host.connect() as client:
+        assert client.describe(f"sized-{kind}").settings["replicas"] == 5
