@@ -82,11 +82,16 @@ async def _plan(
     if numbers[-1] >= count:
         raise NotFound(f"{topic} has the partitions 0 to {count - 1}, not {numbers[-1]}")
     committed = dict(await call.broker.offsets.committed(group, topic).wait())
+    if request.to == "shift" and (missing := [number for number in numbers if number not in committed]):
+        raise BadRequest(
+            f"group {group!r:.300} has no committed offset to shift in partitions {missing!s:.300} of {topic}; "
+            "nothing was changed: name the topic and its other partitions, or reset to a time or an offset"
+        )
     at = max(0, request.value or 0) if request.to == "time" else "start"
     changes = []
     for number, lookup in [(number, call.broker.reader.locate(topic, number, at)) for number in numbers]:
         found = await lookup.wait()
-        value, current = request.value or 0, committed.get(number, found.start)
+        value, current = request.value or 0, committed.get(number, 0)
         wanted = {"latest": found.end, "offset": value, "shift": current + value}.get(request.to, found.offset)
         offset = min(max(exact.get(number, wanted), found.start), found.end)
         changes.append(OffsetChange(topic, number, committed.get(number), offset, found.end - offset))

@@ -131,6 +131,18 @@ def test_offsets_are_previewed_and_then_reset(page, broker, client, api):
     expect(stat(page, "Lag")).to_have_text("2")
 
 
+def test_reset_preview_covers_partitions_without_a_commit(page, broker, client, api):
+    client.topic("partly", partitions=2).publish(b"x", partition=1)
+    api.post("groups/partly/reset-offsets", topic="partly", to="latest", partitions=[0])
+    log_in(page, broker, "groups/partly")
+    button(page, "Reset offsets").click()
+    dialog = fill(page, {"to": "earliest"})
+    button(dialog, "Preview").click()
+    expect(dialog).to_contain_text("also read 1 message in 1 partition without a commit")
+    button(fill(page, {"to": "shift", "value": "-2"}), "Preview").click()
+    expect(dialog).to_contain_text("no committed offset to shift")
+
+
 def test_exchange_policy_and_connection(page, broker, api):
     log_in(page, broker, "exchanges")
     submit(page, "Create exchange", {"name": "..", "type": "fanout", "durable": False})

@@ -195,6 +195,21 @@ def test_reset_offsets(api, client, broker):
     assert topic.subscriptions() == []
 
 
+def test_shift_is_refused_in_a_partition_without_a_commit(api, client):
+    topic, path = client.topic("partly", partitions=2), "groups/shifted/reset-offsets"
+    for partition in (0, 0, 1, 1):
+        topic.publish(b"x", partition=partition)
+    api.post(path, to="latest", topic="partly", partitions=[0])
+    for dry_run in (True, False):
+        body = {"to": "shift", "value": -1, "topic": "partly", "dry_run": dry_run}
+        assert api.request("POST", path, body).refusal == (400, "bad_request")
+    [row] = api.post(path, to="shift", value=-1, topic="partly", partitions=[0])["offsets"]
+    assert (row["committed"], row["offset"]) == (2, 1)
+    rows = api.post(path, to="latest", topic="partly", dry_run=True)["offsets"]
+    assert [row["committed"] for row in rows] == [1, None]
+    api.delete("groups/shifted")
+
+
 def test_reset_is_refused_while_a_native_group_has_members(api, client):
     topic, path = client.topic("native"), "groups/workers/reset-offsets"
     topic.publish(b"x")

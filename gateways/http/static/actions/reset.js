@@ -32,9 +32,15 @@ function requestBody({ to, value, topic, partitions }) {
 function Preview({ rows }) {
   const moved = (sign) =>
     rows.reduce((sum, { committed, offset }) => sum + Math.max(0, sign * (offset - (committed ?? offset))), 0);
+  const fresh = rows.filter(({ committed }) => committed == null);
+  const freshLag = fresh.reduce((sum, { lag }) => sum + lag, 0);
   return html`
     <div class="card list"><${Table} columns=${COLUMNS} rows=${rows} empty="This group has no offsets." /></div>
     <p>The group will skip ${plural(moved(1), "message")} and read ${count(moved(-1))} again.</p>
+    ${
+      fresh.length > 0 &&
+      html`<p>It will also read ${plural(freshLag, "message")} in ${plural(fresh.length, "partition")} without a commit.</p>`
+    }
   `;
 }
 
