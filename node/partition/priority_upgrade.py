@@ -26,7 +26,7 @@ from plait.wire.queue_arguments import has_scaled_priorities, priority_level
 from replication.group.driver import Group
 from replication.machine.interface import Entry, Proposal
 
-READ_BYTES = 1 << 20
+READ_BYTES = 256 << 10
 POLL_MS = 2
 
 

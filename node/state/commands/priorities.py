@@ -17,10 +17,12 @@ def set_priorities(state: State, _: int, log_time_ms: int, runs: Ranges, /) -> N
             window.fill_to(last + 1)
             window.end = last + 1
         for low, high, record in window.states.within(first, last):
+            if record.kind == RETURNED:
+                for start, stop, old in window.attributes.priority_runs(low, high):
+                    window.ready.remove_at_priority(old, start, stop)
             if record.kind != DEAD_LETTER_PENDING:
                 window.own_attributes().set_priority(low, high, priority)
             if record.kind == RETURNED:
-                window.ready.remove(low, high)
                 window.make_ready(low, high)
 
 
