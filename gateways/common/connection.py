@@ -17,7 +17,7 @@ from gateways.common.limits import ListenerLimits
 from gateways.common.session import Session
 from plait.wire.errors import LimitReached, PlaitError, TimedOut, TlsFailed
 from replication.runtime.environment import Clock, Stream, TlsRequired
-from replication.runtime.turn import Stage, Turn
+from replication.runtime.turn import LARGE_INPUT_BYTES, Stage, Turn
 
 HANDSHAKE_READ_BYTES = 4 * 1024
 """Size of a socket read before the handshake ends."""
@@ -302,6 +302,8 @@ class Connection:
         counters.bytes_received += len(data)
         session.receive(data)
         self._account(session.buffered_bytes)
+        if self._buffered_bytes > LARGE_INPUT_BYTES and session.mid_frame:
+            self._owner.turn.on_large_input()
         limit = self._owner.limits.input_bytes_max
         if counters.input_bytes_now > limit and session.mid_frame:
             cause = f"more than {limit} bytes of unfinished frames are waiting in this broker"

@@ -29,6 +29,7 @@ from replication.peers.protocol import NUMBER_MAX
 from replication.peers.settings import PeerSettings
 from replication.runtime.environment import Buffer
 from replication.runtime.promise import Promise, rejected
+from replication.runtime.turn import LARGE_INPUT_BYTES
 
 REQUEST = 1
 MORE_REQUEST = 2
@@ -145,7 +146,10 @@ class _PendingRequest:
 class Channels:
     """Pending requests and responses in both directions of one peer link."""
 
-    def __init__(self, node: int, settings: PeerSettings, serve: Serve) -> None:
+    def __init__(
+        self, node: int, settings: PeerSettings, serve: Serve, on_large_input: Callable[[], None] = lambda: None
+    ) -> None:
+        self._on_large_input = on_large_input
         self._node = node
         self._settings = settings
         self._serve = serve
@@ -345,6 +349,8 @@ class Channels:
                 "", _decode_head(item[2]), self._checked_total(item[3])
             )
         incoming = table.get(request_id)
+        if incoming is not None and incoming.total_bytes > LARGE_INPUT_BYTES:
+            self._on_large_input()
         if incoming is None or not incoming.add(chunk):  # rejected, cancelled or still incomplete
             return
         del table[request_id]

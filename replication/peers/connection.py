@@ -17,7 +17,7 @@ from plait.wire.native.frames import FrameReader
 from replication.peers.auth import Authenticator
 from replication.peers.protocol import HandshakeReader, Refusal, RemoteRefusal, encode_handshake
 from replication.runtime.environment import Buffer, Environment, Stream
-from replication.runtime.turn import Stage
+from replication.runtime.turn import LARGE_INPUT_BYTES, Stage
 
 _logger = structlog.get_logger("plait.peers")
 
@@ -103,6 +103,8 @@ class Connection:
             self.received_ns = self._clock.monotonic_ns()
             self.bytes_received += len(data)
             self._reader.feed(data)
+            if len(data) > HANDSHAKE_READ_BYTES and self._reader.pending_bytes > LARGE_INPUT_BYTES:
+                self._turn.on_large_input()
             return self._handle_frames(handler, self.received_ns)
 
         while True:

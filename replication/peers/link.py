@@ -95,10 +95,11 @@ class PeerLink(Actor):
         self._quiesced = led, followed
         self._heartbeats = HeartbeatState(led, followed, self._settings.mismatch_beats)
         self._send_queue = SendQueue(self._settings)
-        self._channels = Channels(node, self._settings, self._serve)
+        self._channels = Channels(node, self._settings, self._serve, owner.environment.turn.on_large_input)
         self.dialers = {kind: Dialer(self, kind, owner) for kind in KINDS}
         self._heard_ns = 0  # last receive time of the previous control connection
         self._interrupted_ns = 0  # when the control connection was last replaced, or this process paused
+        self._busy_until_ns = 0  # the peer has announced that it may be silent until then
         self._heartbeats_received_ns = deque([0] * PROMPT_HEARTBEATS, PROMPT_HEARTBEATS)
         self._peer_process: tuple[Incarnation, int] | None = None  # (incarnation, process) that last connected
         self._heartbeat_due_ns = 0
@@ -159,6 +160,9 @@ class PeerLink(Actor):
         They share a connection with Raft messages, so a backlog or a stall on either node delays both alike.
         """
         return self.connections[CONTROL] is not None and self._heartbeats_received_ns[0] <= since_ns
+
+    def expect_silence(self) -> None:
+        self._busy_until_ns = self._clock.monotonic_ns() + self._settings.busy_ms * NS_PER_MS
 
     def interrupted_ns(self) -> int:
         """Return the last time at which the peer may have taken this node to be down, and left it out."""
@@ -343,7 +347,8 @@ class PeerLink(Actor):
     def _check_silence(self, now_ns: int) -> None:
         control, bulk = self.connections[CONTROL], self.connections[BULK]
         heard_ns = self._heard_ns if control is None else control.received_ns
-        if self.up and now_ns - heard_ns >= self._settings.silence_ms * NS_PER_MS:
+        is_busy = control is not None and now_ns < self._busy_until_ns
+        if self.up and now_ns - heard_ns >= self._settings.silence_ms * NS_PER_MS and not is_busy:
             self.mark_down("silent")
         elif bulk is not None and now_ns - bulk.received_ns >= self._settings.bulk_silence_ms * NS_PER_MS:
             self._drop(BULK)

@@ -39,9 +39,11 @@ from replication.peers.settings import PeerSettings
 from replication.raft.messages import Append, Message
 from replication.runtime.actor import Host, MailboxFull
 from replication.runtime.environment import NS_PER_MS, Buffer, Environment, Stream, TlsRequired
-from replication.runtime.promise import Promise, rejected
+from replication.runtime.promise import Promise, rejected, resolved
 
 _logger = structlog.get_logger("plait.peers")
+
+BUSY_CHANNEL = "busy"
 
 ACCEPT_BACKOFF_MS = 100
 """Pause after accept() fails, for example for lack of file descriptors or memory."""
@@ -97,7 +99,9 @@ class Peers:
         self._links: dict[int, PeerLink] = {}
         self._members: dict[int, GroupMember] = {}
         self._events = NodeEvents(host, self._members)
-        self._handlers: dict[str, Handler] = {}
+        self._handlers: dict[str, Handler] = {BUSY_CHANNEL: self._on_busy}
+        self._next_busy_ns = 0
+        self.environment.turn.on_large_input = self._announce_busy
         self._removed: dict[int, None] = {}
         # node -> (led here, led there)
         self._quiesced_by_node: dict[int, tuple[QuiescedGroups, QuiescedGroups]] = {}
@@ -163,6 +167,18 @@ class Peers:
         """Return whether a node is connected, but what it sent after a time may not have been read yet."""
         link = self._links.get(node_id)
         return link is not None and link.is_slow(since_ns)
+
+    def _announce_busy(self) -> None:
+        """Ask the peers not to take a stall for a failure. Older versions refuse the request."""
+        now_ns = self.environment.clock.monotonic_ns()
+        if now_ns >= self._next_busy_ns:
+            self._next_busy_ns = now_ns + self.settings.beat_ms * NS_PER_MS
+            for node in self.nodes_up():
+                self.call(node, BUSY_CHANNEL, [], timeout_ms=self.settings.silence_ms)
+
+    def _on_busy(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
+        self._links[node].expect_silence()
+        return resolved(([], ()))
 
     def interrupted_ns(self, node_id: int) -> int:
         """Return when this node was last out of touch with a peer, or for its own id, with all of them."""

@@ -16,6 +16,8 @@ class PeerSettings:
     """Interval between node heartbeats."""
     silence_ms: int = 1_000
     """Silence after which a peer is marked as down and its connections are closed."""
+    busy_ms: int = 5_000
+    """For how long a connected peer may be silent after it has announced that it is handling a large record."""
     handshake_ms: int = 2_000
     """Timeout for completing the handshake."""
     connect_ms: int = 2_000

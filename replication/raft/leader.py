@@ -34,6 +34,8 @@ THROTTLE_LAG_ENTRIES = 64
 """Catch-up throttling stops when a new replica is fewer than this many entries behind."""
 QUORUM_SLOW_PERIODS = 6
 """Multiple of `slow_ms` after which a silent follower on a live node has failed, and leaves the quorum."""
+RESEND_BYTES = 2 << 20
+"""An append gets another `resend_ms` per this size. Resending one that is only slow would delay it further."""
 
 
 def become_leader(core: RaftCore, now_ns: int) -> None:
@@ -272,8 +274,9 @@ def _on_rejected(core: RaftCore, progress: Progress, response: AppendResponse) -
 
 
 def _retry_unanswered(core: RaftCore, now_ns: int, progress: Progress) -> None:
-    """Resend appends, probes and snapshot offers that went unanswered for `resend_ms`."""
-    late = now_ns - core.settings.resend_ms * NS_PER_MS
+    """Resend appends, probes and snapshot offers that went unanswered for `resend_ms`, or longer if large."""
+    periods = 1 + progress.largest_unanswered_bytes() // RESEND_BYTES
+    late = now_ns - periods * core.settings.resend_ms * NS_PER_MS
     if progress.mode is ReplicationMode.REPLICATE:
         if progress.window and progress.acked_ns <= late:
             progress.probe()
@@ -366,7 +369,7 @@ def _append_to(core: RaftCore, now_ns: int, progress: Progress, entries: Sequenc
         )
     )
     if progress.mode is ReplicationMode.PROBE:
-        progress.probed_ns = now_ns
+        progress.probed_ns, progress.probe_bytes = now_ns, payload_bytes_of(entries)
     elif entries:
         progress.sent(entries[-1].index, payload_bytes_of(entries), now_ns)
 

@@ -36,6 +36,7 @@ class Progress:
         "node",
         "offered_ns",
         "paused_sequence",
+        "probe_bytes",
         "probed_ns",
         "read",
         "replica",
@@ -68,6 +69,7 @@ class Progress:
         self.window_bytes = 0
         self.probed_ns: int | None = None
         """When the outstanding probe or snapshot offer was sent."""
+        self.probe_bytes = 0
         self.needs_probe = False
         """Whether to send an Append even without new entries, to check where the follower's log matches."""
         self.loading = False
@@ -114,6 +116,11 @@ class Progress:
         """Return whether the in-flight window has reached either limit."""
         return len(self.window) >= messages or (bool(self.window) and self.window_bytes >= size_bytes)
 
+    def largest_unanswered_bytes(self) -> int:
+        if self.mode is ReplicationMode.PROBE:
+            return self.probe_bytes
+        return max([size_bytes for _, size_bytes in self.window], default=0)
+
     def sent(self, last_index: int, size_bytes: int, now_ns: int) -> None:
         if not self.window:
             self.acked_ns = now_ns
@@ -139,6 +146,7 @@ class Progress:
         self._empty_window()
         self.paused_sequence = self.sequence
         self.probed_ns = None
+        self.probe_bytes = 0
         self.loading = False
 
     def _empty_window(self) -> None:

@@ -10,6 +10,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+LARGE_INPUT_BYTES: Final = 8 << 20
+"""Size of a request or frame whose copies can stall a busy node for longer than peers wait for a heartbeat."""
+
 
 class Stage:
     """The order of deferred work. A stage runs only when all earlier stages are empty."""
@@ -29,6 +32,8 @@ class Turn:
     """
 
     def __init__(self) -> None:
+        self.on_large_input: Callable[[], None] = lambda: None
+        """Called while more than LARGE_INPUT_BYTES arrive that one turn will have to handle."""
         self._depth = 0
         self._stages: list[list[Callable[[], None]]] = [[] for _ in range(Stage.LAST + 1)]
 

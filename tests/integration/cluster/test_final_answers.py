@@ -41,7 +41,10 @@ def paused_leader(scenario, **settings):
             gate.pause(HOSTS[old])
             await trio.sleep(3)
 
-        await scenario(world.nodes[old], world.nodes[old % 3 + 1], replace, gate.resume_all)
+        try:
+            await scenario(world.nodes[old], world.nodes[old % 3 + 1], replace, gate.resume_all)
+        finally:
+            gate.resume_all()
 
     simulate(0, run)
 

@@ -7,6 +7,8 @@ import trio
 
 from node.broker import FlowControl
 from replication.group.driver import Group
+from replication.raft.messages import Append
+from replication.runtime.promise import resolved
 from tests.integration.clusters import until
 from tests.integration.nodes import batch_of
 from tests.integration.simulated_cluster import HOSTS, World, simulate
@@ -102,5 +104,48 @@ def test_pipelined_batches_wait_in_order_for_the_next_leader() -> None:
             world.internet.heal()
             assert [(await each.wait()).base_offset for each in promises] == list(range(1, 21))
             assert [message.value async for message in topic.read(to_end=True)] == [b"first", *values]
+
+    simulate(1, scenario)
+
+
+@pytest.mark.parametrize(("size_bytes", "is_patient"), [(2_000, True), (1_000, False)])
+def test_nodes_outlast_a_stall_only_after_a_large_record(monkeypatch, size_bytes, is_patient):
+    monkeypatch.setattr("replication.peers.channels.LARGE_INPUT_BYTES", 1_000)
+
+    async def scenario(world: World) -> None:
+        gate = Gate()
+        gate.install()
+        leader, replicas = await _busy_partition(world)
+        term, follower = replicas[leader].term, world.nodes[leader % 3 + 1]
+        follower.peers.serve("large", lambda *_: resolved(([], ())))
+        await world.nodes[leader].peers.call(follower.node_id, "large", [], [bytes(size_bytes)], 5_000).wait()
+        gate.pause(HOSTS[follower.node_id])
+        seen_up = []
+        for _ in range(2):
+            await trio.sleep(3)
+            seen_up.append(world.nodes[leader].peers.is_up(follower.node_id))
+        gate.resume_all()
+        assert (seen_up, replicas[leader].term) == ([is_patient, False], term)
+
+    simulate(1, scenario)
+
+
+def test_a_large_entry_is_not_resent_to_followers_with_slow_disks(monkeypatch):
+    monkeypatch.setattr("replication.raft.leader.RESEND_BYTES", 1_000)
+
+    async def scenario(world: World) -> None:
+        await world.nodes[1].broker.admin.create("topic", "events", {}).wait()
+        await trio.sleep(3)
+        leader = world.nodes[world.leader("events")]
+        sent, send = [], leader.peers.send
+        monkeypatch.setattr(leader.peers, "send", lambda *each: (sent.append(each[-1]), send(*each))[1])
+        for disk in world.disks.values():
+            disk.hung = True
+        stored = leader.broker.publisher.publish("events", 0, batch_of(bytes(10_000)), "c")
+        await trio.sleep(2)
+        for disk in world.disks.values():
+            disk.hung = False
+        await stored.wait()
+        assert sum(isinstance(each, Append) and bool(each.entries) for each in sent) == 2
 
     simulate(1, scenario)
