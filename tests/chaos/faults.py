@@ -20,6 +20,7 @@ from plait.client.client import Client
 from tests.chaos.boxes import Box, BoxFailed, is_running, until
 from tests.chaos.fleet import ASK_S, Fleet
 from tests.chaos.membership_faults import remove_while_down, shrink_while_down, until_healthy
+from tests.chaos.paused_leader import paused_leader
 from tests.chaos.wires import Names, both
 
 DOWN_S_MAX = 4.0
@@ -243,6 +244,15 @@ async def drop(fleet: Fleet, random: Random) -> None:
         await _with(fleet, random, _some(fleet, random, box), held=True)
 
 
+async def unstable_node(fleet: Fleet, random: Random) -> None:
+    """Cut off a node, or one of its links, and reconnect it, several times."""
+    with taken(fleet, random) as (box,):
+        pairs = _some(fleet, random, box)
+        for _ in range(random.randint(2, 4)):
+            await _with(fleet, random, pairs, **{random.choice(("cut", "held")): True})
+            await _pause(random, 2.0)
+
+
 async def drop_one_way(fleet: Fleet, random: Random) -> None:
     """Partition silently in one direction."""
     with taken(fleet, random) as (box,):
@@ -455,6 +465,8 @@ KINDS = (
     Kind("kill", kill, 14),
     Kind("vanish", vanish, 6),
     Kind("stop and go", stop_and_go, 10),
+    Kind("paused leader", paused_leader, 8, alone=True),
+    Kind("unstable node", unstable_node, 6),
     Kind("cut", cut, 8),
     Kind("drop", drop, 8),
     Kind("drop one way", drop_one_way, 8),
