@@ -7,7 +7,6 @@ turns, over as many fetches as their records fill.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import partial
 from typing import Any
 
 import trio
@@ -208,12 +207,18 @@ class _Call:
             each, size_bytes = partitions[key], max(1, body.max_bytes // len(counts))
             is_batched = body.share_acquire_mode == BATCH_OPTIMIZED and len(calls) == len(counts) - 1
             calls.append(self._receive(each, records, size_bytes, wait_ms, is_batched))
-            calls[-1].then(partial(self._on_leased, key, each))
         try:
             await all_of(calls).wait()
         finally:
-            for call in calls:
-                call.abandon()
+            leased = [call.value for call in calls if call.value is not None] if len(calls) > 1 else []
+            alone = next((each for each in leased if each.is_isolated), None)
+            for key, call in zip(counts, calls, strict=True):
+                if not call.done:
+                    call.abandon()
+                elif alone is not None and call.value is not None and call.value is not alone:
+                    call.value.release()
+                else:
+                    self._on_leased(key, partitions[key], call)
 
     def _receive(
         self, partition: SharePartition, records: int, size_bytes: int, wait_ms: int, is_batched: bool = False
@@ -231,8 +236,7 @@ class _Call:
 
     def _on_leased(self, key: Key, partition: SharePartition, done: Promise[ReceivedRecords]) -> None:
         if done.error is not None:
-            if not done.abandoned:
-                self._fail(key, done.error)
+            self._fail(key, done.error)
             return
         received = done.result()
         if not received.runs:

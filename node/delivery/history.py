@@ -159,12 +159,21 @@ class History:
                 found.append(Event(at_ms, ACKED, first, last, state))
         return sorted((each for each in found if each.at_ms >= now_ms - HISTORY_MS), key=lambda each: each.at_ms)
 
-    def ranges_of(self, kinds: Container[int], lease_ids: Container[int]) -> list[tuple[int, int]]:
-        """Return the offset ranges that had one of the given events while held under one of the given leases."""
+    def ranges_of(
+        self, kinds: Container[int], lease_ids: Container[int], owner: str = ""
+    ) -> list[tuple[int, int]]:
+        """Return the offset ranges that had one of the given events while held under one of the given leases.
+
+        The id of the lease's owner must begin with `owner`.
+        """
         events = [(each.first, each.last, each.state) for each in self._others if each.kind in kinds]
         if ACKED in kinds:
             events += [(first, last, state) for _, first, last, state, _ in self._acked]
-        return [(first, last) for first, last, state in events if state.lease_id in lease_ids]
+        return [
+            (first, last)
+            for first, last, state in events
+            if state.lease_id in lease_ids and state.consumer.startswith(owner)
+        ]
 
     def last_settled_ms(self) -> int:
         """Return the log time at which a consumer last acked or rejected a record, or 0."""

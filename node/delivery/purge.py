@@ -45,7 +45,9 @@ def _sweep(shared: SharedSubscription, before: int, leased: bool) -> int | None:
     dropped: list[Range] = []
     for first, last, state in window.states:
         if state.kind not in spared:
-            if first < before:
+            if first < before and state.kind == LEASED:  # with its lease, so that a late ack can succeed
+                shared.history.record(DROPPED, first, min(last, before - 1), state)
+            elif first < before:
                 extend(dropped, first, min(last, before - 1))
             first = max(first, before)
         if first <= last:

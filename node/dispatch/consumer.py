@@ -61,6 +61,8 @@ class Consumer(Struct):
     """Whether a lease takes as many records of a message group as it can, instead of one."""
     whole_batches: bool = False
     """Whether a lease of new records goes on to the end of its last batch, even beyond `prefetch`."""
+    batch_records_max: int = 0
+    """For a request whose batch shrinks near the delivery limit, the size that its records allow. Otherwise 0."""
     reserved: int = 0
     """Records that count against `prefetch` although their leases are not in the replicated state yet."""
     soft_records: int = 0

@@ -15,15 +15,16 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from node.delivery.lease_owners import is_connection, is_node_owner
+from node.delivery.record_state import RETURNED
 from node.delivery.subscription import LeaseItem, SharedSubscription
 from node.dispatch.command_chunks import Waiter
 from node.dispatch.consumer import NOTHING_DELIVERED, UNRANKED, Consumer, Delivered, Grant, LeasedRun
 from node.dispatch.lease_selector import LeaseSelector
-from node.dispatch.poison_isolation import isolation_ms
+from node.dispatch.poison_isolation import fit_batch, isolation_ms
 from node.dispatch.soft_leases import SoftLeases
 from node.records.cache import RecordCache
 from node.state.commands.declaration import ENTRY_RANGES_MAX
-from node.structures.ranges import Range
+from node.structures.ranges import Range, subtract
 from plait.wire.errors import NotFound, PlaitError
 from replication.runtime.empty_deque import EMPTY_DEQUE
 from replication.runtime.environment import Tasks
@@ -443,10 +444,25 @@ class Dispatcher:
     def _select(self, pool: _ConsumerPool, consumer: Consumer, limit: int, proposed_next: int) -> list[Range]:
         if consumer.whole_groups:
             return pool.selector.choose_groups(limit, proposed_next, self._ranges_left, self.now_ms)
+        may_have_failed = pool.shared.rules.max_deliveries and pool.shared.window.counts[RETURNED]
+        if (
+            consumer.batch_records_max
+            and may_have_failed
+            and (consumer.reserved or pool.shared.window.ready.count)
+        ):
+            return self._shrink(pool, consumer, pool.selector.choose(limit, proposed_next, self._ranges_left))
         if consumer.whole_batches and not (pool.shared.window.ready.count or pool.shared.rules.max_leased):
             first = pool.selector.first_new()
             limit = max(limit, self._source.end_of(first + limit - 1) - first + 1)
         return pool.selector.choose(limit, proposed_next, self._ranges_left)
+
+    def _shrink(self, pool: _ConsumerPool, consumer: Consumer, ranges: list[Range]) -> list[Range]:
+        """Put back the selected records that would make a batch too large for those near the delivery limit."""
+        end, size = fit_batch(pool.shared, ranges, consumer.reserved, consumer.batch_records_max)
+        kept = [(first, min(last, end - 1)) for first, last in ranges if first < end]
+        pool.selector.release(subtract(ranges, kept))
+        consumer.batch_records_max = size
+        return kept
 
     def _isolate(self, pool: _ConsumerPool, consumer: Consumer, wanted: int) -> int:
         """Return how many of `wanted` records the consumer may get while poison messages are being isolated."""

@@ -3,6 +3,9 @@
 A suspect is a record whose consumer crashed or timed out. Isolation is not replicated and has a time limit,
 because a consumer may wait for a full batch before it acknowledges anything. If a consumer fails while it holds
 several records, none of them moves closer to its delivery limit, and each is isolated for longer next time.
+
+A receive request or share fetch needs no time limit, because it gets one batch. Its consumer may fail the whole
+batch for one record, so batches shrink as their records near the delivery limit.
 """
 
 from __future__ import annotations
@@ -10,14 +13,43 @@ from __future__ import annotations
 from msgspec import Struct
 
 from node.delivery.record_state import SUSPICION_MAX
+from node.delivery.subscription import SharedSubscription
+from node.structures.ranges import Range
+from node.structures.run_map import HIGHEST_OFFSET
 
 ISOLATION_MS = 2_000
 """How long a consumer with a suspected poison message gets no other; quadrupled each time the message fails."""
+SHRINK_BITS = 3
+"""A failed record shares a batch of at most 1, 8, 64, ... records on its last attempt and those before it."""
 
 
 def isolation_ms(suspicion: int) -> int:
     """Return how long to deliver a record alone after its consumers crashed or timed out `suspicion` times."""
     return ISOLATION_MS << 2 * (min(suspicion, SUSPICION_MAX) - 1) if suspicion else 0
+
+
+def batch_records_max(failures: int, max_deliveries: int) -> int:
+    """Return the size of the largest batch for a record with `failures` deliveries that count toward the limit."""
+    if failures <= 0 or not max_deliveries:
+        return HIGHEST_OFFSET
+    return 1 << min(SHRINK_BITS * max(0, max_deliveries - failures - 1), 32)
+
+
+def fit_batch(shared: SharedSubscription, ranges: list[Range], held: int, size: int) -> tuple[int, int]:
+    """Add `ranges` to a batch that has `held` of at most `size` records.
+
+    Return the first offset that does not fit, and the size that the records before it allow.
+    """
+    for first, last in ranges:
+        runs = [(*run, state.deliveries - state.excused) for *run, state in shared.window.runs(first, last)]
+        if last >= shared.window.end:
+            runs.append((max(first, shared.window.end), last, 0))
+        for low, high, failures in runs:
+            size = min(size, batch_records_max(failures, shared.rules.max_deliveries))
+            if held + high - low >= size:
+                return low + max(0, size - held), size
+            held += high - low + 1
+    return HIGHEST_OFFSET, size
 
 
 class Isolation(Struct):

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from node.delivery.history import ACKED, DISCARDED, REQUEUED
+from node.delivery.history import ACKED, DISCARDED, DROPPED, REQUEUED
+from node.delivery.lease_owners import SHARE_REQUEST
 from node.delivery.record_state import REJECTED
 from node.delivery.subscription import Settled
 from node.dispatch.consumer import LeasedRun
@@ -26,6 +27,7 @@ from replication.runtime.promise import Promise
 
 _EVENTS = {
     leases.ack.number: (ACKED,),
+    leases.extend.number: (),
     leases.return_.number: (REQUEUED,),
     leases.release.number: (REQUEUED,),
     leases.reject.number: (REJECTED, DISCARDED + REJECTED),
@@ -92,7 +94,10 @@ class CancelReceiveRpc(MailboxRpc[None]):
 
 @rpc(112, HEADER, since=6)
 class SettleReceivedRpc(SettleLeasesRpc):
-    """Like `SettleLeasesRpc`, but a repeat succeeds while the history still has the first attempt."""
+    """Like `SettleLeasesRpc`, but a repeat succeeds while the history still has the first attempt.
+
+    Settling a record that has left a topic's log succeeds too, as does a share consumer's after a purge.
+    """
 
     def handle(self, replicas: LocalReplicas, group: int, promise: Promise[Any]) -> None:
         kind, subscription, items, *_ = self.command
@@ -103,11 +108,14 @@ class SettleReceivedRpc(SettleLeasesRpc):
         def on_result(done: Promise[Settled]) -> None:
             partition = replicas.partition_of(group)
             shared = partition.state.shared.get(subscription) if partition is not None else None
-            if done.value is None or not done.value.lost or shared is None:
+            if done.value is None or not done.value.lost or partition is None or shared is None:
                 promise.complete_from(done)
                 return
-            repeated = shared.history.ranges_of(_EVENTS[kind], {item[0] for item in items})
-            promise.resolve(done.value._replace(lost=subtract(done.value.lost, normalize(repeated))))
+            lease_ids = {item[0] for item in items}
+            gone = shared.history.ranges_of(_EVENTS[kind], lease_ids)
+            gone += shared.history.ranges_of((DROPPED,), lease_ids, SHARE_REQUEST)
+            settled = done.value._replace(lost=subtract(done.value.lost, normalize(gone)))
+            promise.resolve(leases.without_trimmed(partition.state, subscription, settled))
 
         message = Submit(self.command)
         message.promise.then(on_result)

@@ -61,6 +61,11 @@ class ReceivedRecords(Struct):
     available: bool = False
     """For a request with `max_records` 0, whether there are records to lease."""
 
+    @property
+    def is_isolated(self) -> bool:
+        """Whether this is a suspected poison message or a last attempt, which no other record may accompany."""
+        return any(leased.isolation_ms for runs in self.runs.values() for leased in runs)
+
     def split(self, callers: int, max_records: int) -> list[ReceivedRecords]:
         """Return an even share of at most `max_records` for each caller, in order, followed by the rest."""
         total = sum([leased.run.count for runs in self.runs.values() for leased in runs])

@@ -14,11 +14,12 @@ from typing import Any, NamedTuple
 
 from msgspec import Struct, field
 
-from node.delivery.lease_owners import BATCHES_REQUEST, is_node_owner
+from node.delivery.lease_owners import BATCHES_REQUEST, counts_every_timeout, is_node_owner
 from node.delivery.record_state import DEAD_LETTER_PENDING, UNDELIVERED, Blame, Loss
 from node.delivery.subscription import SharedSubscription
 from node.dispatch.consumer import NOTHING_DELIVERED, Consumer, LeasedRun
 from node.dispatch.dispatcher import Dispatcher
+from node.dispatch.poison_isolation import ISOLATION_MS, batch_records_max
 from node.partition.consuming.delivery_policy import DeliveryPolicy
 from node.partition.consuming.parked_receives import IDLE_RECEIVES_MAX, ParkedReceives
 from node.partition.consuming.queue_lifecycle import QueueLifecycle
@@ -108,6 +109,10 @@ class _Waiting(Struct):
                 leased = leased._replace(run=replace(run, count=count, body=run.body[: starts[count]]))
             if count:
                 state = self.shared.window.states.get(run.first_offset) or UNDELIVERED
+                if leased.deliveries > 1 and self.consumer.batch_records_max and not leased.isolation_ms:
+                    failures = leased.deliveries - 1 - state.excused
+                    if batch_records_max(failures, self.shared.rules.max_deliveries) == 1:
+                        leased = leased._replace(isolation_ms=ISOLATION_MS)  # so that no partition adds to it
                 self.runs.append(leased)
                 self.times.append(LeaseTimes(state.first_delivery_ms, state.leased_ms))
                 self.size_bytes += len(leased.run.body)
@@ -158,6 +163,8 @@ class ReceiveHandler:
         deliver, on_closed = partial(self._deliver, owner), partial(self._on_closed, request)
         consumer = Consumer(owner, request.subscription, 0, request.lease_ms, deliver, on_closed)
         consumer.whole_groups, consumer.whole_batches = request.whole_groups, owner.startswith(BATCHES_REQUEST)
+        if shared.rules.max_deliveries and not counts_every_timeout(owner):  # SQS gives up whole batches too
+            consumer.batch_records_max = request.max_records
         self._waiting[owner] = _Waiting(request, consumer, shared, now_ms + request.wait_ms)
         shared.gaps = self._state.compaction
         self._dispatcher.add(consumer, shared)

@@ -11,6 +11,7 @@ from node.delivery.record_state import FREE, LEASED
 from node.delivery.subscription import LeaseItem, Settled
 from node.state.commands.declaration import ENTRY_RANGES_MAX, Costs, command
 from node.state.commands.interface import Ranges, State
+from node.structures.ranges import subtract
 
 
 def _lease_cost(costs: Costs, subscription: str, consumer: str, lease_ms: int, ranges: Ranges, *_: object) -> int:
@@ -87,7 +88,10 @@ def make_durable(
 @command(2, settles=True)
 def ack(state: State, _: int, log_time_ms: int, subscription: str, items: Sequence[LeaseItem], /) -> Settled:
     shared = state.shared.get(subscription)
-    return shared.ack(log_time_ms, items) if shared else _all_lost(items)
+    if shared is None:
+        return _all_lost(items)
+    settled = shared.ack(log_time_ms, items)
+    return without_trimmed(state, subscription, settled) if settled.lost else settled
 
 
 @command(190, since=6, settles=True)
@@ -169,6 +173,13 @@ def drop_undecodable(
     shared = state.shared.get(subscription)
     if shared is not None:
         shared.dropped_now[UNDECODABLE] += shared.ack(log_time_ms, items).records
+
+
+def without_trimmed(state: State, subscription: str, settled: Settled) -> Settled:
+    """Report no lost lease for records that have left a topic's log, because they are not delivered again."""
+    if not (subscription and state.start_offset):
+        return settled
+    return settled._replace(lost=subtract(settled.lost, [(0, state.start_offset - 1)]))
 
 
 def _all_lost(items: Sequence[LeaseItem]) -> Settled:

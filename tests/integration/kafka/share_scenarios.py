@@ -1,6 +1,6 @@
 """Share group requests that get the same responses from Kafka and from Plait."""
 
-from confluent_kafka import Producer
+from confluent_kafka import Producer, TopicPartition
 from confluent_kafka.admin import (
     AdminClient,
     AlterConfigOpType,
@@ -268,3 +268,26 @@ def only_an_empty_group_is_reset_or_deleted(group):
     assert member.take() == [(1, 1), (2, 1)]
     member.heartbeat(-1)
     assert (group.delete(), group.delete()) == (Code.NONE, Code.GROUP_ID_NOT_FOUND)
+
+
+@scenario
+def a_bad_record_costs_no_other(group):
+    group.publish(30)
+    member, accepted = group.member(), set()
+    while len(accepted) < 29:
+        offsets = [offset for offset, _ in member.take()]
+        kind = RELEASE if 10 in offsets else ACCEPT
+        assert member.acknowledge(*[(each, each, kind) for each in offsets]) == Code.NONE
+        accepted.update(offsets if kind == ACCEPT else ())
+
+
+@scenario
+def records_that_have_left_the_log_can_be_acknowledged(group):
+    group.publish(10)
+    member = group.member()
+    assert len(member.take()) == 10
+    admin = AdminClient({"bootstrap.servers": group.bootstrap})
+    [deleted] = admin.delete_records([TopicPartition(group.name, 0, 5)]).values()
+    assert deleted.result(30).low_watermark == 5
+    assert member.acknowledge((0, 0, RENEW), is_renew_ack=True) == Code.NONE
+    assert member.acknowledge((0, 2, ACCEPT, RELEASE, REJECT), (3, 9, ACCEPT)) == Code.NONE

@@ -169,7 +169,7 @@ def test_offsets_and_configs_survive_a_backup(stack, tmp_path):
     with running_broker(tmp_path / "second") as second:
         assert run(["restore", str(tmp_path / "backup"), "--server", second.ready["native"]]) == 0
         member = Member(stack, second.bootstrap, "g", "a")
-        assert member.take() == [(0, 2), (2, 2)]
+        assert (member.take(), member.take()) == ([(0, 2)], [(2, 2)])  # each last attempt is alone
         assert member.call(SHARE_ACKNOWLEDGE, [(0, 0, RELEASE)]).acquisition_lock_timeout_ms == 7_000
         assert member.fetch() == []
 

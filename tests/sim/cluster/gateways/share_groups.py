@@ -1,4 +1,7 @@
-"""A share group whose configs change while nodes fail. Every record must be accepted or counted as discarded."""
+"""A share group whose configs change while nodes fail. Every record must be accepted or counted as discarded.
+
+A record's last attempt is a fetch of its own.
+"""
 
 from __future__ import annotations
 
@@ -8,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 from node.broker.consume.receive_types import ReceiveOptions
 from node.broker.facade import Broker
 from node.broker.kafka.share_groups import BATCHES_REQUEST, SHARE_REQUEST, ShareMember
+from node.delivery.record_state import LEASED
 from plait.wire.errors import PlaitError
 from tests.partition_commands import Command
 from tests.sim.cluster.gateways.consuming import leased
@@ -64,11 +68,14 @@ class ShareGroups(Workload):
         options.partition, accepted = 0, set(self.accepted)
         received = await broker.receiver.receive(TOPIC, GROUP, options).wait()
         source = broker.cluster_id, received.topic_id
-        for lease_id, _, run, _ in received.runs.get(0, []):
+        runs = received.runs.get(0, [])
+        fails = not self.healed.is_set() and random.random() < 0.3  # the whole batch, as for one bad record
+        for lease_id, _, run, _ in runs:
             for offset in range(run.first_offset, run.last_offset + 1):
                 if offset in accepted:
                     self.broken(f"{TOPIC}: {offset} is delivered after it was accepted")
                 action = "ack" if self.healed.is_set() else random.choice(("ack", "return", "reject", "extend"))
+                action = "return" if fails else action
                 span_ms, items = 100 if action == "extend" else 0, [(lease_id, offset, offset)]
                 settled = await broker.receiver.settle(TOPIC, GROUP, source, 0, action, span_ms, items).wait()
                 if action == "ack" and not settled.lost:
@@ -78,14 +85,24 @@ class ShareGroups(Workload):
         for command, result in zip(commands, results, strict=True):
             if command[0] in (Command.ACK, Command.ACK_SOFT):
                 self.acked += result.records
+            elif command[0] == Command.MAKE_DURABLE:
+                self._check_last_attempts()
             elif command[0] == Command.LEASE:
                 window = self.log.state.shared[GROUP].window
                 if again := leased(result) & self.accepted:
                     self.broken(f"{TOPIC}: {sorted(again)} are leased after they were accepted")
                 if window.leased_count > LEASED_MAX:
                     self.broken(f"{TOPIC}: {window.leased_count} records are leased")
+                self._check_last_attempts()
                 if any(state.deliveries - state.excused > DELIVERIES_MAX for _, _, state in window.states):
                     self.broken(f"{TOPIC}: a record is delivered too often: {list(window.states)}")
+
+    def _check_last_attempts(self) -> None:
+        shared = self.log.state.shared[GROUP]
+        for first, _, state in shared.window.states:
+            is_last = state.kind == LEASED and state.deliveries - state.excused == DELIVERIES_MAX
+            if is_last and shared.leased_by(state.consumer) > 1:
+                self.broken(f"{TOPIC}: {first} shares its last attempt: {list(shared.window.states)}")
 
     async def finish(self, client: Client) -> None:
         state = self.log.state
