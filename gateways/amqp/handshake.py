@@ -123,7 +123,7 @@ def _open(session: Session, method: methods.ConnectionOpen) -> None:
         if namespace and session.login.required and not access.is_registered(namespace):
             raise AmqpError(Code.NOT_ALLOWED, f"vhost {host} not found")
         session.broker = BrokerSession(session.node, principal, namespace)
-        session.broker.connect(session.throttle, session.abort)
+        session.broker.connect(session.slow_down, session.abort)
     except LimitReached as error:
         raise AmqpError(Code.NOT_ALLOWED, error.message) from None
     except NameInvalid as error:

@@ -42,7 +42,7 @@ class AmqpGateway(Listener):
     logger_name = "plait.gateways.amqp"
     tls_scheme = "amqps://"
     handshake = "connection.open"
-    allows_slow_readers = reads_ahead = True
+    allows_slow_readers = True
 
     def __init__(self, env: Environment, broker: Broker, host: str, port: int, limits: ListenerLimits) -> None:
         super().__init__(env, host, port, limits, ListenerCounters())
@@ -57,6 +57,12 @@ class AmqpGateway(Listener):
         session = Session(self._env, self._broker, self.limits, client, connection, handshake.start, _new_channel)
         self._sessions[connection.number] = session
         return session
+
+    def answers_after_eof(self, session: Session) -> bool:
+        return session.end_input()
+
+    def reads_after_failed_write(self, session: Session) -> bool:
+        return session.outlives_client()
 
     def identify(self, session: Session) -> tuple[str, str, str]:
         return session.login.principal.user, session.broker.names.name, session.client_name

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import Any, Protocol, TypeVar, cast
@@ -23,12 +24,14 @@ from gateways.amqp.limits import (
 )
 from gateways.amqp.other_protocols import refusal
 from gateways.amqp.parser import Command, CommandParser
+from gateways.amqp.throttle import IMPATIENT_CLIENT, OVERFLOW_BYTES_PER_TICK, Parsed, Throttle
 from gateways.common.limits import ListenerLimits
+from gateways.common.quota_pause import FULL_POLL_MS, QuotaPause
 from gateways.common.session import Driver
 from gateways.common.write_buffer import WriteBuffer
 from node.broker import Broker, BrokerSession
 from plait.wire import Buffer
-from plait.wire.errors import PlaitError, Unavailable
+from plait.wire.errors import PlaitError, TimedOut, Unavailable
 from replication.runtime.environment import Environment
 from replication.runtime.promise import Promise, all_of
 
@@ -114,7 +117,11 @@ class Session:
         self._new_channel = new_channel
         self._header = b""
         self._parser = CommandParser(node.limits.max_record_bytes)
-        self._commands: deque[tuple[int, Command, int]] = deque()
+        self._commands: deque[Parsed] = deque()
+        self._pause: QuotaPause[Parsed] = QuotaPause(node, self.proceed)
+        self._throttle: Throttle | None = None
+        """None until the client first exceeds its publish quota."""
+        self._client_left = self._input_ended = self._is_flushing = False
         self._parse_error: AmqpError | None = None
         """Reported after the commands that precede it."""
         self._channels: dict[int, SessionChannel] = {}
@@ -139,7 +146,7 @@ class Session:
 
     @property
     def has_requests(self) -> bool:
-        return bool(self._commands) or self._parse_error is not None
+        return bool(self._commands) or (self._parse_error is not None and not self._pause.deferred)
 
     @property
     def mid_frame(self) -> bool:
@@ -162,9 +169,12 @@ class Session:
             self._adjust()
 
     def proceed(self) -> None:
-        commands, channels = self._commands, self._channels
-        while commands and not (self.reading_paused or self.throttle_ms):
-            number, command, size_bytes = commands.popleft()
+        commands, channels, pause = self._commands, self._channels, self._pause
+        while (commands or pause.deferred) and (not self.reading_paused or self._is_flushing):
+            parsed = commands.popleft() if self._throttle is None else self._throttle.next(commands)
+            if parsed is None:
+                break
+            number, command, size_bytes = parsed
             channel = channels.get(number)
             if channel is not None and type(command) is not methods.ChannelOpen:
                 channel.receive(command, size_bytes)
@@ -173,8 +183,26 @@ class Session:
                 self._connection_command(number, command)
             except Exception as error:  # `explain` logs a bug, which closes only this connection
                 self.fail(error, type(command) if isinstance(command, Method) else methods.BasicPublish)
-        if self._parse_error is not None and not commands:
+        if pause.deferred:
+            self.throttle_ms = FULL_POLL_MS if pause.is_full else 0
+        elif self._parse_error is not None and not commands:
             self.fail(self._parse_error)
+        elif self._input_ended and not (commands or self.closing):
+            self._drain(self.disconnect)
+
+    def outlives_client(self) -> bool:
+        """Stop delivering, and return True, if a quota may hold back publishes of a client that is gone."""
+        if self._throttle is not None:
+            self._client_left = True
+            self._adjust()
+        return self._client_left
+
+    def end_input(self) -> bool:
+        """Like `outlives_client`, and disconnect once the commands received so far have taken effect."""
+        if self.outlives_client():
+            self._input_ended, self.heartbeat_timeout_s = True, 0
+            self.proceed()
+        return self._input_ended
 
     def tick(self) -> None:
         """Send two heartbeats per timeout, and limit the waits of `finish` and `fail`. Runs every TICK_S."""
@@ -182,6 +210,9 @@ class Session:
             self._finishing_s += TICK_S
             if self._finishing_s > FINISH_S:
                 self.end(self._finishing)
+        if self._throttle is not None and self.product == IMPATIENT_CLIENT and self._pause.is_full:
+            self._throttle.overflow_bytes = OVERFLOW_BYTES_PER_TICK
+            self.proceed()
         self._since_heartbeat_s += TICK_S
         if self.established and 0 < self.heartbeat_timeout_s / 4 <= self._since_heartbeat_s:
             self._since_heartbeat_s = 0.0
@@ -192,20 +223,27 @@ class Session:
         """Do nothing, because `tick` also runs while reading is paused."""
 
     def take_throttle_ms(self) -> int:
-        throttle_ms, self.throttle_ms = self.throttle_ms, 0
+        throttle_ms, self.throttle_ms = self.throttle_ms, FULL_POLL_MS if self._pause.is_full else 0
         return throttle_ms
 
     def finish(self, error: PlaitError) -> None:
         self._finishing = error
+        if self._throttle is not None and self._pause.deferred:
+            self._throttle.overflow_bytes, self._is_flushing = math.inf, True
+            self.proceed()
+            self._is_flushing = False
         self._drain(lambda: self.end(error))
 
     def end(self, error: Exception) -> None:
+        if isinstance(error, TimedOut) and self._pause.deferred and self.end_input():
+            return
         self.fail(error)
         self._send_close()
 
     def close(self) -> None:
         self.closing = True
         self._commands.clear()
+        self._pause.clear()
         self._parse_error = None
         self._parser = CommandParser(0)
         if self._exclusive is not None:
@@ -248,6 +286,7 @@ class Session:
             self._finishing = failure
             self._draining = self.reading_paused = True
             self._commands.clear()
+            self._pause.clear()
             self._parse_error = None
             self._release().then(self._send_close)
 
@@ -262,9 +301,10 @@ class Session:
         if self._channels.get(channel.number) is channel:
             del self._channels[channel.number]
 
-    def throttle(self, throttle_ms: int) -> None:
-        """Take no commands for a while."""
-        self.throttle_ms = max(self.throttle_ms, throttle_ms)
+    def slow_down(self, duration_ms: int) -> None:
+        """Start no publishes for a while."""
+        self._throttle = self._throttle or Throttle(self._pause)
+        self._pause.extend(duration_ms)
 
     def abort(self) -> None:
         self._driver.abort()
@@ -371,7 +411,7 @@ class Session:
         """Pause or resume deliveries and reading."""
         if self.closing:
             return
-        delivering = not (self.write_buffer.full or self._draining)
+        delivering = not (self.write_buffer.full or self._draining or self._client_left)
         if delivering != self.delivering:
             self.delivering = delivering
             self._output_bytes_max = self.write_buffer.size_bytes + RESPONSE_BYTES_MAX
@@ -385,6 +425,8 @@ class Session:
         self.reading_paused = is_unread or is_held or self._draining or self._exclusive is not None
         if not self.reading_paused:
             self._driver.reading_resumed()
+            if self._pause.deferred:  # the driver may be waiting for input
+                self._pause.extend(0)
 
     def _drain(self, then: Callable[[], None]) -> None:
         """Stop reading and delivering, and call `then` once the commands received so far have taken effect."""

@@ -26,7 +26,6 @@ WRITES_AT_ONCE = 16
 """Maximum socket writes of one connection before other tasks run."""
 THROTTLE_MS_MAX = 60_000
 """Maximum time for which the broker stops reading from a client after throttling one of its publishes."""
-READ_AHEAD_BYTES_MAX = 16 * 1024 * 1024
 FEED_BYTES = 256 * 1024
 """Maximum buffered input that is parsed at once."""
 PAUSED_HEARTBEAT_S = 0.5
@@ -50,7 +49,6 @@ class ConnectionOwner(Protocol):
     counters: ListenerCounters
     tls_scheme: ClassVar[str]
     allows_slow_readers: ClassVar[bool]
-    reads_ahead: ClassVar[bool]
     on_limit: Callable[[LimitReached], None]
 
     def new_session(self, connection: Connection) -> Session: ...
@@ -58,6 +56,8 @@ class ConnectionOwner(Protocol):
     def on_established(self, connection: Connection) -> None: ...
 
     def answers_after_eof(self, session: Session) -> bool: ...
+
+    def reads_after_failed_write(self, session: Session) -> bool: ...
 
     def on_heartbeat_timeout(self, connection: Connection, timeout_s: float) -> None: ...
 
@@ -344,8 +344,6 @@ class Connection:
                     self._throttled_until_ns, clock.monotonic_ns() + throttle_ms * 1_000_000
                 )
             if self._throttled_until_ns:
-                if self._owner.reads_ahead:
-                    await self._read_ahead(session)
                 await clock.sleep_until(self._throttled_until_ns)
                 if not session.throttle_ms:
                     self._throttled_until_ns = 0
@@ -357,28 +355,6 @@ class Connection:
                 self._time_sending()
             else:
                 return
-
-    async def _read_ahead(self, session: Session) -> None:
-        """Buffer input until the throttle ends.
-
-        What stays in the client's socket is lost if the client exits, or if it sets a short TCP_USER_TIMEOUT, as
-        Celery does.
-        """
-        owner = self._owner
-        with trio.move_on_after(max(0, self._throttled_until_ns - owner.clock.monotonic_ns()) / 1e9):
-            while (
-                len(self._unread) < READ_AHEAD_BYTES_MAX
-                and owner.counters.input_bytes_now < owner.limits.input_bytes_max // 2
-            ):
-                try:
-                    data = await self._stream.receive_some(FEED_BYTES)
-                except trio.BrokenResourceError:
-                    data = b""
-                if not data:
-                    session.heartbeat_timeout_s = 0  # a failed write would end the connection before its input
-                    return
-                self._unread += data
-                self._account(session.buffered_bytes)
 
     def _send_now(self) -> None:
         """Send buffered output without blocking, and wake the writer task if anything is left to do."""
@@ -435,7 +411,11 @@ class Connection:
     async def _send(self, data: bytes | bytearray | memoryview) -> None:
         with trio.CancelScope() as self._sending:
             self._time_sending()
-            await self._stream.send_all(data)
+            try:
+                await self._stream.send_all(data)
+            except trio.BrokenResourceError:
+                if not (self._session and self._owner.reads_after_failed_write(self._session)):
+                    raise
         if self._sending.cancelled_caught:
             raise trio.TooSlowError
 

@@ -38,8 +38,6 @@ class Listener(ABC):
     """The name of the protocol's first request, for error messages."""
     allows_slow_readers: ClassVar[bool] = False
     """Whether a client may leave output unread for any time, as long as the session still reads its input."""
-    reads_ahead: ClassVar[bool] = False
-    """Whether to buffer the input of a throttled client, which may never learn that it was lost."""
 
     def __init__(
         self, env: Environment, host: str, port: int, limits: ListenerLimits, counters: ListenerCounters
@@ -167,6 +165,10 @@ class Listener(ABC):
 
     def answers_after_eof(self, session: Any) -> bool:
         """Return whether a session whose client has stopped sending stays open, until it closes itself."""
+        return False
+
+    def reads_after_failed_write(self, session: Any) -> bool:
+        """Return whether to discard a session's output and process the rest of its input, instead of closing."""
         return False
 
     def on_heartbeat_timeout(self, connection: Connection, timeout_s: float) -> None:

@@ -13,12 +13,13 @@ import trio
 
 from cluster.admission.input_budget import HeldInput
 from gateways.common.limits import ListenerLimits
+from gateways.common.quota_pause import QuotaPause
 from gateways.common.session import Driver
 from gateways.common.write_buffer import WriteBuffer
 from node.broker import Broker, BrokerSession
 from node.broker.auth.login import Login
 from plait.wire.errors import PlaitError, Unavailable
-from replication.runtime.environment import NS_PER_MS, Environment
+from replication.runtime.environment import Environment
 from replication.runtime.promise import Promise
 
 
@@ -66,8 +67,10 @@ class PipelinedSession(ABC, Generic[W, R]):
         self._states: dict[object, Any] = {}
         self._dispatching = self._finishing = False
         self._pauses = 0
-        self._slowed_until_ns = 0
-        """Nonzero while a quota keeps requests from starting."""
+        self._publish_pause: QuotaPause[None] = QuotaPause(node, self.proceed)
+        self._read_pause: QuotaPause[None] = QuotaPause(node, self.proceed)
+        self._awaited_pause: QuotaPause[None] | None = None
+        """The pause that last kept the first waiting request from starting."""
         self._closed_by_broker = False
 
     # called by the driver
@@ -130,19 +133,6 @@ class PipelinedSession(ABC, Generic[W, R]):
     def throttle(self, throttle_ms: int) -> None:
         """Stop reading for a while."""
         self.throttle_ms = max(self.throttle_ms, throttle_ms)
-
-    def slow_down(self, duration_ms: int) -> None:
-        """Start no requests and stop reading for a while, because the client has exceeded a quota."""
-        if not self._slowed_until_ns:
-            self.node.tasks.spawn("quota pause", self._end_slowdown)
-        self._slowed_until_ns = max(self._slowed_until_ns, self.env.clock.monotonic_ns() + duration_ms * NS_PER_MS)
-        self._adjust()
-
-    async def _end_slowdown(self) -> None:
-        while self.env.clock.monotonic_ns() < self._slowed_until_ns:
-            await self.env.clock.sleep_until(self._slowed_until_ns)
-        self._slowed_until_ns = 0
-        self.proceed()
 
     def pause_until(self, promise: Promise[Any]) -> None:
         """Stop reading until a write that the broker holds back is done."""
@@ -226,7 +216,7 @@ class PipelinedSession(ABC, Generic[W, R]):
             self._is_input_full()
             or self._finishing
             or self._pauses > 0
-            or self._slowed_until_ns > 0
+            or (self._awaited_pause is not None and self._awaited_pause.until_ns > 0 and bool(self._waiting))
             or (bool(self._waiting) and self._holds_write())
         )
         if was_paused and not self.reading_paused:

@@ -42,6 +42,8 @@ LOGIN_KEYS = (SASL_HANDSHAKE.key, SASL_AUTHENTICATE.key, API_VERSIONS_KEY)
 PRODUCE_KEY = bytes(2)
 """The first bytes of a Produce request."""
 THROTTLE = "throttle_time_ms"
+METERED = ("Produce", "Fetch", "ShareFetch")
+"""The requests that a quota slows."""
 BARE_TOKEN = -1
 """The version of a SaslAuthenticate request that came without a header."""
 
@@ -168,7 +170,7 @@ class Session(PipelinedSession[memoryview, Request]):
                     self._held_bytes -= running.popleft().size_bytes
                     if output:
                         self.write_buffer.append(output)
-                if not frames or self._finishing or self._slowed_until_ns:
+                if not frames or self._finishing:
                     break
                 if self.write_buffer.full or not self._start(frames[0]):
                     break
@@ -202,7 +204,7 @@ class Session(PipelinedSession[memoryview, Request]):
             self.login.close()
             return
         broker = BrokerSession(self.node, self.login.principal, self.login.principal.namespace)
-        broker.connect(self.slow_down, self.driver.abort, slows_reads=True)
+        broker.connect(self._publish_pause.extend, self.driver.abort, self._read_pause.extend)
         if self.established:
             self.broker.close()
         self.broker, self.established, self.bare_tokens = broker, True, False
@@ -239,6 +241,11 @@ class Session(PipelinedSession[memoryview, Request]):
                 self.open()
             elif key not in LOGIN_KEYS:
                 raise Malformed(f"{api.name} came before a login; configure SASL PLAIN or SCRAM-SHA-256")
+        if api.name in METERED:
+            self._awaited_pause = self._publish_pause if api.name == "Produce" else self._read_pause
+            if self._awaited_pause.until_ns:
+                return False
+        self._awaited_pause = None
         request = Request(self, api, version, correlation_id, len(frame))
         if version in api.versions:
             request.client_id, request.body = decode_request(api, version, frame)
@@ -274,8 +281,9 @@ class Session(PipelinedSession[memoryview, Request]):
         request.cancel = None
         if self.closing:
             return
-        if self._slowed_until_ns and response and any(each.name == THROTTLE for each in request.api.response):
-            left_ms = (self._slowed_until_ns - self.env.clock.monotonic_ns()) // NS_PER_MS
+        pause = self._publish_pause if request.api.name == "Produce" else self._read_pause
+        if pause.until_ns and response and request.api.name in METERED:
+            left_ms = (pause.until_ns - self.env.clock.monotonic_ns()) // NS_PER_MS
             response = response | {THROTTLE: max(left_ms, response.get(THROTTLE, 0))}
         try:
             request.output = request.encode(response)

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, TypeVar
 
+from gateways.common.quota_pause import FULL_POLL_MS, QuotaPause
 from gateways.common.session import Driver
 from gateways.common.write_buffer import WriteBuffer
 from gateways.native.consume import SessionConsumers
@@ -24,12 +25,16 @@ from plait.wire.errors import BadRequest, InternalError, LimitReached, PlaitErro
 from plait.wire.native import responses
 from plait.wire.native.frames import FrameReader
 from plait.wire.native.parser import correlation_of, parse_request
-from plait.wire.native.requests.core import Hello
+from plait.wire.native.requests.core import Hello, Publish
+from plait.wire.native.requests.exchanges import PublishToExchange
 from plait.wire.native.requests.users import Authenticate
 from replication.runtime.promise import Promise
 
 T = TypeVar("T")
 Handler = Callable[["Session", Any, memoryview], None]
+PUBLISH_KINDS = (Publish.KIND, PublishToExchange.KIND)
+DEFERRED_PER_TURN_MAX = 256
+"""How many publishes that a quota held back start before other connections run."""
 
 
 class Session:
@@ -42,6 +47,7 @@ class Session:
         "_handlers",
         "_has_queues",
         "_last_number",
+        "_pause",
         "_pending",
         "accepts_pending",
         "broker",
@@ -126,6 +132,7 @@ class Session:
         self._frames = FrameReader(self.max_frame_bytes)
         self._pending: dict[int, Promise[Any]] = {}
         """In-flight requests other than publishes, in arrival order."""
+        self._pause: QuotaPause[tuple[list[Any], bytes]] = QuotaPause(broker, self._publish_deferred)
         self._last_number = 0
         self._finishing: PlaitError | None = None
         self._has_queues = False
@@ -169,12 +176,13 @@ class Session:
 
     def take_throttle_ms(self) -> int:
         """Return and reset the requested pause in reading."""
-        throttle_ms, self.throttle_ms = self.throttle_ms, 0
+        throttle_ms, self.throttle_ms = self.throttle_ms, FULL_POLL_MS if self._pause.is_full else 0
         return throttle_ms
 
     def finish(self, error: PlaitError) -> None:
         """Stop taking requests, and call `end` once those in flight have responses. Long polls are not awaited."""
         self._finishing = error
+        self._pause.clear()
         self.reading_paused = True
         self.consumers.pause()
         if self._in_flight() == 0:
@@ -198,6 +206,7 @@ class Session:
         self.closed = self.closing = True
         self.login.close()
         self.has_requests = False
+        self._pause.clear()
         self._frames = FrameReader(self.max_frame_bytes)  # free the unprocessed input
         if self.publishing.pending:
             self.broker.publisher.client_gone(self.client)
@@ -215,7 +224,7 @@ class Session:
     def establish(self, namespace: str) -> None:
         """Complete the handshake. Raises NameInvalid or LimitReached."""
         opened = BrokerSession(self.node, self.login.principal, namespace, qualified_names=True)
-        opened.connect(self.throttle, self._driver.abort)
+        opened.connect(self._pause.extend, self._driver.abort)
         self.broker.close()
         self.broker = opened
         self.established = True
@@ -325,6 +334,18 @@ class Session:
                 self.has_requests = self._frames.pending_bytes > 0
                 return
 
+    def _publish_deferred(self) -> None:
+        pause = self._pause
+        try:
+            for _ in range(min(len(pause.deferred), DEFERRED_PER_TURN_MAX)):
+                if pause.deferred and not pause.until_ns:
+                    head, payload = pause.pop()
+                    self._request(head, memoryview(payload))
+        except Exception as error:  # this runs in the broker's task, which a gateway bug must not stop
+            self.fail(error)
+        if pause.deferred:
+            pause.extend(0)
+
     def _request(self, head: list[Any], payload: memoryview) -> None:
         correlation = correlation_of(head)
         if not correlation:
@@ -340,6 +361,10 @@ class Session:
                 )
             if payload and not request.HAS_PAYLOAD:
                 raise BadRequest(f"a request of kind {kind} must have no payload")
+            if self._pause.until_ns and kind in PUBLISH_KINDS:
+                self._pause.defer((head, bytes(payload)), len(payload) + len(str(head)))
+                self.throttle(FULL_POLL_MS if self._pause.is_full else 0)
+                return
             self.consumers.on_request(request)
             self._handlers[kind](self, request, payload)
         except PlaitError as error:

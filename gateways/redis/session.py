@@ -38,6 +38,9 @@ NEVER_QUEUED = frozenset({"MULTI", "EXEC", "DISCARD", "WATCH", "QUIT", "RESET"})
 WHILE_SUBSCRIBED = frozenset(
     {"PING", "QUIT", "RESET"} | {kind + verb for kind in ("", "P", "S") for verb in ("SUBSCRIBE", "UNSUBSCRIBE")}
 )
+PUBLISHES = frozenset({"XADD", "PUBLISH", "SPUBLISH"})
+READS = frozenset({"XREAD", "XREADGROUP", "XRANGE", "XREVRANGE", "XCLAIM", "XAUTOCLAIM"})
+"""The commands that the publish and consume quotas slow."""
 HTTP_WORDS = (b"POST", b"HOST:")
 """A web page can send an HTTP request whose body has inline commands. These words end the connection first."""
 QUEUED = b"+QUEUED\r\n"
@@ -220,7 +223,7 @@ class Session(PipelinedSession[Parsed, Request]):
                         self.deferred.clear()
                 if not waiting or self._finishing or (self.write_buffer.full and not self._may_overfill()):
                     break
-                if self._slowed_until_ns or not self._start_next():
+                if not self._start_next():
                     break
         except Exception as error:  # this may run in the broker's task, which a gateway bug must not stop
             self.driver.on_internal_error(error)
@@ -351,7 +354,9 @@ class Session(PipelinedSession[Parsed, Request]):
             broker = BrokerSession(self.node, login.principal, login.principal.namespace)
             try:
                 broker.connect(
-                    lambda wait_ms: self.slow_down(min(wait_ms, PAUSE_MS_MAX)), self.driver.abort, slows_reads=True
+                    lambda wait_ms: self._publish_pause.extend(min(wait_ms, PAUSE_MS_MAX)),
+                    self.driver.abort,
+                    lambda wait_ms: self._read_pause.extend(min(wait_ms, PAUSE_MS_MAX)),
                 )
             except LimitReached:
                 login.close()
@@ -457,7 +462,7 @@ class Session(PipelinedSession[Parsed, Request]):
         args, size_bytes = self._waiting[0]
         if size_bytes > limits.REPEAT_BYTES_MAX or self.write_buffer.full or self.replies_to_drop:
             return False
-        if self._protocol_error or self._finishing or self.queued_unsent or self._slowed_until_ns:
+        if self._protocol_error or self._finishing or self.queued_unsent or self._publish_pause.until_ns:
             return False
         if not repeat(args):
             return False
@@ -473,10 +478,14 @@ class Session(PipelinedSession[Parsed, Request]):
         running = len(self._running)
         if running and self._must_wait:
             return False
-        self._must_wait, self.repeat = True, None
+        self._must_wait, self.repeat, self._awaited_pause = True, None, None
         request = Request(self, *self._waiting[0])
         try:
             command = request.command = self.context.table.find(request.args)
+            pause = self._publish_pause if command.name in PUBLISHES else self._read_pause
+            if pause.until_ns and (command.name in PUBLISHES or command.name in READS):
+                self._awaited_pause, self._must_wait = pause, False
+                return False
             if running and not self._overlap.admits(request, running, len(self._waiting) - 1):
                 return False
             self._admit(command, request)

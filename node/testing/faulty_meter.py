@@ -42,7 +42,7 @@ class FaultyMeter(Meter):
             self._drop()
 
     def count_consumed(self, key: str, size_bytes: int) -> bool:
-        if size_bytes and self._slows_reads and self._faults.strike("disconnect", key):  # Kafka and Redis
+        if size_bytes and self._slow_reads and self._faults.strike("disconnect", key):  # Kafka and Redis
             self._drop()
         return super().count_consumed(key, size_bytes)
 

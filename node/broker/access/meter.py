@@ -1,7 +1,7 @@
 """Applies quotas to one session: counts its connection and traffic, and slows or refuses it.
 
-Traffic is counted after the fact, so a rate can fall into debt. A gateway that owns a connection then stops
-reading it. Without one, as over HTTP, the next publishes wait here in order. Reads always wait here.
+Traffic is counted after the fact, so a rate can fall into debt. A gateway that owns a connection then holds
+back its publishes. Without one, as over HTTP, the next publishes wait here in order. Reads always wait here.
 """
 
 from __future__ import annotations
@@ -50,13 +50,15 @@ class Meter:
         self._connected: Sequence[Holder] = ()
         self._slow_down: Callable[[int], None] | None = None
         self._abort: Callable[[], None] | None = None
-        self._slows_reads = False
+        self._slow_reads: Callable[[int], None] | None = None
         self._paused: tuple[int, str] | None = None  # (until when, the key of the last publish)
         self._rates: dict[tuple[str, str], list[tuple[Holder, Rate]]] = {}  # by (quota, key)
         self._revision = -1
         self._waiting: deque[tuple[int, Promise[None]]] | None = None  # (when, the turn of a publish)
 
-    def connect(self, slow_down: Callable[[int], None], abort: Callable[[], None], slows_reads: bool) -> None:
+    def connect(
+        self, slow_down: Callable[[int], None], abort: Callable[[], None], slow_reads: Callable[[int], None] | None
+    ) -> None:
         """Count a connection until `close`. Raises LimitReached."""
         user, usage = self._guard.user, self._usage
         # Those who can raise the quota must be able to connect.
@@ -68,11 +70,11 @@ class Meter:
                     raise usage.record(holder.exceeded(CONNECTIONS, limit, "close another connection first"))
             self._connected = holders
             usage.connections.update(holders)
-        self._slow_down, self._abort, self._slows_reads = slow_down, abort, slows_reads
+        self._slow_down, self._abort, self._slow_reads = slow_down, abort, slow_reads
         if self.limits and self._connected:  # or a client could leave its debt behind by reconnecting
-            quotas = (PUBLISH_RATE, CONSUME_RATE) if slows_reads else (PUBLISH_RATE,)
-            if wait_ms := max(self._debt(quota, "")[0] for quota in quotas) // NS_PER_MS:
-                slow_down(min(wait_ms, PAUSE_MS_MAX))
+            for quota, pause in (PUBLISH_RATE, slow_down), (CONSUME_RATE, slow_reads):
+                if pause is not None and (wait_ms := self._debt(quota, "")[0] // NS_PER_MS):
+                    pause(min(wait_ms, PAUSE_MS_MAX))
 
     def close(self) -> None:
         self._paused = None
@@ -136,7 +138,7 @@ class Meter:
         wait_ns = self._count(PUBLISH_RATE, keys, size_bytes)
         if wait_ns < NS_PER_MS or self._slow_down is None:
             return
-        if wait_ns > RECHECK_NS and not self._slows_reads:  # a Kafka client must be told the whole time
+        if wait_ns > RECHECK_NS and self._slow_reads is None:  # a Kafka client must be told the whole time
             if self._paused is None:
                 self._broker.tasks.spawn("quota pause", self._keep_paused, self._slow_down)
             self._paused, wait_ns = (self._clock.monotonic_ns() + wait_ns, keys[0]), RECHECK_NS
@@ -224,8 +226,8 @@ class Meter:
     def count_consumed(self, key: str, size_bytes: int) -> bool:
         """Return whether the consume rate is in debt."""
         wait_ms = self._count(CONSUME_RATE, [key], size_bytes) // NS_PER_MS if size_bytes else 0
-        if wait_ms and self._slows_reads and self._slow_down is not None:
-            self._slow_down(wait_ms)
+        if wait_ms and self._slow_reads is not None:
+            self._slow_reads(wait_ms)
         return wait_ms > 0
 
     def count_delivered(self, key: str, size_bytes: int, attachment: Attachment | None) -> None:

@@ -101,15 +101,18 @@ class BrokerSession:
         self._control.listeners[self._guard.reconcile] = None
 
     def connect(
-        self, slow_down: Callable[[int], None], abort: Callable[[], None], *, slows_reads: bool = False
+        self,
+        slow_down: Callable[[int], None],
+        abort: Callable[[], None],
+        slow_reads: Callable[[int], None] | None = None,
     ) -> None:
         """Count the session as a connection, or close it and raise LimitReached.
 
-        `slow_down` gets the milliseconds for which to take no requests, because the client has exceeded a publish
-        quota or, with `slows_reads`, a consume quota. `abort` drops the connection, for an injected fault.
+        `slow_down` gets the milliseconds for which to start no publishes, because the client has exceeded a quota.
+        `slow_reads` does the same for reads. `abort` drops the connection, for an injected fault.
         """
         try:
-            self.meter.connect(slow_down, abort, slows_reads)
+            self.meter.connect(slow_down, abort, slow_reads)
         except LimitReached:
             self.close()
             raise

@@ -154,8 +154,9 @@ def test_an_amqp_pause_outlasts_the_heartbeat_timeout(tenant):
         channel = connection.channel()
         channel.queue_declare(tenant.name)
         channel.confirm_delivery()
-        channel.basic_publish("", tenant.name, bytes(4_000))
-        assert channel.queue_declare(tenant.name).method.message_count == 1
+        for body in bytes(4_000), b"waits":
+            channel.basic_publish("", tenant.name, body)
+        assert channel.queue_declare(tenant.name).method.message_count == 2
 
 
 def test_what_an_amqp_client_sent_before_it_left_is_stored(tenant):
@@ -177,7 +178,7 @@ def test_a_redis_command_runs_before_its_client_would_repeat_it(tenant):
     tenant.limit(publish_bytes_per_s=1_000)
     with tenant.redis() as client:
         client.xadd(tenant.name, {"v": bytes(50_000)})
-        assert client.incr(tenant.name + "-count") == 1
+        assert client.xadd(tenant.name, {"v": b"next"})
 
 
 def test_a_new_connection_pays_its_users_debt(tenant):
@@ -196,11 +197,12 @@ def test_redis_clients_are_slowed_in_order(tenant):
             ids = pipeline.execute()
         with tenant.slowed("consume_bytes_per_s"):
             assert [fields[b"v"] for _, fields in client.xrange(tenant.name)] == BODIES
-            client.ping()
+            client.xrange(tenant.name, count=1)
         tenant.limit(consume_bytes_per_s=None)
         with tenant.slowed("consume_bytes_per_s"):
             client.xreadgroup("g", "c", {tenant.name: ">"})
             assert client.xack(tenant.name, "g", *ids) == len(BODIES)
+            assert not client.xreadgroup("g", "c", {tenant.name: ">"})
 
 
 def test_sqs_and_sns_requests_wait_in_order(tenant):

@@ -1,0 +1,55 @@
+"""Keeps the publishes of a client that is over its quota until they may run, even if the client leaves.
+
+A publisher without confirms never learns that a message was lost, so none may be dropped here. The commands that
+follow a deferred publish on its channel wait too. Other channels go on.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, deque
+
+from gateways.amqp import methods
+from gateways.amqp.parser import COMMAND_BYTES, Command, Publish
+from gateways.common.quota_pause import QuotaPause
+
+Parsed = tuple[int, Command, int]
+"""A channel number, a command and its size in bytes."""
+
+IMPATIENT_CLIENT = "py-amqp"
+"""Celery's client. Its socket fails, and drops what it holds, if the broker reads nothing for one second."""
+OVERFLOW_BYTES_PER_TICK = 1024 * 1024
+"""What that client may publish beyond its quota in each tick while its deferred publishes are at their limit."""
+
+
+class Throttle:
+    """The deferred commands of one connection."""
+
+    __slots__ = ("_by_channel", "_pause", "overflow_bytes")
+
+    def __init__(self, pause: QuotaPause[Parsed]) -> None:
+        self._pause = pause
+        self._by_channel: Counter[int] = Counter()
+        self.overflow_bytes: float = 0
+        """How much may run in spite of the pause."""
+
+    def next(self, received: deque[Parsed]) -> Parsed | None:
+        """Return the next command that may run, and defer those of `received` that must wait."""
+        pause = self._pause
+        if pause.deferred and (not pause.until_ns or self.overflow_bytes > 0):
+            number, _, size_bytes = parsed = pause.pop()
+            self._by_channel[number] -= 1
+            self.overflow_bytes = max(0, self.overflow_bytes - size_bytes) if pause.deferred else 0
+            return parsed
+        while received:
+            number, command, size_bytes = parsed = received.popleft()
+            if type(command) is Publish:
+                waits = bool(pause.until_ns)
+            else:
+                waits = bool(
+                    self._by_channel[number] or (type(command) is methods.ConnectionClose and pause.deferred)
+                )
+            if not waits:
+                return parsed
+            self._by_channel[number] += 1
+            pause.defer(parsed, size_bytes - COMMAND_BYTES)
+        return None

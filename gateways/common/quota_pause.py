@@ -1,0 +1,78 @@
+"""Holds back the requests that an exceeded quota limits, while a connection's other requests go on."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from typing import Generic, TypeVar
+
+from node.broker import Broker
+from replication.runtime.empty_deque import EMPTY_DEQUE
+from replication.runtime.environment import NS_PER_MS
+
+T = TypeVar("T")
+DEFERRED_BYTES_MAX = 16 * 1024 * 1024
+DEFERRED_REQUESTS_MAX = 128 * 1024
+"""The deferred requests of one connection at which it is no longer read."""
+REQUEST_BYTES = 512
+"""The memory of a deferred request beyond its content."""
+NODE_SHARE, NODE_BYTES_MAX = 4, 1024 * 1024 * 1024
+"""All connections may read ahead the node's memory limit divided by the share, up to the maximum."""
+FULL_POLL_MS = 50
+"""How often a connection whose deferred requests are at their limit looks for room."""
+
+
+class QuotaPause(Generic[T]):
+    """One connection's pause for one quota, and the requests that were read past meanwhile."""
+
+    __slots__ = ("_node", "_on_end", "_size_bytes", "deferred", "until_ns")
+
+    def __init__(self, node: Broker, on_end: Callable[[], None]) -> None:
+        self._node = node
+        self._on_end = on_end
+        self._size_bytes = 0
+        self.deferred: deque[tuple[T, int]] = EMPTY_DEQUE
+        """Each request with the size of its content, oldest first."""
+        self.until_ns = 0
+        """Nonzero during a pause."""
+
+    def extend(self, duration_ms: int) -> None:
+        """Pause for at least this long. With 0, `on_end` is called in a later turn."""
+        if not self.until_ns:
+            self._node.tasks.spawn("quota pause", self._end)
+        self.until_ns = max(1, self.until_ns, self._node.usage.clock.monotonic_ns() + duration_ms * NS_PER_MS)
+
+    @property
+    def is_full(self) -> bool:
+        if not self.deferred:
+            return False
+        budget = self._node.pressure.input
+        return (
+            self._size_bytes >= DEFERRED_BYTES_MAX
+            or len(self.deferred) >= DEFERRED_REQUESTS_MAX
+            or budget.unparsed_bytes >= budget.share(NODE_SHARE, NODE_BYTES_MAX)
+        )
+
+    def defer(self, request: T, size_bytes: int) -> None:
+        if self.deferred is EMPTY_DEQUE:
+            self.deferred = deque()
+        self.deferred.append((request, size_bytes))
+        self._size_bytes += size_bytes
+        self._node.pressure.input.unparsed_bytes += size_bytes + REQUEST_BYTES
+
+    def pop(self) -> T:
+        request, size_bytes = self.deferred.popleft()
+        self._size_bytes -= size_bytes
+        self._node.pressure.input.unparsed_bytes -= size_bytes + REQUEST_BYTES
+        return request
+
+    def clear(self) -> None:
+        while self.deferred:
+            self.pop()
+
+    async def _end(self) -> None:
+        clock = self._node.usage.clock
+        while clock.monotonic_ns() < self.until_ns:
+            await clock.sleep_until(self.until_ns)
+        self.until_ns = 0
+        self._on_end()
