@@ -507,6 +507,15 @@ class SharedSubscription:
             records, spent = records + last - expired[0] + 1, spent + cost
         return records, spent
 
+    def expire_early(self, until_ms: int, first: int, last: int) -> None:
+        """Dead-letter or discard the ready records in first..last whose TTL ends by `until_ms`."""
+        window = self.window
+        for low, high, when_ms in list(window.attributes.expiry.within(first, last)):
+            for begin, end, state in window.runs(max(low, first), min(high, last)):
+                if when_ms <= until_ms and state.kind == RETURNED:
+                    window.leave(begin, end, state)
+                    self.dead_letter_or_discard(begin, end, state, EXPIRED)
+
     # Requeueing, dead-lettering and dropping
 
     def requeue(

@@ -63,6 +63,9 @@ class Consumer(Struct):
     """Whether a lease of new records goes on to the end of its last batch, even beyond `prefetch`."""
     batch_records_max: int = 0
     """For a request whose batch shrinks near the delivery limit, the size that its records allow. Otherwise 0."""
+    attached_ms: int = 0
+    stored_before: int = 0
+    """When it attached (0 for a receive request), and an offset above the records that had a TTL then."""
     reserved: int = 0
     """Records that count against `prefetch` although their leases are not in the replicated state yet."""
     soft_records: int = 0

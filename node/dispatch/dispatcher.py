@@ -153,6 +153,7 @@ class Dispatcher:
         if before is not None:
             before.detached = True
         pool.consumers[name] = consumer
+        consumer.attached_ms, consumer.stored_before = log_time_ms, shared.window.end
         for grant in self._in_flight:  # grants from before the reattach still count against the prefetch
             if grant.consumer.consumer_id == name and grant.consumer is not consumer:
                 grant.consumer = consumer

@@ -9,13 +9,15 @@ from __future__ import annotations
 from functools import partial
 
 from cluster.admission.rates import TokenBucket
+from cluster.model.features import LEVEL_8
 from cluster.model.topic_settings import QueueSettings, Settings
-from node.delivery.lease_owners import is_connection, is_share_owner
-from node.dispatch.command_chunks import QueuedCommand
+from node.delivery.lease_owners import NO_DEADLINE_MS, is_connection, is_node_owner, is_share_owner
+from node.dispatch.command_chunks import QueuedCommand, ignore_result
 from node.dispatch.consumer import Grant
 from node.dispatch.dispatcher import UNLIMITED_RECORDS, Dispatcher
 from node.dispatch.soft_leases import SoftLease
 from node.partition.publish import PublishHandler
+from node.state.commands import lease_expiry
 from node.state.commands import leases as lease_commands
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from plait.wire.queue_arguments import is_quorum
@@ -106,6 +108,8 @@ class DeliveryPolicy:
                 shared = state.shared[consumer.subscription]
                 soft.append(SoftLease(grant, shared, lease_ms, publishes.log_time_ms, grant.records))
             else:
+                if lease_ms == NO_DEADLINE_MS and consumer.attached_ms in (0, publishes.log_time_ms):
+                    commands += _expire_missed(grant, publishes, state)
                 commands.append(_lease_command(dispatcher, grant, lease_ms))
         self.charge(records)
         return commands, soft
@@ -131,6 +135,22 @@ class DeliveryPolicy:
         """Charge records that are about to be leased to the rate limit."""
         if self._bucket is not None and records:
             self._bucket.take(records, self._clock.monotonic_ns())
+
+
+def _expire_missed(grant: Grant, publishes: PublishHandler, state: PartitionState) -> list[QueuedCommand]:
+    """Return the command that expires the records with AMQP's TTL of 0 for which the consumer was not waiting.
+
+    That TTL is stored as 1 ms, so that a waiting consumer can lease the record. basic.get never waits, and a
+    consumer that attached in this millisecond may have come after the record.
+    """
+    if not state.is_queue or publishes.features() < LEVEL_8:
+        return []
+    end = publishes.proposed_next if is_node_owner(grant.consumer.consumer_id) else grant.consumer.stored_before
+    ranges = [(first, min(last, end - 1)) for first, last in grant.ranges if first < end]
+    may_expire = state.shared[QUEUE_SUBSCRIPTION].window.attributes.expiry.records
+    if not ranges or not (may_expire or ranges[-1][1] >= state.next_offset):
+        return []
+    return [(lease_expiry.expire_early(QUEUE_SUBSCRIPTION, ranges), ignore_result)]
 
 
 def _is_soft_share(grant: Grant, dispatcher: Dispatcher, state: PartitionState) -> bool:

@@ -10,8 +10,8 @@ from typing import Any
 from node.delivery.lease_owners import connection_of
 from node.delivery.record_state import Loss
 from node.delivery.subscription import SharedSubscription
-from node.state.commands.declaration import budget_cost, command
-from node.state.commands.interface import State
+from node.state.commands.declaration import Costs, budget_cost, command
+from node.state.commands.interface import Ranges, State
 
 
 @command(6, step=65)
@@ -27,6 +27,17 @@ def due_step(state: State, _: int, log_time_ms: int, *step: Any) -> bool:
     for shared in _in_order(state):
         runs -= shared.due_runs(log_time_ms, runs, loss)[1]
     return runs <= 0
+
+
+def _ranges_cost(costs: Costs, subscription: str, ranges: Ranges) -> int:
+    return sum([costs(subscription, first, last) for first, last in ranges])
+
+
+@command(311, since=8, cost=_ranges_cost)
+def expire_early(state: State, _: int, log_time_ms: int, subscription: str, ranges: Ranges, /) -> None:
+    """Expire the ready records in the ranges that are in the last millisecond of their TTL."""
+    for first, last in ranges:
+        state.shared[subscription].expire_early(log_time_ms + 1, first, last)
 
 
 @command(5, step=66)
