@@ -54,6 +54,9 @@ SendBatch = Callable[[str | TargetPartition, int, bytes], Promise[Published]]
 class DeadLetterRouter(Protocol):
     """The catalogue lookups for a queue's dead-letter exchange."""
 
+    async def refresh(self) -> None:
+        """Bring the catalogue up to date. Raises PlaitError."""
+
     async def current_route(self, queue: str) -> Route:
         """Bring the catalogue up to date, and return the queue's settings. Raises PlaitError."""
 
@@ -170,6 +173,11 @@ class PartitionContext:
         router = self.dead_letter_router
         source = self.topic(router.queue_name(group)) if router is not None else None
         return source is not None and dead_letters_at_most_once(source.settings.attributes)
+
+    async def refresh_catalogue(self) -> None:
+        """Wait until this node has every catalogue change made so far. Raises PlaitError."""
+        if self.dead_letter_router is not None:
+            await self.dead_letter_router.refresh()
 
     def dead_letter_of(self, topic: Topic, subscription: str) -> str:
         """Return the dead-letter queue of a queue or shared subscription, or an empty string if it has none."""

@@ -66,6 +66,15 @@ class DeadLetterTarget(NamedTuple):
     """The catalogue version that this target and the replicated rules come from."""
 
 
+class FormerTarget(NamedTuple):
+    """A replaced dead-letter queue that may have stored the head, and the numbers that the head was sent with."""
+
+    queue: str
+    number: int
+    epoch: int
+    moved: int
+
+
 NO_TARGET = DeadLetterTarget("", 0)
 VIA_EXCHANGE = RESERVED_CHARACTER
 """Stands for the target queue of an outbox whose dead letters an exchange routes."""
@@ -74,12 +83,14 @@ VIA_EXCHANGE = RESERVED_CHARACTER
 class Outbox:
     """Replicated FIFO of offsets waiting to be moved to another queue."""
 
-    __slots__ = ("_error_bytes", "_waiting", "epoch", "moved", "records", "routed", "target")
+    __slots__ = ("_error_bytes", "_waiting", "epoch", "former", "moved", "pinned", "records", "routed", "target")
 
     def __init__(self) -> None:
         self.epoch = 0  # incremented when records that may have been sent are dropped
         self.moved = 0  # records moved in this epoch
         self.target = NO_TARGET
+        self.pinned = ""  # the queue that the leader sends to, from level 8 on
+        self.former: FormerTarget | None = None  # gets the head until it stores or refuses it
         self.records = 0  # total records in `_waiting` and `routed`
         self.routed = RoutedDeadLetters()
         self._error_bytes = 0  # total size of the error texts in `_waiting`
@@ -114,6 +125,7 @@ class Outbox:
 
     def set_target(self, queue: str, version: int = 0) -> None:
         """Send pending and future dead letters to `queue`. With an empty name, the caller must discard them."""
+        self._unpin(queue)
         before = self.target
         if queue and queue == before.queue:
             self.target = before._replace(version=version)
@@ -123,12 +135,25 @@ class Outbox:
 
     def set_subscription_target(self, queue: str, version: int) -> None:
         """Like `set_target`, but with a new epoch: a redrive finds the subscription by its producer id."""
+        self._unpin(queue)
         if self.target.version and queue != self.target.queue:
             self.epoch, self.moved = (self.epoch + 1) % EPOCHS, 0
         self.target = DeadLetterTarget(queue, 0, version)
 
+    def pin(self, queue: str) -> None:
+        """Record that the head may reach `queue` and is in no former target, unless the target has changed."""
+        if self.target.queue in ("", queue):
+            self.pinned, self.former = queue.removeprefix(VIA_EXCHANGE), None
+
+    def _unpin(self, queue: str) -> None:
+        if self.pinned not in ("", queue):
+            if self._waiting:
+                self.former = FormerTarget(self.pinned, self.target.number, self.epoch, self.moved)
+            self.pinned = ""
+
     def pop(self) -> Range:
         """Remove and return the oldest pending offset range, without counting it as sent."""
+        self.former = None
         first, last, _, _, error = self._waiting.popleft()
         self._error_bytes -= len(error.encode())
         self.records -= last - first + 1
@@ -154,7 +179,7 @@ class Outbox:
         """
         if not self._waiting or self._waiting[0].first != first or not first <= last <= self._waiting[0].last:
             return False
-        head = self._waiting.popleft()
+        head, self.former = self._waiting.popleft(), None
         if last < head.last:
             self._waiting.appendleft(head._replace(first=last + 1))
         else:
@@ -180,7 +205,7 @@ class Outbox:
             return
         entries, keeps_head = list(self._waiting), self.head().last >= before
         if not keeps_head:  # the target must not mistake the next batch for a retry of the head
-            self.epoch, self.moved = (self.epoch + 1) % EPOCHS, 0
+            self.epoch, self.moved, self.former = (self.epoch + 1) % EPOCHS, 0, None
         cut = (
             each._replace(first=max(each.first, before)) for each in entries[keeps_head:] if each.last >= before
         )
@@ -190,6 +215,7 @@ class Outbox:
     def clear(self) -> None:
         """Drop all pending records, including routed ones."""
         self._waiting.clear()
+        self.former = None
         self.routed = RoutedDeadLetters()
         self._recount()
 
@@ -220,6 +246,8 @@ class Outbox:
 
     def snapshot(self) -> list[Any]:
         waiting = [list(each if each.error else each[:-1]) for each in self._waiting]  # as older nodes expect
+        if self.pinned or self.former:
+            return [self.moved, waiting, self.epoch, self.routed.snapshot(), self.pinned, list(self.former or ())]
         if routed := self.routed.snapshot():
             return [self.moved, waiting, self.epoch, routed]
         return [self.moved, waiting, *([self.epoch] if self.epoch else ())]
@@ -231,6 +259,8 @@ class Outbox:
         outbox.moved, waiting, *later = snapshot
         outbox.epoch = later[0] if later else 0
         outbox.routed = RoutedDeadLetters.restored(later[1] if len(later) > 1 else [])
+        if len(later) > 2:
+            outbox.pinned, outbox.former = later[2], FormerTarget(*later[3]) if later[3] else None
         if waiting:
             outbox._waiting = deque(
                 OutboxEntry(first, last, *(rest or (OVERFLOW, 0))) for first, last, *rest in waiting
@@ -267,7 +297,7 @@ def _is_valid_header(header: tuple[str, bytes | None]) -> bool:
     return True
 
 
-def producer_of(group: int, target: DeadLetterTarget) -> int:
+def producer_of(group: int, target: DeadLetterTarget | FormerTarget) -> int:
     """Return the producer id that a Raft group's outbox uses for its current target."""
     redirected = REDIRECTED + (target.number << GROUP_BITS) if target.number else 0
     return OUTBOX_PRODUCERS + redirected + group
@@ -314,12 +344,12 @@ async def pack_dead_letters(
     The batch is empty if the records are in a dead-letter cycle: they were already dead-lettered from the target,
     and no consumer has received them since. Raises StorageDamaged.
     """
-    head, target = outbox.head(), outbox.target.queue
+    head, target = outbox.head(), outbox.former or outbox.target
 
     def dead_letter_headers(record: Record) -> Headers | None:
         state = state_of(record.offset)
         unseen = unseen_queues(source, record, origin, state)
-        if target in unseen:
+        if target.queue in unseen:
             return None
         headers = with_death(record, head, origin, state, unseen)
         if any(name == COUNTS for name, _ in record.headers):  # it passed through a dead-letter exchange
@@ -327,7 +357,7 @@ async def pack_dead_letters(
             headers.append(counts_header(counted(read_counts(record.headers), event)))
         return headers
 
-    return await pack_head(source, outbox, producer_of(origin.group, outbox.target), dead_letter_headers)
+    return await pack_head(source, outbox, producer_of(origin.group, target), dead_letter_headers)
 
 
 async def pack_head(
@@ -347,8 +377,9 @@ async def pack_head(
     head = outbox.head()
     first = head.first
     sending = True
+    numbers = outbox.former or outbox
     builder = BatchBuilder(
-        producer_id=producer_id, producer_epoch=outbox.epoch, base_sequence=outbox.moved % SEQUENCES
+        producer_id=producer_id, producer_epoch=numbers.epoch, base_sequence=numbers.moved % SEQUENCES
     )
     while first <= head.last and builder.size_bytes < MOVE_BYTES:
         records, following = _cached_records(source, first, head.last)

@@ -11,11 +11,13 @@ from typing import Any
 
 from cluster.catalogue.topics import Topic
 from cluster.model.commands import Command, DeleteTopic
+from cluster.model.features import LEVEL_8
 from cluster.model.subscription_commands import ExpireSubscription
 from cluster.model.topic_settings import has_dead_letter_target
 from node.metadata.service import Metadata
+from node.partition.dead_letters.sealing import seal
 from node.routing.rpc_client import RpcClient
-from node.rpc.partition import DescribeRpc
+from node.rpc.partition import DescribeRpc, IdempotentCommandRpc
 from node.state.machine import QUEUE_SUBSCRIPTION
 from plait.wire.errors import PlaitError, Unavailable
 from replication.runtime.environment import Tasks
@@ -33,6 +35,14 @@ class DeadLetterProbe:
     async def pending_in_queue(self, topic_id: int) -> bool:
         topic = self._catalogue.topic_by_id(topic_id)
         return topic is not None and await self._pending(topic, QUEUE_SUBSCRIPTION)
+
+    async def pending_after_sealing(self, topic_id: int) -> bool:
+        """Keep a queue that has a dead-letter target from getting more dead letters. Raises PlaitError."""
+        topic = self._catalogue.topic_by_id(topic_id)
+        if topic is None or not has_dead_letter_target(topic.settings) or self._catalogue.features < LEVEL_8:
+            return False
+        await seal(topic, lambda group, command: self._rpc.call(group, IdempotentCommandRpc(command)))
+        return await self.pending_in_queue(topic_id)
 
     async def pending_in_subscription(self, subscription_id: int) -> bool:
         found = self._catalogue.subscriptions.by_id(subscription_id)
@@ -79,5 +89,6 @@ class AutoDeleter:
             wait = await probe.pending_in_subscription(command.subscription_id)
         else:
             wait = await probe.pending_in_queue(command.topic_id)
+            wait = wait or await probe.pending_after_sealing(command.topic_id)
         if wait:
             raise Unavailable("cannot delete while dead letters are pending; try again")

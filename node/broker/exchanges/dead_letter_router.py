@@ -24,6 +24,9 @@ class CatalogueRouter:
         self._metadata = metadata
         self._catalogue = metadata.catalogue
 
+    async def refresh(self) -> None:
+        await self._metadata.read_barrier()
+
     async def current_route(self, queue: str) -> Route:
         await self._metadata.read_barrier()
         topic = self._catalogue.topic(queue)

@@ -5,7 +5,7 @@ is attached, because a consumer may start while the first is unavailable. The fi
 consumers in the replicated state when these features need them, records idle time with UNUSED commands, and
 deletes the queue from the catalogue once it has expired. An auto-delete queue expires as soon as its last consumer
 cancels, or RECONNECT_GRACE_MS after that consumer disconnects. A queue does not expire while any of its partitions
-has pending dead letters.
+has pending dead letters, and is deleted only once it is sealed and has none.
 """
 
 from __future__ import annotations
@@ -17,11 +17,13 @@ from typing import Any
 import structlog
 
 from cluster.catalogue.topics import Topic
+from cluster.model.features import LEVEL_8
 from cluster.model.topic_settings import QueueSettings, Settings, has_dead_letter_target
 from node.delivery.lease_owners import is_connection, is_node_owner
 from node.dispatch.consumer import UNRANKED, Consumer
 from node.dispatch.dispatcher import Dispatcher
 from node.partition.context import PartitionContext
+from node.partition.dead_letters.sealing import seal
 from node.state.commands import usage as usage_commands
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from node.state.queue_usage import HAS_EXCLUSIVE, HAS_OTHERS, QUEUE_EXPIRED
@@ -139,6 +141,8 @@ class QueueLifecycle:
 
         Raises NotFound if the queue has expired, and InUse or Unavailable on an exclusivity conflict.
         """
+        if self._state.usage.expired:
+            raise self._refusal(QUEUE_EXPIRED)
         if not self._is_first_partition:
             if not consumer.options.exclusive and self._dispatcher.has_exclusive():
                 raise self._refusal(HAS_EXCLUSIVE)
@@ -150,8 +154,6 @@ class QueueLifecycle:
                 return usage_commands.touch()  # see `_awaits_exclusive`
             return None
         name, usage, exclusive = consumer.consumer_id, self._state.usage, consumer.options.exclusive
-        if usage.expired:
-            raise self._refusal(QUEUE_EXPIRED)
         if usage.exclusive not in ("", name):
             raise self._refusal(HAS_EXCLUSIVE)
         if any(other != name and attaching.options.exclusive for other, attaching in self._attaching.items()):
@@ -310,16 +312,29 @@ class QueueLifecycle:
 
     def poll(self) -> None:
         """Start deleting the queue if it has expired."""
-        if self._state.usage.expired and self._term and not self._deleting:
+        if self._state.usage.expired and self._is_first_partition and self._term and not self._deleting:
             self._deleting = True
             self._context.tasks.spawn(f"{self._topic.name}/delete", self._delete)
+
+    async def _seal_and_check(self) -> bool:
+        """Return whether the queue has no dead letters left and can get no more. Raises PlaitError."""
+        context = self._context
+        if not self._has_dead_letter_queue or context.features() < LEVEL_8:
+            return True
+        await context.refresh_catalogue()
+        queue = context.topic(self._topic.name)
+        if queue is None or queue.topic_id != self._topic.topic_id:
+            return True
+        await seal(queue, context.submit_to_leader)
+        return not await context.has_pending_dead_letters(queue)
 
     async def _delete(self) -> None:
         _logger.info("queue is deleted, nobody uses it", queue=self._topic.name)
         try:
             while self._term:  # a successful deletion closes the partition, which ends the term
                 try:
-                    await self._context.delete(self._topic).wait()
+                    if await self._seal_and_check():
+                        await self._context.delete(self._topic).wait()
                 except NotFound:
                     return
                 except PlaitError as error:

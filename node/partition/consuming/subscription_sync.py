@@ -26,7 +26,7 @@ from node.partition.mailbox import Published, Submit
 from node.partition.reading.fetch import Locate
 from node.records.cache import RecordCache
 from node.records.filtering import matcher_of
-from node.state.commands import leases, queues, subscriptions
+from node.state.commands import dead_letters, leases, queues, subscriptions
 from node.state.dead_letter_outbox import DeadLetterSource
 from node.state.machine import PartitionState
 from node.structures.run_map import HIGHEST_OFFSET
@@ -265,10 +265,10 @@ class SubscriptionSync:
                 "" if subscription.settings_version else target or "",  # after a change, the log names it
                 subscribed,
                 RecordCache(self._log, context.tasks),
-                context.tasks,
-                context.clock,
+                context,
                 send,
                 lambda moved: self._on_dead_lettered(subscription.name, number, moved, epoch),
+                lambda queue: self._submit(dead_letters.pin_target(subscription.name, queue)),
             )
             mover.set_term(self._term)
 
@@ -293,9 +293,9 @@ class SubscriptionSync:
 
 def _rules_of(subscription: Subscription) -> list[Any]:
     settings = subscription.settings
-    limit, dead_letters = settings.max_deliveries or 0, settings.dead_letter is not None
+    limit, has_target = settings.max_deliveries or 0, settings.dead_letter is not None
     isolation, max_leased = settings.isolation or "", settings.max_leased or 0
-    return Rules(limit, dead_letters, False, isolation, max_leased, settings.paused).encoded()
+    return Rules(limit, has_target, False, isolation, max_leased, settings.paused).encoded()
 
 
 def _offset_of(start: str | int) -> int:

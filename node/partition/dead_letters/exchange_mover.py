@@ -99,7 +99,7 @@ class ExchangeMover:
         if not self._term or key != ROUTING:
             return bool(self._term) and key in outbox.routed.pending
         has_room = outbox.routed.copies < PENDING_COPIES_MAX
-        return outbox.has_head and outbox.target.queue == VIA_EXCHANGE and has_room
+        return outbox.has_head and outbox.target.queue == VIA_EXCHANGE and has_room and not outbox.former
 
     async def _run(self, key: int, step: Callable[[int], Awaitable[None]]) -> None:
         clock, warning = self._context.clock, BlockedWarning(self._origin.queue, self._context.clock)

@@ -76,18 +76,22 @@ class Movers:
         if self._dead_letters is not None:
             self._dead_letters.target = target or ""
         elif target is not None and self._state.is_queue:
-            self._dead_letters = DeadLetterMover(
-                self._origin,
-                target,
-                self._state,
-                RecordCache(self._log, context.tasks),
-                context.tasks,
-                context.clock,
-                context.send_dead_letters,
-                self._dead_lettered,
-                self._drop_cycle,
-            )
-            self._dead_letters.set_term(self._term)
+            self._start_dead_letters(target)
+
+    def _start_dead_letters(self, target: str) -> None:
+        context = self._context
+        self._dead_letters = DeadLetterMover(
+            self._origin,
+            target,
+            self._state,
+            RecordCache(self._log, context.tasks),
+            context,
+            context.send_dead_letters,
+            self._dead_lettered,
+            lambda queue: self._submit(dead_letters.pin_target(QUEUE_SUBSCRIPTION, queue)),
+            self._drop_cycle,
+        )
+        self._dead_letters.set_term(self._term)
 
     def set_term(self, term: int) -> None:
         """Start working as the leader of `term`, or stop if `term` is 0."""
@@ -139,6 +143,8 @@ class Movers:
         outbox = self._state.outbox
         if not outbox.records:
             return
+        if outbox.former and self._dead_letters is None:  # an exchange has replaced the dead-letter queue
+            self._start_dead_letters("")
         if self._exchange is not None:
             self._exchange.poll()
         elif self._term and (outbox.target.queue == VIA_EXCHANGE or outbox.routed.pending):

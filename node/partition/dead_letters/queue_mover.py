@@ -7,12 +7,14 @@ from typing import Any, Protocol
 
 import structlog
 
+from cluster.model.features import LEVEL_8
+from node.partition.context import PartitionContext
 from node.partition.mailbox import Published
 from node.records.cache import RecordCache
 from node.state.dead_letter_outbox import VIA_EXCHANGE, DeadLetterSource, Outbox, StateLookup, pack_dead_letters
-from plait.wire.errors import PlaitError
+from plait.wire.errors import InternalError, OutcomeUnknown, PlaitError
 from replication.machine.interface import Range
-from replication.runtime.environment import Clock, Tasks
+from replication.runtime.environment import Clock
 from replication.runtime.promise import Promise
 
 _logger = structlog.get_logger("plait.partition")
@@ -57,20 +59,23 @@ class DeadLetterMover:
         target: str,
         state: OutboxOwner,
         source: RecordCache,
-        tasks: Tasks,
-        clock: Clock,
+        context: PartitionContext,
         send: Callable[[str, int, bytes], Promise[Published]],
         moved: Callable[[Range], Promise[None]],
+        pin: Callable[[str], Promise[Any]],
         dropped: Callable[[Range], Promise[Any]] | None = None,
     ) -> None:
-        """`moved` and `dropped` write to the log that an offset range reached `target` or was discarded."""
+        """`moved` and `dropped` write to the log that an offset range reached `target` or was discarded.
+
+        `pin` writes a call of `Outbox.pin` to the log.
+        """
         self._origin = origin
         self.target = target
         """The dead-letter queue to use if the replicated state names none. May be empty."""
         self._state = state
         self._source = source
-        self._tasks = tasks
-        self._clock = clock
+        self._context = context
+        self._pin = pin
         self._send = send
         self._moved = moved
         self._dropped = dropped or moved
@@ -78,7 +83,7 @@ class DeadLetterMover:
         self._moving = False
         self.problem = ""
         """The error that is blocking the move, or an empty string."""
-        self._warning = BlockedWarning(origin.queue, clock)
+        self._warning = BlockedWarning(origin.queue, context.clock)
 
     def set_term(self, term: int) -> None:
         """Start working as the leader of `term`, or stop if `term` is 0."""
@@ -90,25 +95,47 @@ class DeadLetterMover:
         """Start the background task if there are dead letters to move."""
         if self._term and self._state.outbox.has_head and not self._moving and self._current_target:
             self._moving = True
-            self._tasks.spawn(f"{self._origin.queue}/dead-letters", self._move_all)
+            self._context.tasks.spawn(f"{self._origin.queue}/dead-letters", self._move_all)
 
     @property
     def _current_target(self) -> str:
-        replicated = self._state.outbox.target.queue
+        replicated = (self._state.outbox.former or self._state.outbox.target).queue
         return "" if replicated == VIA_EXCHANGE else replicated or self.target
+
+    async def _store(self, target: str, batch: bytes, term: int) -> bool:
+        """Return False if a former target refuses the batch, which shows that it has no earlier copy either."""
+        former = self._state.outbox.former
+        try:
+            await self._send(target, self._origin.group, batch).wait()
+        except PlaitError as error:
+            is_open = isinstance(error, OutcomeUnknown | InternalError) or error.retriable
+            if former is None or (is_open and error.reason != "backlog"):
+                raise
+            if term == self._term and former == self._state.outbox.former:
+                await self._pin(self._state.outbox.target.queue).wait()
+            return False
+        return True
 
     async def _move_all(self) -> None:
         try:
             while self._state.outbox.has_head and (term := self._term) and (target := self._current_target):
-                replicated_target = self._state.outbox.target
+                outbox = self._state.outbox
+                targets = outbox.target, outbox.former
                 try:
+                    if outbox.former:
+                        await self._context.refresh_catalogue()  # or it could seem to be missing
+                    elif outbox.pinned != target and self._context.features() >= LEVEL_8:
+                        await self._pin(target).wait()
+                        continue
+                    if not outbox.has_head:
+                        break
                     batch, moved = await pack_dead_letters(
                         self._source, self._state.outbox, self._origin, self._state.delivery_state
                     )
-                    if replicated_target != self._state.outbox.target:
+                    if targets != (self._state.outbox.target, self._state.outbox.former):
                         continue  # the target changed while the batch was being built
-                    if term == self._term and batch:
-                        await self._send(target, self._origin.group, batch).wait()
+                    if term == self._term and batch and not await self._store(target, batch, term):
+                        continue
                     # The target has stored the batch. Record that only if the term has not changed.
                     if term == self._term:
                         await (self._moved if batch else self._dropped)(moved).wait()
@@ -116,7 +143,7 @@ class DeadLetterMover:
                 except PlaitError as error:
                     self.problem = error.message
                     self._warning.log(target, str(error))
-                    await self._clock.sleep_ms(MOVE_RETRY_MS)
+                    await self._context.clock.sleep_ms(MOVE_RETRY_MS)
         finally:
             self._moving, self.problem = False, ""
             self._source.clear()

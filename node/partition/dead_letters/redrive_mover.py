@@ -143,7 +143,10 @@ class RedriveMover:
 
     async def _start_next_partition(self, term: int) -> None:
         """Continue the redrive on the next partition, with the rest of its message limit. Raises PlaitError."""
+        await self._context.refresh_catalogue()  # the queue may have got more partitions
         redrive, topic = self._state.redrive, self._context.topic(self._origin.queue)
+        if not redrive.must_pass_on:
+            return
         groups = topic.groups if topic is not None else ()
         if self._origin.group in groups[:-1]:
             following = groups[groups.index(self._origin.group) + 1]
@@ -173,6 +176,7 @@ class RedriveMover:
         until = min(redrive.end_offset, first + MOVE_RECORDS)
         picks: dict[str, list[Range]] = {}
         skipped: dict[str, int] = {}
+        await self._context.refresh_catalogue()  # a key's partition depends on the target's partition count
         self._is_source.clear()
         for letter in await _read(source, shared.window.free_ranges(first, until - 1) if first < until else []):
             offset = letter.offset

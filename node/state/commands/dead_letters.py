@@ -38,11 +38,20 @@ def set_target(
             shared.dropped_now[DEAD_LETTER_UNSET] += shared.finish_dead_letters(*dropped)
 
 
+@command(310, since=8)
+def pin_target(state: State, _: int, log_time_ms: int, subscription: str, queue: str, /) -> None:
+    """Precede the first batch for a dead-letter queue, or follow a former one's refusal. See `Outbox.pin`."""
+    if subscription == QUEUE_SUBSCRIPTION:
+        state.outbox.pin(queue)
+    elif subscription in state.topic_subscriptions:
+        state.topic_subscriptions[subscription].outbox.pin(queue)
+
+
 @command(12)
 def dead_lettered(state: State, _: int, log_time_ms: int, subscription: str, first: int, last: int, /) -> None:
     """Confirm that the head of the outbox reached the dead-letter queue."""
+    queue = (state.outbox.former or state.outbox.target).queue.removeprefix(VIA_EXCHANGE)
     if state.outbox.complete(first, last):
-        queue = state.outbox.target.queue.removeprefix(VIA_EXCHANGE)
         state.shared[subscription].finish_dead_letters(first, last, queue=queue)
 
 
@@ -64,7 +73,7 @@ def route(
     `settings` is a `Route`, and each choice is [first, last, target Raft groups, is a cycle].
     """
     outbox, ranges = state.outbox, []
-    if outbox.target.queue != VIA_EXCHANGE:
+    if outbox.target.queue != VIA_EXCHANGE or outbox.former:
         return
     for first, last, targets, is_cycle in choices:
         entry = outbox.take(first, last)

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import Any, cast
 
 import trio
 import trio.testing
 from structlog.testing import capture_logs
 
+from cluster.model.features import LEVEL_7
 from node.delivery.record_state import OVERFLOW, UNDELIVERED
 from node.partition.dead_letters.queue_mover import WARNING_INTERVAL_MS, DeadLetterMover
 from node.partition.mailbox import Published
@@ -52,10 +54,10 @@ async def test_failure_is_logged_once_a_minute_or_when_its_reason_changes(
             "dead",
             _Queue(),
             source_of(b"x")[1],
-            cast(Any, _Tasks(nursery)),
-            TrioClock(),
+            cast(Any, SimpleNamespace(tasks=_Tasks(nursery), clock=TrioClock(), features=lambda: LEVEL_7)),
             send,
             lambda moved: Promise(),
+            lambda queue: Promise(),
         )
         with capture_logs() as lines:
             letters.set_term(1)
