@@ -167,6 +167,8 @@ def test_a_shutdown_stores_deferred_amqp_publishes(tmp_path):
         user.limit(publish_bytes_per_s=1_000)
         connection = flood(user, 20)
         connection.channel()  # its response shows that the broker has read the publishes
+        broker.process.terminate()
+        broker.process.wait(30)
     connection.collect()
     with running_broker(tmp_path, *flags) as broker, broker.native(**ADMIN) as admin:
         assert admin.queue(user.name).backlog().records == 20
