@@ -65,7 +65,8 @@ def test_rolling_upgrade_under_gateway_load(tmp_path_factory, tmp_path, commit, 
 
         brokers[0].stop()
         brokers[0].start(release)
-        with pytest.raises(AssertionError, match=f"but the cluster uses {FEATURES}"):
+        refusal = f"but the cluster uses {FEATURES}|a newer version of Plait has written it"  # whichever is first
+        with pytest.raises(AssertionError, match=refusal):
             brokers[0].ready()
 
 
