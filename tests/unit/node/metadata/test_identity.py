@@ -38,7 +38,11 @@ def test_identity_survives_any_crash(identity: NodeIdentity, survival: Survival)
 @pytest.mark.parametrize("failing", range(len(FILES)))
 @pytest.mark.parametrize("seed", range(4))
 def test_copy_whose_folder_sync_failed_is_created_again(failing: int, seed: int) -> None:
-    fault = Fault(failing, FaultKind.IO_ERROR, only=OperationKind.SYNC_FOLDER)
+    sound, operations = SimDisk(Random(seed)), []
+    sound.before = operations.append
+    write_identity(sound, FIRST)
+    syncs = [each.number for each in operations if each.kind is OperationKind.SYNC_FOLDER]
+    fault = Fault(syncs[failing], FaultKind.IO_ERROR, only=OperationKind.SYNC_FOLDER)
     disk = SimDisk(Random(seed), faults=PlannedFaults([fault]))
     with pytest.raises(OSError, match="folder sync failed"):
         write_identity(disk, FIRST)

@@ -374,7 +374,11 @@ async def test_unreadable_disk_fails_open(autojump_clock: MockClock) -> None:
 async def test_failed_folder_sync_of_the_first_start_is_made_up(
     autojump_clock: MockClock, failing: int, seed: int
 ) -> None:
-    fault = Fault(failing, FaultKind.IO_ERROR, only=OperationKind.SYNC_FOLDER)
+    sound, operations = new_disk(), []
+    sound.before = operations.append
+    async with opened(sound):
+        syncs = [each.number for each in operations if each.kind is OperationKind.SYNC_FOLDER]
+    fault = Fault(syncs[failing], FaultKind.IO_ERROR, only=OperationKind.SYNC_FOLDER)
     disk = SimDisk(Random(seed), faults=PlannedFaults([fault]))
     with pytest.raises(StorageFailed):
         await Store.open(sim_environment(None, 2, disk).environment, TINY)  # type: ignore[arg-type]
