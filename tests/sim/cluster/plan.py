@@ -256,6 +256,8 @@ def _with_depth(shape: Shape, layer: str, seed: int) -> Shape:
         return shape
     if layer == "gateways" and seed % 13 == 12:
         return replace(shape, workload="final answers")
+    if layer == "gateways" and seed % 15 == 14:
+        return replace(shape, workload="kafka transactions")
     if layer == "gateways" and seed % 29 == 28:
         return replace(shape, workload="pending starts")
     if layer == "gateways" and seed % 17 == 16:

@@ -10,6 +10,7 @@ from node.delivery.subscription import SharedSubscription
 from node.records.entries import KIND_BATCH, batch_of, decode_commands
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from plait.wire.batch import iterate
+from plait.wire.errors import PlaitError
 from replication.machine.interface import Entry, run_steps
 from tests.sim.cluster.checkers import Broken
 
@@ -33,7 +34,9 @@ class PartitionLog:
     def apply(self, entry: Entry) -> None:
         restored = run_steps(PartitionState.restored(self.state.snapshot()))
         results = self.state.apply(entry)
-        if restored.apply(entry) != results or _contents(restored) != _contents(self.state):
+        if _comparable(restored.apply(entry)) != _comparable(results) or _contents(restored) != _contents(
+            self.state
+        ):
             self._broken(f"{self.name}: entry {entry.index} has another effect after a snapshot")
         if entry.kind == KIND_BATCH:
             for record in iterate(batch_of(entry.payload)):
@@ -56,6 +59,13 @@ class PartitionLog:
         window = self.queue.window
         runs = [range(first, last + 1) for first, last, state in window.states if wanted(state.kind)]
         return [offset for run in (*runs, range(window.end, self.state.next_offset)) for offset in run]
+
+
+def _comparable(results: Any) -> Any:
+    """Errors are equal only to themselves."""
+    if not isinstance(results, list):
+        return results
+    return [(type(each), each.message) if isinstance(each, PlaitError) else each for each in results]
 
 
 def _contents(state: PartitionState) -> list[object]:

@@ -22,6 +22,7 @@ from tests.sim.cluster.brokers.world import BrokerWorld
 from tests.sim.cluster.gateways.consuming import LengthLimits, Visibility
 from tests.sim.cluster.gateways.final_answers import FinalAnswers
 from tests.sim.cluster.gateways.kafka_groups import KafkaGroups
+from tests.sim.cluster.gateways.kafka_transactions import KafkaTransactions
 from tests.sim.cluster.gateways.passwords import Passwords
 from tests.sim.cluster.gateways.pending_starts import PendingStarts
 from tests.sim.cluster.gateways.policies import Policies
@@ -42,6 +43,7 @@ WORKLOADS = {
     "visibility": Visibility,
     "strings": Strings,
     "kafka groups": KafkaGroups,
+    "kafka transactions": KafkaTransactions,
     "redis groups": RedisGroups,
     "merged publishes": MergedPublishes,
     "passwords": Passwords,

@@ -117,5 +117,7 @@ FIRST_SEEDS: dict[str, int] = {
     "node removed with its replicas": 15,
     "producers of a merged batch forgotten": 7,
     "merged duplicate accepted": 31,
+    "late end of a transaction accepted": 14,
+    "retried end of a transaction refused": 14,
 }
 """By name; 0 where a name is not here."""

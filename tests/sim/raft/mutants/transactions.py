@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from cluster.transactions import table
 from cluster.transactions.table import TransactionTable
+from node.broker.kafka.transactional_producers import TransactionalProducers
 from node.coordinator.transaction_coordinator import TransactionCoordinator
 from node.partition.reading.fetch import FetchHandler
 from node.state.transactions import Transactions
@@ -50,6 +51,28 @@ MUTANTS = (
         (edit(TransactionTable._begin, ("elif previous.state == ONGOING:", "elif False:")),),
         Layer.QUEUES,
         workload="transactions",
+    ),
+    Mutant(
+        "late end of a transaction accepted",
+        (),
+        "A commit or abort keeps the producer's epoch, so its delayed copy ends the next transaction.",
+        (
+            edit(
+                TransactionalProducers.end_epoch,
+                ("if not await self._has_protocol_2():", "if True:"),
+                ("            return None", "            return ProducerEpoch(key.producer_id, key.epoch)"),
+            ),
+        ),
+        Layer.GATEWAYS,
+        workload="kafka transactions",
+    ),
+    Mutant(
+        "retried end of a transaction refused",
+        (),
+        "A producer that missed the response to its commit or abort is told that it is fenced.",
+        (edit(TransactionTable._complete_epoch, ("transaction.previous != held", "transaction.successor")),),
+        Layer.GATEWAYS,
+        workload="kafka transactions",
     ),
     Mutant(
         "transaction marker not retried",

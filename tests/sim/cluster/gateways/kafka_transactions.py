@@ -1,0 +1,148 @@
+"""Kafka producers in transaction protocol 2, whose requests can arrive late.
+
+tests/history/kafka_transactions.py has the producers and the checker.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Hashable
+from functools import partial
+from typing import TYPE_CHECKING
+
+import trio
+
+from gateways.kafka.errors import Code, Scope, code_of
+from node.broker import ProducerEpoch, TransactionKey
+from node.broker.kafka.transactional_producers import Committer
+from node.coordinator.kafka.group_offsets import GroupOffset
+from plait.wire.errors import NotFound, Overloaded, PlaitError, TransactionAborted
+from replication.runtime.promise import Promise
+from tests.history.kafka_transactions import NO_RESPONSE, Ledger, Producer, Request, Response
+from tests.sim.cluster.gateways.workload import ACKNOWLEDGED, Client, Workload, surely, until
+
+if TYPE_CHECKING:
+    from tests.sim.cluster.gateways.world import GatewayWorld
+
+TOPICS = ["debits", "credits"]
+REQUEST_TIMEOUT_S = 1
+
+
+class _Listener:
+    """The requests on their way to one node, which outlast its restarts."""
+
+    def __init__(self) -> None:
+        self._sent, self.received = trio.open_memory_channel[tuple[Request, Promise[Response]]](math.inf)
+
+    async def call(self, request: Request) -> Response:
+        self._sent.send_nowait((request, response := Promise[Response]()))
+        with trio.move_on_after(REQUEST_TIMEOUT_S):
+            return await response.wait()
+        return NO_RESPONSE
+
+    def close(self) -> None:
+        """What was sent still arrives."""
+
+
+class KafkaTransactions(Workload):
+    """Each node has a producer, which a restart replaces, and serves the requests of all producers."""
+
+    clients_per_node = 1
+
+    def __init__(self, world: GatewayWorld) -> None:
+        super().__init__(world)
+        self._ledger = Ledger(self.broken, self.reached)
+        self._listeners: dict[Hashable, _Listener] = {}
+        self._aborted: dict[str, set[int]] = {name: set() for name in TOPICS}
+        self._staged: dict[str, None] = {}
+        self._world = world
+        self._finished: set[str] = set()
+        for name in TOPICS:
+            log = self.declare(name, {}, is_queue=False)
+            log.on_record = lambda offset: None
+            log.state.transactions.on_aborted = partial(self._on_aborted, name)
+
+    @property
+    def acknowledged(self) -> int:
+        return self._ledger.commits
+
+    def nodes(self) -> list[Hashable]:
+        return list(self._listeners)
+
+    async def connect(self, node: Hashable) -> _Listener:
+        return self._listeners[node]
+
+    async def run(self, client: Client) -> None:
+        name = client.life.box.name
+        listener = self._listeners.setdefault(name, _Listener())
+        self._finished.discard(name)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._listen, client, listener, nursery)
+            producer = Producer(name, len(TOPICS), self._ledger, self, client.random)
+            while not self.healed.is_set():
+                await producer.run_transaction()
+                await client.think()
+            await producer.init()  # aborts what an earlier run of the node has left open
+            self._finished.add(name)
+            await until(lambda: len(self._finished) == len(self._world.boxes))
+            nursery.cancel_scope.cancel()
+
+    async def _listen(self, client: Client, listener: _Listener, nursery: trio.Nursery) -> None:
+        async for request, response in listener.received:
+            nursery.start_soon(self._respond, client, request, response)
+
+    async def _respond(self, client: Client, request: Request, response: Promise[Response]) -> None:
+        try:
+            response.resolve(Response(Code.NONE, *await self._serve(client, request) or ()))
+        except PlaitError as error:
+            response.resolve(Response(_code(request, error)))
+
+    async def _serve(self, client: Client, request: Request) -> ProducerEpoch | None:
+        """Call the broker as the gateway does."""
+        broker, key = client.broker, TransactionKey(request.name, request.producer_id, request.epoch)
+        topic = TOPICS[request.partition]
+        match request.kind:
+            case "init":
+                return await broker.producers.init(request.name, request.timeout_ms, ProducerEpoch(-1, -1), "")
+            case "write":
+                if joined := broker.producers.join_partition(key, topic, 0, None):
+                    await joined.wait()
+                await broker.publisher.publish(topic, 0, request.batch(), client.name, -1, ACKNOWLEDGED).wait()
+            case "stage":
+                self._staged[request.value] = None
+                offset = GroupOffset(broker.keys.peek(topic).topic.topic_id, 0, 1)
+                await broker.producers.join_group(key, request.value, None)
+                await broker.producers.commit(key, Committer(request.value), [offset])
+            case _:
+                return await broker.producers.end_epoch(key, request.kind == "commit", "")
+        return None
+
+    def _on_aborted(self, topic: str, first: int, last: int) -> None:
+        self._aborted[topic].update(range(first, last + 1))
+
+    async def finish(self, client: Client) -> None:
+        while await surely(client, lambda: client.broker.transactions.names().wait()):
+            await client.think()
+        if any(log.state.transactions.open for log in self.logs.values()):
+            self.broken("a transaction is open in a partition, and its coordinator has finished it")
+        visible = [
+            value.decode()
+            for name, log in self.logs.items()
+            for offset, value in enumerate(log.values)
+            if offset not in self._aborted[name]
+        ]
+        for group in self._staged:
+            if await surely(client, lambda group=group: client.broker.offsets.committed(group, TOPICS[0]).wait()):
+                visible.append(group)
+        self._ledger.check(visible)
+
+
+def _code(request: Request, error: PlaitError) -> Code:
+    match error:
+        case NotFound() if error.producer_id is not None:
+            return Code.INVALID_PRODUCER_ID_MAPPING
+        case Overloaded():
+            return Code.CONCURRENT_TRANSACTIONS
+        case TransactionAborted() if request.kind in ("write", "stage"):
+            return Code.TRANSACTION_ABORTABLE
+    return code_of(error, Scope.TOPIC if request.kind == "write" else Scope.TRANSACTION)
