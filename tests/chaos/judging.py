@@ -79,6 +79,8 @@ class Judge:
         await world.amqp.check(self._tell)
         self._begin("Kafka:")
         await world.kafka.check(self._tell)
+        self._begin("Kafka transactions:")
+        await world.transactions.check(self._addresses, self._tell)
         self._begin("SQS:")
         await world.sqs.check(self._tell)
         self._begin("Redis:")
@@ -140,7 +142,7 @@ async def remove(world: Round, addresses: Sequence[str], events: Events) -> None
             await client.delete(world.delivery_options.name)
             await client.delete(world.delivery_options.dead_name)
             await client.delete(world.kafka.name)
-            for name in (*world.amqp.names, *world.sqs.names, world.redis.name):
+            for name in (*world.amqp.names, *world.sqs.names, world.redis.name, world.transactions.name):
                 await client.delete(name)
     except PlaitError as error:
         events.note("delete", error.code, error.message)

@@ -4,6 +4,7 @@
     probes    publish to every partition continuously, to measure outages
     amqp      see amqp_load.py
     kafka     see kafka_load.py
+    txn       see transaction_load.py
     sqs       see sqs_load.py
     redis     see redis_load.py
 
@@ -27,6 +28,7 @@ from tests.chaos.events import Events
 from tests.chaos.kafka_load import KafkaLoad
 from tests.chaos.redis_load import RedisLoad
 from tests.chaos.sqs_load import SqsLoad
+from tests.chaos.transaction_load import TransactionLoad
 from tests.history.delivery_options import DELIVERY_PROGRAMS, DeliveryLedger
 from tests.history.group_ledger import Sharing
 from tests.history.ledger import Book
@@ -132,6 +134,7 @@ class Round:
         self.amqp = AmqpLoad(f"amqp-{number}", events)
         self.sqs = SqsLoad(f"sqs-{number}", events)
         self.kafka = KafkaLoad(f"kafka-{number}", events)
+        self.transactions = TransactionLoad(f"txn-{number}", seed, events)
         self.redis = RedisLoad(f"redis-{number}", events)
         self.processed: dict[int, int] = {}
         self.grown = 0

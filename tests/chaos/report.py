@@ -27,6 +27,7 @@ class Report:
     """Messages of queues whose acknowledgement was confirmed."""
     amqp_confirmed: int = 0
     kafka_confirmed: int = 0
+    kafka_transactions: int = 0
     sqs_confirmed: int = 0
     redis_confirmed: int = 0
     skipped: dict[str, str] = field(default_factory=dict)
@@ -58,6 +59,7 @@ class Report:
             ("messages of queues done with", self.processed),
             ("AMQP messages confirmed and acked", self.amqp_confirmed),
             ("Kafka records confirmed and read", self.kafka_confirmed),
+            ("Kafka transactions committed", self.kafka_transactions),
             ("SQS messages sent and received", self.sqs_confirmed),
             ("Redis entries added and acked", self.redis_confirmed),
             ("lost", sum("is lost" in one or "is gone" in one for one in broken)),

@@ -124,6 +124,7 @@ class Chaos:
             world.start(clients, fleet.addresses)
             world.amqp.start(clients, [box.amqp for box in fleet.founders])
             world.kafka.start(clients, [box.kafka for box in fleet.founders])
+            world.transactions.start(clients, [box.kafka for box in fleet.founders])
             world.sqs.start(clients, [box.sqs for box in fleet.founders])
             world.redis.start(clients, [box.redis for box in fleet.founders])
             await self._served(trio.current_time(), "the beginning of a round")
@@ -145,6 +146,7 @@ class Chaos:
         report.acknowledged += world.topic.acknowledged + world.queue.acknowledged
         report.amqp_confirmed += len(world.amqp.confirmed)
         report.kafka_confirmed += len(world.kafka.confirmed)
+        report.kafka_transactions += world.transactions.ledger.commits
         report.sqs_confirmed += len(world.sqs.confirmed)
         report.redis_confirmed += len(world.redis.confirmed)
         report.processed += len(world.queue._done)
