@@ -9,6 +9,7 @@ from __future__ import annotations
 from msgspec import Struct
 
 from cluster.model.command_table import CommandTable, command
+from cluster.model.features import LEVEL_8
 
 TRANSACTION_COMMAND = 45
 """First byte, which distinguishes transaction commands from offset and group commands in the same log."""
@@ -26,6 +27,14 @@ class BeginTransaction(Struct, frozen=True):
     log_time_ms: int
     user: str = ""
     """The user who begins it. Encoded only if set, and logins need feature level 6."""
+
+
+@command(TRANSACTION_COMMANDS, 180, since=LEVEL_8)
+class BeginAttempt(BeginTransaction, frozen=True):
+    """Begin a transaction, unless a later request of the same client has begun the id's latest one."""
+
+    attempt: int = 0
+    """Identifies the client and numbers its requests, retries included. See ATTEMPT_BITS."""
 
 
 @command(TRANSACTION_COMMANDS, 2)

@@ -26,6 +26,7 @@ from msgspec import Struct, field
 from cluster.auth.producer_ids import replaces
 from cluster.consumer_groups.limits import LIMITS
 from cluster.transactions.commands import (
+    BeginAttempt,
     BeginTransaction,
     CompleteTransaction,
     EndTransaction,
@@ -46,6 +47,7 @@ from plait.wire.errors import (
     ProducerFenced,
     TransactionAborted,
 )
+from plait.wire.native.features import ATTEMPT_BITS
 from replication.machine.interface import STEP_ITEMS, NewerVersion, Steps
 from replication.machine.snapshot_rows import TableView, TableViews, pack_rows, unpack_rows
 
@@ -126,6 +128,8 @@ class Transaction(Struct):
     """The id and epoch that a Kafka producer may exchange for the current ones, until those are first used."""
     successor: ProducerEpoch | None = None
     """The id and epoch for the next transaction, after an end in protocol 2. Markers still need the old ones."""
+    attempt: int = 0
+    """Of the request that began a native transaction (see BeginAttempt), or 0."""
 
     @property
     def current(self) -> ProducerEpoch:
@@ -221,6 +225,13 @@ class TransactionTable:
         """Begin a transaction, aborting any ongoing one. Return None until the previous transaction has ended."""
         now_ms, name = self.log_time_ms, command.name
         previous = self._by_name.get(name)
+        attempt = command.attempt if isinstance(command, BeginAttempt) else 0
+        if (
+            previous
+            and 0 < attempt < previous.attempt
+            and attempt >> ATTEMPT_BITS == previous.attempt >> ATTEMPT_BITS
+        ):
+            raise ProducerFenced(f"this client has begun a newer transaction {name}; nothing was done", why=FENCED)
         if previous is None:
             self._expire_idle()
             created = Transaction(command.producer_id, 0, command.timeout_ms, now_ms, now_ms)
@@ -238,7 +249,7 @@ class TransactionTable:
                 producer_id, epoch = command.producer_id, 0
             created = Transaction(producer_id, epoch, command.timeout_ms, now_ms, now_ms)
             created.outcomes = _outcomes_after(previous)
-        created.user = command.user
+        created.user, created.attempt = command.user, attempt
         self._by_name[name] = created
         self._by_name.move_to_end(name)
         return ProducerEpoch(created.producer_id, created.epoch)
@@ -477,7 +488,8 @@ def _row(transactions: Mapping[str, Transaction], name: str) -> list[Any] | None
         transaction.reason,
         sorted(transaction.groups),
         [list(outcome) for outcome in transaction.outcomes],
-        *([transaction.user] if transaction.user or transaction.number else []),  # only from feature level 6
+        *([transaction.user] if transaction.user or transaction.number or transaction.attempt else []),  # level 6
+        *([0, transaction.attempt] if transaction.attempt else []),  # only from level 8, and only without a number
         *([transaction.number, *(transaction.previous or ())] if transaction.number else []),
         *(transaction.successor or ()),  # only from feature level 8, and only with `previous`
     ]
@@ -488,7 +500,8 @@ def _from_row(*fields: Any) -> Transaction:
     transaction = Transaction(*plain[:5])
     transaction.user = fields[9] if fields[9:] else ""
     transaction.number = fields[10] if fields[10:] else 0
-    transaction.previous = ProducerEpoch(*fields[11:13]) if fields[11:] else None
+    transaction.attempt = fields[11] if len(fields) == 12 else 0
+    transaction.previous = ProducerEpoch(*fields[11:13]) if fields[12:] else None
     transaction.successor = ProducerEpoch(*fields[13:15]) if fields[13:] else None
     transaction.state, transaction.reason = plain[5:]
     transaction.groups = set(groups)

@@ -13,7 +13,7 @@ from typing import Any
 from msgspec import Struct, convert
 
 from cluster.auth.producer_ids import bind_producer_id
-from cluster.model.features import LEVEL_5, LEVEL_7, check_features
+from cluster.model.features import LEVEL_5, LEVEL_7, LEVEL_8, check_features
 from cluster.model.names import check_subscription_name, check_transaction_name
 from cluster.transactions.fences import LATE_MS
 from cluster.transactions.table import FENCED, TRANSACTION_MS_MIN, Decision, ProducerEpoch
@@ -26,6 +26,7 @@ from node.delivery.subscription import Settled
 from node.rpc.base import Rpc
 from node.rpc.transactions import (
     AddParticipantsRpc,
+    BeginAttemptRpc,
     BeginTransactionRpc,
     DescribeTransactionsRpc,
     EndTransactionRpc,
@@ -48,20 +49,20 @@ class BrokerTransactions(BrokerService):
     """Routes transaction requests to coordinators and partitions (`Broker.transactions`)."""
 
     @spawned("begin")
-    async def begin(self, name: str, timeout_ms: int, user: str = "") -> ProducerEpoch:
+    async def begin(self, name: str, timeout_ms: int, user: str = "", attempt: int = 0) -> ProducerEpoch:
         """Begin a transaction that aborts after `timeout_ms`. An open one with the same id is aborted and fenced.
 
         Rejects with NameInvalid, SettingInvalid or LimitReached, or with Overloaded while the previous transaction
-        is ending.
+        is ending. See BeginAttempt for `attempt`.
         """
         check_features(LEVEL_5, self._catalogue.features)
         check_transaction_name(name)
         self.check_timeout(timeout_ms, TRANSACTION_MS_MIN)
         producer_id = await self.new_producer_id(user)
-        return await self._rpc.call(
-            self._coordinator(name),
-            BeginTransactionRpc(name, producer_id, timeout_ms, user),
-        ).wait()
+        request: Rpc[ProducerEpoch] = BeginTransactionRpc(name, producer_id, timeout_ms, user)
+        if attempt and self._catalogue.features >= LEVEL_8:
+            request = BeginAttemptRpc(name, producer_id, timeout_ms, user, attempt)
+        return await self._rpc.call(self._coordinator(name), request).wait()
 
     async def new_producer_id(self, user: str) -> int:
         """Older coordinators would keep a producer id when its transactional id passes to another user."""

@@ -7,6 +7,7 @@ from typing import Any
 
 from cluster.model.features import LEVEL_8
 from cluster.transactions.commands import (
+    BeginAttempt,
     ExtendTransaction,
     OpenOffsets,
     SettleOffsets,
@@ -43,6 +44,22 @@ class BeginTransactionRpc(CoordinatorRpc[ProducerEpoch]):
 
     def execute(self, coordinator: Coordinator) -> Promise[ProducerEpoch]:
         return coordinator.transactions.begin(self.name, self.producer_id, self.timeout_ms, self.user)
+
+
+@rpc(177, since=LEVEL_8, idempotent=False)
+class BeginAttemptRpc(CoordinatorRpc[ProducerEpoch]):
+    """Like BeginTransactionRpc, for a client that numbers its requests."""
+
+    name: str
+    producer_id: int
+    timeout_ms: int
+    user: str
+    attempt: int
+
+    def execute(self, coordinator: Coordinator) -> Promise[ProducerEpoch]:
+        now_ms = coordinator.wall_ms()
+        command = BeginAttempt(self.name, self.producer_id, self.timeout_ms, now_ms, self.user, self.attempt)
+        return coordinator.transactions.start(command)
 
 
 @rpc(41, Header(payload="groups"))

@@ -35,7 +35,7 @@ from plait.wire.errors import (
     ProducerFenced,
     TransactionAborted,
 )
-from plait.wire.native.features import TAKE_RANGES_MAX
+from plait.wire.native.features import ATTEMPT_BITS, FEATURE_ATTEMPT, TAKE_RANGES_MAX
 from plait.wire.native.requests.core import Commit, MemberCommit
 from plait.wire.native.requests.transactions import (
     BeginTransaction,
@@ -208,9 +208,7 @@ class Transaction:
     async def __aenter__(self) -> Transaction:
         if self._key is not None:
             raise Closed("This transaction was already started. Create a new one with `client.transaction`.")
-        timeout_ms = max(0, round(self._timeout_s * 1_000))
-        begin = BeginTransaction(0, self.name, timeout_ms)
-        producer = await self._connection.request(lambda: begin, ProducerCreated)
+        producer = await self._connection.request(self._begin_request, ProducerCreated)
         self._key = (self.name, producer.producer_id, producer.epoch)
         return self
 
@@ -225,6 +223,16 @@ class Transaction:
             await self.abort()
         else:
             self._abort_soon()
+
+    def _begin_request(self) -> BeginTransaction:
+        """Number each attempt, so that one which arrives after its retry does not fence a later transaction."""
+        connection, timeout_ms = self._connection, max(0, round(self._timeout_s * 1_000))
+        if not connection.supports(FEATURE_ATTEMPT):
+            return BeginTransaction(0, self.name, timeout_ms)
+        if not connection.begin_attempt:
+            connection.begin_attempt = connection.environment.random.randrange(1 << 30) << ATTEMPT_BITS
+        connection.begin_attempt += 1
+        return BeginTransaction(0, self.name, timeout_ms, connection.begin_attempt)
 
     async def _abort(self) -> dict[str, Any]:
         """Abort, and return the broker's description of the transaction, or {} if the request fails."""

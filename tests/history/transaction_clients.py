@@ -7,6 +7,7 @@ abandon open transactions and fence each other.
 from __future__ import annotations
 
 import math
+from collections import deque
 from collections.abc import Callable
 from contextlib import AsyncExitStack
 from typing import Any
@@ -15,9 +16,12 @@ import trio
 
 from plait.client.client import Client, Queue, Topic
 from plait.client.messages.types import Leased
+from plait.client.network.connection import ignore_reply
 from plait.client.queues.consumer import Consumer as Consuming
 from plait.client.transaction import Transaction
 from plait.wire.errors import PlaitError
+from plait.wire.native.declaration import Request
+from plait.wire.native.requests.transactions import BeginTransaction, EndTransaction, JoinTransaction
 from tests.history.filter_clients import PICKED, ROUTE, FilteredConsumer, FilteredReader, is_picked, route_of
 from tests.history.ledger import Book
 from tests.history.programs import LOOK_S, Consumer, Machine, Program, as_it_is
@@ -30,6 +34,8 @@ PAUSES = 4
 """So many times longer than others suppliers think: each order costs several rounds of replication."""
 REPLACED, LEFT, CANCELLED, GIVEN_UP = 0.06, 0.14, 0.2, 0.3
 """Below which number, of those from 0 to 1, a transaction that is drawn ends so; others are committed."""
+LATE = 0.3
+"""The chance that a request of an earlier transaction arrives during a transaction."""
 
 
 class TransactionProgram(Program):
@@ -86,6 +92,7 @@ class OrderProcessor(TransactionProgram):
         orders = await self.place(ORDERS)
         self._invoices, self._mails = await self.place(INVOICES), await self.place(MAILS)
         assert isinstance(orders, Queue)
+        self._late: deque[Request] = deque(maxlen=8)
         while not self.world.emptied.is_set():
             try:
                 async with orders.consume(prefetch=self.random.choice((1, 4, 20))) as consumer:
@@ -118,6 +125,7 @@ class OrderProcessor(TransactionProgram):
             transaction = self.client.transaction(name, timeout_s=self.random.choice(LIMITS_S))
             await stack.enter_async_context(transaction)
             deal = self.deals.begun(name, self.who)
+            self._send_late(transaction)
             try:
                 own = taken[1:] if draw < REPLACED else taken
                 for order in own:
@@ -144,6 +152,20 @@ class OrderProcessor(TransactionProgram):
                 await transaction.abort()
                 return False  # some may be on lease still
         return True
+
+    def _send_late(self, current: Transaction) -> None:
+        """Send requests of the id's earlier transactions, as a replaced connection can deliver them."""
+        connection, key = current._connection, current._key
+        assert key is not None, "it has begun"
+        if self._late and connection.up and self.random.random() < LATE:
+            connection.post(self.random.choice(self._late), ignore_reply)
+            self.world.events.reached("late request of a transaction")
+        self._late += (
+            BeginTransaction(0, current.name, 1_000, connection.begin_attempt),
+            JoinTransaction(0, *key, {MAILS: [0]}),
+            EndTransaction(0, *key, True),
+            EndTransaction(0, *key, False),
+        )
 
     async def _work(self, transaction: Transaction, deal: TransactionRecord, order: Leased) -> None:
         for where, book in ((self._invoices, self.deals.invoices), (self._mails, self.deals.mails)):

@@ -16,6 +16,7 @@ from plait.wire.errors import AuthenticationFailed, BadRequest, PlaitError, Unsu
 from plait.wire.headers.dead_letters import FEATURE_ERROR
 from plait.wire.native import responses
 from plait.wire.native.features import (
+    FEATURE_ATTEMPT,
     FEATURE_END_POLL,
     FEATURE_FLOW,
     FEATURE_ID,
@@ -109,6 +110,7 @@ def _welcome(session: Session, request: core.Hello) -> None:
             FEATURE_FLOW,
             FEATURE_END_POLL,
             FEATURE_RECEIVE,
+            FEATURE_ATTEMPT,
         ],
     }
     if request.options.get(OPTION_HEARTBEAT) is True and session.limits.heartbeat_timeout_s:

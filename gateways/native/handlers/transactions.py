@@ -35,7 +35,7 @@ def begin(session: Session, request: transactions.BeginTransaction, _: memoryvie
     def begun(value: ProducerEpoch) -> list[Buffer]:
         return responses.ok(request.correlation, *value)
 
-    promise = session.broker.transactions.begin(request.transaction, request.timeout_ms)
+    promise = session.broker.transactions.begin(request.transaction, request.timeout_ms, request.attempt)
     promise.then(track)
     session.reply_with(request.correlation, promise, begun)
 

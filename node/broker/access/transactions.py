@@ -28,7 +28,7 @@ class SessionTransactions(GuardedService):
         super().__init__(broker, guard)
         self._begun: dict[str, TransactionKey] = {}
 
-    def begin(self, name: str, timeout_ms: int) -> Promise[ProducerEpoch]:
+    def begin(self, name: str, timeout_ms: int, attempt: int = 0) -> Promise[ProducerEpoch]:
         name = self._name(name)
 
         def remember(begun: ProducerEpoch) -> ProducerEpoch:
@@ -38,7 +38,9 @@ class SessionTransactions(GuardedService):
             return begun
 
         begun = self._after_check(
-            name, lambda: self._broker.transactions.begin(name, timeout_ms, self._guard.user), is_begin=True
+            name,
+            lambda: self._broker.transactions.begin(name, timeout_ms, self._guard.user, attempt),
+            is_begin=True,
         )
         return begun.map(remember)
 

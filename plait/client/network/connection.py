@@ -121,6 +121,8 @@ class Connection:
         self.timers = Timers(self.loop)
         self.incarnation = 0
         """The number of successful connects."""
+        self.begin_attempt = 0
+        """The `attempt` of the latest request to begin a transaction."""
         self.closed = False
         self.fatal: PlaitError | None = None
         """The error that permanently stopped reconnection."""

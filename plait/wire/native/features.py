@@ -27,9 +27,13 @@ FEATURE_RECEIVE = "receive"
 """Broker feature: RECEIVE leases messages without a consumer."""
 FEATURE_PAGES = "pages"
 """Broker feature: LIST can return one page at a time (`after_id`)."""
+FEATURE_ATTEMPT = "attempt"
+"""Broker feature: BEGIN_TRANSACTION can carry an `attempt`, so that a delayed copy fences nothing."""
 FEATURE_ID = "id"
 """Broker feature: DELETE and PURGE can check a `topic_id`, and DESCRIBE can use local statistics (`known`)."""
 
+ATTEMPT_BITS = 32
+"""The low bits of an `attempt` count a client's BEGIN_TRANSACTION requests. The others identify the client."""
 SETTLE_RANGES_MAX = 2000
 """Maximum offset ranges per SETTLE (ack or nack) request, so that its fields fit in 64 KiB."""
 TAKE_RANGES_MAX = 200

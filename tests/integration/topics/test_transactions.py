@@ -12,6 +12,7 @@ import pytest
 import plait
 import plait.blocking
 from plait.pytest_plugin import PlaitBroker
+from plait.wire.native.responses import ProducerCreated
 from tests.integration.brokers import NODES, Brokers
 from tests.integration.sdk.queues_helpers import take
 from tests.integration.virtual_time import in_virtual_time
@@ -47,6 +48,17 @@ async def test_publishes_to_many_destinations_are_visible_only_after_commit(
             assert await waiting(queue) == []
         assert await values_of(topic) == [b"%02d" % number for number in range(20)]
         assert await take(queue, 2) == [b"urgent", b"mail"]
+
+
+async def test_late_begin_fences_no_later_transaction_of_its_client(plait_broker: PlaitBroker) -> None:
+    async with plait_broker.connect() as client, plait_broker.connect() as replaced:
+        topic, transaction = await client.topic("invoices"), client.transaction("worker-1")
+        late = transaction._begin_request()
+        async with transaction:
+            await transaction.publish(topic, b"kept")
+            with pytest.raises(plait.ProducerFenced):
+                await replaced._connection.request(lambda: late, ProducerCreated)
+        assert await values_of(topic) == [b"kept"]
 
 
 async def test_aborted_publishes_are_invisible(plait_broker: PlaitBroker) -> None:

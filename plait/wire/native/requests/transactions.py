@@ -16,13 +16,15 @@ from plait.wire.native.fields import U31, U63, partitions_by_topic, ranges
 from plait.wire.native.requests.core import POSITIONS
 
 
-@request(70, "BEGIN_TRANSACTION")
+@request(70, "BEGIN_TRANSACTION", last_optional=True)
 class BeginTransaction(Request):
     """Begin a transaction. An ongoing transaction with the same id is aborted, and its producer is fenced."""
 
     transaction: str
     timeout_ms: Annotated[int, U31]
     """Time after which the broker aborts the transaction."""
+    attempt: Annotated[int, U63] = 0
+    """Orders one client's requests (see ATTEMPT_BITS), or 0. Other values require FEATURE_ATTEMPT."""
 
 
 @request(71, "JOIN_TRANSACTION")

@@ -13,6 +13,7 @@ from cluster.consumer_groups.limits import LIMITS
 from cluster.model.command_table import CommandUnknown
 from cluster.transactions import table as transactions
 from cluster.transactions.commands import (
+    BeginAttempt,
     BeginTransaction,
     EndTransaction,
     FinishTransaction,
@@ -46,6 +47,16 @@ def end(table: TransactionTable, begun: ProducerEpoch, committed: bool, why: str
     decision = table.apply(EndTransaction(W, *begun, committed, why, 2))
     assert isinstance(decision, Decision)
     return decision
+
+
+def test_earlier_attempt_of_the_same_client_is_refused_after_a_snapshot() -> None:
+    table, client = TransactionTable(), 5 << 32
+    assert table.apply(BeginAttempt(W, 7, 5_000, 1, "", client + 2)) == (7, 0)
+    table = run_steps(TransactionTable.restored(run_steps(table.snapshot())))
+    with pytest.raises(ProducerFenced):
+        table.apply(BeginAttempt(W, 8, 5_000, 1, "", client + 1))
+    assert table.apply(BeginAttempt(W, 8, 5_000, 1, "", client + 3)) == (7, 1)
+    assert table.apply(BeginAttempt(W, 8, 5_000, 1, "", (4 << 32) + 1)) == (7, 2)
 
 
 def test_decision_is_final_and_completes_before_the_next_transaction() -> None:

@@ -12,6 +12,7 @@ from node.rpc.base import Rpc
 from node.rpc.registry import RPC_TYPES
 from node.rpc.transactions import (
     AddParticipantsRpc,
+    BeginAttemptRpc,
     BeginTransactionRpc,
     DescribeTransactionsRpc,
     EndTransactionRpc,
@@ -26,6 +27,7 @@ from tests.partition_commands import Command
 TAKE = [Command.ACK_IN_TRANSACTION, 7, 1, "", [[5, 0, 9]]]
 ASKED: list[tuple[Rpc[Any], Any, Any]] = [
     (BeginTransactionRpc("w", 7, 20_000), ProducerEpoch(7, 1), ProducerEpoch(7, 1)),
+    (BeginAttemptRpc("w", 7, 20_000, "", 1 << 40), ProducerEpoch(7, 1), ProducerEpoch(7, 1)),
     (AddParticipantsRpc("w", 7, 1, [3, 4]), 80_000, 80_000),
     (EndTransactionRpc("w", 7, 1, True, "why"), Decision(False, "late", True), Decision(False, "late", True)),
     (DescribeTransactionsRpc(""), [{"name": "w", "groups": [3]}], [{"name": "w", "groups": [3]}]),
