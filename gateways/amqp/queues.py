@@ -137,7 +137,7 @@ async def _purge(channel: Channel, method: methods.QueuePurge) -> None:
 
 
 async def purge_queue(scope: Scope, name: str) -> int:
-    found = await find_queue(scope, name)
+    found = await find_queue(scope, name, exact=False)
     if found is None:
         raise scope.not_found("queue", name)
     if found.kind == "topic":

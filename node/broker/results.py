@@ -88,6 +88,7 @@ class SubscriptionInfo(Struct, frozen=True):
     settings: dict[str, Any] | UnsetType = UNSET
     dead_letter_missing: bool | UnsetType = UNSET
     failure: str | UnsetType = UNSET
+    unavailable: list[int] | UnsetType = UNSET
     stuck: list[Stuck] | UnsetType = UNSET
 
 

@@ -12,11 +12,12 @@ from cluster.catalogue.topics import Topic
 from node.broker.resolver import NameResolver
 from node.metadata.service import Metadata
 from node.replicas import Replicas
-from node.routing.rpc_client import RpcClient
+from node.routing.rpc_client import RpcClient, is_transient
+from node.rpc.base import Rpc
 from plait.wire.batch import BatchLimits
 from replication.peers.peers import Peers
 from replication.runtime.environment import Clock, Tasks
-from replication.runtime.promise import Promise, spawn
+from replication.runtime.promise import Promise, all_of, spawn
 
 T = TypeVar("T")
 P = ParamSpec("P")
@@ -54,14 +55,19 @@ class BrokerService:
 
         Never all of them, and none if `change` is a pause, whose caller relies on deliveries having stopped.
         """
-        if len(topic.groups) == 1 or (change and change.get("paused")):
-            return []
-        found = self._metadata.outages.unavailable(topic.groups)
-        return found if len(found) < len(topic.groups) else []
+        return [] if change and change.get("paused") else self._metadata.outages.skippable(topic.groups)
 
     def _available_groups(self, topic: Topic, change: Mapping[str, Any] | None = None) -> list[int]:
         unavailable = set(self._unavailable(topic, change))
         return [group for number, group in enumerate(topic.groups) if number not in unavailable]
+
+    async def _ask_available(self, topic: Topic, request: Rpc[T], needed: int = 0) -> dict[int, T]:
+        """Ask the first `needed` partitions, and those of the others that have a leader. One must answer."""
+        skipped = {number for number in self._unavailable(topic) if number >= needed}
+        calls = {at: self._rpc.call(group, request) for at, group in enumerate(topic.groups) if at not in skipped}
+        await all_of(calls.values()).wait()
+        answered = {at: call for at, call in calls.items() if at < needed or not is_transient(call.error)}
+        return {at: call.result() for at, call in (answered or calls).items()}
 
     def _spawn(self, name: str, work: Awaitable[T]) -> Promise[T]:
         return spawn(self._tasks, f"broker/{name}", work)

@@ -42,6 +42,7 @@ class Topology(BrokerService):
         self.listeners_opened = announcements.listeners_opened
         self.is_up = announcements.is_up
         self.replicas = context.metadata.leader_hints.nodes_of
+        self.skippable = context.metadata.outages.skippable
         self._groups = groups
         self._announcements = announcements
 

@@ -31,6 +31,7 @@ class PartitionStats(Struct, frozen=True):
     """The codes of each shared subscription (node/broker/overview/stuck.py). Only a leader reports them."""
     attended: frozenset[str] = frozenset()
     """The shared subscriptions that have a consumer or were polled recently."""
+    is_unavailable: bool = False
 
     def pending_dead_letters(self, subscription: str) -> int:
         """Return how many dead letters of a queue or shared subscription have not been moved yet."""
@@ -126,6 +127,11 @@ def empty_stats(number: int, leader: int) -> PartitionStats:
     return PartitionStats({"partition": number, **zeros, "leader": leader, **unknown, "failure": ""})
 
 
+def unavailable_stats(number: int) -> PartitionStats:
+    failure = f"partition {number} has no leader, so the figures leave it out"
+    return PartitionStats(empty_stats(number, 0).partition | {"failure": failure}, is_unavailable=True)
+
+
 def describe_topic(topic: Topic, partitions: Sequence[PartitionStats]) -> dict[str, Any]:
     return {
         "name": topic.name,
@@ -181,7 +187,9 @@ def describe_subscriptions(
             }
         )
     failure = next(filter(None, (stats.partition["failure"] for stats in partitions)), "")
-    return [each | {"failure": failure} for each in found] if failure else found
+    left_out = [stats.partition["partition"] for stats in partitions if stats.is_unavailable]
+    notes = {name: value for name, value in (("failure", failure), ("unavailable", left_out)) if value}
+    return [each | notes for each in found]
 
 
 def _topic_subscription_fields(

@@ -54,6 +54,11 @@ class Outages(Actor):
         down = self._down()
         return [at for at, group in enumerate(groups if down else ()) if self._lacks_majority(group, down)]
 
+    def skippable(self, groups: Sequence[int]) -> list[int]:
+        """Like `unavailable`, but none instead of all, since a request must be left with something to ask."""
+        found = self.unavailable(groups) if len(groups) > 1 else []
+        return found if len(found) < len(groups) else []
+
     def is_offline(self, group: int) -> bool:
         """Return whether a group is unavailable, and no other node would serve a client better."""
         return self.unavailable([group, METADATA_GROUP]) == [0] and not self.is_served_elsewhere(group)

@@ -13,7 +13,7 @@ from msgspec import Struct
 from plait.browsing.cursor import UNREAD, Position, format_positions, parse_place, parse_positions
 from plait.browsing.partition_scan import READ_BYTES, Cost, Found, PartitionScan
 from plait.browsing.search import Search
-from plait.browsing.source import Source, size_of
+from plait.browsing.source import OFFSET_MAX, Source, size_of
 from plait.wire.errors import NotFound, OffsetOutOfRange, PlaitError
 
 T = TypeVar("T")
@@ -31,6 +31,8 @@ SCAN_S = 3.0
 CONCURRENT_READS_MAX = 16
 SEARCH_WIDTH = 125
 """Offsets in the first window of a search."""
+_UNOPENED: Position = OFFSET_MAX, UNREAD
+"""The position of a partition that was unavailable on every page so far."""
 
 
 class Query(Struct, frozen=True):
@@ -54,9 +56,13 @@ class ScanPage(Struct, frozen=True):
     """The offsets left to scan, which in a queue or compacted topic include messages that are gone."""
     tail: str
     """The cursor with which the order "tail" continues at the present end."""
+    unavailable: list[int]
+    """The partitions that the page leaves out, because they have no leader."""
 
 
-async def scan(source: Source, name: str, topic_id: int, partitions: int, query: Query) -> ScanPage:
+async def scan(
+    source: Source, name: str, topic_id: int, partitions: int, query: Query, unavailable: Sequence[int] = ()
+) -> ScanPage:
     """Raises BadRequest for an invalid cursor, NotFound for a missing partition, and the source's errors."""
     numbers, resumed = _resume(name, topic_id, partitions, query)
     width = SEARCH_WIDTH if query.search.reads_content else query.limit
@@ -66,25 +72,29 @@ async def scan(source: Source, name: str, topic_id: int, partitions: int, query:
     ends: dict[int, int] = {}
 
     async def open_partition(number: int) -> None:
-        low, high, ends[number] = await _range(source, number, query, resumed.get(number))
-        time_ms = resumed[number][1] if number in resumed else UNREAD
+        position = None if resumed.get(number) == _UNOPENED else resumed.get(number)
+        low, high, ends[number] = await _range(source, number, query, position)
+        time_ms = position[1] if position else UNREAD
         scans[number] = PartitionScan(number, low, high, time_ms, query.order == "newest", width)
 
-    await _for_each(numbers, open_partition)
-    ordered = [scans[number] for number in numbers]
-    if all(each.is_done for each in ordered):  # only a read checks the permission and the subscription's name
-        await source.read(numbers[0], ends[numbers[0]], 1, 0)
+    left_out = [number for number in unavailable if query.partition is None]
+    opened = [number for number in numbers if number not in left_out]
+    await _for_each(opened, open_partition)
+    ordered = [scans[number] for number in opened]
+    if opened and all(each.is_done for each in ordered):  # only a read checks the permission and the subscription
+        await source.read(opened[0], ends[opened[0]], 1, 0)
     messages = await _merge(source, ordered, query)
     unfinished = next((each for each in ordered if not each.is_done), None)
     if query.order == "offset":
         after = f"{unfinished.partition}:{unfinished.position[0]}" if unfinished else None
     elif unfinished or query.order == "tail":
-        after = format_positions(query.order, topic_id, [each.position for each in ordered])
+        positions = [scans[each].position if each in scans else resumed.get(each, _UNOPENED) for each in numbers]
+        after = format_positions(query.order, topic_id, positions)
     else:
         after = None
     scanned, remaining = sum(each.scanned for each in ordered), sum(each.remaining for each in ordered)
-    tail = format_positions("tail", topic_id, [(ends[number], UNREAD) for number in numbers])
-    return ScanPage(messages, after, scanned, remaining, tail)
+    tail = format_positions("tail", topic_id, [(ends.get(number, OFFSET_MAX), UNREAD) for number in numbers])
+    return ScanPage(messages, after, scanned, remaining, tail, left_out)
 
 
 async def read_message(source: Source, partition: int, offset: int) -> Found | None:

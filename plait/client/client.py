@@ -51,6 +51,7 @@ from plait.client.users import (
     set_password,
 )
 from plait.wire.errors import BadRequest, NotFound, SettingInvalid, WrongKind
+from plait.wire.native.features import FEATURE_AVAILABLE
 from plait.wire.native.requests.core import (
     Change,
     ChangeClusterSettings,
@@ -60,6 +61,7 @@ from plait.wire.native.requests.core import (
     Create,
     DeleteGroup,
     Describe,
+    DescribeAvailable,
     DescribeGroup,
     Groups,
     Resize,
@@ -192,8 +194,15 @@ class Client:
         return (await self._connection.request(lambda: ListQuotas(0), Listed)).items
 
     async def describe(self, name: str) -> Description:
-        """Return the settings and current state of a topic or queue. Raises NotFound."""
-        result = await self._connection.request(lambda: Describe(0, name), Described)
+        """Return the settings and current state of a topic or queue. Raises NotFound.
+
+        Its figures leave out the partitions in `Description.unavailable`.
+        """
+        connection = self._connection
+        result = await connection.request(
+            lambda: DescribeAvailable(0, name) if connection.supports(FEATURE_AVAILABLE) else Describe(0, name),
+            Described,
+        )
         return _description(result.description)
 
     async def diagnose(self, name: str) -> Sequence[dict[str, str]]:

@@ -69,6 +69,11 @@ class Description:
         return dict(self.details.get("discarded", {}))
 
     @property
+    def unavailable(self) -> list[int]:
+        """The partitions that have no leader, because most of their nodes are down."""
+        return list(self.details.get("unavailable", ()))
+
+    @property
     def stuck(self) -> list[dict[str, str]]:
         """Why messages are not moving, most serious first. Each reason has a `code`, `message` and `advice`."""
         return list(self.details.get("stuck", ()))

@@ -75,6 +75,8 @@ class PlaitError(_TypedDetails):
     """How many messages or copies of a failed publish were stored."""
     records: int | None = detail(default=None)
     """How many records the error affects."""
+    unavailable: list[int] | None = detail(default=None)
+    """The partitions that a purge left out, because they have no leader."""
     counted: bool = detail(default=False)
     """Whether a node has counted the error in its metrics. Not sent to clients."""
 
@@ -332,6 +334,13 @@ class Closed(PlaitError):
     """The client, producer or consumer was closed. Nothing was done."""
 
     code = "closed"
+
+
+def partial_purge_text(name: str, records: int, unavailable: list[int]) -> str:
+    return (
+        f"{name} was purged only in part: {records:,} removed, but these partitions have no leader and keep their "
+        f"messages: {', '.join(map(str, unavailable))}; purge again when their nodes are back"
+    )
 
 
 def _all_classes(base: type[PlaitError]) -> dict[str, type[PlaitError]]:

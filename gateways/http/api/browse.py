@@ -60,7 +60,9 @@ async def read_topic(call: Call, name: str) -> Json:
 
 async def pending(call: Call, name: str, subscription: str = "") -> Json:
     query = call.query(PageQuery)
-    partitions = (await call.find("topic" if subscription else "queue", name)).partitions
+    found = await call.find("topic" if subscription else "queue", name)
+    partitions, unavailable = found.partitions, call.broker.topology.unavailable(found)
+    left_out = unavailable if query.partition is None else []
     last = partitions - 1 if query.partition is None else query.partition
     first, offset = parse_place(query.after) if query.after else (query.partition or 0, 0)
     if max(first, last) >= partitions:
@@ -71,6 +73,9 @@ async def pending(call: Call, name: str, subscription: str = "") -> Json:
         if len(ranges) >= query.limit or partition >= first + PAGE_PARTITIONS_MAX:
             after = str(partition)
             break
+        if partition in left_out:
+            offset = 0
+            continue
         request = PendingQuery(subscription, offset or 0, query.limit - len(ranges), "", 0)
         page = await call.broker.reader.pending(name, partition, request).wait()
         ranges += ({"partition": partition} | fields_of(each) for each in page.ranges)
@@ -79,7 +84,7 @@ async def pending(call: Call, name: str, subscription: str = "") -> Json:
             break
         offset = 0
     await add_holders(call, name, subscription, ranges)
-    return {"ranges": ranges, "after": after}
+    return {"ranges": ranges, "after": after, "unavailable": left_out}
 
 
 async def queue_message(call: Call, name: str, partition: str, offset: str) -> Json:
@@ -113,7 +118,8 @@ async def _page(source: MessageSource, kind: str, query: TopicQuery) -> Json:
         query.until_ms,
     )
     request = Query(query.limit, query.order, search, query.partition, query.offset, query.after)
-    page = await scan(source, source.name, found.topic_id, found.partitions, request)
+    unavailable = source.call.broker.topology.unavailable(found)
+    page = await scan(source, source.name, found.topic_id, found.partitions, request, unavailable)
     messages = await source.offload(lambda: [message_json(each, query.max_bytes) for each in page.messages])
     return fields_of(page) | {"messages": messages}
 

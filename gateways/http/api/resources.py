@@ -57,7 +57,7 @@ async def destination(call: Call, name: str, *, kind: str) -> Json:
     row = await find_row(
         call, kind, name, lambda found: [each for each in found.destinations if each.name == name]
     )
-    info, error = await try_detail(call, call.broker.admin.describe(name).wait())
+    info, error = await try_detail(call, call.broker.admin.describe(name, available=True).wait())
     if info is not None and "paused" in info.settings:  # the overview may predate a pause
         row["paused"] = info.settings["paused"]
     return _with_subscriptions(row, await call.broker.overview.get().wait()) | {
@@ -90,7 +90,7 @@ async def find_subscription(call: Call, topic: str, name: str) -> Json:
 async def subscription(call: Call, topic: str, name: str) -> Json:
     await call.find("topic", topic)
     row = await find_subscription(call, topic, name)
-    infos, error = await try_detail(call, call.broker.admin.subscriptions(topic).wait())
+    infos, error = await try_detail(call, call.broker.admin.subscriptions(topic, available=True).wait())
     same = (each for each in infos or () if (each.subscription, each.kind) == (name, row["kind"]))
     rights = call.broker.topology.rights(topic)
     return row | {"topic": topic, "rights": rights, "detail": next(same, None), "detail_error": error}

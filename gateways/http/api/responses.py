@@ -187,13 +187,20 @@ def _list(name: str, field: str, item: Any, **more: Any) -> Any:
 
 
 Message = _merged("Message", results.PeekedMessage, Record, Holder)
-Records = _list("Records", "messages", Record, after=str | None, scanned=int, remaining=int, tail=str)
-Messages = _list("Messages", "messages", Message, after=str | None, scanned=int, remaining=int, tail=str)
+_SCAN: dict[str, Any] = {
+    "after": str | None,
+    "scanned": int,
+    "remaining": int,
+    "tail": str,
+    "unavailable": list[int],
+}
+Records = _list("Records", "messages", Record, **_SCAN)
+Messages = _list("Messages", "messages", Message, **_SCAN)
 OneRecord = _variant("OneRecord", Empty, message=Record)
 _Event = _merged("Event", results.TraceEvent, Holder)
 Trace = _variant("Trace", results.MessageTrace, message=Message | None, events=list[_Event])  # type: ignore[valid-type]  # built at run time
 _Lease = _variant("LeasedRange", _merged("Lease", results.PendingRange, Holder), partition=int)
-Leases = _list("Leases", "ranges", _Lease, after=str | None)
+Leases = _list("Leases", "ranges", _Lease, after=str | None, unavailable=list[int])
 Redrive = _list("Redrives", "partitions", _variant("RedriveProgress", results.RedriveProgress))
 
 

@@ -39,6 +39,11 @@ def describe(session: Session, request: core.Describe, _: memoryview) -> None:
     session.reply(request.correlation, promise)
 
 
+@handles(core.DescribeAvailable)
+def describe_available(session: Session, request: core.DescribeAvailable, _: memoryview) -> None:
+    session.reply(request.correlation, session.broker.admin.describe(request.name, available=True))
+
+
 @handles(core.Delete)
 def delete(session: Session, request: core.Delete, _: memoryview) -> None:
     promise = session.broker.admin.delete(request.name, request.topic_id)
@@ -92,7 +97,7 @@ def change_cluster_settings(session: Session, request: core.ChangeClusterSetting
 
 @handles(core.Subscriptions)
 def subscriptions(session: Session, request: core.Subscriptions, _: memoryview) -> None:
-    session.reply(request.correlation, session.broker.admin.subscriptions(request.name))
+    session.reply(request.correlation, session.broker.admin.subscriptions(request.name, request.available))
 
 
 @handles(core.NewProducer)

@@ -17,6 +17,7 @@ from plait.wire.headers.dead_letters import FEATURE_ERROR
 from plait.wire.native import responses
 from plait.wire.native.features import (
     FEATURE_ATTEMPT,
+    FEATURE_AVAILABLE,
     FEATURE_END_POLL,
     FEATURE_FLOW,
     FEATURE_ID,
@@ -110,6 +111,7 @@ def _welcome(session: Session, request: core.Hello) -> None:
             FEATURE_FLOW,
             FEATURE_END_POLL,
             FEATURE_RECEIVE,
+            FEATURE_AVAILABLE,
             FEATURE_ATTEMPT,
         ],
     }

@@ -49,8 +49,8 @@ class SessionAdmin(GuardedService):
         guard.catalogue.check_create(CreateTopic(kind, key, settings, 0))
         return self._broker.admin.describe(key, True)
 
-    def describe(self, name: str, local: bool = False) -> Promise[TopicInfo]:
-        return self._guard.localized(self._broker.admin.describe(self._guard.visible_key(name), local))
+    def describe(self, name: str, local: bool = False, available: bool = False) -> Promise[TopicInfo]:
+        return self._guard.localized(self._broker.admin.describe(self._guard.visible_key(name), local, available))
 
     def resize(self, name: str, partitions: int, replicas: int) -> Promise[TopicInfo]:
         key = self._guard.key("configure", name)
@@ -80,8 +80,8 @@ class SessionAdmin(GuardedService):
         listed = self._broker.admin.names(kind, after_id, is_visible)  # so that a page is empty only at the end
         return guard.localized(listed.map(lambda found: [each for each in found if is_visible(each.name)]))
 
-    def subscriptions(self, name: str) -> Promise[list[SubscriptionInfo]]:
-        return self._guard.localized(self._broker.admin.subscriptions(self._guard.visible_key(name)))
+    def subscriptions(self, name: str, available: bool = False) -> Promise[list[SubscriptionInfo]]:
+        return self._guard.localized(self._broker.admin.subscriptions(self._guard.visible_key(name), available))
 
 
 class SessionQueues(GuardedService):

@@ -145,6 +145,9 @@ class SessionTopology(GuardedService):
         topology = self._broker.topology
         return {node: topology.is_up(node) for node in topology.replicas(topic.groups[partition])}
 
+    def unavailable(self, topic: TopicView) -> list[int]:
+        return self._broker.topology.skippable(topic.groups)
+
     def replication_factor(self, topic: TopicView, partition: int) -> int:
         """Return the number of replicas that was asked for, which is 2 also where Plait adds a third."""
         assignment = self._guard.catalogue.assignment(topic.groups[partition])

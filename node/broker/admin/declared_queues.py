@@ -13,12 +13,11 @@ from cluster.model.topic_settings import QueueSettings, settings_to_mapping
 from node.broker.admin.topics import TopicAdmin
 from node.broker.auto_delete.exclusive_queues import ExclusiveQueues, node_of_owner
 from node.broker.service import BrokerContext, BrokerService, spawned
-from node.routing.rpc_client import is_transient
 from node.rpc.partition import IdempotentCommandRpc
-from node.rpc.queues import QueueCounts, QueueCountsRpc
+from node.rpc.queues import QueueCountsRpc
 from node.state.commands import usage
 from plait.wire.errors import InUse, NotFound, PlaitError, Unavailable
-from replication.runtime.promise import all_of, resolved
+from replication.runtime.promise import resolved
 
 CHANNEL = "exclusive-owner"
 """Peer channel that asks whether the connection that owns an exclusive queue is open."""
@@ -115,7 +114,8 @@ class DeclaredQueues(BrokerService):
         """Ask the partitions' leaders. Return None if the queue is about to be deleted."""
         settings = settings_to_mapping(topic.settings)
         may_end = settings.get("auto_delete") or settings.get("expires_ms")  # which the first partition decides
-        counts = await self._ask_counts(topic, len(topic.groups) if exact else 1 if may_end else 0)
+        needed = len(topic.groups) if exact else 1 if may_end else 0
+        counts = list((await self._ask_available(topic, QueueCountsRpc(), needed)).values())
         if counts[0].ending:
             return None
         expires = isinstance(topic.settings, QueueSettings) and topic.settings.expires_ms is not None
@@ -127,16 +127,6 @@ class DeclaredQueues(BrokerService):
         declared = settings_to_mapping(topic.declared) if topic.overlay else settings
         figures = ready, consumers, leased, delayed, dead_letters
         return QueueStatus(topic.topic_id, topic.kind, settings, *figures, declared)
-
-    async def _ask_counts(self, topic: Topic, needed: int) -> list[QueueCounts]:
-        """Ask the first `needed` partitions, and those of the others that have a leader. One must answer."""
-        skipped = {number for number in self._unavailable(topic) if number >= needed}
-        calls = [
-            self._rpc.call(each, QueueCountsRpc()) for at, each in enumerate(topic.groups) if at not in skipped
-        ]
-        await all_of(calls).wait()
-        answered = calls[:needed] + [call for call in calls[needed:] if not is_transient(call.error)]
-        return [call.result() for call in answered or calls]
 
     async def _apply(self, topic: Topic, command: list[Any]) -> bool:
         return bool(await self._rpc.call(topic.groups[0], IdempotentCommandRpc(command)).wait())

@@ -9,13 +9,14 @@ from msgspec import convert
 
 from cluster.catalogue.topics import Topic
 from cluster.model.features import LEVEL_5, LEVEL_6, LEVEL_7, check_features
+from cluster.placement.leader_lookup import SEARCH_MS
 from node.broker.results import RedriveProgress
 from node.broker.service import BrokerService, spawned
 from node.rpc.partition import DescribeRpc, IdempotentCommandRpc, RedriveStatusRpc
 from node.state.commands import queues, redrive
 from node.state.machine import QUEUE_SUBSCRIPTION
 from node.state.redrive import NO_LIMIT, RedriveSpec
-from plait.wire.errors import BadRequest, InUse, NotFound, PlaitError
+from plait.wire.errors import BadRequest, InUse, NotFound, NotLeader, PlaitError, partial_purge_text
 from plait.wire.plural import plural
 
 
@@ -30,13 +31,16 @@ class QueueAdmin(BrokerService):
 
         `before` gives an end offset for each partition to purge, so that a retry spares newer messages. None means
         the current ends. A nonzero `topic_id` must match, which protects a recreated queue.
+        Without `before`, it purges the partitions that have a leader, and then rejects if there are others.
         """
         queue = await self._queue(name)
         if topic_id not in (0, queue.topic_id):
             raise NotFound(f"{name} was deleted and recreated; the new queue was not purged")
+        left_out: list[int] = []
         if before is None:
-            stats = [self._rpc.call(group, DescribeRpc()) for group in queue.groups]
-            before = {number: (await each.wait()).partition["end"] for number, each in enumerate(stats)}
+            stats = await self._ask_available(queue, DescribeRpc())
+            before = {number: each.partition["end"] for number, each in stats.items()}
+            left_out = [number for number in range(len(queue.groups)) if number not in before]
         if unknown := [number for number in before if number >= len(queue.groups)]:
             raise NotFound(
                 f"{name} has the partitions 0 to {len(queue.groups) - 1}, not {unknown[0]}; nothing was purged"
@@ -57,6 +61,9 @@ class QueueAdmin(BrokerService):
                     error, done = failure, True
                 if done:
                     del cursors[number]
+        if error is None and left_out:
+            text = partial_purge_text(name, purged, left_out)
+            raise NotLeader(text, records=purged, unavailable=left_out, searched_ms=SEARCH_MS, offline=True)
         if error is None:
             return purged
         if purged:
@@ -70,7 +77,7 @@ class QueueAdmin(BrokerService):
     async def forget_dedup_ids(self, name: str) -> None:
         """Let a queue accept its remembered deduplication ids again. Does nothing below LEVEL_7."""
         if self._catalogue.features >= LEVEL_7:
-            for group in (await self._queue(name)).groups:
+            for group in self._available_groups(await self._queue(name)):
                 await self._rpc.call(group, IdempotentCommandRpc(queues.forget_dedup_ids())).wait()
 
     @spawned("redrive")

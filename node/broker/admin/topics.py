@@ -29,6 +29,7 @@ from node.partition.describe import (
     describe_topic,
     empty_stats,
     partition_stats,
+    unavailable_stats,
 )
 from node.partition.discard_log import check_dead_letter, missing_dead_letter, warn_dead_letter_sources
 from node.routing.partitioner import Partitioner
@@ -86,17 +87,21 @@ class TopicAdmin(BrokerService):
         return replace(info, warnings=warnings or UNSET, unavailable=self._unavailable(topic) or UNSET)
 
     @spawned("describe")
-    async def describe(self, name: str, local: bool = False) -> TopicInfo:
-        """Describe a topic or queue with stats from its leaders, or from this node if `local` is set."""
+    async def describe(self, name: str, local: bool = False, available: bool = False) -> TopicInfo:
+        """Describe a topic or queue with stats from its leaders, or from this node if `local` is set.
+
+        With `available`, a partition without a leader has a `failure`, instead of failing the request.
+        """
         await self._metadata.read_barrier()
         topic = self._resolver.find(name)
-        stats = self._local_stats(topic) if local else await self._leader_stats(topic)
+        stats = self._local_stats(topic) if local else await self._leader_stats(topic, available)
         warning = missing_dead_letter(self._catalogue, topic.settings)
         shared = QUEUE_SUBSCRIPTION if topic.kind == "queue" else None
         stuck = [] if local else explain_stats(topic, stats, shared, await self._quotas.reached(topic.name))
         stuck = await self._with_purpose(topic, stuck)
         info = convert(describe_topic(topic, stats) | warning, TopicInfo)
-        unavailable = self._unavailable(topic)
+        left_out = [number for number, each in enumerate(stats) if each.is_unavailable]
+        unavailable = left_out if available else self._unavailable(topic)
         time_ms = self._clock.wall_ms() if unavailable and self._catalogue.features >= LEVEL_7 else UNSET
         return replace(info, stuck=stuck or UNSET, unavailable=unavailable or UNSET, time_ms=time_ms)
 
@@ -203,11 +208,11 @@ class TopicAdmin(BrokerService):
         return described
 
     @spawned("subscriptions")
-    async def subscriptions(self, name: str) -> list[SubscriptionInfo]:
+    async def subscriptions(self, name: str, available: bool = False) -> list[SubscriptionInfo]:
         """List the subscriptions of a topic or queue, with lag or backlog from the leaders."""
         await self._metadata.read_barrier()
         topic = self._resolver.find(name)
-        stats = await self._leader_stats(topic)
+        stats = await self._leader_stats(topic, available)
         stored: dict[str, dict[int, int]] = {}
         request = FetchOffsetsRpc("", topic.topic_id)
         for pending in [self._rpc.call(each, request) for each in coordinator_groups(self._catalogue)]:
@@ -297,10 +302,10 @@ class TopicAdmin(BrokerService):
         if not await self._rpc.call(topic.groups[0], IdempotentCommandRpc(usage.touch())).wait():
             raise Unavailable(f"{topic.name} is being deleted because it was unused; try again")
 
-    async def _leader_stats(self, topic: Topic) -> list[PartitionStats]:
+    async def _leader_stats(self, topic: Topic, available: bool) -> list[PartitionStats]:
         """Read each partition's stats from its leader (linearizable)."""
-        pending = [self._rpc.call(group, DescribeRpc()) for group in topic.groups]
-        return [await each.wait() for each in pending]
+        found = await self._ask_available(topic, DescribeRpc(), 0 if available else len(topic.groups))
+        return [found.get(number) or unavailable_stats(number) for number in range(len(topic.groups))]
 
     def _local_stats(self, topic: Topic) -> list[PartitionStats]:
         """Read each partition's stats from this node's replica, if there is one."""

@@ -212,7 +212,7 @@ def explain_stats(
     codes = ["paused", *more_codes] if is_paused(topic) else [*more_codes]
     for stats in partitions:
         if stats.partition["failure"]:
-            codes.append("no_leader")
+            codes.append("no_quorum" if stats.is_unavailable else "no_leader")
         if stats.partition.get("disk_full"):
             codes.append("disk_full")
         codes += stats.partition.get("limits", ())

@@ -20,6 +20,7 @@ from plait.cli.common.options import DEFAULT_OPTIONS, NOT_GIVEN, Duration, Optio
 from plait.cli.common.output import print_json, print_line, print_table
 from plait.cli.common.peek import PeekOptions, StateFilter, print_page, show_scan
 from plait.cli.common.session import connected, usage_error, with_client
+from plait.cli.common.warnings import warn_left_out
 from plait.client.queues.browse import Browsable, State
 
 T = TypeVar("T")
@@ -207,6 +208,7 @@ async def _fetch_pages(
         found += result.items
         after = result.after
         if after is None or len(found) >= limit:
+            warn_left_out(result.unavailable)
             return found, after
 
 

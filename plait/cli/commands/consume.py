@@ -189,11 +189,11 @@ async def _browse(consumer: Consumer, target: Browsable, printer: Printer, follo
 
 
 async def _has_ready(target: Browsable) -> bool:
-    """Return whether any message can be delivered now. Delayed and leased messages do not count."""
+    """Return whether any message may be ready now. Delayed and leased messages do not count."""
     page = await target.peek(1, order="delivery")
     while not page.items and page.after is not None:
         page = await target.peek(1, order="delivery", after=page.after)
-    return bool(page.items)
+    return bool(page.items or page.unavailable)
 
 
 async def _from_consumer(

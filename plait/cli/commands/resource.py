@@ -55,6 +55,7 @@ _DURATION_FLAGS = (
 _UNSET = {"replicas": "cluster default", "max_record_bytes": "node default", "exclusive": "no"}
 """The settings for which "none" would mislead."""
 _DAMAGED_FIGURES = {"end": None, "backlog_records": warnings.DAMAGED, "backlog_bytes": None}
+_UNKNOWN_FIGURES = dict.fromkeys(("start", "end", "backlog_records", "leased", "consumers", "leader"))
 
 
 def create(
@@ -193,6 +194,7 @@ def _partitions(found: Description) -> list[dict[str, Any]]:
         {
             **each,
             **(_DAMAGED_FIGURES if each.get("failure") else {}),
+            **(_UNKNOWN_FIGURES if each["partition"] in found.unavailable else {}),
             "failure": each.get("failure") or None,
             "replicas": _nodes(each.get("replicas")),
             "caught_up": _nodes(each.get("caught_up")),

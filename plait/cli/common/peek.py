@@ -23,6 +23,7 @@ from plait.cli.common.message_text import describe_content, optional_time, table
 from plait.cli.common.options import Options, flags_given, parse_header, parse_past_time
 from plait.cli.common.output import Progress, format_cell, print_json, print_line, print_table
 from plait.cli.common.session import usage_error, with_client
+from plait.cli.common.warnings import warn_left_out
 from plait.client.queues.browse import Browsable, State
 from plait.wire.plural import plural
 
@@ -198,13 +199,16 @@ async def _search(source: MessageSource, query: Query, flags: PeekOptions, optio
             if page.after == query.after:  # a quota holds the reads back
                 await trio.sleep(POLL_S)
             query = replace(query, after=page.after)
+    warn_left_out(page.unavailable)
     print_page(messages, page.after, flags, options, scanned if is_search else None)
 
 
 async def _follow(source: MessageSource, query: Query, flags: PeekOptions, options: Options) -> None:
-    left = query.limit
+    left, left_out = query.limit, list[int]()
     while True:
         page = await _next_page(source, query, left)
+        if page.unavailable != left_out:
+            warn_left_out(left_out := page.unavailable)
         for message in _messages(page):
             if options.json:
                 print_json(_json_fields(message))
@@ -224,9 +228,8 @@ async def _follow(source: MessageSource, query: Query, flags: PeekOptions, optio
 async def _next_page(source: MessageSource, query: Query, limit: int) -> ScanPage:
     name = source.target.name
     found = await source.client._look_up(name)
-    return await scan(
-        source, name, found.details["id"], found.partitions, replace(query, limit=min(limit, PAGE_MESSAGES))
-    )
+    query = replace(query, limit=min(limit, PAGE_MESSAGES))
+    return await scan(source, name, found.details["id"], found.partitions, query, found.unavailable)
 
 
 def _messages(page: ScanPage) -> list[Received]:

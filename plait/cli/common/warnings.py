@@ -28,13 +28,18 @@ class WarningPrinter(logging.Handler):
 def backlog_of(subscription: Mapping[str, Any]) -> int | str | None:
     """Return a subscription's lag or backlog for a table."""
     backlog: int | None = subscription.get("lag_records", subscription.get("backlog_records"))
-    return DAMAGED if subscription.get("failure") else backlog
+    return "unknown" if subscription.get("unavailable") else DAMAGED if subscription.get("failure") else backlog
 
 
 def warn_failures(items: Iterable[Mapping[str, Any]]) -> None:
     """Print each distinct failure of these partitions or subscriptions."""
     for failure in dict.fromkeys(each["failure"] for each in items if each.get("failure")):
         print_error(f"warning: {failure}")
+
+
+def warn_left_out(partitions: Iterable[int]) -> None:
+    if listed := ", ".join(map(str, partitions)):
+        print_error(f"warning: these partitions have no leader and are left out: {listed}")
 
 
 def warn_missing_targets(subscriptions: Iterable[Mapping[str, Any]]) -> None:

@@ -12,7 +12,7 @@ from typing import Any, Literal
 from plait.client.destination import Description
 from plait.client.network.connection import Connection
 from plait.client.network.metadata import look_up
-from plait.wire.errors import NotFound, SettingInvalid, Unavailable
+from plait.wire.errors import NotFound, SettingInvalid, Unavailable, partial_purge_text
 from plait.wire.native.features import CLAIM_RANGES_MAX, FEATURE_ID, FEATURE_PAGES
 from plait.wire.native.requests.core import Delete, ListNames
 from plait.wire.native.requests.queue_admin import Claim, Overview, Purge, Redrive, Redrives
@@ -132,14 +132,18 @@ def _combine_statuses(partitions: Sequence[Mapping[str, Any]]) -> RedriveStatus:
 
 async def purge(connection: Connection, queue: Description, leased: bool) -> int:
     """Purge messages below the end offsets in `queue`, so that a retry spares newer ones. Return the count."""
-    before = [(each["partition"], each["end"]) for each in queue.details["partitions_detail"]]
+    ends = ((each["partition"], each["end"]) for each in queue.details["partitions_detail"])
+    before = [(number, end) for number, end in ends if number not in queue.unavailable]
     supports_ids = connection.supports(FEATURE_ID)
 
     def build_request() -> Purge:
         return Purge(0, queue.name, before, leased, _topic_id(connection, queue.details) if supports_ids else 0)
 
     response = await connection.request(build_request, Described, idempotent=supports_ids)
-    return int(response.description["records"])
+    records, left_out = int(response.description["records"]), queue.unavailable
+    if left_out:
+        raise Unavailable(partial_purge_text(queue.name, records, left_out), records=records, unavailable=left_out)
+    return records
 
 
 async def claim(

@@ -14,7 +14,7 @@ from typing import Any, Generic, Literal, TypeVar
 from plait.client.messages.types import Received
 from plait.client.messages.values import Text, encode_text
 from plait.client.network.connection import Connection
-from plait.client.network.metadata import current_partition_count
+from plait.client.network.metadata import current_partition_count, look_up
 from plait.client.runtime.durations import Duration, seconds
 from plait.wire.batch import Record
 from plait.wire.errors import BadRequest
@@ -43,6 +43,8 @@ class Page(Generic[T]):
     items: Sequence[T]
     after: str | None
     """The cursor to pass as `after=` for the next page, or None on the last page."""
+    unavailable: Sequence[int] = ()
+    """The partitions that are left out, because they have no leader."""
 
     def __iter__(self) -> Iterator[T]:
         return iter(self.items)
@@ -265,22 +267,24 @@ class Browsable:
         number, priority, offset = _parse_cursor(after) if after else (partition or 0, PRIORITY_MAX, from_offset)
         last = self.partitions - 1 if partition is None else partition
         items: list[T] = []
+        may_skip = partition is None and self.partitions > 1
+        left_out = tuple((await look_up(self._connection, self.name)).get("unavailable", ())) if may_skip else ()
         while True:
-            request = partial(build_request, number, priority, offset, limit - len(items))
-            result = await self._connection.request(request, Described)
-            items += read(result.description, number)
-            cursor = result.description["after"]
-            if cursor is not None:
-                priority, offset = cursor
-                return Page(items, f"{number}:{priority}:{offset}")
+            if number not in left_out:
+                request = partial(build_request, number, priority, offset, limit - len(items))
+                result = await self._connection.request(request, Described)
+                items += read(result.description, number)
+                if (cursor := result.description["after"]) is not None:
+                    priority, offset = cursor
+                    return Page(items, f"{number}:{priority}:{offset}", left_out)
             if number >= last and partition is None:
                 self.partitions = await current_partition_count(self._connection, self.name, self.partitions)
                 last = self.partitions - 1
             if number >= last:
-                return Page(items, None)
+                return Page(items, None, left_out)
             number, priority, offset = number + 1, PRIORITY_MAX, from_offset
             if len(items) >= limit:
-                return Page(items, f"{number}:{priority}:{offset}")
+                return Page(items, f"{number}:{priority}:{offset}", left_out)
 
 
 def _parse_cursor(after: str) -> tuple[int, int, int]:

@@ -20,6 +20,8 @@ from plait.client.queues.receive import Receivable
 from plait.client.queues.replies import REQUEST_S, Replies, error_reply
 from plait.client.runtime.durations import Duration, seconds
 from plait.wire.errors import StorageDamaged
+from plait.wire.native.requests.core import Describe
+from plait.wire.native.responses import Described
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,7 +112,9 @@ class Queue(Destination, Browsable, Receivable):
 
     async def backlog(self) -> Backlog:
         """Return the current queue depth. Raises NotFound, or StorageDamaged if a partition is damaged."""
-        details = (await self.describe()).details.get("partitions_detail", [])
+        whole = await self._connection.request(lambda: Describe(0, self.name), Described)
+        details = whole.description["partitions_detail"]
+        self.partitions = len(details)
         for each in details:
             if each.get("failure"):
                 raise StorageDamaged(each["failure"], partition=each["partition"])
@@ -125,6 +129,9 @@ class Queue(Destination, Browsable, Receivable):
 
         Messages published after this returns, and dead letters being moved, are kept. If the request is retried
         after a lost connection, the count omits messages that the first attempt removed.
+
+        If some partitions have no leader, this purges the others and raises Unavailable, with the count in
+        `records` and the partitions in `unavailable`.
         """
         return await purge(self._connection, await self.describe(), leased)
 

@@ -15,6 +15,7 @@ from plait.client.settings import Named, plain_settings, warn_if_missing
 from plait.client.topics.reader import Position, encode_position
 from plait.wire.errors import AlreadyExists, BadRequest, NameInvalid, NotFound
 from plait.wire.filters import Filter
+from plait.wire.native.features import FEATURE_AVAILABLE
 from plait.wire.native.requests.core import Subscriptions
 from plait.wire.native.requests.subscriptions import ChangeSubscription, Seek, Subscribe, Unsubscribe
 from plait.wire.native.responses import Described, Empty, Listed, Positions
@@ -148,8 +149,11 @@ class SubscriptionAdmin:
         return SharedSubscription(self._connection, self.name, self.partitions, name)
 
     async def subscriptions(self) -> Sequence[dict[str, Any]]:
-        """List the topic's subscriptions with their lag or backlog."""
-        found = await self._connection.request(lambda: Subscriptions(0, self.name), Listed)
+        """List the topic's subscriptions with their lag or backlog, without the partitions in `unavailable`."""
+        supports = self._connection.supports
+        found = await self._connection.request(
+            lambda: Subscriptions(0, self.name, supports(FEATURE_AVAILABLE)), Listed
+        )
         return found.items
 
     async def delete_subscription(self, name: str, *, kind: SubscriptionKind | None = None) -> None:

@@ -29,6 +29,8 @@ FEATURE_PAGES = "pages"
 """Broker feature: LIST can return one page at a time (`after_id`)."""
 FEATURE_ATTEMPT = "attempt"
 """Broker feature: BEGIN_TRANSACTION can carry an `attempt`, so that a delayed copy fences nothing."""
+FEATURE_AVAILABLE = "available"
+"""Broker feature: DESCRIBE_AVAILABLE and SUBSCRIPTIONS (`available`) leave out partitions that have no leader."""
 FEATURE_ID = "id"
 """Broker feature: DELETE and PURGE can check a `topic_id`, and DESCRIBE can use local statistics (`known`)."""
 

@@ -601,3 +601,48 @@ def test_a_timeout_names_the_missing_leader():
             await queue.purge()
 
     with_lost_node(scenario)
+
+
+@pytest.mark.parametrize("wait_s", [0, 3])
+def test_describe_browse_and_purge_use_the_other_partitions_and_name_the_lost_ones(wait_s):
+    async def scenario(world, queue, lost, healthy):
+        others = [number for number in range(PARTITIONS) if number not in healthy]
+        for partition in healthy:
+            await queue.publish(b"job", partition=partition)
+        world.cut_off(lost)
+        await trio.sleep(wait_s)
+        with trio.fail_after(1 if wait_s else 10):
+            found = await queue.describe()
+            rows = found.details["partitions_detail"]
+            assert found.unavailable == [each["partition"] for each in rows if each["failure"]] == others
+            assert sum(each["backlog_records"] for each in rows) == len(healthy)
+            assert found.stuck[0]["code"] == "no_quorum"
+            page = await queue.peek()
+            assert ([each.partition for each in page], list(page.unavailable)) == (healthy, others)
+            assert list((await queue.pending()).unavailable) == others
+            with pytest.raises(plait.Unavailable, match="keep their messages") as partial:
+                await queue.purge()
+            assert (partial.value.records, partial.value.unavailable) == (len(healthy), others)
+            await queue.publish(b"job", partition=healthy[0])
+            with pytest.raises(plait.NotLeader) as partial:  # as the gateways ask
+                await world.nodes[lost % 3 + 1].broker.queues.purge("jobs").wait()
+            assert (partial.value.records, partial.value.unavailable) == (1, others)
+        with trio.move_on_after(8) as waited:
+            await queue.backlog()
+        assert waited.cancelled_caught, "a backlog of 0 would be wrong"
+        world.internet.heal()
+        await trio.sleep(5)
+        assert [each.value for each in await queue.peek()] == [b"stranded"]
+
+    with_lost_node(scenario)
+
+
+def test_subscriptions_are_listed_without_a_lost_partition():
+    async def scenario(world, topic, beyond):
+        await trio.sleep(3)
+        async with topic.subscribe("s", shared=True, from_="beginning"):
+            with trio.fail_after(1):
+                (found,) = await topic.subscriptions()
+        assert (found["backlog_records"], found["unavailable"]) == (2, [0])
+
+    with_lost_topic_partition(scenario, 0)

@@ -28,6 +28,14 @@ const COLUMNS = [
   },
 ];
 
+const UNKNOWN = { start: null, end: null, backlog_records: null, backlog_bytes: null };
+const known = (row) => (row.failure && !row.replicas.length ? { ...row, ...UNKNOWN } : row);
+
+/** Names the partitions that a list of messages or leases leaves out. */
+export const LeftOut = ({ partitions }) =>
+  partitions?.length > 0 &&
+  html`<footer role="status">These partitions have no leader and are left out: ${partitions.join(", ")}.</footer>`;
+
 export const Partitions = ({ partitions }) =>
   partitions &&
-  html`<${Card} title="Partitions"><${Table} columns=${COLUMNS} rows=${partitions} /><//>`;
+  html`<${Card} title="Partitions"><${Table} columns=${COLUMNS} rows=${partitions.map(known)} /><//>`;

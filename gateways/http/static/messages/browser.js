@@ -1,6 +1,7 @@
 // Pages through, searches and follows the messages of a queue, shared subscription or topic, without consuming them.
 import { Badge, Card } from "../components/basics.js";
 import { Loaded } from "../components/failure.js";
+import { LeftOut } from "../components/partitions.js";
 import { numberColumn, Table } from "../components/table.js";
 import { apiUrl, DATA_CHANGED } from "../lib/api.js";
 import { count, exactTime, label, plural, size } from "../lib/format.js";
@@ -120,6 +121,7 @@ export function MessageBrowser({ source, isTopic }) {
               empty=${emptyText(page)}
             />
           </div>
+          <${LeftOut} partitions=${page.unavailable} />
           <footer class="row">
             <span>${progress(page, { isLive, isSearch, isTopic })}</span>
             <span class="push" />

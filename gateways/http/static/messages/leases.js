@@ -2,6 +2,7 @@
 import { Card } from "../components/basics.js";
 import { Holder } from "../components/clients.js";
 import { Loaded } from "../components/failure.js";
+import { LeftOut } from "../components/partitions.js";
 import { numberColumn, Table } from "../components/table.js";
 import { apiUrl } from "../lib/api.js";
 import { duration, time } from "../lib/format.js";
@@ -29,9 +30,10 @@ export function Leases({ source }) {
   return html`
     <${Card} title="In flight">
       <${Loaded} resource=${resource}>
-        ${({ ranges, after }) => html`
+        ${({ ranges, after, unavailable }) => html`
           <${Table} columns=${COLUMNS} rows=${ranges} empty="No consumer holds a message." />
           ${after && html`<footer>Only the first ${ranges.length} ranges are shown.</footer>`}
+          <${LeftOut} partitions=${unavailable} />
         `}
       <//>
     <//>

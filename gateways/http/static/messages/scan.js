@@ -16,7 +16,7 @@ const pause = () => new Promise((resolve) => setTimeout(resolve, POLL_MS));
 /**
  * Load one page, with as many requests as it takes to fill it or to scan SCAN_MESSAGES. If `isLive`, then keep
  * adding new messages at the top. `urlOf(parameters)` gives a request's address, and `key` restarts the scan.
- * Returns { data: { messages, after, scanned, remaining, skipped }, error, isBusy, stop }.
+ * Returns { data: { messages, after, scanned, remaining, skipped, unavailable }, error, isBusy, stop }.
  */
 export function useScan(urlOf, { after, scanned }, isLive, key) {
   const [state, setState] = useState({ isBusy: true });
@@ -63,7 +63,8 @@ export function useScan(urlOf, { after, scanned }, isLive, key) {
         // Nobody can read a full page per poll, so a tail that falls behind skips to the end.
         const isBehind = page.remaining > (page.messages.length === TAIL_MESSAGES ? TAIL_MESSAGES : TAIL_BEHIND_MAX);
         const messages = [...page.messages.toReversed(), ...data.messages].slice(0, TAIL_MESSAGES);
-        data = { messages, scanned: data.scanned + page.scanned, skipped: data.skipped || isBehind };
+        const { unavailable } = page;
+        data = { messages, unavailable, scanned: data.scanned + page.scanned, skipped: data.skipped || isBehind };
         show();
         const isWaiting = isBehind || !page.remaining || page.after === cursor;
         cursor = isBehind ? page.tail : page.after;

@@ -76,6 +76,13 @@ class Describe(Request):
     """Use only locally known statistics, as LIST does, without waiting for other nodes. Requires FEATURE_ID."""
 
 
+@request(19, "DESCRIBE_AVAILABLE", read_only=True)
+class DescribeAvailable(Request):
+    """Like DESCRIBE, but a partition without a leader has a `failure` instead of failing the request."""
+
+    name: str
+
+
 @request(12, "DELETE", last_optional=True)
 class Delete(Request):
     """Delete a topic or queue."""
@@ -259,11 +266,13 @@ class Cancel(Request):
     """
 
 
-@request(35, "SUBSCRIPTIONS", read_only=True)
+@request(35, "SUBSCRIPTIONS", read_only=True, last_optional=True)
 class Subscriptions(Request):
     """List the subscriptions of a topic or queue, with their lag or backlog."""
 
     name: str
+    available: bool = False
+    """Leave out the partitions that have no leader. Requires FEATURE_AVAILABLE."""
 
 
 @request(40, "JOIN")

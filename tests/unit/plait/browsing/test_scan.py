@@ -145,3 +145,15 @@ def test_cursor_of_a_deleted_topic_is_refused():
 def test_scan_max_ends_a_page_early():
     source = Partitions([[record(offset, 1) for offset in range(5_000)]])
     assert 0 < page_of(source, Query(1, "newest", Search(text=b"absent"), scan_max=100)).scanned < 500
+
+
+@pytest.mark.parametrize(
+    ("order", "rest"), [("oldest", [(0, 0), (0, 1), (1, 1)]), ("newest", [(0, 1), (0, 0), (1, 0)])]
+)
+def test_a_partition_that_returns_is_scanned_from_its_beginning(order, rest):
+    source = Partitions([[record(0, 10), record(1, 20)], [record(0, 5), record(1, 30)]])
+    first = trio.run(scan, source, "events", 1, 2, Query(1, order), [0])
+    assert ([each.partition for each in first.messages], first.unavailable) == ([1], [0])
+    second = trio.run(scan, source, "events", 1, 2, Query(9, order, after=first.after))
+    assert [(each.partition, each.record.offset) for each in second.messages] == rest
+    assert not trio.run(scan, source, "events", 1, 2, Query(9, "tail", after=first.tail)).messages
