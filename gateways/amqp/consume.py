@@ -60,7 +60,7 @@ async def _cancel(channel: Channel, method: methods.BasicCancel) -> None:
 
 
 async def _get(channel: Channel, method: methods.BasicGet) -> None:
-    await channel.broker.through_election(lambda: channel.state(Gets).get(method))
+    await channel.broker.topology.through_election(lambda: channel.state(Gets).get(method))
 
 
 def _qos(channel: Channel, method: methods.BasicQos) -> None:

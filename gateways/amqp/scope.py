@@ -22,7 +22,7 @@ class Scope:
 
     async def call(self, request: Callable[[], Promise[T]]) -> T:
         """Make an idempotent request. An election only delays it, because an error would close the connection."""
-        return await self.broker.through_election(lambda: request().wait())
+        return await self.broker.topology.through_election(lambda: request().wait())
 
     def not_found(self, kind: str, name: str) -> AmqpError:
         """Build the error for a missing "queue" or "exchange"."""

@@ -31,7 +31,11 @@ class PartitionStats(Struct, frozen=True):
     """The codes of each shared subscription (node/broker/overview/stuck.py). Only a leader reports them."""
     attended: frozenset[str] = frozenset()
     """The shared subscriptions that have a consumer or were polled recently."""
-    is_unavailable: bool = False
+
+    @property
+    def is_unavailable(self) -> bool:
+        """Whether these are `unavailable_stats`."""
+        return bool(self.partition["failure"]) and not self.partition["replicas"]
 
     def pending_dead_letters(self, subscription: str) -> int:
         """Return how many dead letters of a queue or shared subscription have not been moved yet."""
@@ -129,7 +133,7 @@ def empty_stats(number: int, leader: int) -> PartitionStats:
 
 def unavailable_stats(number: int) -> PartitionStats:
     failure = f"partition {number} has no leader, so the figures leave it out"
-    return PartitionStats(empty_stats(number, 0).partition | {"failure": failure}, is_unavailable=True)
+    return PartitionStats(empty_stats(number, 0).partition | {"failure": failure})
 
 
 def describe_topic(topic: Topic, partitions: Sequence[PartitionStats]) -> dict[str, Any]:

@@ -97,7 +97,12 @@ def change_cluster_settings(session: Session, request: core.ChangeClusterSetting
 
 @handles(core.Subscriptions)
 def subscriptions(session: Session, request: core.Subscriptions, _: memoryview) -> None:
-    session.reply(request.correlation, session.broker.admin.subscriptions(request.name, request.available))
+    session.reply(request.correlation, session.broker.admin.subscriptions(request.name))
+
+
+@handles(core.SubscriptionsAvailable)
+def subscriptions_available(session: Session, request: core.SubscriptionsAvailable, _: memoryview) -> None:
+    session.reply(request.correlation, session.broker.admin.subscriptions(request.name, available=True))
 
 
 @handles(core.NewProducer)

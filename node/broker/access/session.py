@@ -59,7 +59,6 @@ class BrokerSession:
         self.limits = broker.limits
         self.limits_reached = broker.access.limits_reached
         self.cluster_id = broker.cluster_id
-        self.through_election = broker.topology.through_election
         self.names = Namespace(namespace, broker.access.is_registered, qualified_names, self.limits_reached)
         self._guard = guard = Guard(broker.access, principal.user, self.names, monitoring)
         self.meter = meter = cast(Meter, (broker.new_meter or Meter)(broker, guard))

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Any
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any, TypeVar
 
 from msgspec import Struct
 
@@ -20,6 +20,8 @@ from node.broker.topology import Endpoint
 from node.metadata.quorum import Quorum
 from plait.wire.errors import BadRequest
 from replication.runtime.promise import Promise
+
+T = TypeVar("T")
 
 
 class TopicView(Struct, frozen=True):
@@ -68,6 +70,9 @@ class SessionTopology(GuardedService):
         if not guard.unrestricted:
             found &= {namespace for namespace, _ in self._broker.access.rules(guard.user)}
         return sorted(found | {""})
+
+    def through_election(self, attempt: Callable[[], Awaitable[T]]) -> Awaitable[T]:
+        return self._broker.topology.through_election(attempt)
 
     def refresh(self) -> Promise[None]:
         self._guard.require_login()

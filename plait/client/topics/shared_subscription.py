@@ -16,7 +16,7 @@ from plait.client.topics.reader import Position, encode_position
 from plait.wire.errors import AlreadyExists, BadRequest, NameInvalid, NotFound
 from plait.wire.filters import Filter
 from plait.wire.native.features import FEATURE_AVAILABLE
-from plait.wire.native.requests.core import Subscriptions
+from plait.wire.native.requests.core import Subscriptions, SubscriptionsAvailable
 from plait.wire.native.requests.subscriptions import ChangeSubscription, Seek, Subscribe, Unsubscribe
 from plait.wire.native.responses import Described, Empty, Listed, Positions
 
@@ -152,7 +152,8 @@ class SubscriptionAdmin:
         """List the topic's subscriptions with their lag or backlog, without the partitions in `unavailable`."""
         supports = self._connection.supports
         found = await self._connection.request(
-            lambda: Subscriptions(0, self.name, supports(FEATURE_AVAILABLE)), Listed
+            lambda: (SubscriptionsAvailable if supports(FEATURE_AVAILABLE) else Subscriptions)(0, self.name),
+            Listed,
         )
         return found.items
 

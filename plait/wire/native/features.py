@@ -30,7 +30,7 @@ FEATURE_PAGES = "pages"
 FEATURE_ATTEMPT = "attempt"
 """Broker feature: BEGIN_TRANSACTION can carry an `attempt`, so that a delayed copy fences nothing."""
 FEATURE_AVAILABLE = "available"
-"""Broker feature: DESCRIBE_AVAILABLE and SUBSCRIPTIONS (`available`) leave out partitions that have no leader."""
+"""Broker feature: DESCRIBE_AVAILABLE and SUBSCRIPTIONS_AVAILABLE leave out partitions that have no leader."""
 FEATURE_ID = "id"
 """Broker feature: DELETE and PURGE can check a `topic_id`, and DESCRIBE can use local statistics (`known`)."""
 

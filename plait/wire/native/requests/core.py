@@ -266,13 +266,18 @@ class Cancel(Request):
     """
 
 
-@request(35, "SUBSCRIPTIONS", read_only=True, last_optional=True)
+@request(35, "SUBSCRIPTIONS", read_only=True)
 class Subscriptions(Request):
     """List the subscriptions of a topic or queue, with their lag or backlog."""
 
     name: str
-    available: bool = False
-    """Leave out the partitions that have no leader. Requires FEATURE_AVAILABLE."""
+
+
+@request(26, "SUBSCRIPTIONS_AVAILABLE", read_only=True)
+class SubscriptionsAvailable(Request):
+    """Like SUBSCRIPTIONS, but the figures leave out the partitions that have no leader."""
+
+    name: str
 
 
 @request(40, "JOIN")

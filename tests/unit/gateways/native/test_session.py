@@ -54,6 +54,7 @@ def test_welcome_has_broker_identity_and_limits() -> None:
                     "flow",
                     "end_poll",
                     "receive",
+                    "available",
                     "attempt",
                 ],
             },

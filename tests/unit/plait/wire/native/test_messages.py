@@ -37,6 +37,7 @@ from plait.wire.native.requests.core import (
     Create,
     Delete,
     Describe,
+    DescribeAvailable,
     DescribeGroup,
     EndPoll,
     Fetch,
@@ -54,6 +55,7 @@ from plait.wire.native.requests.core import (
     Resize,
     Settle,
     Subscriptions,
+    SubscriptionsAvailable,
 )
 from plait.wire.native.requests.transactions import (
     BeginTransaction,
@@ -119,6 +121,8 @@ REQUESTS = [
     (Cancel(15, 1), "83 1821 0f 01"),
     (core.Flow(15, 1, True), "84 1824 0f 01 f5"),
     (Subscriptions(16, "t"), "83 1823 10 6174"),
+    (SubscriptionsAvailable(16, "t"), "83 181a 10 6174"),
+    (DescribeAvailable(4, "q"), "83 13 04 6171"),
     (Join(17, "s", "m", "c", ["t", "u"], 10000), "87 1828 11 6173 616d 6163 82 6174 6175 192710"),
     (Heartbeat(18, "s", "m", 3, 4, 5000), "87 1829 12 6173 616d 03 04 191388"),
     (Leave(19, "s", "m"), "84 182a 13 6173 616d"),
@@ -360,6 +364,8 @@ FIELDS = [
     (Ping(1), {"correlation": [(0, False), *U32[2:]]}),
     (Create(1, "queue", "q", {}), {"kind": [*KIND, ("", False)], "name": TEXT, "settings": MAP}),
     (Describe(1, "q"), {"name": TEXT}),
+    (DescribeAvailable(1, "q"), {"name": TEXT}),
+    (SubscriptionsAvailable(1, "q"), {"name": TEXT}),
     (Describe(1, "q", known=True), {"known": [(True, True), (False, True), (1, False)]}),
     (Delete(1, "q"), {"name": TEXT}),
     (Delete(1, "q", topic_id=1), {"topic_id": OFFSET}),
