@@ -41,3 +41,13 @@ def test_a_waiting_consumer_gets_it(channel, publish):
         publish()
         wait_until(lambda: next(messages)[0])  # noqa: B023 - called at once
         channel.cancel()
+
+
+@pytest.mark.parametrize("source", ["queue", "message"])
+def test_get_misses_it_in_a_queue_that_waits_for_no_disk(channel, source):
+    """Without a dead-letter exchange, an exclusive queue often stores and serves in the same millisecond."""
+    channel.queue_declare("now", exclusive=True, arguments={"x-message-ttl": 0} if source == "queue" else {})
+    properties = pika.BasicProperties(expiration="0" if source == "message" else None)
+    for _ in range(5 * COUNT):
+        channel.basic_publish("", "now", b"m", properties)
+        assert channel.basic_get("now", auto_ack=True)[0] is None
