@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from weakref import WeakValueDictionary
+
 from gateways.common.connection import Connection
 from gateways.common.counters import ListenerCounters
 from gateways.common.limits import ListenerLimits
@@ -33,6 +35,7 @@ class KafkaGateway(Listener):
         self._broker = broker
         self._options = options
         self._requests = metrics.Counters()
+        self._share_sessions: WeakValueDictionary[tuple[str, ...], object] = WeakValueDictionary()
         self._routes = {api.key: (api, handler) for api, handler in HANDLERS.items()}
 
     async def start(self) -> tuple[str, int]:
@@ -45,7 +48,15 @@ class KafkaGateway(Listener):
     def new_session(self, connection: Connection) -> Session:
         client = f"{self.protocol}/{connection.number}"
         return Session(
-            self._env, self._broker, self.limits, self._options, client, connection, self._routes, self._requests
+            self._env,
+            self._broker,
+            self.limits,
+            self._options,
+            client,
+            connection,
+            self._routes,
+            self._requests,
+            self._share_sessions,
         )
 
     def put_metrics(self, page: Page) -> None:

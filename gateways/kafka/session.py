@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, MutableMapping
 from types import SimpleNamespace
 from typing import Any
 
@@ -126,8 +126,11 @@ class Session(PipelinedSession[memoryview, Request]):
         driver: Driver,
         routes: Routes,
         counters: Counters,
+        share_sessions: MutableMapping[tuple[str, ...], Any],
     ) -> None:
         super().__init__(env, node, listener_limits, client, driver)
+        self.share_sessions = share_sessions
+        """The newest share session of each member, on any connection of this listener."""
         self.options = options
         self.routes = routes
         self.client_id = ""

@@ -149,6 +149,8 @@ class ShareSessions:
 
     def __init__(self, session: Session) -> None:
         self._sessions: dict[tuple[str, str], ShareSession] = {}
+        self._newest = session.share_sessions
+        self._owner = session.login.principal.user, session.login.principal.namespace
         session.on_close = self._close
 
     def advance(self, group: str | None, member: str | None, epoch: int) -> ShareSession:
@@ -156,6 +158,9 @@ class ShareSessions:
         if not group or not member:
             raise KafkaError(Code.INVALID_REQUEST, "a share request needs a group id and a member id")
         found = self._sessions.get((group, member))
+        if found is not None and found.is_closed:
+            del self._sessions[group, member]
+            found = None
         if epoch == OPEN_EPOCH:
             if found is None and len(self._sessions) >= SESSIONS_MAX:
                 raise KafkaError(
@@ -163,6 +168,10 @@ class ShareSessions:
                 )
             found = self._sessions.setdefault((group, member), ShareSession())
             found.wanted.clear()
+            # A delayed fetch on the member's old connection would use up a delivery of the records that it gets.
+            if (replaced := self._newest.get(key := (*self._owner, group, member), found)) is not found:
+                replaced.close()
+            self._newest[key] = found
         elif found is None:
             raise KafkaError(Code.SHARE_SESSION_NOT_FOUND, "this connection has no such share session; open one")
         elif epoch == CLOSE_EPOCH:

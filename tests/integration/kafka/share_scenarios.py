@@ -1,5 +1,7 @@
 """Share group requests that get the same responses from Kafka and from Plait."""
 
+from copy import copy
+
 from confluent_kafka import Producer, TopicPartition
 from confluent_kafka.admin import (
     AdminClient,
@@ -137,6 +139,19 @@ class Member:
     def acknowledge(self, *acks, **fields):
         response = self.call(apis.SHARE_ACKNOWLEDGE, acks, **fields)
         return response.error_code or sum(p.error_code for topic in response.responses for p in topic.partitions)
+
+
+@scenario
+def a_late_fetch_on_a_replaced_connection_gets_nothing(group):
+    old = group.member()
+    assert old.fetch() == old.fetch() == []
+    new = copy(old)
+    new.raw, new.epoch = group.stack.enter_context(RawClient(group.bootstrap)), 0
+    assert new.fetch() == []
+    group.publish(1)
+    late = old.call(apis.SHARE_FETCH, max_records=10, batch_size=10, max_wait_ms=200, min_bytes=1)
+    assert late.error_code in (Code.SHARE_SESSION_NOT_FOUND, Code.INVALID_SHARE_SESSION_EPOCH)
+    assert new.take() == [(0, 1)]
 
 
 @scenario

@@ -22,7 +22,7 @@ class Scripted:
         node.access.listeners = {}
         routes = {api.key: (api, self._handle) for api in apis}
         self.session = Session(
-            Mock(), node, ListenerLimits(), KafkaOptions(), "test", self.driver, routes, Counters()
+            Mock(), node, ListenerLimits(), KafkaOptions(), "test", self.driver, routes, Counters(), {}
         )
 
     def _handle(self, request):
