@@ -64,7 +64,6 @@ from node.monitoring.health import CONNECTING, OPENING, REGISTERING, SERVING, He
 from node.monitoring.resource_monitor import ResourceMonitor
 from node.monitoring.status import StatusService
 from node.partition.context import PartitionContext, Tap
-from node.partition.priority_upgrade import queue_to_upgrade
 from node.raft_groups.announcements import Announcements
 from node.raft_groups.controlled_shutdown import ControlledShutdown
 from node.raft_groups.disk_alarms import DiskAlarms
@@ -87,7 +86,6 @@ from plait.wire.addresses import join_address
 from plait.wire.batch import BatchLimits
 from plait.wire.errors import AlreadyExists, BadRequest, PlaitError, StorageDamaged, Unavailable
 from replication.group.driver import Group
-from replication.machine.interface import Role, RoleChange
 from replication.peers.auth import ClusterKey
 from replication.peers.incarnations import TOKEN_BITS
 from replication.peers.join import Join
@@ -514,8 +512,7 @@ class Node:
 
     async def _open_replicas(self) -> None:
         environment, metadata = self._environment, self.metadata
-        self._partition_context = self._context()
-        self.replicas = Replicas(self.groups, self._partition_context, metadata.catalogue)
+        self.replicas = Replicas(self.groups, self._context(), metadata.catalogue)
         self.replicas.on_assignment = self._on_assignment
         metadata.on_change = self._apply_catalogue_change
         self.broker = self._make_broker()
@@ -617,8 +614,6 @@ class Node:
             is_restoring=lambda: catalogue.is_restoring,
             dead_letter_router=CatalogueRouter(self.metadata),
             clock_status=self.clock.status,
-            partition_of=catalogue.partition_of,
-            log_of=lambda group: self.groups.log_of(group.group, group.replica),
             tap=self._settings.tap,
         )
 
@@ -692,9 +687,6 @@ class Node:
         if result is None or isinstance(result.command, ChangeClusterSettings | ActivateFeatures):
             for partition in self.replicas.all_partitions():
                 partition.update_limits()
-                leads = partition.leader is not None
-                if leads and queue_to_upgrade(partition.state, partition.group, self._partition_context):
-                    partition.role_changed(RoleChange(partition.publishes.term, Role.LEADER, ready=True))
 
     def _on_tick(self) -> None:
         self.rewind_if_ahead()

@@ -69,7 +69,7 @@ class Partition(Actor):
         self.failure: PlaitError | None = NotLeader(f"{self.name} is starting; nothing was done; try again")
         self.settled = trio.Event()  # set once the replica serves, is fenced or is closed
         self._context = context = context.for_partition(self)
-        self._log = log
+        self.log = log
         self.leader: PartitionLeader | None = None
         self._is_follower = False
         """Whether this replica is a Raft follower, and so may serve follower reads."""
@@ -118,7 +118,7 @@ class Partition(Actor):
 
     @cached_property
     def stream(self) -> StreamReader:
-        return StreamReader(self, self._log, self.tasks, self._context.stream_cache)
+        return StreamReader(self, self.log, self.tasks, self._context.stream_cache)
 
     @cached_property
     def group_reads(self) -> StreamGroupReads:
@@ -131,7 +131,7 @@ class Partition(Actor):
         return Browser(
             self.name,
             self.state,
-            self._log,
+            self.log,
             self.tasks,
             self._log_now_ms,
             lambda subscription: self._context.dead_letter_of(self.topic, subscription),
@@ -141,7 +141,7 @@ class Partition(Actor):
     @property
     def exporter(self) -> Exporter:
         if self._exporter is None:
-            self._exporter = Exporter(self, self._context, self._log)
+            self._exporter = Exporter(self, self._context, self.log)
         return self._exporter
 
     @cached_property
@@ -155,7 +155,7 @@ class Partition(Actor):
             self.topic,
             self.number,
             self.state,
-            self._log,
+            self.log,
             self.dispatcher,
             self.publishes.traffic,
             self.post_or_reject,
@@ -172,7 +172,7 @@ class Partition(Actor):
 
     def apply_settings(self, topic: Topic) -> None:
         self.topic = topic
-        self._log.defers &= not has_dead_letter_target(topic.settings)
+        self.log.defers &= not has_dead_letter_target(topic.settings)
         self.policy.apply_settings(topic.settings)
         self.lifecycle.apply_settings(topic.settings)
         if isinstance(topic.settings, QueueSettings):
@@ -185,7 +185,12 @@ class Partition(Actor):
         self.post(SettingsChanged(), always=True)
 
     def update_limits(self) -> None:
-        """Recompute the admission limits from the topic and cluster settings, and retry waiting publishes."""
+        """Recompute the admission limits from the topic and cluster settings, and retry waiting publishes.
+
+        Also runs when the feature level rises.
+        """
+        if self.leader is not None:
+            self.leader.upgrade_priorities()
         length = self.publishes.length.limit = length_limit_of(self.topic.settings, self._context.features())
         limits = admission_limits(limits_of(self.topic.settings, self._context.cluster_settings()), length)
         if limits != self.admission.limits:

@@ -31,7 +31,6 @@ from replication.machine.interface import Entry
 from replication.runtime.actor import Actor, ActorTasks, Host
 from replication.runtime.environment import Clock, Tasks
 from replication.runtime.promise import Promise, rejected
-from replication.storage.log import GroupLog
 
 
 async def _no_dead_letters(_: Topic) -> bool:
@@ -127,9 +126,6 @@ class PartitionContext:
     is_restoring: Callable[[], bool] = lambda: False
     """Returns whether a backup is being restored into the cluster."""
     clock_status: ClockStatus = field(default_factory=ClockStatus)
-    partition_of: Callable[[int], tuple[Topic, int] | None] = lambda group: None
-    """Returns the topic and partition number of a Raft group."""
-    log_of: Callable[[Group], GroupLog] | None = None
     tap: Tap | None = None
     validator: BatchValidator = field(init=False)
     discard_log: DiscardLog = field(init=False)

@@ -10,7 +10,7 @@ from cluster.admission.outcomes import Evict
 from cluster.admission.partition import PartitionAdmission
 from cluster.catalogue.topics import Topic
 from cluster.model.features import LEVEL_6, check_features
-from cluster.model.topic_settings import Settings
+from cluster.model.topic_settings import QueueSettings, Settings
 from node.delivery.record_state import EXCUSED
 from node.delivery.subscription import Settled, SharedSubscription
 from node.dispatch.command_chunks import Waiter, combine_results, ignore_result
@@ -41,6 +41,7 @@ from node.partition.mailbox import (
     Submit,
     SubscriptionsChanged,
 )
+from node.partition.priority_upgrade import needs_upgrade, upgrade_priorities
 from node.partition.proposal_queue import ProposalQueue
 from node.partition.publish import Publish, PublishHandler, eviction_command
 from node.partition.reading.fetch import Fetch, FetchHandler, Locate
@@ -56,7 +57,8 @@ from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from plait.wire.errors import PlaitError, Unavailable
 from replication.group.driver import Group
 from replication.runtime.environment import NS_PER_MS
-from replication.runtime.promise import Promise
+from replication.runtime.promise import Promise, rejected
+from replication.storage.log import GroupLog
 
 PROPOSING_MESSAGES = (Publish, Submit)
 """These move no deadline of the replicated state until their entries are applied."""
@@ -68,6 +70,7 @@ class LeaderReplica(Protocol):
     name: str
     topic: Topic
     group: Group
+    log: GroupLog
     state: PartitionState
     log_clock: LogClock
     admission: PartitionAdmission
@@ -98,6 +101,7 @@ class PartitionLeader:
         "_dispatcher",
         "_expiry",
         "_fetches",
+        "_is_upgrading",
         "_lifecycle",
         "_orphans",
         "_policy",
@@ -116,7 +120,7 @@ class PartitionLeader:
         self._replica = replica
         self._context = context
         self._term = term
-        self._stopped = False
+        self._stopped = self._is_upgrading = False
         self._state = state = replica.state
         self._publishes = replica.publishes
         self._publishes.evict = self._evict
@@ -168,11 +172,12 @@ class PartitionLeader:
         self._expiry.release_share_owners()
         self._orphans.check(self._publishes.log_time_ms)
         self._set_task_term(self._term)
+        self.upgrade_priorities()
         replica.schedule_turn()
 
     def stop(self, error: PlaitError, now_ns: int) -> None:
         """Fail every pending request, detach all consumers and tell the background tasks to stop."""
-        self._stopped = True
+        self._stopped, self._policy.awaits_priorities = True, False
         self._publishes.reset(error, now_ns)
         self.proposals.fail(error)
         self._fetches.fail(error)
@@ -187,6 +192,34 @@ class PartitionLeader:
             replica.subscription_sync.set_term(term)
         if replica.cleaner is not None:
             replica.cleaner.set_term(term)
+
+    def upgrade_priorities(self) -> None:
+        """Start to replace scaled AMQP priorities if that is due, and deliver nothing until it is done."""
+        replica, context, state, settings = self._replica, self._context, self._state, self._settings()
+        if self._is_upgrading or not isinstance(settings, QueueSettings):
+            return
+
+        def is_wanted() -> bool:
+            return not self._stopped and needs_upgrade(state, settings, context.features())
+
+        def submit(commands: list[list[Any]]) -> Promise[None]:
+            applied: Promise[None] = Promise()
+            if not is_wanted():
+                return rejected(Unavailable(f"{replica.name} has stopped upgrading its priorities"))
+            self.proposals.add_all(commands, applied.complete)
+            replica.schedule_turn()
+            return applied
+
+        async def run() -> None:
+            await upgrade_priorities(state, settings, replica.log, context, submit, is_wanted)
+            if not self._stopped:
+                self._policy.awaits_priorities = False
+                replica.schedule_turn()
+
+        if is_wanted():
+            self._is_upgrading = True
+            self._policy.awaits_priorities = state.start_offset < self._publishes.proposed_next
+            context.tasks.spawn(f"{replica.name}/priorities", run)
 
     def handle(self, messages: list[Any], now_ns: int, log_time_ms: int) -> None:
         """Handle a batch of mailbox messages, lease records, and propose the resulting log entries together."""

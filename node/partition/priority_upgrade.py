@@ -1,90 +1,94 @@
 """Gives exact priorities to the AMQP messages that were stored with theirs scaled to ten levels, before LEVEL_7.
 
-Newer messages of a lower priority would otherwise overtake them. LEVEL_7 did not record where the scaled ones end,
-so the leader reads the headers of all unsettled messages, once per partition. It serves only afterwards.
+Newer messages of a lower priority would otherwise overtake them. The leader reads the headers of the unsettled
+messages in entries from before LEVEL_7, once per partition. Meanwhile it serves everything but deliveries.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from functools import partial
+from functools import cache, partial
+from itertools import starmap
 from typing import Any
 
 from cluster.model.features import LEVEL_8
 from cluster.model.topic_settings import QueueSettings
 from node.partition.context import PartitionContext
 from node.records.decompress import decode_in_thread
-from node.records.delivery_options import parse_options
-from node.records.entries import KIND_BATCH, KIND_COMMANDS, batch_of, encode_commands
-from node.state.commands import priorities
+from node.records.delivery_options import OptionCache, parse_options
+from node.records.entries import KEEPS_SENDERS, KIND_BATCH, batch_of, read_envelope
+from node.state.commands import priorities, queues
 from node.state.commands.declaration import ENTRY_RANGES_MAX
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from plait.wire.batch import read_header
-from plait.wire.errors import BadRequest, BatchInvalid, StorageDamaged
+from plait.wire.errors import BadRequest, BatchInvalid, PlaitError, StorageDamaged
 from plait.wire.queue_arguments import has_scaled_priorities, priority_level
-from replication.group.driver import Group
-from replication.machine.interface import Entry, Proposal
+from replication.machine.interface import Entry
+from replication.runtime.promise import Promise
+from replication.storage.log import GroupLog
 
 READ_BYTES = 256 << 10
-POLL_MS = 2
+NEWER_BYTES_MAX = 256 << 10
+"""The scan ends after this many bytes of entries from LEVEL_7 on. It does not end at the first, because a new
+leader whose catalogue was behind may have written a few older ones after it.
+"""
+RETRY_MS = 100
 
 
-def queue_to_upgrade(state: PartitionState, group: Group, context: PartitionContext) -> QueueSettings | None:
-    """Return the settings of the partition's queue if its priorities must be upgraded now."""
-    found = context.partition_of(group.group)
-    if found is None or not isinstance(settings := found[0].settings, QueueSettings):
-        return None
-    is_due = context.features() >= LEVEL_8 and not state.has_exact_priorities and not state.imported.is_active
-    return settings if is_due and has_scaled_priorities(settings.attributes) else None
+def needs_upgrade(state: PartitionState, settings: QueueSettings, features: int) -> bool:
+    is_due = features >= LEVEL_8 and not state.has_exact_priorities and not state.imported.is_active
+    return is_due and has_scaled_priorities(settings.attributes)
 
 
 async def upgrade_priorities(
     state: PartitionState,
     settings: QueueSettings,
-    group: Group,
+    log: GroupLog,
     context: PartitionContext,
-    is_leading: Callable[[], bool],
+    submit: Callable[[list[list[Any]]], Promise[None]],
+    is_wanted: Callable[[], bool],
 ) -> None:
-    """Run while the leader role is stopped, so that nothing else proposes. Raises PlaitError."""
-    assert context.log_of is not None, "a node provides the logs"
-    log, window = context.log_of(group), state.shared[QUEUE_SUBSCRIPTION].window
-
-    async def wait_until_applied() -> None:
-        while is_leading() and group.applied_index < log.last_index:
-            await context.clock.sleep_ms(POLL_MS)
-
-    async def commit(commands: list[list[Any]]) -> None:
-        if commands and is_leading():
-            payloads = (encode_commands(state.log_time_ms, [each]) for each in commands)
-            group.propose([Proposal(KIND_COMMANDS, state.next_offset, 0, each) for each in payloads], group.term)
-            await wait_until_applied()
-
-    await wait_until_applied()
-    offset = 0
-    while is_leading():
+    """Return once `is_wanted` is false, which it must be after FINISH_PRIORITIES or the end of the term."""
+    offset, newer_bytes, is_fenced = 0, 0, False
+    while is_wanted():
+        window = state.shared[QUEUE_SUBSCRIPTION].window
         offset = max(offset, next((run[0] for run in window.runs_from(offset)), window.end))
-        if offset >= state.next_offset:
-            await commit([priorities.finish_priorities(context.catalogue_version())])
-            return
-        entries: list[Entry] = []
-        with suppress(StorageDamaged):  # its delivery reports it
-            entries = [each for each in await log.read_from_offset(offset, READ_BYTES) if each.kind == KIND_BATCH]
-        offset = max([offset + 1, *(each.base_offset + each.record_count for each in entries)])
-        exact = await decode_in_thread(context.tasks, partial(_exact_priorities, entries, settings))
-        runs = [each for each in exact if not window.attributes.has_priority(*each)]
-        steps = range(0, len(runs), ENTRY_RANGES_MAX)
-        await commit([priorities.set_priorities(runs[at : at + ENTRY_RANGES_MAX]) for at in steps])
+        try:
+            if not is_fenced:  # once this is applied, so are all scaled priorities, and no leader writes more
+                await submit([queues.settings_barrier(context.catalogue_version())]).wait()
+                is_fenced = True
+            elif offset >= state.next_offset or newer_bytes >= NEWER_BYTES_MAX:
+                await submit([priorities.finish_priorities()]).wait()
+            else:
+                entries = await _read_batches(log, offset)
+                older = [each for each in entries if not read_envelope(each.payload).flags & KEEPS_SENDERS]
+                if older:
+                    exact = await decode_in_thread(context.tasks, partial(_exact_priorities, older, settings))
+                    steps = [exact[at : at + ENTRY_RANGES_MAX] for at in range(0, len(exact), ENTRY_RANGES_MAX)]
+                    steps = [runs for runs in steps if not all(starmap(window.attributes.has_priority, runs))]
+                    await submit([priorities.set_priorities(each) for each in steps]).wait()
+                newer_bytes = 0 if older else newer_bytes + sum(len(each.payload) for each in entries)
+                offset = max([offset + 1, *(each.base_offset + each.record_count for each in entries)])
+        except PlaitError:
+            await context.clock.sleep_ms(RETRY_MS)
+
+
+async def _read_batches(log: GroupLog, offset: int) -> list[Entry]:
+    with suppress(StorageDamaged):  # its delivery reports it
+        return [each for each in await log.read_from_offset(offset, READ_BYTES) if each.kind == KIND_BATCH]
+    return []
 
 
 def _exact_priorities(entries: Sequence[Entry], settings: QueueSettings, max_bytes: int) -> list[list[int]]:
     """Return [first, last, priority] for the records that an AMQP publisher gave a priority."""
     runs: list[list[int]] = []
+    parsed: OptionCache = {}
+    level_of = cache(partial(priority_level, max_priority=settings.max_priority, attributes=settings.attributes))
     for entry in entries:
         batch, base = batch_of(entry.payload), entry.base_offset
         with suppress(BadRequest, BatchInvalid):
-            for run in parse_options(batch, read_header(batch), max_bytes) or ():
+            for run in parse_options(batch, read_header(batch), max_bytes, parsed) or ():
                 if run.amqp_priority:
-                    level = priority_level(run.amqp_priority, settings.max_priority, settings.attributes)
-                    runs.append([base + run.first, base + run.last, level])
+                    runs.append([base + run.first, base + run.last, level_of(run.amqp_priority)])
     return runs

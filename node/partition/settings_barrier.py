@@ -17,12 +17,10 @@ from cluster.model.features import LEVEL_4, LEVEL_5, LEVEL_6
 from cluster.model.topic_settings import QueueSettings, has_dead_letter_target, keeps_unmoved
 from node.delivery.record_state import Rules
 from node.partition.context import PartitionContext
-from node.partition.priority_upgrade import queue_to_upgrade, upgrade_priorities
 from node.raft_groups.controlled_shutdown import choose_successor
 from node.state.commands import dead_letters, queues
 from node.state.dead_letter_outbox import VIA_EXCHANGE
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
-from plait.wire.errors import PlaitError
 from replication.group.driver import Group
 from replication.machine.interface import RoleChange
 
@@ -45,12 +43,11 @@ class SettingsBarrier:
     def effective_role(
         self, change: RoleChange, group: Group, on_ready: Callable[[RoleChange], None]
     ) -> RoleChange:
-        """Return `change`, marked as not ready if the catalogue is behind or the priorities need an upgrade.
+        """Return `change`, marked as not ready if the catalogue is behind.
 
-        In that case `on_ready` is called once that has ended, unless the role changes first.
+        In that case `on_ready` is called once the catalogue catches up, unless the role changes first.
         """
-        must_wait = change.ready and (self._is_behind() or queue_to_upgrade(self._state, group, self._context))
-        self._waiting = change if must_wait else None
+        self._waiting = change if change.ready and self._is_behind() else None
         if self._waiting is None:
             return change
         self._context.tasks.spawn("heeding", self._wait, change, group, on_ready)
@@ -73,11 +70,6 @@ class SettingsBarrier:
                 attempts[successor.node] += 1
                 group.transfer(successor.replica)  # success arrives as a role change
             await clock.sleep_ms(CATALOGUE_POLL_MS)
-        while self._waiting is change and (queue := queue_to_upgrade(self._state, group, self._context)):
-            try:
-                await upgrade_priorities(self._state, queue, group, self._context, lambda: self._waiting is change)
-            except PlaitError:
-                await clock.sleep_ms(CATALOGUE_POLL_MS)
         if self._waiting is change:
             on_ready(change)
 

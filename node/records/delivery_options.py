@@ -34,6 +34,9 @@ class OptionRun(NamedTuple):
     """The MESSAGE_ID header of a record with a deduplication id."""
 
 
+OptionCache = dict[bytes, tuple[Delivery, int, str]]
+"""Parsed options by encoded headers, which most records share."""
+
 MESSAGE_ID = "sqs.id"
 """The header with the id that the SQS gateway gave a message. The sender of a duplicate is told the original's."""
 MESSAGE_ID_BYTES = 36
@@ -69,7 +72,9 @@ def _names_option(data: bytes) -> bool:
     return PREFIX in data and _OPTION_NAME.search(data) is not None
 
 
-def parse_options(batch: Buffer, header: BatchHeader, max_decoded_bytes: int) -> list[OptionRun] | None:
+def parse_options(
+    batch: Buffer, header: BatchHeader, max_decoded_bytes: int, cache: OptionCache | None = None
+) -> list[OptionRun] | None:
     """Parse the delivery options in a batch's headers, decompressing at most `max_decoded_bytes`.
 
     With a limit below DECODED_BYTES_MAX, returns None if parsing would be too slow for the event loop.
@@ -86,14 +91,16 @@ def parse_options(batch: Buffer, header: BatchHeader, max_decoded_bytes: int) ->
             return []
         if max_decoded_bytes < DECODED_BYTES_MAX and sum(len(each) for _, each in runs) > INLINE_HEADER_BYTES:
             return None
-        _add_options(found, [(start + first, each) for first, each in runs], start + section.count)
+        _add_options(found, [(start + first, each) for first, each in runs], start + section.count, cache)
         start += section.count
     return [] if found == [OptionRun(0, header.count - 1, NO_OPTIONS)] else found
 
 
-def _add_options(found: list[OptionRun], runs: list[tuple[int, bytes]], end: int) -> None:
+def _add_options(
+    found: list[OptionRun], runs: list[tuple[int, bytes]], end: int, cache: OptionCache | None
+) -> None:
     """Append the options of the (first index, encoded headers) runs, of which the last stops before `end`."""
-    cache: dict[bytes, tuple[Delivery, int, str]] = {}  # by encoded headers, which most records share
+    cache = {} if cache is None else cache
     for (first, headers), (stop, _) in pairwise((*runs, (end, b""))):
         options = cache.get(headers)
         if options is None:

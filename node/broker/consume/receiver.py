@@ -210,6 +210,8 @@ class _Request:
             if call.error is not None:
                 self._on_failure()
                 promise.reject(call.error)
+            elif self._must_repeat(call.result()):
+                self._call(partition, records, size_bytes, wait=True).then(on_result)
             else:
                 self._keep(partition, call.result())
                 received = self._result()
@@ -322,7 +324,13 @@ class _Request:
 
     async def _lease(self, partition: int) -> None:
         self._asked[partition] = None
-        self._keep(partition, await self._call(partition, *self._room(), wait=False).wait())
+        while self._must_repeat(result := await self._call(partition, *self._room(), wait=False).wait()):
+            pass
+        self._keep(partition, result)
+
+    def _must_repeat(self, result: ReceiveResult) -> bool:
+        """Return whether basic.get has to go on waiting for records that the leader holds back for a while."""
+        return result.available and self._options.hold and not (self._runs or self._abandoned)
 
     def _keep(self, partition: int, result: ReceiveResult) -> None:
         if result.runs:

@@ -27,11 +27,23 @@ from replication.runtime.environment import Clock
 class DeliveryPolicy:
     """The delivery settings and rate limiter of one partition."""
 
-    __slots__ = ("_bucket", "_clock", "_is_quorum", "_offered_next", "next_ns", "paused", "single", "soft")
+    __slots__ = (
+        "_bucket",
+        "_clock",
+        "_is_quorum",
+        "_offered_next",
+        "awaits_priorities",
+        "next_ns",
+        "paused",
+        "single",
+        "soft",
+    )
 
     def __init__(self, settings: Settings, clock: Clock) -> None:
         self._clock = clock
         self.paused = False
+        self.awaits_priorities = False
+        """Whether leases and evictions wait for their order to be known (node/partition/priority_upgrade.py)."""
         self.single = False
         """Whether the queue has a single active consumer."""
         self.soft = False
@@ -73,6 +85,8 @@ class DeliveryPolicy:
         if self._is_quorum and state.shared[QUEUE_SUBSCRIPTION].selected is None:
             state.shared[QUEUE_SUBSCRIPTION].selected = 0
         length = publishes.length
+        if self.awaits_priorities:
+            return length.pop_drops(), []
         if length.limit is None and not length.has_drops:
             return self._lease(dispatcher, publishes, state, settings)
         commands = length.pop_drops()

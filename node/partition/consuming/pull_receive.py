@@ -51,7 +51,7 @@ class LeaseTimes(NamedTuple):
 class ReceiveResult(NamedTuple):
     runs: list[LeasedRun]
     available: bool = False
-    """For a request with `max_records` 0, whether there are records to lease."""
+    """Whether there are records to lease, if `max_records` is 0 or they have to wait for exact priorities."""
     ready: int = 0
     """The number of records that are left in the partition and not leased."""
     times: Sequence[LeaseTimes] = ()
@@ -230,7 +230,7 @@ class ReceiveHandler:
             ):
                 due.append(now_ms + RECHECK_MS)
             else:
-                self._finish(waiting)
+                self._finish(waiting, available=available > 0 and self._policy.awaits_priorities)
         for name in self._parked.subscriptions():
             available = self._dispatcher.available(name, self._state.next_offset)
             available = min(available, self._policy.allowance()) if available else 0

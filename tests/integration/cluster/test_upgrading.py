@@ -127,7 +127,7 @@ async def test_scaled_priorities_become_exact_on_every_replica_with_the_last_nod
         await until(lambda: all(node.metadata.catalogue.features == FEATURES for node in cluster.nodes))
         await publish([(10, ())])
         states = [each.state for node in cluster.nodes for each in node.replicas.all_partitions()]
-        await until(lambda: all(state.next_offset > len(old) for state in states))
+        await until(lambda: all(state.next_offset > len(old) and state.has_exact_priorities for state in states))
 
         levels = [priority if queue_type == "classic" else 5 * (priority >= 5) for priority, _ in [*old, (10, ())]]
         waiting = {len(old) - 3, len(old) - 2}  # behind its group's first message, and delayed

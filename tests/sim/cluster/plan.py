@@ -260,6 +260,8 @@ def _with_depth(shape: Shape, layer: str, seed: int) -> Shape:
         return replace(shape, workload="kafka transactions")
     if layer == "gateways" and seed % 29 == 28:
         return replace(shape, workload="pending starts")
+    if layer == "gateways" and seed % 21 == 20:
+        return replace(shape, workload="priority upgrade")
     if layer == "gateways" and seed % 17 == 16:
         return replace(shape, workload="rights")
     if layer == "gateways" and seed % 19 == 18:

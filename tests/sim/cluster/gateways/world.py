@@ -26,6 +26,7 @@ from tests.sim.cluster.gateways.kafka_transactions import KafkaTransactions
 from tests.sim.cluster.gateways.passwords import Passwords
 from tests.sim.cluster.gateways.pending_starts import PendingStarts
 from tests.sim.cluster.gateways.policies import Policies
+from tests.sim.cluster.gateways.priority_upgrade import PriorityUpgrade
 from tests.sim.cluster.gateways.publishing import Fanout, MergedPublishes, OrderedBatches
 from tests.sim.cluster.gateways.quotas import Quotas
 from tests.sim.cluster.gateways.redis_groups import RedisGroups
@@ -48,6 +49,7 @@ WORKLOADS = {
     "merged publishes": MergedPublishes,
     "passwords": Passwords,
     "policies": Policies,
+    "priority upgrade": PriorityUpgrade,
     "quotas": Quotas,
     "rights": Rights,
     "share groups": ShareGroups,
