@@ -197,6 +197,9 @@ class PublishHandler:
 
     def offer(self, publish: Publish, now_ns: int) -> None:
         """Accept a publish for replication, hold it under backpressure, reject it, or answer it as a duplicate."""
+        if self._state.usage.expired:  # retries too: the log also has the batches that `on_committed` failed
+            self._reject(publish, self._being_deleted_error())
+            return
         if self._handle_forwarded_retry(publish) or self._handle_duplicate(publish):
             return
         if publish.after and not self._follows_accepted(publish):
@@ -257,7 +260,7 @@ class PublishHandler:
     def on_committed(self, publish: Publish, base_offset: int, log_time_ms: int, now_ns: int) -> None:
         """Acknowledge a committed batch to its producer. Call `tick` afterwards to admit waiting publishes."""
         if self._state.usage.expired:  # the queue was found empty or unused before this batch arrived
-            self.on_failed(publish, NotFound(f"{self._name} is being deleted; nothing was stored"), now_ns)
+            self.on_failed(publish, self._being_deleted_error(), now_ns)
             return
         traffic = self.traffic
         traffic.batches += 1
@@ -317,6 +320,9 @@ class PublishHandler:
         if not self._admission.limits_backlog:
             return NO_BACKLOG
         return Backlog(self._state.backlog_records(), self._state.backlog_bytes())
+
+    def _being_deleted_error(self) -> NotFound:
+        return NotFound(f"{self._name} is being deleted; nothing was stored")
 
     def _awaits_import(self) -> bool:
         """Return whether a running restore may still import this empty partition."""
