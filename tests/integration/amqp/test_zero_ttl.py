@@ -7,18 +7,29 @@ from tests.integration.amqp.broker import wait_until
 
 COUNT = 40
 KINDS = {"exclusive": {"exclusive": True}, "classic": {"durable": True}, "quorum": {"durable": True}}
+SOURCES = ("queue", "message", "policy")
 
 
-@pytest.fixture(params=[(kind, source) for kind in KINDS for source in ("queue", "message")], ids="-".join)
-def publish(request, channel):
+def declare(broker, channel, source, arguments, **flags):
+    """Declare the queue "now", and return the properties that complete a TTL of 0 from `source`."""
+    if source == "policy":
+        with broker.native() as client:
+            client.create_namespace(broker.virtual_host)
+            client.set_policy("zero", "^now$", {"message-ttl": 0})
+    channel.queue_declare(
+        "now", arguments=arguments | ({"x-message-ttl": 0} if source == "queue" else {}), **flags
+    )
+    return pika.BasicProperties(expiration="0" if source == "message" else None)
+
+
+@pytest.fixture(params=[(kind, source) for kind in KINDS for source in SOURCES], ids="-".join)
+def publish(request, broker, channel):
     """Declare the queues "now" and "dead", and return a function that publishes to the first."""
     kind, source = request.param
     arguments = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
     arguments |= {"x-queue-type": "quorum"} if kind == "quorum" else {}
-    arguments |= {"x-message-ttl": 0} if source == "queue" else {}
+    properties = declare(broker, channel, source, arguments, **KINDS[kind])
     channel.queue_declare("dead", durable=True)
-    channel.queue_declare("now", arguments=arguments, **KINDS[kind])
-    properties = pika.BasicProperties(expiration="0" if source == "message" else None)
     return lambda: channel.basic_publish("", "now", b"m", properties)
 
 
@@ -43,11 +54,10 @@ def test_a_waiting_consumer_gets_it(channel, publish):
         channel.cancel()
 
 
-@pytest.mark.parametrize("source", ["queue", "message"])
-def test_get_misses_it_in_a_queue_that_waits_for_no_disk(channel, source):
+@pytest.mark.parametrize("source", SOURCES)
+def test_get_misses_it_in_a_queue_that_waits_for_no_disk(broker, channel, source):
     """Without a dead-letter exchange, an exclusive queue often stores and serves in the same millisecond."""
-    channel.queue_declare("now", exclusive=True, arguments={"x-message-ttl": 0} if source == "queue" else {})
-    properties = pika.BasicProperties(expiration="0" if source == "message" else None)
+    properties = declare(broker, channel, source, {}, exclusive=True)
     for _ in range(5 * COUNT):
         channel.basic_publish("", "now", b"m", properties)
         assert channel.basic_get("now", auto_ack=True)[0] is None
