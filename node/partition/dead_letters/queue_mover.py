@@ -10,9 +10,20 @@ import structlog
 from cluster.model.features import LEVEL_8
 from node.partition.context import PartitionContext
 from node.partition.mailbox import Published
+from node.raft_groups.final_answers import is_final
 from node.records.cache import RecordCache
-from node.state.dead_letter_outbox import VIA_EXCHANGE, DeadLetterSource, Outbox, StateLookup, pack_dead_letters
-from plait.wire.errors import InternalError, OutcomeUnknown, PlaitError
+from node.state.commands.dead_letters import fence_outbox
+from node.state.dead_letter_outbox import (
+    SEQUENCES,
+    VIA_EXCHANGE,
+    DeadLetterSource,
+    FormerTarget,
+    Outbox,
+    StateLookup,
+    pack_dead_letters,
+    producer_of,
+)
+from plait.wire.errors import OutcomeUnknown, PlaitError
 from replication.machine.interface import Range
 from replication.runtime.environment import Clock
 from replication.runtime.promise import Promise
@@ -99,17 +110,24 @@ class DeadLetterMover:
 
     @property
     def _current_target(self) -> str:
-        replicated = (self._state.outbox.former or self._state.outbox.target).queue
+        outbox = self._state.outbox
+        replicated = (outbox.former or outbox.target).queue or outbox.pinned
         return "" if replicated == VIA_EXCHANGE else replicated or self.target
 
+    async def _fence(self, former: FormerTarget) -> None:
+        """Make the former target's answer to the next attempt hold for delayed attempts too. Raises PlaitError."""
+        await self._context.refresh_catalogue()  # or it could seem to be missing
+        if (queue := self._context.topic(former.queue)) is not None:
+            fence = fence_outbox(producer_of(self._origin.group, former), former.epoch, former.moved % SEQUENCES)
+            await self._context.submit_to_leader(queue.groups[0], fence).wait()
+
     async def _store(self, target: str, batch: bytes, term: int) -> bool:
-        """Return False if a former target refuses the batch, which shows that it has no earlier copy either."""
+        """Return False if a former target refuses the batch. Being fenced, it then never stores a copy."""
         former = self._state.outbox.former
         try:
             await self._send(target, self._origin.group, batch).wait()
         except PlaitError as error:
-            is_open = isinstance(error, OutcomeUnknown | InternalError) or error.retriable
-            if former is None or (is_open and error.reason != "backlog"):
+            if former is None or isinstance(error, OutcomeUnknown) or not is_final(error):
                 raise
             if term == self._term and former == self._state.outbox.former:
                 await self._pin(self._state.outbox.target.queue).wait()
@@ -123,7 +141,7 @@ class DeadLetterMover:
                 targets = outbox.target, outbox.former
                 try:
                     if outbox.former:
-                        await self._context.refresh_catalogue()  # or it could seem to be missing
+                        await self._fence(outbox.former)
                     elif outbox.pinned != target and self._context.features() >= LEVEL_8:
                         await self._pin(target).wait()
                         continue

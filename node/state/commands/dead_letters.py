@@ -47,6 +47,18 @@ def pin_target(state: State, _: int, log_time_ms: int, subscription: str, queue:
         state.topic_subscriptions[subscription].outbox.pin(queue)
 
 
+@command(312, since=8)
+def fence_outbox(state: State, _: int, log_time_ms: int, producer_id: int, epoch: int, sequence: int, /) -> None:
+    """In a replaced dead-letter queue, refuse late copies of an outbox's last batch, unless that is stored.
+
+    A copy that was proposed before this command applied is still stored, and a retry finds it.
+    """
+    known = state.producers.get(producer_id)
+    if known is None or known.epoch < epoch or (known.epoch == epoch and known.batches[-1][0] != sequence):
+        # After an empty batch, the next epoch still starts at sequence 0.
+        state.producers.record(producer_id, epoch + 1, 0, 0, state.next_offset - 1, log_time_ms, True)
+
+
 @command(12)
 def dead_lettered(state: State, _: int, log_time_ms: int, subscription: str, first: int, last: int, /) -> None:
     """Confirm that the head of the outbox reached the dead-letter queue."""

@@ -10,6 +10,7 @@ from node.delivery.subscription import SharedSubscription
 from node.state.compaction import CompactionState
 from node.state.dead_letter_outbox import Outbox
 from node.state.dedup import DedupTable
+from node.state.producers import ProducerTable
 from node.state.queue_usage import QueueUsage
 from node.state.redis.stream import StreamState
 from node.state.redis.stream_groups import StreamGroups
@@ -32,6 +33,7 @@ class State(Protocol):
     subscriptions_changed: bool
     outbox: Outbox
     dedup: DedupTable
+    producers: ProducerTable
     redrive: Redrive
     usage: QueueUsage
     discards: DiscardCounts

@@ -1,5 +1,7 @@
 """Dead letters and redrives when a deletion, a new target or new partitions come at the worst moment."""
 
+from functools import partial
+
 import anyio
 import pytest
 from msgspec.structs import replace
@@ -7,7 +9,7 @@ from msgspec.structs import replace
 import node.node
 from node.broker.auto_delete.dead_letter_drain import DeadLetterProbe
 from node.partition.dead_letters.redrive_mover import RedriveMover
-from plait.wire.errors import OutcomeUnknown
+from plait.wire.errors import OutcomeUnknown, ProducerFenced
 from plait.wire.partitioning import partition_for_key
 from replication.runtime.promise import rejected
 from tests.integration.dead_letters.redrive_helpers import arrived
@@ -81,6 +83,71 @@ async def test_a_lost_response_and_a_new_target_store_a_dead_letter_once(plait_b
             await (await anext(consumer)).reject()
         await anyio.sleep(5)
         assert [[each.value for each in await dead.peek()] for dead in (old, new)] == [[b"first"], [b"second"]]
+
+
+@pytest.mark.parametrize("source", ["queue", "subscription"])
+@in_virtual_time
+async def test_a_delayed_batch_does_not_reach_a_replaced_target_that_was_full(plait_broker, monkeypatch, source):
+    publish, delayed = node.node.publish_dead_letters, []
+
+    def delay_first_request(*arguments):
+        delayed.append(arguments)
+        return rejected(OutcomeUnknown("timed out")) if len(delayed) == 1 else publish(*arguments)
+
+    monkeypatch.setattr(node.node, "publish_dead_letters", delay_first_request)
+    async with plait_broker.connect() as client:
+        old, new = await client.queue("old", max_backlog_records=1, overflow="refuse"), await client.queue("new")
+        await old.publish(b"filler")
+        orders, consuming, change = await _source(client, source)
+        await orders.publish_many([b"first", b"second"])
+        async with consuming as consumer:
+            await (await anext(consumer)).reject()
+            await anyio.sleep(0.5)
+            await change(dead_letter="new")
+            await arrived(new, 1)
+            await old.purge()
+            with pytest.raises(ProducerFenced):
+                await publish(*delayed[0]).wait()
+            await change(dead_letter="old")  # the fence does not block a return
+            await (await anext(consumer)).reject()
+        await arrived(old, 1)
+        assert [[each.value for each in await dead.peek()] for dead in (old, new)] == [[b"second"], [b"first"]]
+
+
+@pytest.mark.parametrize("source", ["queue", "subscription"])
+@in_virtual_time
+async def test_dead_letters_go_on_when_each_change_of_target_meets_a_lost_response(
+    plait_broker, monkeypatch, source
+):
+    publish, seen = node.node.publish_dead_letters, set()
+
+    def lose_first_responses(*arguments):
+        stored, is_retry = publish(*arguments), arguments[-1] in seen
+        seen.add(arguments[-1])
+        return stored if is_retry else stored.and_then(lambda _: rejected(OutcomeUnknown("lost")))
+
+    monkeypatch.setattr(node.node, "publish_dead_letters", lose_first_responses)
+    async with plait_broker.connect() as client:
+        targets = [await client.queue("old"), await client.queue("new")]
+        orders, consuming, change = await _source(client, source)
+        await orders.publish_many([b"0", b"1", b"2", b"3"])
+        async with consuming as consumer:
+            for number in range(4):
+                await (await anext(consumer)).reject()
+                await anyio.sleep(0.5)
+                await change(dead_letter=("new", "old")[number % 2])
+                await anyio.sleep(5)
+        assert [[each.value for each in await dead.peek()] for dead in targets] == [[b"0", b"2"], [b"1", b"3"]]
+
+
+async def _source(client, kind):
+    """Return a source with the dead-letter queue "old", its consumer, and the call that changes its settings."""
+    if kind == "queue":
+        queue = await client.queue("orders", dead_letter="old")
+        return queue, queue.consume(), queue.change
+    topic = await client.topic("orders")
+    consuming = topic.subscribe("billing", shared=True, dead_letter="old")
+    return topic, consuming, partial(topic.change_subscription, "billing")
 
 
 @in_virtual_time
