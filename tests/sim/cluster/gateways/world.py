@@ -20,6 +20,7 @@ from tests.sim.cluster.brokers.process import BrokerBox, BrokerProcess
 from tests.sim.cluster.brokers.watching import LIFE, ReplicaChecker, check_time
 from tests.sim.cluster.brokers.world import BrokerWorld
 from tests.sim.cluster.gateways.consuming import LengthLimits, Visibility
+from tests.sim.cluster.gateways.dead_letter_targets import DeadLetterTargets
 from tests.sim.cluster.gateways.final_answers import FinalAnswers
 from tests.sim.cluster.gateways.kafka_groups import KafkaGroups
 from tests.sim.cluster.gateways.kafka_transactions import KafkaTransactions
@@ -54,6 +55,7 @@ WORKLOADS = {
     "rights": Rights,
     "share groups": ShareGroups,
     "pending starts": PendingStarts,
+    "dead letter targets": DeadLetterTargets,
 }
 
 
