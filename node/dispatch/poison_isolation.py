@@ -21,6 +21,8 @@ ISOLATION_MS = 2_000
 """How long a consumer with a suspected poison message gets no other; quadrupled each time the message fails."""
 SHRINK_BITS = 3
 """A failed record shares a batch of at most 1, 8, 64, ... records on its last attempt and those before it."""
+TWICE_ALONE_FROM = 5
+"""From this delivery limit on, the last two attempts are alone: a client may merge several nodes' batches."""
 
 
 def isolation_ms(suspicion: int) -> int:
@@ -32,7 +34,8 @@ def batch_records_max(failures: int, max_deliveries: int) -> int:
     """Return the size of the largest batch for a record with `failures` deliveries that count toward the limit."""
     if failures <= 0 or not max_deliveries:
         return HIGHEST_OFFSET
-    return 1 << min(SHRINK_BITS * max(0, max_deliveries - failures - 1), 32)
+    alone = 2 if max_deliveries >= TWICE_ALONE_FROM else 1
+    return 1 << min(SHRINK_BITS * max(0, max_deliveries - failures - alone), 32)
 
 
 def fit_batch(shared: SharedSubscription, ranges: list[Range], held: int, size: int) -> tuple[int, int]:

@@ -90,7 +90,7 @@ def test_batches_shrink_toward_the_delivery_limit(group):
         taken = member.take(records=500)
         sizes.append(len(taken))
         assert member.acknowledge((0, taken[-1][0], RELEASE)) == Code.NONE
-    assert sizes == [100, 100, 64, 8, 1]
+    assert sizes == [100, 64, 8, 1, 1]
 
 
 @pytest.mark.verify
