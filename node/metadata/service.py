@@ -254,14 +254,15 @@ class Metadata:
         await (self._catch_up(leader) if (leader := self._remote_leader()) else self.replica.read_index().wait())
         self._current_ns = max(self._current_ns, began_ns)
 
-    def check_current(self) -> None:
-        """Raise Unavailable if the local catalogue may lack changes that were made while this node was away.
-
-        Call this before a final refusal that cannot wait for `read_barrier`.
-        """
+    def may_be_behind(self) -> bool:
+        """Return whether the local catalogue may lack changes that were made while this node was away."""
         interrupted_ns = self._peers.interrupted_ns(self.leader)
         is_recent = self._clock.monotonic_ns() - interrupted_ns < CATCH_UP_MS * 1_000_000
-        if not self.leader or (is_recent and self._current_ns < interrupted_ns):
+        return not self.leader or (is_recent and self._current_ns < interrupted_ns)
+
+    def check_current(self) -> None:
+        """Raise Unavailable in place of a denied permission, which cannot wait for `read_barrier`."""
+        if self.may_be_behind():
             spawn(self._tasks, "catalogue/catch up", self.read_barrier())
             raise Unavailable(
                 "the request is not allowed by this node's copy of the permissions, which may be outdated; "

@@ -117,7 +117,7 @@ class SessionExchanges(MeteredService):
             plan = self._plans.get((exchange, routing_key))
             if plan is None or more_keys or self._version != self._catalogue.version:
                 plan = self._plan(exchange, routing_key, more_keys, headers)
-            if plan is not None and client not in publisher.held:
+            if plan and client not in publisher.held and (plan.targets or not publisher.may_be_behind()):
                 if self._meter.limits:
                     return self._store_within_quotas(plan, value, key, headers, client, flow)
                 return publisher.publish(plan, value, key, headers, client, flow)

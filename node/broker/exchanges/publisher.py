@@ -81,6 +81,7 @@ class ExchangePublisher(BrokerService):
         self.held: dict[str, list[_Held]] = {}
         """By client, the messages that wait for the catalogue to catch up."""
         self._held_bytes = 0
+        self.may_be_behind = context.metadata.may_be_behind
 
     def plan(self, destinations: Destinations, exchange: str, routing_key: str | None) -> Plan:
         """`routing_key` is None if it is the name of the only destination."""

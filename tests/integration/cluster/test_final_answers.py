@@ -5,12 +5,21 @@ import trio
 
 from cluster.auth.principal import Principal
 from cluster.model.account_commands import EnableAuthentication
-from node.broker import BrokerSession, ConsumerOptions, Grant, ReceiveOptions, through_failover
+from node.broker import (
+    ANONYMOUS,
+    BindingInfo,
+    BrokerSession,
+    ConsumerOptions,
+    Grant,
+    ReceiveOptions,
+    through_failover,
+)
 from node.rpc.partition import ReleaseLeasesRpc
 from plait.wire.errors import InUse, NotLeader, OutcomeUnknown, Overloaded, PermissionDenied
 from plait.wire.passwords import hash_password
 from tests.integration.nodes import batch_of
 from tests.integration.simulated_cluster import HOSTS, simulate
+from tests.sim.cluster.gateways.workload import ACKNOWLEDGED
 from tests.sim.pauses import Gate
 
 
@@ -84,6 +93,19 @@ def test_a_woken_leader_does_not_report_a_consumer_that_has_left():
         asked = attach(old.broker)
         wake()
         await asked.wait()
+
+    paused_leader(scenario)
+
+
+def test_a_woken_node_does_not_report_a_bound_key_as_unroutable():
+    async def scenario(old, other, replace, wake):
+        session = BrokerSession(old.broker, ANONYMOUS, "")
+        assert await session.exchanges.publish("amq.direct", "key", b"job", [], "c").wait() == 0
+        await replace()
+        await other.broker.exchanges.bind("", BindingInfo("amq.direct", "jobs", routing_key="key"), "c").wait()
+        asked = session.exchanges.publish("amq.direct", "key", b"job", [], "c", flow=ACKNOWLEDGED)
+        wake()
+        assert await asked.wait() == 1
 
     paused_leader(scenario)
 
