@@ -22,7 +22,7 @@ FEATURES = 8
 7: the original brokers' rules for queue length, priorities, compaction and publish order; shards; policies;
    RabbitMQ's password hashes and consistent-hash exchanges; share groups and group configs.
 8: Kafka's transaction protocol 2, numbered attempts to begin a transaction, exact priorities for old AMQP
-   messages, pinned dead-letter targets, sealing before automatic deletion, AMQP's TTL of 0, leadership offers.
+   messages, fenced dead-letter targets, sealing before automatic deletion, AMQP's TTL of 0, leadership offers.
 """
 FIRST_FEATURE = 0
 """The level that every version supports."""

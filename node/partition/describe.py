@@ -132,8 +132,11 @@ def empty_stats(number: int, leader: int) -> PartitionStats:
 
 
 def unavailable_stats(number: int) -> PartitionStats:
-    failure = f"partition {number} has no leader, so the figures leave it out"
-    return PartitionStats(empty_stats(number, 0).partition | {"failure": failure})
+    return PartitionStats(empty_stats(number, 0).partition | {"failure": _left_out_text([number])})
+
+
+def _left_out_text(numbers: list[int]) -> str:
+    return f"left out of the figures, for lack of a leader: partition {', '.join(map(str, numbers))}"
 
 
 def describe_topic(topic: Topic, partitions: Sequence[PartitionStats]) -> dict[str, Any]:
@@ -190,8 +193,9 @@ def describe_subscriptions(
                 **_topic_subscription_fields(partitions, shared.get(name)),
             }
         )
-    failure = next(filter(None, (stats.partition["failure"] for stats in partitions)), "")
     left_out = [stats.partition["partition"] for stats in partitions if stats.is_unavailable]
+    failures = (stats.partition["failure"] for stats in partitions if not stats.is_unavailable)
+    failure = next(filter(None, failures), _left_out_text(left_out) if left_out else "")
     notes = {name: value for name, value in (("failure", failure), ("unavailable", left_out)) if value}
     return [each | notes for each in found]
 

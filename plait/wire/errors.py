@@ -336,10 +336,15 @@ class Closed(PlaitError):
     code = "closed"
 
 
-def partial_purge_text(name: str, records: int, unavailable: list[int]) -> str:
-    return (
-        f"{name} was purged only in part: {records:,} removed, but these partitions have no leader and keep their "
-        f"messages: {', '.join(map(str, unavailable))}; purge again when their nodes are back"
+def partial_purge_error(name: str, unavailable: list[int], records: int | None = None) -> OutcomeUnknown:
+    """Not Unavailable, which would mean that nothing was done, and be retried."""
+    count = "" if records is None else f" (this request removed {records:,})"
+    return OutcomeUnknown(
+        f"{name} was purged only in part{count}: these partitions have no leader and keep their messages: "
+        f"{', '.join(map(str, unavailable))}; purge again when their nodes are back",
+        forgotten=True,
+        records=records,
+        unavailable=unavailable,
     )
 
 

@@ -118,7 +118,7 @@ async def pause_subscription(call: Call, topic: str, name: str, *, paused: bool)
 async def purge_subscription(call: Call, topic: str, name: str) -> Json:
     call.body(Params)
     await call.find("topic", topic)
-    before = await call.broker.admin.subscriptions(topic).wait()
+    before = await call.broker.admin.subscriptions(topic, available=True).wait()
     await call.broker.subscriptions.seek(topic, name, True, ALL_PARTITIONS, "end", None).wait()
     return {"purged": sum(each.backlog_records or 0 for each in before if each.subscription == name)}
 

@@ -9,14 +9,13 @@ from msgspec import convert
 
 from cluster.catalogue.topics import Topic
 from cluster.model.features import LEVEL_5, LEVEL_6, LEVEL_7, check_features
-from cluster.placement.leader_lookup import SEARCH_MS
 from node.broker.results import RedriveProgress
 from node.broker.service import BrokerService, spawned
 from node.rpc.partition import DescribeRpc, IdempotentCommandRpc, RedriveStatusRpc
 from node.state.commands import queues, redrive
 from node.state.machine import QUEUE_SUBSCRIPTION
 from node.state.redrive import NO_LIMIT, RedriveSpec
-from plait.wire.errors import BadRequest, InUse, NotFound, NotLeader, PlaitError, partial_purge_text
+from plait.wire.errors import BadRequest, InUse, NotFound, PlaitError, partial_purge_error
 from plait.wire.plural import plural
 
 
@@ -62,8 +61,7 @@ class QueueAdmin(BrokerService):
                 if done:
                     del cursors[number]
         if error is None and left_out:
-            text = partial_purge_text(name, purged, left_out)
-            raise NotLeader(text, records=purged, unavailable=left_out, searched_ms=SEARCH_MS, offline=True)
+            raise partial_purge_error(name, left_out, purged)
         if error is None:
             return purged
         if purged:

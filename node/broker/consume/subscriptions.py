@@ -46,7 +46,15 @@ from node.partition.discard_log import check_dead_letter
 from node.partition.reading.fetch import Fetched
 from node.rpc.consumer_groups import CommitOffsetsRpc, FetchOffsetsRpc, SeekStreamRpc, WatchSeekRpc
 from node.rpc.partition import FindOffsetRpc, SeekSharedRpc, SubscribeRpc
-from plait.wire.errors import Closed, NotFound, PlaitError, StaleGeneration, Unavailable, WrongKind
+from plait.wire.errors import (
+    Closed,
+    NotFound,
+    PlaitError,
+    StaleGeneration,
+    Unavailable,
+    WrongKind,
+    partial_purge_error,
+)
 from plait.wire.filters import Filter
 from replication.runtime.promise import Promise
 
@@ -122,6 +130,11 @@ class TopicSubscriptions(BrokerService):
         numbers = range(len(topic.groups)) if partition < 0 else [partition]
         if shared:
             request = SeekSharedRpc(subscription, self.find(topic, subscription).subscription_id, start, start_ms)
+            if partition < 0 and start == "end":  # a purge
+                moved = await self._ask_available(topic, request)
+                if left_out := [number for number in numbers if number not in moved]:
+                    raise partial_purge_error(f"subscription {subscription} of {name}", left_out)
+                return list(moved.items())
             pending = [(number, self._rpc.call(topic.groups[number], request)) for number in numbers]
             return [(number, await each.wait()) for number, each in pending]
         at = start_ms if start_ms is not None else "end" if start == "end" else "start"

@@ -12,7 +12,7 @@ from typing import Any, Literal
 from plait.client.destination import Description
 from plait.client.network.connection import Connection
 from plait.client.network.metadata import look_up
-from plait.wire.errors import NotFound, SettingInvalid, Unavailable, partial_purge_text
+from plait.wire.errors import NotFound, SettingInvalid, Unavailable, partial_purge_error
 from plait.wire.native.features import CLAIM_RANGES_MAX, FEATURE_ID, FEATURE_PAGES
 from plait.wire.native.requests.core import Delete, ListNames
 from plait.wire.native.requests.queue_admin import Claim, Overview, Purge, Redrive, Redrives
@@ -142,7 +142,7 @@ async def purge(connection: Connection, queue: Description, leased: bool) -> int
     response = await connection.request(build_request, Described, idempotent=supports_ids)
     records, left_out = int(response.description["records"]), queue.unavailable
     if left_out:
-        raise Unavailable(partial_purge_text(queue.name, records, left_out), records=records, unavailable=left_out)
+        raise partial_purge_error(queue.name, left_out, records)
     return records
 
 

@@ -130,7 +130,7 @@ class Queue(Destination, Browsable, Receivable):
         Messages published after this returns, and dead letters being moved, are kept. If the request is retried
         after a lost connection, the count omits messages that the first attempt removed.
 
-        If some partitions have no leader, this purges the others and raises Unavailable, with the count in
+        If some partitions have no leader, this purges the others and raises OutcomeUnknown, with the count in
         `records` and the partitions in `unavailable`.
         """
         return await purge(self._connection, await self.describe(), leased)

@@ -7,6 +7,7 @@ import trio
 
 import plait
 from node.routing.consumer_proxy import REATTACH_MS, ConsumerProxy
+from node.routing.failover import through_failover
 from node.state.time_index import POINTS_MAX
 from plait.cli.commands.consume import ConsumerFlags, Printer, _from_queue
 from plait.worker.sources import QueueSource, SubscriptionSource
@@ -620,12 +621,13 @@ def test_describe_browse_and_purge_use_the_other_partitions_and_name_the_lost_on
             page = await queue.peek()
             assert ([each.partition for each in page], list(page.unavailable)) == (healthy, others)
             assert list((await queue.pending()).unavailable) == others
-            with pytest.raises(plait.Unavailable, match="keep their messages") as partial:
+            with pytest.raises(plait.OutcomeUnknown, match="keep their messages") as partial:
                 await queue.purge()
             assert (partial.value.records, partial.value.unavailable) == (len(healthy), others)
             await queue.publish(b"job", partition=healthy[0])
-            with pytest.raises(plait.NotLeader) as partial:  # as the gateways ask
-                await world.nodes[lost % 3 + 1].broker.queues.purge("jobs").wait()
+            node = world.nodes[lost % 3 + 1]
+            with pytest.raises(plait.OutcomeUnknown) as partial:  # as the gateways ask
+                await through_failover(node.clock, lambda: node.broker.queues.purge("jobs").wait())
             assert (partial.value.records, partial.value.unavailable) == (1, others)
         with trio.move_on_after(8) as waited:
             await queue.backlog()
@@ -637,12 +639,15 @@ def test_describe_browse_and_purge_use_the_other_partitions_and_name_the_lost_on
     with_lost_node(scenario)
 
 
-def test_subscriptions_are_listed_without_a_lost_partition():
+def test_subscriptions_are_listed_and_purged_without_a_lost_partition():
     async def scenario(world, topic, beyond):
         await trio.sleep(3)
         async with topic.subscribe("s", shared=True, from_="beginning"):
             with trio.fail_after(1):
                 (found,) = await topic.subscriptions()
         assert (found["backlog_records"], found["unavailable"]) == (2, [0])
+        with trio.fail_after(1), pytest.raises(plait.OutcomeUnknown, match="keep their messages: 0;"):
+            await topic.seek_subscription("s", "end")
+        assert (await topic.subscriptions())[0]["backlog_records"] == 0
 
     with_lost_topic_partition(scenario, 0)
