@@ -599,7 +599,7 @@ def test_a_timeout_names_the_missing_leader():
     async def scenario(world, queue, lost, healthy):
         world.cut_off(lost)
         with pytest.raises(plait.PlaitError, match="no leader was found"):
-            await queue.purge()
+            await queue.backlog()
 
     with_lost_node(scenario)
 

@@ -93,7 +93,7 @@ async def test_abandoned_fetches_free_their_slots(tmp_path: Path, monkeypatch: p
         gone = [broker.reader.fetch("events", 0, 0, 1_000, 3_600_000) for _ in range(3)]
         await broker.reader.locate("events", 0, "end").wait()
         for promise in gone:
-            promise.abandoned = True
+            promise.abandon()
         waiting = broker.reader.fetch("events", 0, 0, 1_000, 3_600_000)
         await broker.publisher.publish("events", 0, batch_of(b"a"), "c").wait()
         with trio.fail_after(60):

@@ -49,7 +49,7 @@ FIRST_SEEDS: dict[str, int] = {
     "snapshot's term not compared": 124,
     "stale snapshot installed": 58,
     "installed snapshot's membership ignored": 28,
-    "commit index not advanced by a snapshot": 4,
+    "commit index not advanced by a snapshot": 7,
     "endless probe at the snapshot index": 124,
     "fenced replica answers": 10,
     "write after a failed one counts": 35,
