@@ -17,6 +17,7 @@ from node.partition import length_limit
 from node.partition.mailbox import Alarm, ConsumersGone, Submit
 from node.partition.publish import BatchKind, Publish
 from node.records.entries import KIND_BATCH, decode_commands, read_attributes
+from node.state.commands.priorities import finish_priorities
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from plait.wire.batch import BatchBuilder, read_header
 from plait.wire.queue_arguments import AMQP_PRIORITY, parse_declaration
@@ -32,6 +33,8 @@ class AmqpQueue(Queue):
         self.window = self.state.shared[QUEUE_SUBSCRIPTION].window
         self.held = []
         """The (lease id, first, last) of the deliveries."""
+        self.partition.post(Submit(finish_priorities()))  # the job of a task, and this queue runs none
+        self.commit()
 
     def set_features(self, level):
         partition = self.partition
