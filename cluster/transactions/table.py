@@ -477,6 +477,8 @@ def _row(transactions: Mapping[str, Transaction], name: str) -> list[Any] | None
     transaction = transactions.get(name)
     if transaction is None:
         return None
+    level_8 = {"attempt": transaction.attempt, "successor": list(transaction.successor or ())}
+    named = {key: value for key, value in level_8.items() if value}
     return [
         name,
         transaction.producer_id,
@@ -488,21 +490,23 @@ def _row(transactions: Mapping[str, Transaction], name: str) -> list[Any] | None
         transaction.reason,
         sorted(transaction.groups),
         [list(outcome) for outcome in transaction.outcomes],
-        *([transaction.user] if transaction.user or transaction.number or transaction.attempt else []),  # level 6
-        *([0, transaction.attempt] if transaction.attempt else []),  # only from level 8, and only without a number
+        *([transaction.user] if transaction.user or transaction.number else []),  # only from feature level 6
         *([transaction.number, *(transaction.previous or ())] if transaction.number else []),
-        *(transaction.successor or ()),  # only from feature level 8, and only with `previous`
+        *([named] if named else []),
     ]
 
 
 def _from_row(*fields: Any) -> Transaction:
+    named: dict[str, Any] = {}
+    if isinstance(fields[-1], dict):  # the fields from feature level 8 on
+        named, fields = fields[-1], fields[:-1]
     *plain, groups, outcomes = fields[:9]
     transaction = Transaction(*plain[:5])
     transaction.user = fields[9] if fields[9:] else ""
     transaction.number = fields[10] if fields[10:] else 0
-    transaction.attempt = fields[11] if len(fields) == 12 else 0
-    transaction.previous = ProducerEpoch(*fields[11:13]) if fields[12:] else None
-    transaction.successor = ProducerEpoch(*fields[13:15]) if fields[13:] else None
+    transaction.previous = ProducerEpoch(*fields[11:13]) if fields[11:] else None
+    transaction.attempt = named.get("attempt", 0)
+    transaction.successor = ProducerEpoch(*named["successor"]) if "successor" in named else None
     transaction.state, transaction.reason = plain[5:]
     transaction.groups = set(groups)
     transaction.outcomes = [Outcome(*outcome) for outcome in outcomes]

@@ -2,6 +2,9 @@
 
 Deletion is refused, for the caller to retry, while any partition has pending dead letters, could still produce
 some, or does not respond. An explicit delete does not wait, and discards pending dead letters.
+
+A queue is sealed before the last check, because expiry and overflow need no consumer. A subscription needs no
+seal: only its leases become dead letters, and a new consumer cancels the deletion.
 """
 
 from __future__ import annotations

@@ -7,7 +7,7 @@ added later, and is only passed once the cluster has its feature level.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import wraps
 from typing import Any, Concatenate, ParamSpec, Protocol, cast
 
@@ -66,6 +66,11 @@ def command(
         return builder
 
     return register
+
+
+def ranges_cost(costs: Costs, subscription: str, ranges: Sequence[Sequence[int]], *_: object) -> int:
+    """The cost of a command whose arguments begin (subscription, ranges)."""
+    return sum([costs(subscription, first, last) for first, last in ranges])
 
 
 def budget_cost(costs: Costs, *arguments: Any) -> int:

@@ -10,7 +10,7 @@ from typing import Any
 from node.delivery.lease_owners import connection_of
 from node.delivery.record_state import Loss
 from node.delivery.subscription import SharedSubscription
-from node.state.commands.declaration import Costs, budget_cost, command
+from node.state.commands.declaration import budget_cost, command, ranges_cost
 from node.state.commands.interface import Ranges, State
 
 
@@ -29,11 +29,7 @@ def due_step(state: State, _: int, log_time_ms: int, *step: Any) -> bool:
     return runs <= 0
 
 
-def _ranges_cost(costs: Costs, subscription: str, ranges: Ranges) -> int:
-    return sum([costs(subscription, first, last) for first, last in ranges])
-
-
-@command(311, since=8, cost=_ranges_cost)
+@command(311, since=8, cost=ranges_cost)
 def expire_early(state: State, _: int, log_time_ms: int, subscription: str, ranges: Ranges, /) -> None:
     """Expire the ready records in the ranges that are in the last millisecond of their TTL."""
     for first, last in ranges:

@@ -7,7 +7,7 @@ from typing import Any
 from node.delivery import overflow, purge
 from node.delivery.discard_counts import OVERFLOW, PURGED
 from node.delivery.record_state import Rules
-from node.state.commands.declaration import ENTRY_RANGES_MAX, Costs, command
+from node.state.commands.declaration import ENTRY_RANGES_MAX, Costs, command, ranges_cost
 from node.state.commands.interface import Ranges, State
 from node.state.forward_dedup import NODE_BITS
 from node.state.subscriptions import QUEUE_SUBSCRIPTION
@@ -115,11 +115,7 @@ def dead_letter(
     )
 
 
-def _evict_cost(costs: Costs, subscription: str, ranges: Ranges, dead_letters: bool) -> int:
-    return sum(costs(subscription, first, last) for first, last in ranges)
-
-
-@command(15, since=7, cost=_evict_cost)
+@command(15, since=7, cost=ranges_cost)
 def evict(
     state: State, _: int, log_time_ms: int, subscription: str, ranges: Ranges, dead_letters: bool, /
 ) -> None:

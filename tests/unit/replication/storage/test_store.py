@@ -356,7 +356,7 @@ async def test_a_directory_belongs_to_one_process(autojump_clock: MockClock) -> 
     disk = new_disk()
     async with opened(disk) as store:
         with pytest.raises(StorageLocked):
-            await Store.open(sim_environment(None, 2, disk).environment, TINY)  # type: ignore[arg-type]
+            await Store.open(sim_environment(None, 2, disk).environment, TINY)
         await store.close()
     async with opened(disk) as store:
         assert store.groups() == []
@@ -366,7 +366,7 @@ async def test_unreadable_disk_fails_open(autojump_clock: MockClock) -> None:
     disk = new_disk()
     disk.faults = PlannedFaults([Fault(0, FaultKind.IO_ERROR, only=OperationKind.SYNC_FOLDER)])
     with pytest.raises(StorageFailed):
-        await Store.open(sim_environment(None, 2, disk).environment, TINY)  # type: ignore[arg-type]
+        await Store.open(sim_environment(None, 2, disk).environment, TINY)
 
 
 @pytest.mark.parametrize("failing", range(6))
@@ -381,7 +381,7 @@ async def test_failed_folder_sync_of_the_first_start_is_made_up(
     fault = Fault(syncs[failing], FaultKind.IO_ERROR, only=OperationKind.SYNC_FOLDER)
     disk = SimDisk(Random(seed), faults=PlannedFaults([fault]))
     with pytest.raises(StorageFailed):
-        await Store.open(sim_environment(None, 2, disk).environment, TINY)  # type: ignore[arg-type]
+        await Store.open(sim_environment(None, 2, disk).environment, TINY)
     disk = killed(disk)
     async with opened(disk) as store:
         await append(store.create(5), batches(1, 3))
