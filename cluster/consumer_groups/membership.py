@@ -305,11 +305,6 @@ class GroupMembership:
         found = self._groups.get(group)
         return found is not None and member in found.members and bool(self.revoked(group, member))
 
-    @property
-    def untouched(self) -> bool:
-        """Whether no member has ever joined."""
-        return self._generation == 0
-
     def group(self, name: str) -> Group | None:
         """Return a consumer group, or None if it has no members."""
         return self._groups.get(name)

@@ -13,7 +13,7 @@ from typing import Any
 from msgspec import Struct, convert
 
 from cluster.auth.producer_ids import bind_producer_id
-from cluster.model.features import LEVEL_5, LEVEL_7, LEVEL_8, check_features
+from cluster.model.features import LEVEL_7, LEVEL_8
 from cluster.model.names import check_subscription_name, check_transaction_name
 from cluster.transactions.fences import LATE_MS
 from cluster.transactions.table import FENCED, TRANSACTION_MS_MIN, Decision, ProducerEpoch
@@ -55,7 +55,6 @@ class BrokerTransactions(BrokerService):
         Rejects with NameInvalid, SettingInvalid or LimitReached, or with Overloaded while the previous transaction
         is ending. See BeginAttempt for `attempt`.
         """
-        check_features(LEVEL_5, self._catalogue.features)
         check_transaction_name(name)
         self.check_timeout(timeout_ms, TRANSACTION_MS_MIN)
         producer_id = await self.new_producer_id(user)
@@ -119,7 +118,7 @@ class BrokerTransactions(BrokerService):
         check_subscription_name(subscription)
         topic = await self._resolver.find_or_refresh(name, "topic")
         check_positions(topic, positions, self._catalogue.features)
-        seek_epoch = resolve_seek_epoch(seek_epoch, topic.topic_id, self._catalogue.features)
+        seek_epoch = resolve_seek_epoch(seek_epoch, topic.topic_id)
         if not positions:  # empty commits would escape the limit on staged offsets
             return
 

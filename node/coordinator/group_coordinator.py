@@ -69,7 +69,7 @@ MemberKey = tuple[str, str]
 """(consumer group name, member id)."""
 
 SNAPSHOT_FORMAT = 4
-"""Newest snapshot format. Formats 1 (offsets), 2 (groups) and 3 (transactions) are written while they suffice."""
+"""Newest snapshot format. Formats 2 (groups) and 3 (transactions) are written while they suffice; 1 never."""
 PARITY_PREFIX = b"\xf7"
 """Precedes each command from LEVEL_7 on, and selects the limits with which it is applied."""
 REWIND_COMMAND = 246
@@ -219,8 +219,6 @@ class CoordinatorState:
             parts += [self.transactions.snapshot() if self.transactions else b"", self.classic.snapshot()]
         elif self.transactions:
             parts.append(self.transactions.snapshot())
-        elif self.groups.untouched and self.positions.fits_format_1:
-            del parts[1]
         return _snapshot(parts)
 
     def restore(self, state: bytes) -> Steps[RestoreCallback]:
@@ -248,9 +246,8 @@ class CoordinatorState:
 
 
 def _snapshot(parts: list[Any]) -> Steps[bytes]:
-    """Combine the snapshot parts. An offsets-only snapshot has no wrapper."""
     found = yield from gather_steps(parts)
-    return found[0] if len(found) == 1 else cbor2.dumps([len(found), *found])
+    return cbor2.dumps([len(found), *found])
 
 
 class Coordinator(Actor):

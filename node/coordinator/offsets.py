@@ -35,7 +35,6 @@ from msgspec.structs import replace
 
 from cluster.consumer_groups.limits import LIMITS
 from cluster.model.command_table import CommandUnknown
-from cluster.model.features import LEVEL_5
 from node.structures.run_map import HIGHEST_OFFSET
 from plait.wire.errors import BadRequest, LimitReached, NameInvalid, StaleGeneration
 from plait.wire.names import QUALIFIED_NAME_BYTES_MAX
@@ -58,12 +57,7 @@ EVERY_TOPIC = 0
 """Wildcard topic id, which no real topic has."""
 
 SNAPSHOT_FORMAT = 4
-"""Newest snapshot format, used once a Kafka client has committed.
-
-Otherwise the format is 3. Up to LEGACY_OFFSETS_MAX offsets use format 2, or format 1 if there was no seek.
-"""
-LEGACY_OFFSETS_MAX = 1_000
-"""Maximum offsets written in the snapshot formats that older nodes can read."""
+"""Newest snapshot format, used once a Kafka client has committed. Otherwise it is 3. Formats 1 and 2 are read."""
 ANY_SEEK = -1
 """Value of `seek_epoch` that skips the check for a seek that the committing reader has missed."""
 
@@ -477,11 +471,6 @@ class OffsetStore:
 
     # Snapshots
 
-    @property
-    def fits_format_1(self) -> bool:
-        """Whether the state fits snapshot format 1, which every version can read."""
-        return not (self._seek_epochs or self._kafka or self._last_expiry_ms) and self._count <= LEGACY_OFFSETS_MAX
-
     def snapshot(self) -> Steps[bytes]:
         """Serialize the state as of this call deterministically, yielding to the event loop between chunks."""
         seek_epochs = [
@@ -489,13 +478,8 @@ class OffsetStore:
             for name, by_topic in sorted(self._seek_epochs.items())
         ]
         view = self._snapshot_views.begin(partial(_row, self._topics, self._kafka))
-        if self._kafka or self._last_expiry_ms:
-            return _kafka_snapshot(
-                self.last_log_time_ms, list(self._topics), view, seek_epochs, self._last_expiry_ms
-            )
-        return _snapshot(
-            self.last_log_time_ms, list(self._topics), view, seek_epochs, self._count <= LEGACY_OFFSETS_MAX
-        )
+        expiry = [self._last_expiry_ms] if self._kafka or self._last_expiry_ms else []
+        return _snapshot(self.last_log_time_ms, list(self._topics), view, seek_epochs, expiry)
 
     def restore(self, other: OffsetStore) -> None:
         """Take over the state of `other`, which must not be used afterwards."""
@@ -530,13 +514,11 @@ class OffsetStore:
         return found
 
 
-def resolve_seek_epoch(client_epoch: int, topic_id: int, features: int) -> int:
-    """Convert a client's seek epoch to that seek's log index: 0 if none, ANY_SEEK if seeks are unsupported.
+def resolve_seek_epoch(client_epoch: int, topic_id: int) -> int:
+    """Convert a client's seek epoch to that seek's log index, or to 0 if there was none.
 
     Raises StaleGeneration if the topic has been deleted and recreated since the client got the epoch.
     """
-    if features < LEVEL_5:
-        return ANY_SEEK
     if client_epoch < NO_SEEK_BASE:
         return client_epoch
     if client_epoch != NO_SEEK_BASE + topic_id:
@@ -575,18 +557,7 @@ def _positions(flat: list[int]) -> dict[int, tuple[int, int]]:
 
 
 def _snapshot(
-    log_time_ms: int, names: list[str], view: TableView[str], seek_epochs: list[Any], legacy_format: bool
-) -> Steps[bytes]:
-    rows = view.rows((yield from sorted_in_steps(names)))
-    if legacy_format:
-        return cbor2.dumps(
-            [2, log_time_ms, list(rows), seek_epochs] if seek_epochs else [1, log_time_ms, list(rows)]
-        )
-    return cbor2.dumps([3, log_time_ms, (yield from pack_rows(rows)), seek_epochs])
-
-
-def _kafka_snapshot(
-    log_time_ms: int, names: list[str], view: TableView[str], seek_epochs: list[Any], last_expiry_ms: int
+    log_time_ms: int, names: list[str], view: TableView[str], seek_epochs: list[Any], expiry: list[int]
 ) -> Steps[bytes]:
     rows = yield from pack_rows(view.rows((yield from sorted_in_steps(names))))
-    return cbor2.dumps([SNAPSHOT_FORMAT, log_time_ms, rows, seek_epochs, last_expiry_ms])
+    return cbor2.dumps([SNAPSHOT_FORMAT if expiry else 3, log_time_ms, rows, seek_epochs, *expiry])

@@ -10,26 +10,21 @@ from node.delivery.attributes import NO_ATTRIBUTES, AttributeIndex
 from node.delivery.inflight_window import WINDOW_RANGES_MAX
 from node.delivery.record_state import RecordState, Rules
 from node.delivery.subscription import SharedSubscription
-from node.structures.int_codec import pack, unpack
+from node.structures.int_codec import pack
 from node.structures.run_map import HIGHEST_OFFSET, FrozenRuns, unpack_runs
 from replication.machine.interface import STEP_ITEMS, NewerVersion, Steps
 from replication.machine.snapshot_rows import pack_rows, unpack_rows
 
 SNAPSHOT_FORMAT = 3
-"""The newest format, written for more than SNAPSHOT_RUNS_MAX runs. Smaller snapshots use format 2, or format 1 if
-they have neither attributes nor rules.
-"""
-
-SNAPSHOT_RUNS_MAX = WINDOW_RANGES_MAX
-"""Maximum offset ranges that a snapshot stores as a list of integers. More are packed as bytes."""
+"""Formats 1 and 2 have the runs as a list of integers. They are only read."""
 
 
 def snapshot_subscription(shared: SharedSubscription) -> Steps[list[Any]]:
     """Capture the current state and encode it in steps. Later changes do not affect the result.
 
     The layout is [format, end, [state, ...], [gap, length, state number, ...]]. States are numbered in order of
-    first use, and a gap is the number of offsets between two runs. Format 2 appends the attributes and the rules.
-    Format 3 also packs the runs as bytes. Equal states give equal snapshots.
+    first use, and a gap is the number of offsets between two runs. The runs are packed as bytes. The attributes
+    and the rules follow, if there are any. Equal states give equal snapshots.
     """
     window = shared.window
     extras = (
@@ -47,15 +42,7 @@ def _snapshot(end: int, runs: FrozenRuns[RecordState], extras: list[Any]) -> Ste
     if extras:
         attributes, rules = extras
         extras = [(yield from attributes), rules]
-    if runs.count > SNAPSHOT_RUNS_MAX:
-        return [
-            SNAPSHOT_FORMAT,
-            end,
-            (yield from pack_rows(map(RecordState.to_snapshot, states))),
-            packed,
-            *extras,
-        ]
-    return [2 if extras else 1, end, [state.to_snapshot() for state in states], unpack(packed).tolist(), *extras]
+    return [SNAPSHOT_FORMAT, end, (yield from pack_rows(map(RecordState.to_snapshot, states))), packed, *extras]
 
 
 def restore_subscription(
@@ -83,6 +70,6 @@ def restore_subscription(
         (first, last, table[at]) for first, last, at in unpack_runs(packed)
     )
     yield from subscription.window.rebuild_indexes()
-    if len(subscription.window.states) > SNAPSHOT_RUNS_MAX:  # or the first `live_ranges` would stall
+    if len(subscription.window.states) > WINDOW_RANGES_MAX:  # or the first `live_ranges` would stall
         yield from subscription.window.states.edges_in_steps()
     return subscription

@@ -12,7 +12,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any
 
-from cluster.model.features import LEVEL_5
 from node.delivery.subscription import Settled
 from node.state.commands.declaration import ENTRY_RANGES_MAX, Costs
 from node.state.commands.table import declaration_of
@@ -115,21 +114,19 @@ class _CombinedResult:
             self._waiter(self._error or Settled(self._records, normalize(self._lost)))
 
 
-def enqueue(commands: list[QueuedCommand], command: list[Any], waiter: Waiter, features: int) -> None:
-    """Append a command to `commands`. One with unbounded work runs in bounded steps, if all nodes support that.
+def enqueue(commands: list[QueuedCommand], command: list[Any], waiter: Waiter) -> None:
+    """Append a command to `commands`. One with unbounded work runs in bounded steps.
 
     Later steps are appended to the same list. `waiter` is called once, after the last step.
     """
     step = declaration_of(command).step
-    if step is None or features < LEVEL_5:
+    if step is None:
         commands.append((command, waiter))
     else:
         _enqueue_steps(commands, [step, *command[1:]], waiter, FIRST_STEP_RUNS, 1)
 
 
-def enqueue_all(
-    commands: list[QueuedCommand], new_commands: Sequence[list[Any]], waiter: Waiter, features: int
-) -> None:
+def enqueue_all(commands: list[QueuedCommand], new_commands: Sequence[list[Any]], waiter: Waiter) -> None:
     """Enqueue several commands. `waiter` is called after the last one, with None or a PlaitError."""
     left = len(new_commands)
     error: PlaitError | None = None
@@ -143,7 +140,7 @@ def enqueue_all(
             waiter(error)
 
     for command in new_commands:
-        enqueue(commands, command, on_result, features)
+        enqueue(commands, command, on_result)
     if not new_commands:
         waiter(None)
 

@@ -107,7 +107,7 @@ class Partition(Actor):
             self.cleaner = LogCleaner(self.name, self.state, log, context, self.limits, post, self.schedule_turn)
             self.publishes.needs_keys = self.cleaner.apply_settings(topic.settings)
         self.publishes.stamps_append_time = stamps_append_time(topic.settings)
-        self.retention = Retention(context, self.state, log)
+        self.retention = Retention(self.state, log)
         self._exporter: Exporter | None = None
         self.tasks = context.tasks
         self.publishes.length.credit = self._amqp_credit

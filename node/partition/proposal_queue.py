@@ -9,7 +9,7 @@ from typing import Any
 
 import structlog
 
-from cluster.model.features import FEATURES
+from cluster.model.features import FEATURES, LEVEL_5
 from node.dispatch.command_chunks import QueuedCommand, Waiter, enqueue, enqueue_all, ignore_result, pack_entries
 from node.dispatch.soft_leases import SoftLeases
 from node.partition.context import PartitionContext
@@ -66,11 +66,11 @@ class ProposalQueue:
 
     def add(self, command: list[Any], waiter: Waiter = ignore_result) -> None:
         """Queue a command. `waiter` is called once, with the result or a PlaitError."""
-        enqueue(self.commands, command, waiter, self._context.features())
+        enqueue(self.commands, command, waiter)
 
     def add_all(self, commands: list[list[Any]], waiter: Waiter = ignore_result) -> None:
         """Queue several commands. `waiter` is called after the last one, with None or a PlaitError."""
-        enqueue_all(self.commands, commands, waiter, self._context.features())
+        enqueue_all(self.commands, commands, waiter)
 
     def flush(self, group: Group) -> bool:
         """Propose the admitted batches, then the queued commands. Return whether anything was appended.
@@ -86,7 +86,7 @@ class ProposalQueue:
         ordered = self._soft.order_commands(self.commands, publishes.log_time_ms)
         for chunk in pack_entries(ordered, self._state.cost, self._state.split_item) if ordered else ():
             commands = [command for command, _ in chunk]
-            features = self._context.features()
+            features = max(self._context.features(), LEVEL_5)
             is_known = features >= FEATURES or all(declaration_of(each).since <= features for each in commands)
             assert is_known, "a command needs a higher feature level and would stop replicas on older nodes"
             payload = encode_commands(publishes.log_time_ms, commands, features)

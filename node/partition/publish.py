@@ -15,14 +15,7 @@ from msgspec import Struct, field
 from cluster.admission.limits import NO_BACKLOG, Backlog
 from cluster.admission.outcomes import Admit, Evict, Permit, Refuse, WaitResult
 from cluster.admission.partition import PartitionAdmission
-from cluster.model.features import (
-    FEATURES,
-    LEVEL_4,
-    LEVEL_5,
-    LEVEL_6,
-    LEVEL_7,
-    check_features,
-)
+from cluster.model.features import FEATURES, LEVEL_6, LEVEL_7
 from cluster.model.topic_settings import QueueSettings
 from node.delivery.attributes import RecordAttributes
 from node.partition.counters import TrafficCounters
@@ -568,8 +561,6 @@ class PublishHandler:
         """Set `publish.options`. Return an error if the delivery options are invalid or exceed a limit."""
         try:
             publish.options = option_runs_of(publish.batch, publish.header, settings, publish.header_options)
-            if publish.options:
-                check_features(LEVEL_4, self.features())
         except PlaitError as error:
             return error
         state = self._state
@@ -671,5 +662,6 @@ def eviction_command(state: PartitionState, outcome: Evict, publishes: PublishHa
     """
     by_bytes = -(-outcome.size_bytes // max(1, state.mean_record_bytes()))
     build = queues.dead_letter if outcome.to_dead_letter else queues.drop
-    keeps = [outcome.backlog_target] if publishes.features() >= LEVEL_5 else []
-    return build(QUEUE_SUBSCRIPTION, max(outcome.records, by_bytes), publishes.proposed_next, *keeps)
+    return build(
+        QUEUE_SUBSCRIPTION, max(outcome.records, by_bytes), publishes.proposed_next, outcome.backlog_target
+    )

@@ -13,7 +13,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from cluster.catalogue.topics import Topic
-from cluster.model.features import LEVEL_4, LEVEL_5, LEVEL_6
+from cluster.model.features import LEVEL_6
 from cluster.model.topic_settings import QueueSettings, has_dead_letter_target, keeps_unmoved
 from node.delivery.record_state import Rules
 from node.partition.context import PartitionContext
@@ -83,16 +83,15 @@ def configure_commands(topic: Topic, state: PartitionState, context: PartitionCo
     version = context.catalogue_version()
     if not isinstance(settings, QueueSettings) or version < outbox.target.version:
         return []
-    features = context.features()
     has_dead_letter_queue = has_dead_letter_target(settings)
     rules = Rules(settings.max_deliveries or 0, has_dead_letter_queue, settings.expired == "dead-letter")
-    keeps = keeps_unmoved(settings) and features >= LEVEL_6
+    keeps = keeps_unmoved(settings) and context.features() >= LEVEL_6
     if keeps and settings.dead_letter and context.topic(settings.dead_letter) is None:
         rules = rules._replace(max_deliveries=0)
     commands: list[list[Any]] = []
-    if rules != state.shared[QUEUE_SUBSCRIPTION].rules and features >= LEVEL_4:
+    if rules != state.shared[QUEUE_SUBSCRIPTION].rules:
         commands.append(queues.configure(QUEUE_SUBSCRIPTION, rules.encoded()))
     target = settings.dead_letter or (VIA_EXCHANGE if has_dead_letter_queue else "")
-    if (commands or target != outbox.target.queue or (outbox.has_head and not target)) and features >= LEVEL_5:
+    if commands or target != outbox.target.queue or (outbox.has_head and not target):
         commands.append(dead_letters.set_target(target, version, *([True] if keeps else ())))
     return commands

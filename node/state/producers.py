@@ -22,7 +22,7 @@ from msgspec import Struct
 
 from plait.wire.errors import OutcomeUnknown, ProducerFenced, SequenceOutOfOrder
 from replication.machine.interface import STEP_ITEMS, NewerVersion, Steps, gather_steps
-from replication.machine.snapshot_rows import CHUNK_ROWS, pack_rows, unpack_rows
+from replication.machine.snapshot_rows import pack_rows, unpack_rows
 
 REMEMBERED_BATCHES = 5
 """Batches remembered per producer: max.in.flight.requests.per.connection of an idempotent Kafka producer."""
@@ -38,7 +38,7 @@ SEQUENCES = 1 << 31
 """Sequence numbers are counted modulo this: 2**31 - 1 is followed by 0."""
 
 SNAPSHOT_FORMAT = 2
-"""The newest snapshot format. Small tables use format 1, which older nodes can read."""
+"""Format 1 differs only in that its rows are never packed."""
 
 
 class New(Struct, frozen=True):
@@ -188,7 +188,7 @@ class ProducerTable:
         """
         now = [(key, each.epoch, each.last_active_ms, each.batches) for key, each in self._producers.items()]
         rows = map(_flat_row, now)
-        return gather_steps([SNAPSHOT_FORMAT if len(now) > CHUNK_ROWS else 1, pack_rows(rows)])
+        return gather_steps([SNAPSHOT_FORMAT, pack_rows(rows)])
 
     @classmethod
     def restored(cls, snapshot: Sequence[Any]) -> Steps[ProducerTable]:

@@ -133,16 +133,3 @@ class PackedRanges:
         elif len(blocks) > 1:
             del blocks[block], starts[block]
         starts[0] = -1
-
-
-def count_overlapping_edges(edges: array[int], first: int, last: int) -> int:
-    """Count the ranges in `edges`, a flat [start, end + 1, ...] array, that overlap first..last."""
-    low, high = bisect_right(edges, first), bisect_right(edges, last)
-    return (high + high % 2 - low + low % 2) // 2
-
-
-def chunk_end_of(edges: array[int], first: int, ranges: int) -> int:
-    """Return the exclusive end offset of a chunk from `first` that overlaps at most `ranges` ranges in `edges`."""
-    at = bisect_right(edges, first)
-    at += 2 * ranges - at % 2
-    return edges[at] if at < len(edges) else HIGHEST_OFFSET

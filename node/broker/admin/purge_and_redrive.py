@@ -8,7 +8,7 @@ from contextlib import suppress
 from msgspec import convert
 
 from cluster.catalogue.topics import Topic
-from cluster.model.features import LEVEL_5, LEVEL_6, LEVEL_7, check_features
+from cluster.model.features import LEVEL_6, LEVEL_7, check_features
 from node.broker.results import RedriveProgress
 from node.broker.service import BrokerService, spawned
 from node.rpc.partition import DescribeRpc, IdempotentCommandRpc, RedriveStatusRpc
@@ -154,5 +154,4 @@ class QueueAdmin(BrokerService):
 
     async def _queue(self, name: str) -> Topic:
         await self._metadata.read_barrier()
-        check_features(LEVEL_5, self._catalogue.features)
         return self._resolver.find(name, "queue")

@@ -12,7 +12,7 @@ from typing import Any
 import structlog
 
 from cluster.catalogue.machine import Catalogue
-from cluster.model.features import LEVEL_5, LEVEL_6, check_features
+from cluster.model.features import LEVEL_6
 from cluster.model.topic_settings import LEASE_MS_MAX
 from cluster.placement.leader_lookup import SEARCH_MS
 from node.delivery.record_state import Blame, Loss
@@ -171,10 +171,6 @@ class Attachment:
         if sum(last - first + 1 for first, last in ranges) > CLAIM_OFFSETS_MAX:
             error = f"ranges of more than {CLAIM_OFFSETS_MAX:,} offsets; nothing was claimed: name fewer, or none"
             return rejected(BadRequest(error))
-        try:
-            check_features(LEVEL_5, self._attachments.catalogue.features)
-        except PlaitError as refusal:
-            return rejected(refusal)
         self._claims_uncounted |= not counts
         proxy, encoded = self._proxies[partition], [list(each) for each in ranges]
         command = leases.claim_idle(

@@ -8,7 +8,6 @@ from typing import TypeVar
 from msgspec import Struct, convert
 
 from cluster.consumer_groups.membership import MEMBER_TOPICS_MAX, SESSION_MS_MAX, SESSION_MS_MIN, MemberAssignment
-from cluster.model.features import LEVEL_2, check_features
 from cluster.model.names import check_subscription_name
 from node.broker.consume.offsets import check_positions
 from node.broker.results import GroupInfo, GroupSummary
@@ -45,7 +44,6 @@ class ConsumerGroups(BrokerService):
         The client chooses the `member` id, so a retry adds no second member. Rejects with NotFound, WrongKind,
         NameInvalid, SettingInvalid, LimitReached or NotLeader.
         """
-        check_features(LEVEL_2, self._catalogue.features)
         check_subscription_name(group)
         _check_member(member, client, session_ms)
         if not 0 < len(topics) <= MEMBER_TOPICS_MAX:
@@ -92,7 +90,7 @@ class ConsumerGroups(BrokerService):
             check_subscription_name(group)
             topic = self._resolver.find(name, "topic")
             check_positions(topic, positions, self._catalogue.features)
-            known = resolve_seek_epoch(seek_epoch, topic.topic_id, self._catalogue.features)
+            known = resolve_seek_epoch(seek_epoch, topic.topic_id)
         except PlaitError as error:
             return rejected(error)
         return self._call(group, MemberCommitRpc(group, member, generation, topic.topic_id, positions, known))

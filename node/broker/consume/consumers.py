@@ -9,14 +9,14 @@ from msgspec import Struct
 
 from cluster.catalogue.subscriptions import Subscription
 from cluster.catalogue.topics import Topic
-from cluster.model.features import LEVEL_5, LEVEL_6, check_features
+from cluster.model.features import LEVEL_6, check_features
 from cluster.model.topic_settings import LEASE_MS_MAX, LEASE_MS_MIN, QueueSettings
 from node.broker.auto_delete.exclusive_queues import ExclusiveQueues
 from node.broker.consume.attachment import Attachment, Attachments
 from node.broker.consume.subscriptions import TopicSubscriptions
 from node.broker.service import BrokerContext, BrokerService
 from node.delivery.lease_owners import NO_DEADLINE_MS
-from node.dispatch.consumer import DEFAULT_DISPATCH_OPTIONS, UNRANKED, DispatchOptions, LeasedRun
+from node.dispatch.consumer import UNRANKED, DispatchOptions, LeasedRun
 from node.routing.consumer_proxy import ConsumerProxy, ConsumerRouter
 from node.state.machine import QUEUE_SUBSCRIPTION
 from plait.wire.errors import BadRequest, InUse, PlaitError, SettingInvalid
@@ -88,10 +88,8 @@ class ConsumerService(BrokerService):
         except PlaitError as error:
             return rejected(error)
         prefetch = min(options.prefetch, PREFETCH_RECORDS_MAX)
-        lease_ms, dispatch_options = options.lease_ms or topic.settings.lease_ms, DEFAULT_DISPATCH_OPTIONS
-        if self._catalogue.features >= LEVEL_5:
-            lease_ms = NO_DEADLINE_MS if options.hold else options.lease_ms
-            dispatch_options = DispatchOptions(options.priority, UNRANKED, options.exclusive)
+        lease_ms = NO_DEADLINE_MS if options.hold else options.lease_ms
+        dispatch_options = DispatchOptions(options.priority, UNRANKED, options.exclusive)
 
         def consumer(number: int, group: int, count: int) -> ConsumerProxy:
             return ConsumerProxy(
@@ -126,8 +124,6 @@ class ConsumerService(BrokerService):
         """Raise PlaitError if the topic or queue does not allow a consumer with these options."""
         if options.hold:
             check_features(LEVEL_6, self._catalogue.features)
-        if options.priority or options.exclusive:
-            check_features(LEVEL_5, self._catalogue.features)
         if isinstance(topic.settings, QueueSettings):
             if topic.settings.exclusive not in (None, self._exclusives.owner_id(options.client)):
                 raise InUse(

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from cluster.catalogue.subscriptions import Subscription
 from cluster.catalogue.topics import Topic
-from cluster.model.features import LEVEL_5, LEVEL_6, check_features
+from cluster.model.features import LEVEL_6, check_features
 from cluster.model.names import check_subscription_name
 from cluster.model.subscription_commands import (
     ChangeSubscription,
@@ -240,13 +240,8 @@ class TopicSubscriptions(BrokerService):
         topic = await self._resolver.find_or_refresh(name, "topic")
         check_subscription_name(subscription)
         coordinator = coordinator_of(self._catalogue, subscription)
-        if self._catalogue.features < LEVEL_5:  # this feature level has no seeks
-            if known == 0:
-                await self._clock.sleep_ms(wait_ms)
-            stored = await self._rpc.call(coordinator, FetchOffsetsRpc(subscription, topic.topic_id)).wait()
-            return Position(0, list(stored[subscription].items()))
         try:
-            last_seek = resolve_seek_epoch(known, topic.topic_id, self._catalogue.features)
+            last_seek = resolve_seek_epoch(known, topic.topic_id)
             recreated = False
         except StaleGeneration:
             last_seek, recreated = UNKNOWN_SEEK, True
@@ -259,7 +254,6 @@ class TopicSubscriptions(BrokerService):
 
     async def _set_offsets(self, topic: Topic, subscription: str, positions: Sequence[tuple[int, int]]) -> None:
         check_subscription_name(subscription)
-        check_features(LEVEL_5, self._catalogue.features)
         coordinator = coordinator_of(self._catalogue, subscription)
         await self._rpc.call(coordinator, SeekStreamRpc(subscription, topic.topic_id, positions)).wait()
 

@@ -8,10 +8,8 @@ from typing import Any
 import structlog
 
 from cluster.catalogue.topics import Topic
-from cluster.model.features import LEVEL_5
 from cluster.model.kafka_configs import SegmentRules, segment_rules
 from cluster.model.topic_settings import Settings, TopicSettings
-from node.partition.context import PartitionContext
 from node.partition.kafka.segments import KafkaSegments
 from node.records.rewrite import shrink_entry
 from node.state.commands import retention
@@ -40,7 +38,6 @@ class Retention:
     """Schedules retention. The leader advances the start offset, and every replica reclaims its own disk space."""
 
     __slots__ = (
-        "_context",
         "_log",
         "_rules",
         "_settings",
@@ -50,8 +47,7 @@ class Retention:
         "release_pending",
     )
 
-    def __init__(self, context: PartitionContext, state: PartitionState, log: GroupLog) -> None:
-        self._context = context
+    def __init__(self, state: PartitionState, log: GroupLog) -> None:
         self._state = state
         self._log = log
         self._settings: Settings | None = None
@@ -86,8 +82,7 @@ class Retention:
         """Let storage reclaim the log entries that the state no longer refers to."""
         self.postpone_release(now_ns)
         self.release_pending = False
-        if self._context.features() >= LEVEL_5:  # older nodes cannot read rewritten batches
-            self._log.compact_entry = shrink_entry
+        self._log.compact_entry = shrink_entry
         group.release()
 
 

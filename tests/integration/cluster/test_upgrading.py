@@ -38,16 +38,17 @@ async def refused(ask: Callable[[], Promise[Any]]) -> None:
 async def test_partition_feature_waits_until_all_nodes_support_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("node.node.FEATURES", OLD)
+    monkeypatch.setattr("node.node.FEATURES", LEVEL_5)
     async with running_cluster(tmp_path) as cluster:
         await retrying(lambda: cluster.node(1).broker.admin.create("queue", "orders", {}))
         await retrying(lambda: cluster.node(1).broker.publisher.publish("orders", 0, batch_of(b"a", b"b"), "test"))
         monkeypatch.undo()
         for node_id in NODES:
-            await refused(lambda: cluster.node(2).broker.queues.purge("orders"))
+            await refused(lambda: cluster.node(2).broker.publisher.originals("orders", ["id"]))
             await cluster.kill(node_id)
             await cluster.start(node_id)
         await until(lambda: all(node.metadata.catalogue.features == FEATURES for node in cluster.nodes))
+        assert await retrying(lambda: cluster.node(2).broker.publisher.originals("orders", ["id"])) == {}
         assert await retrying(lambda: cluster.node(2).broker.queues.purge("orders")) == 2
 
 

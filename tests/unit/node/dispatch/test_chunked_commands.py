@@ -6,7 +6,6 @@ from typing import Any
 
 import pytest
 
-from cluster.model.features import FEATURES, LEVEL_5
 from node.delivery.attributes import RecordAttributes
 from node.delivery.snapshot import snapshot_subscription
 from node.delivery.subscription import SharedSubscription
@@ -48,8 +47,8 @@ class Leader:
         self.index += 1
         return self.state.apply(command_entry(self.index, stamp_ms, list(command)))[0]
 
-    def enqueue_command(self, *command: Any, features: int = FEATURES) -> None:
-        enqueue(self.commands, list(command), self.answers.append, features)
+    def enqueue_command(self, *command: Any) -> None:
+        enqueue(self.commands, list(command), self.answers.append)
 
     def turn(self) -> None:
         commands, self.commands[:] = list(self.commands), []
@@ -175,23 +174,21 @@ def test_steps_resume_after_a_leader_change() -> None:
 def test_small_commands_share_entries_and_report_one_result() -> None:
     commands: list[QueuedCommand] = []
     answers: list[Any] = []
-    enqueue_all(commands, [[Command.CONSUMER_GONE, f"1.1.{n}"] for n in range(25)], answers.append, FEATURES)
+    enqueue_all(commands, [[Command.CONSUMER_GONE, f"1.1.{n}"] for n in range(25)], answers.append)
     parts = list(pack_entries(commands, lambda *_: 1))
     assert [len(part) for part in parts] == [10, 10, 5]
     for _, waiter in commands:
         assert answers == []
         waiter(False)
     assert answers == [None]
-    enqueue_all(commands, [], answers.append, FEATURES)
+    enqueue_all(commands, [], answers.append)
     assert answers == [None, None]
 
 
 def test_one_failed_command_fails_the_group() -> None:
     commands: list[QueuedCommand] = []
     answers: list[Any] = []
-    enqueue_all(
-        commands, [[Command.CONSUMER_GONE, "1.1.1"], [Command.CONSUMER_GONE, "1.1.2"]], answers.append, FEATURES
-    )
+    enqueue_all(commands, [[Command.CONSUMER_GONE, "1.1.1"], [Command.CONSUMER_GONE, "1.1.2"]], answers.append)
     error = NotLeader("another one leads")
     commands[0][1](error)
     commands[1][1](False)
@@ -200,7 +197,7 @@ def test_one_failed_command_fails_the_group() -> None:
 
 def test_steps_per_round_double_up_to_the_limit() -> None:
     commands: list[QueuedCommand] = []
-    enqueue(commands, [Command.DUE], lambda _: None, FEATURES)
+    enqueue(commands, [Command.DUE], lambda _: None)
     sizes = []
     for _ in range(8):
         sizes.append((len(commands), commands[0][0][-1]))
@@ -211,18 +208,9 @@ def test_steps_per_round_double_up_to_the_limit() -> None:
     assert sizes[1:] == [(min(1 << n, STEPS_PER_ROUND_MAX), ENTRY_RANGES_MAX) for n in range(7)]
 
 
-@pytest.mark.parametrize(
-    "command", [[Command.DUE], [Command.CONSUMER_GONE, "1.1.1"], [Command.NODE_RESTARTED, 1, 2]]
-)
-def test_older_feature_level_uses_unchunked_commands(command: list[Any]) -> None:
-    commands: list[QueuedCommand] = []
-    enqueue(commands, command, lambda _: None, LEVEL_5 - 1)
-    assert [each for each, _ in commands] == [command]
-
-
 def test_step_command_round_trips() -> None:
     commands: list[QueuedCommand] = []
-    enqueue(commands, [Command.DUE], lambda _: None, FEATURES)
+    enqueue(commands, [Command.DUE], lambda _: None)
     assert decode_commands(encode_commands(1, [commands[0][0]]))[1] == [[Command.DUE_STEP, FIRST_STEP_RUNS]]
 
 

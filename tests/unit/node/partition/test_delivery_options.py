@@ -11,7 +11,6 @@ from hypothesis import strategies as st
 from cluster.admission.limits import NodePressure
 from cluster.admission.partition import PartitionAdmission
 from cluster.catalogue.cluster_settings import ClusterSettings, limits_of
-from cluster.model.features import LEVEL_4
 from cluster.model.topic_settings import QueueSettings
 from node.partition import publish as publishing_module
 from node.partition.mailbox import Submit
@@ -20,7 +19,7 @@ from node.state import dedup
 from node.state.machine import PartitionState
 from plait.wire.batch import BatchBuilder, read_header
 from plait.wire.batch.header import transactional
-from plait.wire.errors import BadRequest, Overloaded, Unavailable
+from plait.wire.errors import BadRequest, Overloaded
 from plait.wire.headers.delivery import Delivery
 from replication.machine.interface import Entry
 from tests.partition_commands import Command
@@ -109,15 +108,6 @@ def test_invalid_option_is_rejected_before_proposal() -> None:
     leader.publishing.offer(publish, 0)
     assert isinstance(publish.promise.error, BadRequest)
     assert not leader.publishing.proposals
-
-
-def test_options_require_their_feature_level() -> None:
-    leader = Leader()
-    leader.publishing.features = lambda: LEVEL_4 - 1
-    assert isinstance(leader.send(LATER).promise.error, Unavailable)
-    leader.send(PLAIN)
-    leader.commit()
-    assert leader.state.next_offset == 1
 
 
 def test_records_with_options_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
