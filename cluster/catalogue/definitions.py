@@ -12,7 +12,7 @@ from cluster.auth.users import Users
 from cluster.catalogue.group_configs import GroupConfigs
 from cluster.catalogue.quotas import Quotas
 from cluster.catalogue.topics import Topics
-from cluster.exchanges.table import PARITY_SCALE, Exchanges
+from cluster.exchanges.table import LEVEL_7_SCALE, Exchanges
 from cluster.exchanges.virtual_hosts import VirtualHosts
 from cluster.model.definition_commands import (
     Bind,
@@ -63,7 +63,7 @@ class Definitions:
 
         A PlaitError leaves the state unchanged.
         """
-        self.exchanges.scale = PARITY_SCALE if features >= LEVEL_7 else 1
+        self.exchanges.scale = LEVEL_7_SCALE if features >= LEVEL_7 else 1
         match command:
             case CreateVirtualHost():
                 # The namespace may adopt queues, which the default namespace's policies then no longer match.

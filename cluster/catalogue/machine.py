@@ -515,8 +515,8 @@ class Catalogue:
         """Apply a subscription command. Return the topic if its subscriptions changed."""
         needed = feature_to_apply(command)
         check_features(needed, self.features_supported)
-        has_parity = self.features >= LEVEL_7
-        topic_id = self.subscriptions.apply(command, self.version + 1, self.consumer_is_live, has_parity)
+        has_level_7 = self.features >= LEVEL_7
+        topic_id = self.subscriptions.apply(command, self.version + 1, self.consumer_is_live, has_level_7)
         if topic_id:
             self._bump_version(command.log_time_ms)
             self.features_used = max(self.features_used, needed)

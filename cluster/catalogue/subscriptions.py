@@ -117,14 +117,14 @@ class Subscriptions:
             if not any(map(is_live, each.consumers)):
                 yield each
 
-    def apply(self, command: SubscriptionCommand, version: int, is_live: IsLive, has_parity: bool) -> int:
+    def apply(self, command: SubscriptionCommand, version: int, is_live: IsLive, has_level_7: bool) -> int:
         """Apply a command and return the affected topic's id, or 0 if nothing changed.
 
         `version` is the catalogue version after the change. A PlaitError leaves the state unchanged.
         """
         match command:
             case Subscribe():
-                return self._subscribe(command, version, has_parity)
+                return self._subscribe(command, version, has_level_7)
             case ChangeSubscription():
                 return self._change(command, version)
             case Unsubscribe(topic, name):
@@ -149,7 +149,7 @@ class Subscriptions:
             self._ephemeral.pop(each.subscription_id, None)
             self._dead_letters.remove(each.subscription_id)
 
-    def _subscribe(self, command: Subscribe, version: int, has_parity: bool) -> int:
+    def _subscribe(self, command: Subscribe, version: int, has_level_7: bool) -> int:
         topic = self._topic(command.topic)
         check_subscription_name(command.name)
         existing = self.get(topic.topic_id, command.name)
@@ -158,7 +158,7 @@ class Subscriptions:
             return 0
         settings = subscription_settings_from(command.settings)
         _check_dead_letter(topic.name, settings)
-        topic_max = SUBSCRIPTIONS_TOPIC_MAX if has_parity else LEVEL_6_SUBSCRIPTIONS_TOPIC_MAX
+        topic_max = SUBSCRIPTIONS_TOPIC_MAX if has_level_7 else LEVEL_6_SUBSCRIPTIONS_TOPIC_MAX
         if len(self.of_topic(topic.topic_id)) >= topic_max or len(self._by_id) >= SUBSCRIPTIONS_MAX:
             raise LimitReached(
                 f"{command.name} was not created: a topic has at most {topic_max:,} shared "

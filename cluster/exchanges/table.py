@@ -23,7 +23,7 @@ from cluster.model.field_tables import Arguments, check_short_text, encode_argum
 from plait.wire.errors import AlreadyExists, BadRequest, InUse, LimitReached, NameInvalid, NotFound
 from plait.wire.native.requests.exchanges import ALTERNATE_EXCHANGE, POLICY_ALTERNATE_EXCHANGE, PREDECLARED
 
-PARITY_SCALE = 4
+LEVEL_7_SCALE = 4
 """The factor on the cluster's limits of exchanges, bindings and their attributes from LEVEL_7 on."""
 EXCHANGES_MAX = 10_000
 """Maximum client-declared exchanges per cluster, across all virtual hosts."""

@@ -14,9 +14,9 @@ from plait.wire.errors import PlaitError
 from replication.runtime.promise import Promise
 
 OPEN_EPOCH, CLOSE_EPOCH, EPOCH_MAX = 0, -1, (1 << 31) - 1
-GAP, RENEW = 0, 4
-ACTIONS = {GAP: "reject", 1: "ack", 2: "return", 3: "reject", RENEW: "extend"}
-"""The settle action of each acknowledgement type."""
+GAP, ACCEPT, RELEASE, REJECT, RENEW = range(5)
+ACTIONS = {GAP: "reject", ACCEPT: "ack", RELEASE: "return", REJECT: "reject", RENEW: "extend"}
+"""The settle action of each of Kafka's acknowledgement types."""
 SESSIONS_MAX = 16
 """Maximum share sessions per connection. A client has one."""
 HELD_MAX = 1_000_000

@@ -175,8 +175,8 @@ class BrokerTransactions(BrokerService):
 
     def begin_request(self, producer_id: int, serial: int, until_ms: int) -> Rpc[Any]:
         """Build the request that opens a transaction in a partition."""
-        parity = [True] if self._catalogue.features >= LEVEL_7 else []
-        return TransactionalCommandRpc(transactions.begin(producer_id, serial, until_ms, *parity))
+        level_7 = [True] if self._catalogue.features >= LEVEL_7 else []
+        return TransactionalCommandRpc(transactions.begin(producer_id, serial, until_ms, *level_7))
 
     async def _join_and_open(
         self, key: TransactionKey, groups: Sequence[int], begin: Callable[[int], Rpc[Any]]

@@ -70,7 +70,7 @@ MemberKey = tuple[str, str]
 
 SNAPSHOT_FORMAT = 4
 """Newest snapshot format. Formats 2 (groups) and 3 (transactions) are written while they suffice; 1 never."""
-PARITY_PREFIX = b"\xf7"
+LEVEL_7_PREFIX = b"\xf7"
 """Precedes each command from LEVEL_7 on, and selects the limits with which it is applied."""
 REWIND_COMMAND = 246
 """First byte of the command that moves the log time back after a clock error. The new time follows as CBOR."""
@@ -99,9 +99,9 @@ class CoordinatorState:
 
     def apply_command(self, index: int, command: bytes) -> object:
         """Apply a committed transaction, group or offset command."""
-        limits = LIMITS if command.startswith(PARITY_PREFIX) else LEVEL_6_LIMITS
+        limits = LIMITS if command.startswith(LEVEL_7_PREFIX) else LEVEL_6_LIMITS
         self.positions.limits = self.groups.limits = self.classic.limits = self.transactions.table.limits = limits
-        command = command.removeprefix(PARITY_PREFIX)
+        command = command.removeprefix(LEVEL_7_PREFIX)
         if command[0] == REWIND_COMMAND:
             self._rewind(cbor2.loads(command[1:]))
             return None
@@ -263,18 +263,18 @@ class Coordinator(Actor):
         partition_count: Callable[[int], int | None],
         send_marker: SendMarker,
         find_topic: Callable[[str | int], Topic | None] = lambda key: None,
-        has_parity: Callable[[], bool] = lambda: False,
+        has_level_7: Callable[[], bool] = lambda: False,
         clock_status: ClockStatus | None = None,
         configs_of: Callable[[str], GroupConfig] = lambda group: GroupConfig({}),
     ) -> None:
         """`partition_count` takes a topic id, and returns 0 for a deleted topic and None for an unknown one.
 
-        `find_topic` takes a name or an id. `has_parity` returns whether the cluster has feature level 7.
+        `find_topic` takes a name or an id.
         """
         super().__init__(host, f"{name}/sessions")
         self.state = CoordinatorState(self._wake_members)
         self.replica = CommandReplica(host, name, self.state, refusal, self._on_role_change)
-        self.replica.before_submit = lambda command: PARITY_PREFIX + command if has_parity() else command
+        self.replica.before_submit = lambda command: LEVEL_7_PREFIX + command if has_level_7() else command
         transactions = self.state.transactions
         self.transactions = TransactionCoordinator(host, self.replica, transactions.table, send_marker, wall_ms)
         transactions.on_change = self.transactions.on_change
@@ -282,7 +282,7 @@ class Coordinator(Actor):
         self.state.on_classic_change = self.classic.on_change
         self.state.on_emptied = self._note_empty
         self.shares = ShareMembers(host.clock)
-        self.has_parity = has_parity
+        self.has_level_7 = has_level_7
         self._find_topic = find_topic
         self._configs_of = configs_of
         self._refusal = refusal
@@ -328,7 +328,7 @@ class Coordinator(Actor):
         return self.wall_ms() if self.host.clock.monotonic_ns() >= self._clock_status.grace_until_ns else 0
 
     def _note_empty(self, name: str) -> None:
-        if self.replica.ready and self.has_parity():
+        if self.replica.ready and self.has_level_7():
             self.classic.submit(NoteEmpty(name, self.wall_ms()))
 
     # Requests

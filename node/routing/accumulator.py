@@ -52,7 +52,7 @@ RATE_BATCHES_PER_S = 10
 RETRY_MS = 100
 
 
-class Copy(Promise[int]):
+class WaitingMessage(Promise[int]):
     """A message for one partition. Resolves to 1 once it is committed, or to 0 if the partition was deleted."""
 
     __slots__ = ("arrived_ns", "body", "client", "flow", "headers", "key", "size_bytes")
@@ -76,10 +76,12 @@ class Accumulator(Actor):
         self._group = topic.groups[partition]
         self._partition_name = f"{topic.name}/{partition}"
         self._drops = DropCounter(owner.forwarder, owner.rpc, self._group, self._partition_name)
-        self._waiting: dict[str, deque[Copy]] = {}  # by client, in the order in which clients are served
+        self._waiting: dict[str, deque[WaitingMessage]] = {}  # by client, in the order in which clients are served
         self._waiting_count = 0
         self._waiting_bytes = 0
-        self._parts: list[list[Copy]] = []  # stack of the parts of a refused batch; the last is sent next
+        self._parts: list[
+            list[WaitingMessage]
+        ] = []  # stack of the parts of a refused batch; the last is sent next
         self._rejection: PlaitError | None = None  # set while the next part is sent only to be dead-lettered
         self._in_flight: PendingPublish | None = None
         self._busy = False
@@ -93,48 +95,48 @@ class Accumulator(Actor):
         headers: bytes,
         size_bytes: int,
         flow: FlowControl | None,
-    ) -> Copy:
+    ) -> WaitingMessage:
         """Queue a valid record. `size_bytes` is the size of its key, value and encoded headers."""
-        copy = Copy()
-        copy.body, copy.key, copy.headers, copy.size_bytes = value, key, headers, size_bytes
-        copy.client, copy.flow = client, flow
+        message = WaitingMessage()
+        message.body, message.key, message.headers, message.size_bytes = value, key, headers, size_bytes
+        message.client, message.flow = client, flow
         if not self._busy:
             self._busy, self._sent_ns = True, self.host.clock.monotonic_ns()
             self.post(None, always=True)
-        copy.arrived_ns = self._sent_ns
+        message.arrived_ns = self._sent_ns
         waiting = self._waiting.get(client)
         if self._waiting_bytes + self._waiting_count * WAITING_MESSAGE_BYTES > WAITING_BYTES_MAX:
             if flow is not None:
-                flow.on_wait(too_many_waiting_error(self._partition_name), copy)
+                flow.on_wait(too_many_waiting_error(self._partition_name), message)
             elif waiting is not None:
-                copy.reject(too_many_waiting_error(self._partition_name))
-                return copy
+                message.reject(too_many_waiting_error(self._partition_name))
+                return message
         if waiting is None:
             waiting = self._waiting[client] = deque()
-        waiting.append(copy)
+        waiting.append(message)
         self._waiting_count += 1
         self._waiting_bytes += size_bytes
-        return copy
+        return message
 
-    def handle(self, messages: list[Any]) -> None:
+    def handle(self, _: list[Any]) -> None:
         """Send the next batch."""
         if self._version != self._owner.catalogue.version:
             self._update_limits()
-        copies = self._parts.pop() if self._parts else self._take()
+        messages = self._parts.pop() if self._parts else self._take()
         self._sent_ns = self.host.clock.monotonic_ns()
         builder = BatchBuilder(self.host.clock.wall_ms())
         append, timestamp_ms = builder.append, builder.base_timestamp_ms
-        for copy in copies:
-            append(copy.body, copy.key, copy.headers, timestamp_ms)
+        for message in messages:
+            append(message.body, message.key, message.headers, timestamp_ms)
         batch = builder.build()
         # A batch must not wait for room in a blocking queue that has room for a part of it.
-        probes = len(copies) > 1 and self._blocks
+        probes = len(messages) > 1 and self._blocks
         client, wait_ms = f"accumulator/{self._group}", 0 if probes else PUBLISH_WAIT_MS
         pending = PendingPublish(batch, len(batch), read_header(batch), client, self._sent_ns, wait_ms)
         pending.kind = BatchKind.DIVISIBLE if self._rejection is None else BatchKind.REJECTED
-        self._in_flight, pending.on_stall = pending, partial(self._on_stall, copies)
+        self._in_flight, pending.on_stall = pending, partial(self._on_stall, messages)
         self._owner.forwarder.send(self._group, self._partition_name, pending)
-        pending.promise.then(partial(self._on_result, copies, probes))
+        pending.promise.then(partial(self._on_result, messages, probes))
 
     def _update_limits(self) -> None:
         """Keep batches within the native limits, since admission would let a larger batch overshoot them."""
@@ -148,46 +150,46 @@ class Accumulator(Actor):
         self._blocks = limits.overflow == "block"
         self._dead_letters_rejected = length is not None and length.dead_letters_rejected
 
-    def _take(self) -> list[Copy]:
+    def _take(self) -> list[WaitingMessage]:
         """Take the next batch. If not everything fits, take one message from each client in turn."""
         records_max, bytes_max = self._records_max, self._bytes_max
         waiting, count = self._waiting, self._waiting_count
         if count <= records_max and self._waiting_bytes + count * RECORD_OVERHEAD_BYTES <= bytes_max:
-            copies = [copy for queue in waiting.values() for copy in queue]
+            messages = [message for queue in waiting.values() for message in queue]
             self._waiting, self._waiting_count, self._waiting_bytes = {}, 0, 0
-            return copies
-        copies, size_bytes = [], 0
-        while waiting and len(copies) < records_max:
+            return messages
+        messages, size_bytes = [], 0
+        while waiting and len(messages) < records_max:
             client = next(iter(waiting))
             size_bytes += waiting[client][0].size_bytes + RECORD_OVERHEAD_BYTES
-            if copies and size_bytes > bytes_max:
+            if messages and size_bytes > bytes_max:
                 break
-            copies.append(self._pop(client))
-        return copies
+            messages.append(self._pop(client))
+        return messages
 
-    def _pop(self, client: str) -> Copy:
+    def _pop(self, client: str) -> WaitingMessage:
         """Remove a client's oldest message, and move the client to the end of the line."""
         queue = self._waiting.pop(client)
-        copy = queue.popleft()
+        message = queue.popleft()
         if queue:
             self._waiting[client] = queue
         self._waiting_count -= 1
-        self._waiting_bytes -= copy.size_bytes
-        return copy
+        self._waiting_bytes -= message.size_bytes
+        return message
 
-    def _on_result(self, copies: list[Copy], probed: bool, sent: Promise[Published]) -> None:
+    def _on_result(self, messages: list[WaitingMessage], probed: bool, sent: Promise[Published]) -> None:
         error, delay_ns = sent.error, 0
         rejection, self._rejection, self._in_flight = self._rejection, None, None
         if error is None and rejection is not None:
-            _reject(copies, rejection)
+            _reject(messages, rejection)
         elif error is None:
-            for copy in copies:
-                copy.resolve(1)
+            for message in messages:
+                message.resolve(1)
         elif isinstance(error, NotFound):
-            for copy in copies:
-                copy.resolve(0)
+            for message in messages:
+                message.resolve(0)
         else:
-            unanswered = [copy for copy in copies if not copy.done]
+            unanswered = [message for message in messages if not message.done]
             delay_ns = self._on_refused(unanswered, probed, error, was_rejected=rejection is not None)
         if not (self._parts or self._waiting):
             self._busy = False
@@ -196,55 +198,64 @@ class Accumulator(Actor):
         else:
             self.post(None, always=True)
 
-    def _on_refused(self, copies: list[Copy], probed: bool, error: Exception, *, was_rejected: bool) -> int:
+    def _on_refused(
+        self, messages: list[WaitingMessage], probed: bool, error: Exception, *, was_rejected: bool
+    ) -> int:
         """Split, requeue or reject the messages of a failed batch. Return the delay before the next batch."""
-        if len(copies) > 1 and _part_may_fit(error, probed):
-            half = len(copies) // 2
-            self._parts += (copies[half:], copies[:half])
+        if len(messages) > 1 and _part_may_fit(error, probed):
+            half = len(messages) // 2
+            self._parts += (messages[half:], messages[:half])
             return 0
         if not isinstance(error, PlaitError) or not can_resend(error):
-            _reject(copies, error)
+            _reject(messages, error)
             return 0
         reason = error.reason
         if reason == "backlog" and self._dead_letters_rejected and not was_rejected:
-            while self._parts and all(_fits_no_better(copies[0], copy) for copy in self._parts[-1]):
-                copies += self._parts.pop()
-            self._parts.append(copies)
+            while self._parts and all(_fits_no_better(messages[0], message) for message in self._parts[-1]):
+                messages += self._parts.pop()
+            self._parts.append(messages)
             self._rejection = error
             return 0
         if reason == "backlog" and not self._blocks:  # the queue's policy, which also refuses larger messages
-            refused = copies + self._take_parts(partial(_fits_no_better, copies[0]))
+            refused = messages + self._take_parts(partial(_fits_no_better, messages[0]))
             if self._owner.catalogue.features >= LEVEL_7:
-                self._drops.add(sum(copy.flow is not None and copy.flow.unacknowledged for copy in refused))
+                self._drops.add(
+                    sum(message.flow is not None and message.flow.unacknowledged for message in refused)
+                )
             _reject(refused, error)
             return 0
-        held, failed = copies + self._take_parts(lambda _: True), []
+        held, failed = messages + self._take_parts(lambda _: True), []
         if reason in LASTING_REASONS or not isinstance(error, Overloaded):
-            failed, held = [copy for copy in held if copy.flow is None], [copy for copy in held if copy.flow]
+            failed, held = (
+                [message for message in held if message.flow is None],
+                [message for message in held if message.flow],
+            )
         self._requeue(held)
-        if (queue := self._waiting.pop(copies[0].client, None)) is not None:  # serve the other clients first
-            self._waiting[copies[0].client] = queue
+        if (queue := self._waiting.pop(messages[0].client, None)) is not None:  # serve the other clients first
+            self._waiting[messages[0].client] = queue
         _reject(failed + self._take_impatient(PUBLISH_WAIT_MS), error)
         self._report_wait(error)
-        return 0 if copies[0].done else retry_delay_ns(error)
+        return 0 if messages[0].done else retry_delay_ns(error)
 
-    def _on_stall(self, copies: list[Copy], error: PlaitError) -> None:
+    def _on_stall(self, messages: list[WaitingMessage], error: PlaitError) -> None:
         """Respond to the clients without flow control, while a batch that may be stored waits for a leader."""
-        if self._in_flight is not None and not any(copy.flow for copy in copies):
+        if self._in_flight is not None and not any(message.flow for message in messages):
             self._in_flight.on_stall, self._in_flight.stalled_ns = None, 0  # no client waits, so let it fail
             return
-        unsent = self._take_parts(lambda copy: copy.flow is None) + self._take_impatient(0)
-        _reject([copy for copy in copies if copy.flow is None], unknown_outcome_error(self._partition_name))
+        unsent = self._take_parts(lambda message: message.flow is None) + self._take_impatient(0)
+        _reject(
+            [message for message in messages if message.flow is None], unknown_outcome_error(self._partition_name)
+        )
         _reject(unsent, error)
 
-    def _take_parts(self, is_taken: Callable[[Copy], bool]) -> list[Copy]:
+    def _take_parts(self, is_taken: Callable[[WaitingMessage], bool]) -> list[WaitingMessage]:
         """Remove messages from the unsent parts of a refused batch, and return them in order."""
-        taken = [copy for part in reversed(self._parts) for copy in part if is_taken(copy)]
-        parts = ([copy for copy in part if not is_taken(copy)] for part in self._parts)
+        taken = [message for part in reversed(self._parts) for message in part if is_taken(message)]
+        parts = ([message for message in part if not is_taken(message)] for part in self._parts)
         self._parts = [part for part in parts if part]
         return taken
 
-    def _take_impatient(self, waited_ms: int) -> list[Copy]:
+    def _take_impatient(self, waited_ms: int) -> list[WaitingMessage]:
         """Remove the messages without flow control that have waited this long."""
         taken, before_ns = [], self.host.clock.monotonic_ns() - waited_ms * NS_PER_MS
         for client, queue in list(self._waiting.items()):
@@ -252,11 +263,11 @@ class Accumulator(Actor):
                 taken.append(self._pop(client))
         return taken
 
-    def _requeue(self, copies: list[Copy]) -> None:
-        for copy in reversed(copies):
-            self._waiting.setdefault(copy.client, deque()).appendleft(copy)
+    def _requeue(self, messages: list[WaitingMessage]) -> None:
+        for message in reversed(messages):
+            self._waiting.setdefault(message.client, deque()).appendleft(message)
             self._waiting_count += 1
-            self._waiting_bytes += copy.size_bytes
+            self._waiting_bytes += message.size_bytes
 
     def _report_wait(self, error: PlaitError) -> None:
         for oldest in [queue[0] for queue in self._waiting.values()]:
@@ -279,18 +290,18 @@ def is_buffer_full(error: PlaitError) -> bool:
     return isinstance(error, Overloaded) and error.buffer_bytes is not None
 
 
-def _reject(copies: list[Copy], error: Exception) -> None:
-    for copy in copies:
-        copy.reject(error)
+def _reject(messages: list[WaitingMessage], error: Exception) -> None:
+    for message in messages:
+        message.reject(error)
 
 
 def _least(per_batch: int, backlog: int | None, per_s: int | None) -> int:
     return min(per_batch, backlog or per_batch, per_s // RATE_BATCHES_PER_S + 1 if per_s else per_batch)
 
 
-def _fits_no_better(refused: Copy, copy: Copy) -> bool:
+def _fits_no_better(refused: WaitingMessage, message: WaitingMessage) -> bool:
     """A native limit counts a message's stored size, and an AMQP limit its body."""
-    return copy.size_bytes >= refused.size_bytes and len(copy.body or b"") >= len(refused.body or b"")
+    return message.size_bytes >= refused.size_bytes and len(message.body or b"") >= len(refused.body or b"")
 
 
 def _part_may_fit(error: Exception, probed: bool) -> bool:

@@ -182,5 +182,5 @@ class TransactionMarkerRpc(Rpc[None]):
         if coordinator is None:
             post(replicas, group, Submit(transactions.end(*marker), promise=promise), promise)
             return
-        command = SettleOffsets(*marker, coordinator.wall_ms(), coordinator.has_parity())
+        command = SettleOffsets(*marker, coordinator.wall_ms(), coordinator.has_level_7())
         coordinator.replica.submit(encode_transaction_command(command)).then(promise.complete_from)

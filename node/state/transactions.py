@@ -64,7 +64,7 @@ class OpenTransaction(Struct):
     """The serial."""
     opened_ms: int
     until_ms: int
-    has_parity: bool = False
+    has_level_7: bool = False
     """Whether it began at LEVEL_7 or later, which selects its limits and its snapshot format."""
     records: PackedRanges = field(default_factory=PackedRanges)
     """The offsets of published records."""
@@ -84,7 +84,7 @@ class OpenTransaction(Struct):
 
     @property
     def limits(self) -> Limits:
-        return LIMITS if self.has_parity else LEVEL_6_LIMITS
+        return LIMITS if self.has_level_7 else LEVEL_6_LIMITS
 
     @property
     def range_count(self) -> int:
@@ -106,8 +106,8 @@ class OpenTransaction(Struct):
 
     def snapshot(self, producer_id: int) -> Steps[list[Any]]:
         """Capture the transaction as a row, and encode it in steps. Only a level-6 row is readable by releases."""
-        ranges: Callable[[PackedRanges], Any] = PackedRanges.snapshot if self.has_parity else list
-        rows: Callable[[list[Any]], Any] = pack_rows if self.has_parity else list
+        ranges: Callable[[PackedRanges], Any] = PackedRanges.snapshot if self.has_level_7 else list
+        rows: Callable[[list[Any]], Any] = pack_rows if self.has_level_7 else list
         return gather_steps(
             [
                 producer_id,
@@ -127,9 +127,9 @@ class OpenTransaction(Struct):
     def restored(cls, row: Sequence[Any], held: PackedRanges) -> Steps[OpenTransaction]:
         """Rebuild a transaction from its row without the producer id, and add its records to `held`."""
         epoch, opened_ms, until_ms, records, delayed, dedup_ids, acked, attribute_runs, committed = row
-        has_parity = isinstance(records, bytes)
-        ranges: Callable[[Any], PackedRanges] = PackedRanges.restored if has_parity else PackedRanges
-        found = cls(epoch, opened_ms, until_ms, has_parity, ranges(records))
+        has_level_7 = isinstance(records, bytes)
+        ranges: Callable[[Any], PackedRanges] = PackedRanges.restored if has_level_7 else PackedRanges
+        found = cls(epoch, opened_ms, until_ms, has_level_7, ranges(records))
         found.acked = {name: ranges(each) for name, each in acked}
         found.attribute_runs, found.committed = attribute_runs, committed
         for number, (first, last) in enumerate(found.records):
@@ -197,7 +197,7 @@ class Transactions:
     # Commands
 
     def begin(
-        self, log_time_ms: int, producer_id: int, epoch: int, until_ms: int, has_parity: bool = False
+        self, log_time_ms: int, producer_id: int, epoch: int, until_ms: int, has_level_7: bool = False
     ) -> PlaitError | None:
         """Open a transaction in this partition, idempotently. Return an error if it is refused."""
         existing = self.open.get(producer_id)
@@ -212,7 +212,7 @@ class Transactions:
                 reason="transaction",
                 retry_after_ms=RETRY_MS,
             )
-        transaction = OpenTransaction(epoch, log_time_ms, until_ms, has_parity)
+        transaction = OpenTransaction(epoch, log_time_ms, until_ms, has_level_7)
         limits = transaction.limits
         held_ranges = sum(each.range_count for each in self.open.values()) if limits.held_ranges else 0
         for used, limit, what in (
@@ -443,7 +443,7 @@ def _not_open(producer_id: int, epoch: int) -> TransactionAborted:
 def _too_large(transaction: OpenTransaction, name: str, outcome: str) -> PlaitError:
     limits = transaction.limits
     records = "" if limits.held_records is None else f"{limits.held_records:,} records or "
-    return (LimitReached if transaction.has_parity else BadRequest)(
+    return (LimitReached if transaction.has_level_7 else BadRequest)(
         f"the transaction has {transaction.published:,} records in {transaction.range_count:,} separate offset "
         f"ranges of {name}, and would exceed {records}{limits.ranges:,} ranges; {outcome}: abort the "
         "transaction, and publish larger batches or commit more often",

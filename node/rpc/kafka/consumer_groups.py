@@ -47,7 +47,7 @@ class CommitGroupOffsetsRpc(CoordinatorRpc[None]):
             coordinator.expiry_time_ms(),
         )
         command = CommitGroupOffsets(
-            self.group, self.member, self.generation, self.instance_id, commits, now_ms, coordinator.has_parity()
+            self.group, self.member, self.generation, self.instance_id, commits, now_ms, coordinator.has_level_7()
         )
         return coordinator.replica.submit(encode_group_offsets(command))
 

@@ -19,11 +19,11 @@ def begin(
     producer_id: int,
     epoch: int,
     until_ms: int,
-    has_parity: bool = False,
+    has_level_7: bool = False,
     /,
 ) -> PlaitError | None:
-    """Open a transaction, unless `until_ms` has passed. `has_parity` (level 7) selects the higher limits."""
-    return state.transactions.begin(log_time_ms, producer_id, epoch, until_ms, has_parity)
+    """Open a transaction, unless `until_ms` has passed. `has_level_7` selects the higher limits."""
+    return state.transactions.begin(log_time_ms, producer_id, epoch, until_ms, has_level_7)
 
 
 def _ack_cost(costs: Costs, producer_id: int, epoch: int, subscription: str, items: list[list[int]]) -> int:

@@ -4,7 +4,7 @@ import pytest
 
 from cluster.consumer_groups.commands import JoinGroup, encode_group_command
 from cluster.transactions.commands import BeginTransaction, JoinTransaction, encode_transaction_command
-from node.coordinator.group_coordinator import PARITY_PREFIX, CoordinatorState
+from node.coordinator.group_coordinator import LEVEL_7_PREFIX, CoordinatorState
 from plait.wire.errors import LimitReached
 from replication.machine.interface import run_steps
 
@@ -37,6 +37,6 @@ def test_only_a_level_7_command_passes_the_old_limit(commands, reason):
         state.apply_command(2, last)
     assert refused.value.details["reason"] == reason
     before = run_steps(state.snapshot())
-    state.apply_command(3, PARITY_PREFIX + last)
+    state.apply_command(3, LEVEL_7_PREFIX + last)
     run_steps(restored.restore(run_steps(state.snapshot())))()
     assert run_steps(restored.snapshot()) == run_steps(state.snapshot()) != before
