@@ -16,6 +16,71 @@ COMPLETE = "__complete"
 """The hidden command of cyclopts that the completion scripts call."""
 GLOBAL_FLAGS = {"--server": True, "--context": True, "--namespace": True, "--timeout": True, "--json": False}
 """Flags that may also precede the command, mapped to whether they take a value."""
+COMMANDS = {
+    "top": (
+        "plait.cli.commands.top:top",
+        "Show live rates, backlog and status.\n\n"
+        "Lists queues, topics and subscriptions. A subscription's backlog is its lag. Keys: q quits, s changes "
+        "the order, w shows only what is stuck, and the arrow and page keys scroll.",
+    ),
+    "topic": ("plait.cli.commands.topic:app", "Manage topics."),
+    "queue": ("plait.cli.commands.queue:app", "Manage queues and their messages."),
+    "exchange": ("plait.cli.commands.exchange:app", "Manage exchanges and publish to them."),
+    "policy": ("plait.cli.commands.policy:app", "Manage settings by name pattern."),
+    "quota": ("plait.cli.commands.quota:app", "Limit what a user or namespace may use."),
+    "cluster": ("plait.cli.commands.cluster:app", "Show cluster status and settings."),
+    "node": ("plait.cli.commands.node:app", "Drain, reactivate and remove nodes."),
+    "subscription": ("plait.cli.commands.subscription:app", "Manage the subscriptions of a topic."),
+    "user": ("plait.cli.commands.user:app", "Manage users and their permissions."),
+    "namespace": ("plait.cli.commands.namespace:app", "Manage namespaces."),
+    "group": ("plait.cli.commands.group:app", "List and describe consumer groups."),
+    "transaction": ("plait.cli.commands.transaction:app", "List, describe and abort transactions."),
+    "publish": (
+        "plait.cli.commands.publish:publish",
+        "Publish a message or a file of messages.\n\n"
+        "Publishes MESSAGE, or each line of a file, to a queue or topic. Returns once all messages are synced "
+        "to disk. Retries after a lost connection create no duplicates.",
+    ),
+    "consume": (
+        "plait.cli.commands.consume:consume",
+        "Print the messages of a queue or topic.\n\n"
+        "Stops when none are left. Queue messages are acknowledged once they are written, even to a pipe that "
+        "is never read. To take only some, use --max instead of `| head`.",
+    ),
+    "worker": (
+        "plait.cli.commands.worker:worker",
+        "Run the handlers of a plait.Worker.\n\n"
+        "Imports TARGET from the current directory. SIGTERM or Ctrl-C lets running handlers finish; a second "
+        "signal exits at once.",
+    ),
+    "recover": (
+        "plait.cli.commands.recover:recover",
+        "Recover from a lost quorum or damaged storage.\n\n"
+        "Turns the data directory of a stopped node into a new one-node cluster that other nodes can join. Shows "
+        "what may be lost and asks for confirmation first. The old files are kept.",
+    ),
+    "backup": (
+        "plait.cli.commands.backup:backup",
+        "Copy a running cluster to a directory.\n\n"
+        "Copies definitions, users, messages and offsets of all namespaces. Needs an administrator.",
+    ),
+    "restore": (
+        "plait.cli.commands.backup:restore",
+        "Load a backup into an empty cluster.\n\n"
+        "Verifies the backup before it writes anything. To resume an interrupted restore, run it again.",
+    ),
+    "import": ("plait.cli.commands.importer:app", "Import another broker's definitions."),
+    "bench": ("plait.bench.command:app", "Run benchmarks on this machine."),
+    "context": ("plait.cli.commands.context:app", "Save how to reach clusters."),
+    "completion": (
+        "plait.cli.completion:completion",
+        "Print a shell completion script.\n\n"
+        "bash: plait completion bash > ~/.plait.bash, and source that in ~/.bashrc\n\n"
+        "zsh: plait completion zsh > ~/.plait.zsh, and source that in ~/.zshrc after compinit\n\n"
+        "fish: plait completion fish > ~/.config/fish/completions/plait.fish",
+    ),
+}
+"""Where each command is defined, and its help."""
 
 
 def build(serve: Callable[..., None] | None = None) -> App:
@@ -35,87 +100,15 @@ def build(serve: Callable[..., None] | None = None) -> App:
         suppress_keyboard_interrupt=False,
     )
     app.command(serve or _serve, name="serve")
-    app.command(
-        "plait.cli.commands.top:top",
-        name="top",
-        help="Show live rates, backlog and status.\n\n"
-        "Lists queues, topics and subscriptions. A subscription's backlog is its lag. Keys: q quits, s changes "
-        "the order, w shows only what is stuck, and the arrow and page keys scroll.",
-    )
-    app.command("plait.cli.commands.topic:app", name="topic", help="Manage topics.")
-    app.command("plait.cli.commands.queue:app", name="queue", help="Manage queues and their messages.")
-    app.command("plait.cli.commands.exchange:app", name="exchange", help="Manage exchanges and publish to them.")
-    app.command("plait.cli.commands.policy:app", name="policy", help="Manage settings by name pattern.")
-    app.command("plait.cli.commands.quota:app", name="quota", help="Limit what a user or namespace may use.")
-    app.command("plait.cli.commands.cluster:app", name="cluster", help="Show cluster status and settings.")
-    app.command("plait.cli.commands.node:app", name="node", help="Drain, reactivate and remove nodes.")
-    app.command(
-        "plait.cli.commands.subscription:app", name="subscription", help="Manage the subscriptions of a topic."
-    )
-    app.command("plait.cli.commands.user:app", name="user", help="Manage users and their permissions.")
-    app.command("plait.cli.commands.namespace:app", name="namespace", help="Manage namespaces.")
-    app.command("plait.cli.commands.group:app", name="group", help="List and describe consumer groups.")
-    app.command(
-        "plait.cli.commands.transaction:app", name="transaction", help="List, describe and abort transactions."
-    )
-    app.command(
-        "plait.cli.commands.publish:publish",
-        name="publish",
-        help="Publish a message or a file of messages.\n\n"
-        "Publishes MESSAGE, or each line of a file, to a queue or topic. Returns once all messages are synced "
-        "to disk. Retries after a lost connection create no duplicates.",
-    )
-    app.command(
-        "plait.cli.commands.consume:consume",
-        name="consume",
-        help="Print the messages of a queue or topic.\n\n"
-        "Stops when none are left. Queue messages are acknowledged once they are written, even to a pipe that "
-        "is never read. To take only some, use --max instead of `| head`.",
-    )
-    app.command(
-        "plait.cli.commands.worker:worker",
-        name="worker",
-        help="Run the handlers of a plait.Worker.\n\n"
-        "Imports TARGET from the current directory. SIGTERM or Ctrl-C lets running handlers finish; a second "
-        "signal exits at once.",
-    )
-    app.command(
-        "plait.cli.commands.recover:recover",
-        name="recover",
-        help="Recover from a lost quorum or damaged storage.\n\n"
-        "Turns the data directory of a stopped node into a new one-node cluster that other nodes can join. Shows "
-        "what may be lost and asks for confirmation first. The old files are kept.",
-    )
-    app.command(
-        "plait.cli.commands.backup:backup",
-        name="backup",
-        help="Copy a running cluster to a directory.\n\n"
-        "Copies definitions, users, messages and offsets of all namespaces. Needs an administrator.",
-    )
-    app.command(
-        "plait.cli.commands.backup:restore",
-        name="restore",
-        help="Load a backup into an empty cluster.\n\n"
-        "Verifies the backup before it writes anything. To resume an interrupted restore, run it again.",
-    )
-    app.command("plait.cli.commands.importer:app", name="import", help="Import another broker's definitions.")
-    app.command("plait.bench.command:app", name="bench", help="Run benchmarks on this machine.")
-    app.command("plait.cli.commands.context:app", name="context", help="Save how to reach clusters.")
-    app.command(
-        "plait.cli.completion:completion",
-        name="completion",
-        help="Print a shell completion script.\n\n"
-        "bash: plait completion bash > ~/.plait.bash, and source that in ~/.bashrc\n\n"
-        "zsh: plait completion zsh > ~/.plait.zsh, and source that in ~/.zshrc after compinit\n\n"
-        "fish: plait completion fish > ~/.config/fish/completions/plait.fish",
-    )
+    for name, (location, text) in COMMANDS.items():
+        app.command(location, name=name, help=text)
     return app
 
 
-def run(arguments: Sequence[str]) -> int:
+def run(arguments: Sequence[str], build_app: Callable[[], App] = build) -> int:
     """Run a command and return its exit code. Usage errors are printed to stderr."""
     try:
-        result = _build_for(arguments)(move_global_flags(arguments))
+        result = build_app()(move_global_flags(arguments))
     except CycloptsError as error:
         exit_codes.print_error(_format_error(error))
         return exit_codes.USAGE
@@ -128,14 +121,6 @@ def run(arguments: Sequence[str]) -> int:
         exit_codes.drop_output()
         return exit_codes.DONE
     return result if isinstance(result, int) else exit_codes.DONE
-
-
-def _build_for(arguments: Sequence[str]) -> App:
-    if COMPLETE not in arguments[:1]:
-        return build()
-    from plait.cli.completion import build_for_completion
-
-    return build_for_completion()
 
 
 def _format_error(error: CycloptsError) -> str:

@@ -16,6 +16,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
     given = list(sys.argv[1:] if arguments is None else arguments)
     if given[:1] == ["serve"]:
         return run_serve(given[1:])
-    from plait.cli.app import run
+    from plait.cli.app import COMPLETE, run
 
-    return run(given)
+    if given[:1] != [COMPLETE]:
+        return run(given)
+    from plait.cli.completion import build_for_completion
+
+    return run(given, build_for_completion)

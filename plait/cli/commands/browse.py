@@ -6,7 +6,7 @@ The `plait subscription` and `plait topic` commands of the same names share the 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from dataclasses import asdict
+from dataclasses import asdict, dataclass
 from typing import Annotated, Any, TypeVar
 
 from cyclopts import Parameter
@@ -31,6 +31,25 @@ PENDING_COLUMNS = ("consumer", "partition", "first", "last", "messages", "delive
 Next = Annotated[
     bool, Parameter(name="--next", negative="", help="Show only ready messages, in the order of their delivery.")
 ]
+Idle = Annotated[
+    Duration, Parameter(help="Only messages left unacknowledged for at least this long, such as 30s or 15m.")
+]
+
+
+@Parameter(name="*")
+@dataclass(frozen=True)
+class PendingOptions:
+    consumer: Annotated[str | None, Parameter(help="Only messages held by this consumer.")] = None
+    idle: Idle = NOT_GIVEN
+    max_: Annotated[
+        int,
+        Parameter(
+            name=["--max", "-n"],
+            help="Maximum number of rows. Each row covers a range of messages delivered together.",
+        ),
+    ] = 1_000
+    partition: Annotated[int | None, Parameter(help="Only messages in this partition.")] = None
+    after: Annotated[str | None, Parameter(help="Continue from the cursor printed with the previous page.")] = None
 
 
 def peek(
@@ -78,11 +97,7 @@ def pending(
     name: QueueName,
     /,
     *,
-    consumer: str | None = None,
-    idle: Duration = NOT_GIVEN,
-    max_: Annotated[int, Parameter(name=["--max", "-n"])] = 1_000,
-    partition: int | None = None,
-    after: str | None = None,
+    flags: PendingOptions = PendingOptions(),
     options: Options = DEFAULT_OPTIONS,
 ) -> int:
     """Show a queue's leased (unacknowledged) messages by consumer.
@@ -91,39 +106,22 @@ def pending(
     ----------
     name
         Queue name.
-    consumer
-        Only messages held by this consumer.
-    idle
-        Only messages left unacknowledged for at least this long, such as 30s or 15m.
-    max_
-        Maximum number of rows. Each row covers a range of messages delivered together.
-    partition
-        Only messages in this partition.
-    after
-        Continue from the cursor printed with the previous page.
     """
-    return show_pending(_queue(name), consumer, idle, max_, partition, after, options)
+    return show_pending(_queue(name), flags, options)
 
 
 @connected
-async def show_pending(
-    client: Client,
-    open_target: OpenTarget,
-    consumer: str | None,
-    idle: int | None,
-    max_: int,
-    partition: int | None,
-    after: str | None,
-    options: Options,
-) -> None:
+async def show_pending(client: Client, open_target: OpenTarget, flags: PendingOptions, options: Options) -> None:
     """Run `pending` on a queue or shared subscription."""
-    idle_s = 0.0 if idle in (None, NOT_GIVEN) else idle / 1_000
+    idle_s = 0.0 if flags.idle is None or flags.idle == NOT_GIVEN else flags.idle / 1_000
     target = await open_target(client)
 
     async def page(limit: int, after: str | None) -> Page[PendingRange]:
-        return await target.pending(limit, consumer=consumer, idle_s=idle_s, partition=partition, after=after)
+        return await target.pending(
+            limit, consumer=flags.consumer, idle_s=idle_s, partition=flags.partition, after=after
+        )
 
-    found, cursor = await _fetch_pages(page, max_, after)
+    found, cursor = await _fetch_pages(page, flags.max_, flags.after)
     found.sort(key=lambda each: (each.consumer, each.partition, each.first))
     rows = [_pending_row(each) for each in found]
     if options.json:

@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator
-from dataclasses import asdict
+from dataclasses import asdict, dataclass
 from typing import Annotated
 
 import anyio
 from cyclopts import Parameter
 
 from plait import Client, Consumer, Queue
+from plait.cli.commands.browse import Idle
 from plait.cli.commands.consume import Printer
 from plait.cli.common.completers import QueueName, SubscriptionName, TargetName
-from plait.cli.common.options import DEFAULT_OPTIONS, Duration, Flag, HiddenAlias, Options
+from plait.cli.common.options import DEFAULT_OPTIONS, Flag, HiddenAlias, Options
 from plait.cli.common.output import Progress, emit, print_json
 from plait.cli.common.session import confirm, connected, usage_error, with_client
 from plait.client.queues.admin import CLAIM_RECORDS, REDRIVE_POLL_S, RedriveStatus
@@ -21,6 +22,15 @@ from plait.config.escaping import escape
 from plait.wire.plural import plural
 
 NO_ORIGIN = "not dead-lettered, so the origin is unknown; pass --to QUEUE"
+
+
+@Parameter(name="*")
+@dataclass(frozen=True, kw_only=True)
+class ClaimOptions:
+    idle: Idle
+    max_: Annotated[int, Parameter(name=["--max", "-n"], help="Maximum number of messages.")] = CLAIM_RECORDS
+    ack: Annotated[Flag, Parameter(help="Print and acknowledge the messages instead of requeuing them.")] = False
+    take: HiddenAlias = False  # alias of --ack
 
 
 def purge(
@@ -50,34 +60,19 @@ def purge(
     return with_client(options, work)
 
 
-def claim(
-    name: QueueName,
-    /,
-    *,
-    idle: Duration,
-    max_: Annotated[int, Parameter(name=["--max", "-n"])] = CLAIM_RECORDS,
-    ack: Flag = False,
-    take: HiddenAlias = False,  # alias of --ack
-    options: Options = DEFAULT_OPTIONS,
-) -> int:
+def claim(name: QueueName, /, *, flags: ClaimOptions, options: Options = DEFAULT_OPTIONS) -> int:
     """Requeue messages that stalled consumers have received but not acknowledged.
 
     Parameters
     ----------
     name
         Queue name.
-    idle
-        Only messages left unacknowledged for at least this long, such as 30s or 15m.
-    max_
-        Maximum number of messages.
-    ack
-        Print and acknowledge the messages instead of requeuing them.
     """
 
     async def consumer(client: Client) -> Consumer:
         return (await client.queue(name, create=False)).consume(prefetch=0)
 
-    return run_claim(consumer, f"queue {name}", idle, max_, ack or take, options)
+    return run_claim(consumer, f"queue {name}", flags, options)
 
 
 @connected
@@ -85,14 +80,13 @@ async def run_claim(
     client: Client,
     open_consumer: Callable[[Client], Awaitable[Consumer]],
     label: str,
-    idle: int | None,
-    max_: int,
-    ack: bool,
+    flags: ClaimOptions,
     options: Options,
 ) -> None:
     """Requeue or acknowledge stalled consumers' messages. `open_consumer` must use prefetch=0."""
+    ack = flags.ack or flags.take
     async with await open_consumer(client) as consumer:  # closing requeues unacknowledged messages
-        claimed = await consumer.claim(idle_s=(idle or 0) / 1_000, limit=max_, counts=False)
+        claimed = await consumer.claim(idle_s=(flags.idle or 0) / 1_000, limit=flags.max_, counts=False)
         printer = Printer(None, options.json)
         for _ in claimed if ack else ():
             message = await anext(consumer)

@@ -11,11 +11,12 @@ from plait import Client, Consumer, NotFound, SettingInvalid, Topic
 from plait.cli.commands.browse import (
     Next,
     OpenTarget,
+    PendingOptions,
     show_messages,
     show_pending,
     show_trace,
 )
-from plait.cli.commands.queue_admin import run_claim
+from plait.cli.commands.queue_admin import ClaimOptions, run_claim
 from plait.cli.commands.resource import (
     format_discards,
     format_setting,
@@ -27,10 +28,6 @@ from plait.cli.common.completers import QueueName, SubscriptionName, TopicName
 from plait.cli.common.filter_options import FilterFlags
 from plait.cli.common.options import (
     DEFAULT_OPTIONS,
-    NOT_GIVEN,
-    Duration,
-    Flag,
-    HiddenAlias,
     Options,
     parse_position,
 )
@@ -39,7 +36,6 @@ from plait.cli.common.peek import PeekOptions, StateFilter
 from plait.cli.common.session import connected, usage_error, with_client
 from plait.cli.common.stuck import print_stuck, require_quorum
 from plait.cli.common.warnings import backlog_of, warn_failures, warn_missing_targets
-from plait.client.queues.admin import CLAIM_RECORDS
 from plait.client.queues.browse import Browsable
 from plait.client.topics.shared_subscription import SharedOptions
 
@@ -303,11 +299,7 @@ def pending(
     name: SubscriptionName,
     /,
     *,
-    consumer: str | None = None,
-    idle: Duration = NOT_GIVEN,
-    max_: Annotated[int, Parameter(name=["--max", "-n"])] = 1_000,
-    partition: int | None = None,
-    after: str | None = None,
+    flags: PendingOptions = PendingOptions(),  # noqa: B008 - frozen
     options: Options = DEFAULT_OPTIONS,
 ) -> int:
     """Show a shared subscription's leased (unacknowledged) messages by consumer.
@@ -318,18 +310,8 @@ def pending(
         Topic name.
     name
         Subscription name.
-    consumer
-        Only messages held by this consumer.
-    idle
-        Only messages left unacknowledged for at least this long, such as 30s or 15m.
-    max_
-        Maximum number of rows. Each row covers a range of messages delivered together.
-    partition
-        Only messages in this partition.
-    after
-        Continue from the cursor printed with the previous page.
     """
-    return show_pending(_shared(topic, name), consumer, idle, max_, partition, after, options)
+    return show_pending(_shared(topic, name), flags, options)
 
 
 @app.command
@@ -360,15 +342,7 @@ def trace(
 
 @app.command
 def claim(
-    topic: TopicName,
-    name: SubscriptionName,
-    /,
-    *,
-    idle: Duration,
-    max_: Annotated[int, Parameter(name=["--max", "-n"])] = CLAIM_RECORDS,
-    ack: Flag = False,
-    take: HiddenAlias = False,  # alias of --ack
-    options: Options = DEFAULT_OPTIONS,
+    topic: TopicName, name: SubscriptionName, /, *, flags: ClaimOptions, options: Options = DEFAULT_OPTIONS
 ) -> int:
     """Requeue a shared subscription's messages that stalled consumers have not acknowledged.
 
@@ -378,12 +352,6 @@ def claim(
         Topic name.
     name
         Subscription name.
-    idle
-        Only messages left unacknowledged for at least this long, such as 30s or 15m.
-    max_
-        Maximum number of messages.
-    ack
-        Print and acknowledge the messages instead of requeuing them.
     """
 
     async def consumer(client: Client) -> Consumer:
@@ -391,7 +359,7 @@ def claim(
         await found.shared_subscription(name).pending(1)  # fails if missing; subscribing would create it
         return found.subscribe(name, shared=True, prefetch=0)
 
-    return run_claim(consumer, f"subscription {name}", idle, max_, ack or take, options)
+    return run_claim(consumer, f"subscription {name}", flags, options)
 
 
 def _shared(topic: str, name: str) -> OpenTarget:

@@ -7,14 +7,10 @@ from typing import TYPE_CHECKING, Annotated
 
 from cyclopts import Parameter
 
+from plait.cli.common.options import context_names
+
 if TYPE_CHECKING:
     from cyclopts.completion import CompletionContext
-
-
-def context_names(_: CompletionContext) -> list[str]:
-    from plait.cli.common.contexts import load_contexts
-
-    return sorted(load_contexts().contexts)
 
 
 def _names_of(*kinds: str) -> Callable[[CompletionContext], list[str]]:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 from cyclopts import Group, Parameter
 
-from plait.cli.common.completers import context_names
+from plait.cli.common.contexts import load_contexts
 from plait.config.values import is_none, parse_duration_ms, parse_seconds, parse_size
 
 if TYPE_CHECKING:
@@ -33,6 +33,10 @@ def seconds(type_: Any, tokens: Sequence[Any]) -> float:
 def _from_flag(type_: Any, tokens: Sequence[Any]) -> str | None:
     """Leave a variable to `choose_server`, which ranks it below every flag."""
     return None if tokens[0].source == "env" else str(tokens[0].value)
+
+
+def context_names(_: object) -> list[str]:
+    return sorted(load_contexts().contexts)
 
 
 IN_SECONDS = Parameter(converter=seconds, metavar="DURATION")
