@@ -21,7 +21,7 @@ from plait.config.settings import (
     unknown_variables,
 )
 from plait.config.startup import plan_startup
-from plait.serve import node_settings
+from plait.serve_node import node_settings
 from plait.wire.batch import BatchLimits
 from replication.storage.settings import StorageSettings
 

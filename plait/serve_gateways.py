@@ -1,0 +1,147 @@
+"""Builds and starts the client gateways that the settings enable. The others are not imported."""
+
+from __future__ import annotations
+
+import os
+from functools import partial
+
+import structlog
+import trio
+
+from gateways.common import metrics as client_metrics
+from gateways.common.listener import Listener
+from gateways.native import metrics as native_metrics
+from gateways.native.limits import GatewayLimits
+from gateways.native.server import NativeGateway
+from node.broker import Broker
+from node.monitoring.collector import MetricsCollector
+from node.monitoring.health import Health
+from plait.config.descriptors import DescriptorBudget, descriptors_needed
+from plait.config.settings import Settings
+from plait.config.startup import Address, StartupPlan
+from plait.serve_console import http_hosts, rabbitmq_api
+from plait.serve_tls import BrokerTls
+from plait.wire.addresses import join_address
+from replication.runtime.environment import Environment
+
+_logger = structlog.get_logger("plait.serve")
+
+
+class Gateways:
+    def __init__(
+        self, settings: Settings, plan: StartupPlan, tls: BrokerTls, broker: Broker, metrics: MetricsCollector
+    ) -> None:
+        self._settings, self._plan, self._tls, self._broker = settings, plan, tls, broker
+        self._sources = metrics.sources
+        self._limits = GatewayLimits(
+            connections_max=_connection_limit(settings, plan.descriptors),
+            refusals_max=plan.descriptors.transient,
+            heartbeat_timeout_s=settings.heartbeat_timeout_s,
+            consumer_timeout_s=settings.amqp_consumer_timeout_s,
+        )
+        builders = {
+            "native": self._native,
+            "amqp": self._amqp,
+            "kafka": self._kafka,
+            "sqs": self._sqs,
+            "redis": self._redis,
+        }
+        self.listeners = [
+            build(tls.for_clients(protocol), name, address)
+            for protocol, build in builders.items()
+            for name, address in plan.addresses.clients.items()
+            if name.removesuffix("_internal") == protocol
+        ]
+
+    async def start(self, nursery: trio.Nursery, health: Health) -> dict[str, str]:
+        """Bind and run the listeners, and return their addresses by name. Raises OSError."""
+        settings, broker, listeners = self._settings, self._broker, self.listeners
+        listening = {each.protocol: await _listen(each) for each in listeners}
+        if (address := self._plan.addresses.rabbitmq_api) is not None:
+            api = rabbitmq_api(self._tls, settings, address, broker, health, self._limits, listeners)
+            listening[api.protocol] = await _listen_if_free(api, required=bool(settings.rabbitmq_api))
+            listeners += [api] if listening[api.protocol] else []
+        broker.topology.listeners_opened()
+        for each in listeners:
+            each.siblings, each.on_limit = listeners, broker.access.limits_reached.refused
+            broker.overview.gateways[each.protocol] = each
+            nursery.start_soon(each.run, name=f"{each.protocol} gateway")
+        self._sources.append(partial(client_metrics.put, listeners=listeners))
+        return listening
+
+    def _native(self, environment: Environment, _: str, address: Address) -> Listener:
+        gateway = NativeGateway(environment, self._broker, *address, self._limits)
+        self._sources.append(partial(native_metrics.put, counters=gateway.counters))
+        return gateway
+
+    def _amqp(self, environment: Environment, _: str, address: Address) -> Listener:
+        from gateways.amqp.server import AmqpGateway
+
+        return AmqpGateway(environment, self._broker, *address, self._limits)
+
+    def _kafka(self, environment: Environment, name: str, address: Address) -> Listener:
+        from gateways.kafka.options import KafkaOptions
+        from gateways.kafka.server import KafkaGateway
+
+        settings, advertised = self._settings, self._plan.addresses.kafka[name][1]
+        creates, partitions = settings.kafka_auto_create_topics, settings.kafka_default_partitions
+        options = KafkaOptions(name, *advertised, creates, partitions, os.path.abspath(settings.data))
+        gateway = KafkaGateway(environment, self._broker, *address, self._limits, options)
+        self._sources.append(gateway.put_metrics)
+        return gateway
+
+    def _sqs(self, environment: Environment, _: str, address: Address) -> Listener:
+        from gateways.sqs.server import SqsGateway
+
+        gateway = SqsGateway(
+            environment,
+            self._broker,
+            *address,
+            self._limits,
+            tls=self._plan.client_certificate is not None,
+            home_region=self._settings.sqs_region,
+            cooldowns=self._settings.sqs_cooldowns,
+        )
+        gateway.hosts = http_hosts(self._settings, address[0])
+        self._sources.append(gateway.put_metrics)
+        return gateway
+
+    def _redis(self, environment: Environment, _: str, address: Address) -> Listener:
+        from gateways.redis.server import RedisGateway
+
+        gateway = RedisGateway(environment, self._broker, *address, self._limits)
+        self._sources.append(gateway.put_metrics)
+        return gateway
+
+
+async def _listen(gateway: Listener) -> str:
+    """Bind a gateway and return its address. Raises OSError."""
+    try:
+        return join_address(*await gateway.start())
+    except OSError as error:
+        endpoint = join_address(*gateway.address)
+        raise OSError(error.errno, error.strerror, gateway.protocol, None, endpoint) from error
+
+
+async def _listen_if_free(gateway: Listener, required: bool) -> str:
+    """Like `_listen`, but return "" for a default address that is in use, such as by the broker being replaced."""
+    try:
+        return await _listen(gateway)
+    except OSError as error:
+        if required:
+            raise
+        setting = "--" + gateway.protocol.replace("_", "-")
+        _logger.warning("not listening", address=error.filename2, why=error.strerror, setting=setting)
+        return ""
+
+
+def _connection_limit(settings: Settings, descriptors: DescriptorBudget) -> int:
+    """Return the client connection limit, lowered with a warning if there are too few file descriptors."""
+    if descriptors.clients < settings.connections_max:
+        _logger.warning(
+            "connection limit lowered",
+            connections_max=descriptors.clients,
+            descriptor_limit=descriptors.limit,
+            fix=f"raise `ulimit -n` to {descriptors_needed(settings.connections_max)} or lower --connections-max",
+        )
+    return min(descriptors.clients, settings.connections_max)

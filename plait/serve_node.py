@@ -1,0 +1,256 @@
+"""Startup and graceful shutdown of the node in a broker process, or in one of its shards.
+
+Startup starts HTTP, opens the node, starts the gateways and writes the ready file. Shutdown transfers leaderships,
+then stops the gateways, the node and HTTP.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+from collections.abc import AsyncIterator, Awaitable, Callable
+from dataclasses import replace
+from functools import partial
+from typing import TYPE_CHECKING
+
+import structlog
+import trio
+
+from cluster.model.account_commands import EnableAuthentication
+from gateways.native.waiting import explain_wait
+from node.broker.overview.backlog_metrics import put_backlogs
+from node.clock.cluster_clock import ClusterClock
+from node.metadata.controller import ControllerSettings
+from node.monitoring.catch_up import CatchUp
+from node.monitoring.collector import MetricsCollector
+from node.monitoring.health import STOPPING, Health
+from node.monitoring.metrics import put_login_failures
+from node.monitoring.resource_monitor import space_thresholds
+from node.node import Node, NodeSettings
+from plait.config import logging
+from plait.config.ready import Ready, print_banner, remove_ready_file, write_ready_file
+from plait.config.settings import Settings
+from plait.config.startup import GATEWAY_RECORD_BYTES, HTTP, Address, StartupPlan, check_authentication
+from plait.serve_console import http_routes
+from plait.serve_gateways import Gateways
+from plait.serve_tls import BrokerTls
+from plait.wire.addresses import join_address
+from plait.wire.batch import MAX_BATCH_BYTES, MAX_RECORD_BYTES, BatchLimits
+from plait.wire.errors import AlreadyExists
+from replication.peers.settings import PeerSettings
+from replication.runtime.environment import Environment
+from replication.runtime.real import real_environment
+from replication.storage.settings import StorageSettings
+
+if TYPE_CHECKING:
+    from gateways.http.routes import HttpRoutes
+    from plait.serve_testing import Testing
+    from plait.shards.link import SupervisorLink
+
+BATCH_MARGIN_BYTES = 4096
+"""Allowance for batch overhead around one record of the maximum size."""
+
+_logger = structlog.get_logger("plait.serve")
+
+
+async def serve_node(
+    settings: Settings, plan: StartupPlan, link: SupervisorLink | None, on_started: Callable[[], None]
+) -> None:
+    """Serve until a signal arrives or the node is removed. Raises AlreadyExists if it was replaced."""
+    health = Health(is_listening=False)
+    if link is None:
+        remove_ready_file(settings)
+    with trio.open_signal_receiver(signal.SIGTERM, *([] if link else [signal.SIGINT])) as signals:
+        async with trio.open_nursery() as nursery:
+            environment = real_environment(
+                settings.data, nursery, dedicated=True, reserved=link.reserved if link else None
+            )
+            testing = _set_up_testing(settings, environment, health)
+            system_clock = testing.controls.clock if testing else environment.clock
+            environment = replace(environment, clock=ClusterClock(system_clock))  # for the gateways too
+            if link is not None:
+                nursery.start_soon(link.send_heartbeats)
+            metrics = MetricsCollector(environment, health)
+            tls = BrokerTls(environment, plan.client_certificate, plan.peer_certificate)
+            await nursery.start(tls.reload_forever)
+            metrics.sources.append(tls.put_metrics)
+            has_tls = plan.client_certificate is not None
+            http_host = (plan.addresses.http or plan.addresses.native)[0]
+            routes = http_routes(environment, settings, http_host, has_tls, metrics)
+            http = await _open_http(tls.for_clients("http"), settings, plan, routes)
+            peer_environment = tls.for_peers(settings.peer_tls_mode or "require")
+            waiting = partial(explain_wait, tls.for_clients("native"), health, *plan.addresses.native)
+            own = node_settings(settings, plan)
+            own = replace(own, shard=link.shard) if link else own
+            if testing is not None:
+                peer_environment, own = testing.for_peers(peer_environment), replace(own, tap=testing.controls)
+            node = await _open_node(peer_environment, own, health, signals, waiting)
+            if node is None:
+                nursery.cancel_scope.cancel()
+                return
+            if testing is not None:
+                await testing.controls.start(node, testing.is_restart)
+            nursery.start_soon(CatchUp(environment.clock, health, node.peers, node.groups).run)
+            logging.set_node(node.node_id)
+            check_authentication(settings, plan, node.broker.auth.required)
+            gateways = Gateways(settings, plan, tls, node.broker, metrics)
+            listening = await gateways.start(nursery, health)
+            metrics.node = node
+            metrics.cluster_source = partial(put_backlogs, overviews=node.broker.overview)
+            metrics.sources.append(partial(put_login_failures, failures=node.broker.auth.failures))
+            on_started()
+            routes.broker = node.broker
+            console = http and routes.console_url("https" if has_tls else "http", http)
+            ready = Ready(node.broker.cluster_id, node.node_id, listening | {"http": http}, console)
+            if testing is not None:
+                testing.serve(routes, gateways.listeners, ready)
+            health.is_listening = True
+            if link is None:
+                write_ready_file(settings, ready)
+                print_banner(settings, ready)
+            else:
+                _join_host(link, ready, node, metrics, environment)
+            await _run_until_signal(signals, node.removed.wait)
+            nursery.start_soon(_force_exit_on_sigint, signals)
+            await _shut_down(settings, node, routes, gateways, link)
+            nursery.cancel_scope.cancel()
+    if node is not None and node.replaced:
+        raise AlreadyExists(node.replaced)
+
+
+async def _shut_down(
+    settings: Settings, node: Node, routes: HttpRoutes, gateways: Gateways, link: SupervisorLink | None
+) -> None:
+    node.health.stage = STOPPING
+    if link is None:
+        remove_ready_file(settings)
+    await node.hand_over()
+    routes.broker = None
+    async with trio.open_nursery() as stopping:
+        for each in gateways.listeners:
+            stopping.start_soon(each.stop)
+    if link is not None:
+        await link.wait_for_siblings(is_removed=node.removed.is_set())
+    await node.close()
+
+
+def _set_up_testing(settings: Settings, environment: Environment, health: Health) -> Testing | None:
+    if not settings.testing:
+        return None
+    from plait.serve_testing import Testing
+
+    return Testing(settings, environment, health)
+
+
+def _join_host(
+    link: SupervisorLink, ready: Ready, node: Node, metrics: MetricsCollector, environment: Environment
+) -> None:
+    """Report this shard's start. The first shard then reports on all of them."""
+    from node.monitoring.hosts import HostMonitor
+    from plait.shards.link import Started
+
+    monitor = HostMonitor(metrics, node.broker.siblings, environment.tasks)
+    if link.shard.number == 0:
+        metrics.add_shards, node.health.of_shards = monitor.add_shards, monitor.failures
+        link.report_removed(node.metadata, link.shard.siblings)  # before their failed starts end the host
+        environment.tasks.spawn("removed shards", link.watch_removals, node.metadata)
+    link.send(Started(ready))
+
+
+async def _open_http(environment: Environment, settings: Settings, plan: StartupPlan, routes: HttpRoutes) -> str:
+    """Start the HTTP gateway and return its address, or "" if it does not run. Raises OSError.
+
+    A standalone broker that cannot bind the default address only logs a warning.
+    """
+    address = plan.addresses.http
+    if address is None:
+        return ""
+    from gateways.http.server import HttpGateway
+
+    gateway = HttpGateway(environment, routes, *address, plan.descriptors.transient)
+    try:
+        listening = await gateway.start()
+    except OSError as error:
+        endpoint = join_address(*address)
+        if settings.http or not plan.addresses.standalone:
+            raise OSError(error.errno, error.strerror, HTTP, None, endpoint) from error
+        _logger.warning(
+            "no health, readiness or metrics pages", address=endpoint, why=error.strerror, setting="--http"
+        )
+        return ""
+    environment.tasks.spawn("http gateway", gateway.run)
+    return join_address(*listening)
+
+
+async def _open_node(
+    environment: Environment,
+    settings: NodeSettings,
+    health: Health,
+    signals: AsyncIterator[int],
+    while_waiting: Callable[[], Awaitable[None]],
+) -> Node | None:
+    """Open the node, which may wait for its peers. Return None if a shutdown signal arrives first."""
+    node: Node | None = None
+
+    async def open_node() -> None:
+        nonlocal node
+        node = await Node.open(environment, settings, health)
+
+    await _run_until_signal(signals, open_node, while_waiting)
+    return node
+
+
+async def _run_until_signal(
+    signals: AsyncIterator[int], work: Callable[[], Awaitable[None]], *background: Callable[[], Awaitable[None]]
+) -> None:
+    """Run `work`, cancelling it if a shutdown signal arrives. The `background` tasks end with it."""
+
+    async def cancel_on_signal() -> None:
+        await anext(signals)
+        nursery.cancel_scope.cancel()
+
+    async with trio.open_nursery() as nursery:
+        for task in (cancel_on_signal, *background):
+            nursery.start_soon(task)
+        await work()
+        nursery.cancel_scope.cancel()
+
+
+async def _force_exit_on_sigint(signals: AsyncIterator[int]) -> None:
+    async for number in signals:
+        if number == signal.SIGINT:
+            raise KeyboardInterrupt
+
+
+def node_settings(settings: Settings, plan: StartupPlan) -> NodeSettings:
+    """Build the node's settings. Overrides that are not set fall back to the cluster-wide settings."""
+    addresses = plan.addresses
+    record_bytes = settings.max_record_bytes or (GATEWAY_RECORD_BYTES if plan.has_gateway else MAX_RECORD_BYTES)
+    storage = StorageSettings(wal_file_bytes=settings.storage.wal_file_bytes)
+    if settings.storage.min_free_bytes is not None:
+        low, critical = space_thresholds(settings.storage.min_free_bytes)
+        storage = replace(storage, low_space_bytes=low, critical_space_bytes=critical)
+    dead_after_s = settings.dead_after_s
+    authentication = EnableAuthentication(plan.admin_hash, os.urandom(32), settings.reset_admin_password, 0)
+    return NodeSettings(
+        limits=BatchLimits(record_bytes, max(MAX_BATCH_BYTES, record_bytes + BATCH_MARGIN_BYTES)),
+        storage=storage,
+        shares_space=settings.storage.min_free_bytes is None,
+        name=settings.name,
+        node_id=addresses.node_id,
+        initial=addresses.initial,
+        join=addresses.join,
+        peer_listen=addresses.peer,
+        peer_optional=addresses.peer_optional,
+        peer=_with_fixed_port(addresses.peer_advertised),
+        native=_with_fixed_port(addresses.native_advertised),
+        rack=settings.rack,
+        secret=plan.secret,
+        authentication=authentication if plan.admin_hash else None,
+        peers=PeerSettings(handshakes_max=plan.descriptors.transient),
+        controller=ControllerSettings(dead_after_s * 1_000 if dead_after_s is not None else None),
+    )
+
+
+def _with_fixed_port(address: Address | None) -> Address | None:
+    return address if address is not None and address[1] else None
