@@ -1,13 +1,15 @@
 """Runs request coroutines within the turn, without a trio task for each.
 
 Such a coroutine may await only `Promise.wait`. It must call `move_to_task` before it uses anything of trio's, such
-as a timeout, an event or a thread, because trio would apply that to whichever task runs the turn.
+as a timeout, an event or a thread. Trio would apply that to whichever task runs the turn, so that task is hidden
+from it meanwhile: such a call raises before it has any effect, and fails only its own request.
 """
 
 from __future__ import annotations
 
 import types
 from collections.abc import Callable, Coroutine, Generator
+from threading import local
 from typing import Any, TypeVar
 
 import trio
@@ -18,6 +20,9 @@ from replication.runtime.promise import THREAD, Promise
 
 T = TypeVar("T")
 _MOVE = object()
+_TRIO_STATE = getattr(trio._core._run, "GLOBAL_RUN_CONTEXT", None) or local()
+"""Holds trio's current task, for which there is no public setter. A test fails if trio moves it."""
+_ADVICE = "a coroutine in the turn must call move_to_task before it uses trio"
 
 
 @types.coroutine
@@ -43,12 +48,14 @@ class Coroutines(Actor):
         result.when_abandoned(call.cancel)
 
     def handle(self, messages: list[_Call]) -> None:
-        THREAD.is_in_turn = True
+        THREAD.is_in_turn, task = True, _TRIO_STATE.__dict__.pop("task", None)
         try:
             for call in messages:
                 call.step()
         finally:
             THREAD.is_in_turn = False
+            if task is not None:
+                _TRIO_STATE.task = task
 
 
 class _Call:
@@ -78,6 +85,8 @@ class _Call:
         except StopIteration as stop:
             result.resolve(stop.value)
         except Exception as error:  # passed to the caller
+            if isinstance(error, RuntimeError) and "async context" in str(error):
+                error.add_note(_ADVICE)
             result.reject(error)
         else:
             self._suspend(awaited)
@@ -97,7 +106,7 @@ class _Call:
             self._awaited = awaited
             awaited.then(self._resume)
         else:
-            self._result.reject(AssertionError(f"{self._run} used trio before it called move_to_task"))
+            self._result.reject(RuntimeError(f"{self._run}: {_ADVICE}"))
         if self._result.abandoned:  # during the step
             self.cancel()
 

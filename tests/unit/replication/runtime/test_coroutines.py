@@ -95,7 +95,47 @@ async def test_coroutine_that_is_abandoned_while_it_runs_is_cancelled(moves):
         assert steps[-1] == "ended"
 
 
-async def test_using_trio_without_a_task_is_an_error():
+async def with_timeout():
+    with trio.move_on_after(0.1):
+        await Promise().wait()
+
+
+async def with_cancelled_scope():
+    with trio.CancelScope() as scope:
+        scope.cancel()
+        await Promise().wait()
+
+
+async def with_timeout_before_moving():
+    with trio.move_on_after(0.1):
+        await move_to_task()
+
+
+async def with_nursery():
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(trio.lowlevel.checkpoint)
+
+
+@pytest.mark.parametrize(
+    "mistake",
+    [
+        with_timeout,
+        with_cancelled_scope,
+        with_timeout_before_moving,
+        with_nursery,
+        lambda: trio.Event().wait(),
+        lambda: trio.Lock().acquire(),
+        lambda: trio.sleep(0.1),
+        lambda: trio.to_thread.run_sync(int),
+        trio.lowlevel.cancel_shielded_checkpoint,
+    ],
+)
+async def test_using_trio_without_a_task_fails_only_that_request(mistake, autojump_clock):
     async with running() as (start, _):
-        with pytest.raises(AssertionError, match="move_to_task"):
-            await start(trio.lowlevel.cancel_shielded_checkpoint).wait()
+        failing, other = start(mistake), start(wait_for, awaited := Promise(), [])
+        with trio.fail_after(60), pytest.raises(RuntimeError, match="move_to_task"):
+            await failing.wait()
+        await trio.sleep(1)
+        awaited.resolve(7)
+        with trio.fail_after(60):
+            assert await other.wait() == 7
