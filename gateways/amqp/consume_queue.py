@@ -44,7 +44,7 @@ class QueueConsumer(Consumer):
     async def start(self) -> None:
         client = self.channel.session.client
         options = ConsumerOptions(self._limit(), 0, client, self._priority, self._exclusive, hold=True)
-        attaching = self.channel.broker.consumers.attach(self.queue, "", options, self._on_leased, self._on_closed)
+        attaching = self.channel.broker.consumers.attach(self.queue, "", options, self)
         attaching.then(self._on_attached)
         await all_of([attaching]).wait()
         if error := attaching.error or self._error:
@@ -102,7 +102,7 @@ class QueueConsumer(Consumer):
         if self._stopped:
             self.stop()
 
-    def _on_leased(self, partition: int, runs: list[LeasedRun]) -> None:
+    def deliver(self, partition: int, runs: list[LeasedRun]) -> None:
         try:
             for leased in runs:
                 self._waiting.append((partition, leased, iterate_run(leased.run)))
@@ -110,7 +110,7 @@ class QueueConsumer(Consumer):
         except Exception as error:  # this runs in the partition actor, which a gateway bug must not stop
             self.channel.fail(error)
 
-    def _on_closed(self, error: PlaitError) -> None:
+    def on_closed(self, error: PlaitError) -> None:
         """The queue was deleted or stayed unavailable, or the user may no longer read it."""
         self._error = error
         if self.active:

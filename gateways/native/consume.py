@@ -108,13 +108,8 @@ class SessionConsumers:
         consumer = _Consumer(self, request.tag)
         options = dict(_options(request.options))
         consumer.probe = options.pop("probe", False)
-        promise = session.broker.consumers.attach(
-            request.name,
-            request.subscription,
-            ConsumerOptions(request.prefetch, request.lease_ms, self._client, **options),
-            consumer.deliver,
-            consumer.on_closed,
-        )
+        wanted = ConsumerOptions(request.prefetch, request.lease_ms, self._client, **options)
+        promise = session.broker.consumers.attach(request.name, request.subscription, wanted, consumer)
         self._by_tag[request.tag] = consumer
         consumer.promise = promise
         promise.then(consumer.attached)

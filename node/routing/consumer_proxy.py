@@ -9,7 +9,7 @@ consumer waits indefinitely, as on a quorum queue, because few AMQP programs con
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Protocol
 
 from cluster.placement.leader_lookup import Backoff, LeaderSearch
 from node.delivery.lease_owners import NO_DEADLINE_MS
@@ -44,6 +44,14 @@ RETRY_MS = 100
 _Delivery = tuple[list[list[Any]], memoryview]
 
 
+class DeliveryReceiver(Protocol):
+    """A gateway's consumer: `_Consumer` in gateways/native/consume.py, or AMQP's `QueueConsumer`."""
+
+    def deliver(self, partition: int, runs: list[LeasedRun]) -> None: ...
+
+    def on_closed(self, error: PlaitError) -> None: ...
+
+
 class ConsumerProxy:
     """A consumer of one partition that follows the partition's leader across failovers."""
 
@@ -55,7 +63,8 @@ class ConsumerProxy:
         subscription: str,
         prefetch: int,
         lease_ms: int,
-        deliver: Callable[[list[LeasedRun]], None],
+        receiver: DeliveryReceiver,
+        partition: int,
         on_cancelled: Callable[[PlaitError], None],
         options: DispatchOptions = DEFAULT_DISPATCH_OPTIONS,
     ) -> None:
@@ -80,7 +89,7 @@ class ConsumerProxy:
         self.is_served: Callable[[], bool] = lambda: False
         """Whether any partition of the queue serves this consumer."""
         self._router = router
-        self._deliver = deliver
+        self._receiver, self._partition = receiver, partition
         self._on_cancelled = on_cancelled
         self._local: Consumer | None = None
         """The dispatcher's consumer, while attached or attaching to a local leader."""
@@ -151,7 +160,7 @@ class ConsumerProxy:
         if fresh and not self.closed:
             self.delivered = fresh[-1].lease_id, fresh[-1].run.last_offset
             if admitted := [leased for leased in fresh if not leased.isolation_ms or self.admits(leased)]:
-                self._deliver(admitted)
+                self._receiver.deliver(self._partition, admitted)
 
     def on_detached(self, error: PlaitError) -> None:
         """Handle the loss of the leader: reattach if the error is transient, otherwise cancel the consumer."""

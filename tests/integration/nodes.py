@@ -68,7 +68,7 @@ class Inbox:
                 )
         self._arrived.set()
 
-    def gone(self, error: PlaitError) -> None:
+    def on_closed(self, error: PlaitError) -> None:
         self.error = error
         self._arrived.set()
 
@@ -88,7 +88,7 @@ async def consume(broker: Broker, name: str, prefetch: int = 100, lease_ms: int 
     """A consumer of a queue."""
     inbox = Inbox()
     options = ConsumerOptions(prefetch, lease_ms, "test")
-    attachment = await broker.consumers.attach(name, "", options, inbox.deliver, inbox.gone).wait()
+    attachment = await broker.consumers.attach(name, "", options, inbox).wait()
     return inbox, attachment
 
 

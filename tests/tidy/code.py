@@ -31,7 +31,7 @@ BANNED_IMPORTS = {
     "concurrent": "use Environment.tasks.offload",
     "multiprocessing": "use Environment.tasks",
     "subprocess": "the server starts no processes",
-    "signal": "plait/serve.py handles signals",
+    "signal": "plait/serve_node.py handles signals",
     "asyncio": "the server runs on trio",
     "pickle": "unpickling can execute code; use cbor2",
 }

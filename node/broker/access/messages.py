@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import partial
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from node.broker.access.guard import Guard
@@ -21,6 +22,7 @@ from node.partition.browse.browser import PendingQuery, TraceQuery
 from node.partition.browse.cursor import PeekQuery
 from node.partition.mailbox import Published
 from node.partition.reading.fetch import Fetched, Located
+from node.routing.consumer_proxy import DeliveryReceiver
 from node.routing.publish_forwarder import FlowControl
 from node.rpc.queues import Originals
 from plait.wire.errors import Closed, PlaitError
@@ -106,18 +108,30 @@ class SessionReader(MeteredService):
         return self._guard.localized(self._broker.reader.trace(self._guard.key("read", name), partition, query))
 
 
+class _MeteredReceiver(Struct):
+    """Counts deliveries against a quota."""
+
+    receiver: DeliveryReceiver
+    meter: Meter
+    key: str
+    attachment: Attachment | None = None
+
+    def deliver(self, partition: int, runs: list[LeasedRun]) -> None:
+        if self.meter.limits:
+            self.meter.count_delivered(self.key, _size_bytes(runs), self.attachment)
+        self.receiver.deliver(partition, runs)
+
+    def on_closed(self, error: PlaitError) -> None:
+        self.receiver.on_closed(error)
+
+
 class SessionConsumerService(MeteredService):
     def __init__(self, broker: Broker, guard: Guard, meter: Meter, holders: LeaseHolders) -> None:
         super().__init__(broker, guard, meter)
         self._holders = holders
 
     def attach(
-        self,
-        name: str,
-        subscription: str,
-        options: ConsumerOptions,
-        deliver: Callable[[int, list[LeasedRun]], None],
-        on_closed: Callable[[PlaitError], None],
+        self, name: str, subscription: str, options: ConsumerOptions, receiver: DeliveryReceiver
     ) -> Promise[Attachment]:
         """Attach a consumer. It ends with PermissionDenied when the user loses read permission."""
         guard = self._guard
@@ -125,15 +139,12 @@ class SessionConsumerService(MeteredService):
 
         def attached(promise: Promise[Attachment]) -> None:
             if promise.value is not None:
+                metered.attachment = promise.value
                 self._holders.add_attachment(key, subscription, options.prefetch, promise.value)
                 guard.watch_attachment(key, promise.value, subscription)
 
-        def count_and_deliver(partition: int, runs: list[LeasedRun]) -> None:
-            if self._meter.limits:
-                self._meter.count_delivered(key, _size_bytes(runs), promise.value)
-            deliver(partition, runs)
-
-        promise = self._broker.consumers.attach(key, subscription, options, count_and_deliver, on_closed)
+        metered = _MeteredReceiver(receiver, self._meter, key)
+        promise = self._broker.consumers.attach(key, subscription, options, metered)
         promise.then(attached)
         return promise
 

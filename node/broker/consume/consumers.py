@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from functools import partial
-
 from msgspec import Struct
 
 from cluster.catalogue.subscriptions import Subscription
@@ -16,8 +13,8 @@ from node.broker.consume.attachment import Attachment, Attachments
 from node.broker.consume.subscriptions import TopicSubscriptions
 from node.broker.service import BrokerContext, BrokerService
 from node.delivery.lease_owners import NO_DEADLINE_MS
-from node.dispatch.consumer import UNRANKED, DispatchOptions, LeasedRun
-from node.routing.consumer_proxy import ConsumerProxy, ConsumerRouter
+from node.dispatch.consumer import UNRANKED, DispatchOptions
+from node.routing.consumer_proxy import ConsumerProxy, ConsumerRouter, DeliveryReceiver
 from node.state.machine import QUEUE_SUBSCRIPTION
 from plait.wire.errors import BadRequest, InUse, PlaitError, SettingInvalid
 from replication.runtime.promise import Promise, rejected
@@ -61,27 +58,17 @@ class ConsumerService(BrokerService):
         self._consumer_number = 0
 
     def attach(
-        self,
-        name: str,
-        subscription: str,
-        options: ConsumerOptions,
-        deliver: Callable[[int, list[LeasedRun]], None],
-        on_closed: Callable[[PlaitError], None],
+        self, name: str, subscription: str, options: ConsumerOptions, receiver: DeliveryReceiver
     ) -> Promise[Attachment]:
         """Attach a consumer to a queue (subscription "") or to a topic's shared subscription.
 
-        `deliver(partition, runs)` receives leased records, across leader changes. `on_closed(error)` is called if
-        the broker ends the consumer because its source was deleted or stayed unavailable.
+        `receiver` gets the leased records, across leader changes. Its `on_closed` is called if the broker ends the
+        consumer because its source was deleted or stayed unavailable.
         """
-        return self._resolver.retry_if_stale(lambda: self._attach(name, subscription, options, deliver, on_closed))
+        return self._resolver.retry_if_stale(lambda: self._attach(name, subscription, options, receiver))
 
     def _attach(
-        self,
-        name: str,
-        subscription: str,
-        options: ConsumerOptions,
-        deliver: Callable[[int, list[LeasedRun]], None],
-        on_closed: Callable[[PlaitError], None],
+        self, name: str, subscription: str, options: ConsumerOptions, receiver: DeliveryReceiver
     ) -> Promise[Attachment]:
         try:
             topic, shared = self.find_source(name, subscription, options)
@@ -99,12 +86,15 @@ class ConsumerService(BrokerService):
                 subscription,
                 max(1, prefetch // count) if prefetch else 0,
                 lease_ms,
-                partial(deliver, number),
+                receiver,
+                number,
                 attachment.close,
                 dispatch_options,
             )
 
-        attachment = Attachment(self._rpc, self._attachments, topic.topic_id, subscription, consumer, on_closed)
+        attachment = Attachment(
+            self._rpc, self._attachments, topic.topic_id, subscription, consumer, receiver.on_closed
+        )
         if shared is not None:
             consumer_id = self._new_consumer_id()
             return self._spawn("attach", self._shared.attach(shared, attachment, consumer_id, topic.groups))

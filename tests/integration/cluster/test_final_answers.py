@@ -17,7 +17,7 @@ from node.broker import (
 from node.rpc.partition import ReleaseLeasesRpc
 from plait.wire.errors import InUse, NotLeader, OutcomeUnknown, Overloaded, PermissionDenied
 from plait.wire.passwords import hash_password
-from tests.integration.nodes import batch_of
+from tests.integration.nodes import Inbox, batch_of
 from tests.integration.simulated_cluster import HOSTS, simulate
 from tests.sim.cluster.gateways.workload import ACKNOWLEDGED
 from tests.sim.pauses import Gate
@@ -33,7 +33,7 @@ def publish(broker):
 
 def attach(broker, exclusive=False):
     options = ConsumerOptions(1, 0, "c", exclusive=exclusive)
-    return broker.consumers.attach("jobs", "", options, lambda *_: None, lambda _: None)
+    return broker.consumers.attach("jobs", "", options, Inbox())
 
 
 def paused_leader(scenario, **settings):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -32,6 +33,10 @@ async def detail(broker: Broker, name: str) -> PartitionInfo:
     return (await broker.admin.describe(name).wait()).partitions_detail[0]
 
 
+def receiver(deliver=lambda *_: None, on_closed=None):
+    return SimpleNamespace(deliver=deliver, on_closed=on_closed)
+
+
 async def test_failing_consumer_callbacks_are_isolated(tmp_path: Path) -> None:
     def fails(*_: object) -> None:
         raise ValueError("a gateway's defect")
@@ -39,7 +44,9 @@ async def test_failing_consumer_callbacks_are_isolated(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
         broker = node.broker
         await broker.admin.create("queue", "jobs", {}).wait()
-        bad = await broker.consumers.attach("jobs", "", ConsumerOptions(1, 0, "bad"), fails, fails).wait()
+        bad = await broker.consumers.attach(
+            "jobs", "", ConsumerOptions(1, 0, "bad"), receiver(fails, fails)
+        ).wait()
         await broker.publisher.publish("jobs", 0, batch_of(b"a"), "c").wait()
         with trio.fail_after(60):
             while (await detail(broker, "jobs")).leased == 0:
@@ -50,7 +57,7 @@ async def test_failing_consumer_callbacks_are_isolated(tmp_path: Path) -> None:
         await bad.detach().wait()
         await good.wait_for(2)
         assert good.values == [b"b", b"a"]
-        await broker.consumers.attach("jobs", "", ConsumerOptions(1, 0, "bad"), fails, fails).wait()
+        await broker.consumers.attach("jobs", "", ConsumerOptions(1, 0, "bad"), receiver(fails, fails)).wait()
         await broker.admin.delete("jobs").wait()
         assert isinstance(good.error, NotFound)
 
@@ -78,7 +85,9 @@ async def test_multi_partition_consumer_is_notified_of_closure_once(tmp_path: Pa
     async with running_node(tmp_path) as node:
         broker = node.broker
         await broker.admin.create("queue", "jobs", {"partitions": 3}).wait()
-        await broker.consumers.attach("jobs", "", ConsumerOptions(9, 0, "c"), lambda *_: None, ends.append).wait()
+        await broker.consumers.attach(
+            "jobs", "", ConsumerOptions(9, 0, "c"), receiver(on_closed=ends.append)
+        ).wait()
         partition_of(node, "jobs", 1).group.fence("for the test")
         assert len(ends) == 1
         with trio.fail_after(60):  # it is also detached from the healthy partitions
@@ -95,7 +104,7 @@ async def test_an_exclusive_attach_is_all_or_nothing_across_partitions(tmp_path:
         partition_of(node, "jobs", 2).group.fence("for the test")
         options = ConsumerOptions(9, 0, "c", exclusive=True)
         with pytest.raises(PlaitError):
-            await broker.consumers.attach("jobs", "", options, lambda *_: None, lambda _: None).wait()
+            await broker.consumers.attach("jobs", "", options, Inbox()).wait()
         with trio.fail_after(60):
             while partition_of(node, "jobs", 0).dispatcher:
                 await trio.lowlevel.checkpoint()
@@ -107,7 +116,10 @@ async def test_detach_from_the_close_callback_completes(tmp_path: Path) -> None:
         await broker.admin.create("queue", "jobs", {}).wait()
         answers = []
         attachment = await broker.consumers.attach(
-            "jobs", "", ConsumerOptions(9, 0, "c"), lambda *_: None, lambda _: answers.append(attachment.detach())
+            "jobs",
+            "",
+            ConsumerOptions(9, 0, "c"),
+            receiver(on_closed=lambda _: answers.append(attachment.detach())),
         ).wait()
         await broker.admin.delete("jobs").wait()
         with trio.fail_after(60):
@@ -156,7 +168,7 @@ async def test_failed_actor_turn_resolves_all_pending_requests(
             broker.publisher.publish("jobs", 0, batch_of(b"a"), "c"),
             broker.reader.locate("jobs", 0, "end"),
         ]
-        broken = broker.consumers.attach("jobs", "", ConsumerOptions(1, 0, "c"), lambda *_: None, lambda _: None)
+        broken = broker.consumers.attach("jobs", "", ConsumerOptions(1, 0, "c"), Inbox())
         with pytest.raises(InternalError), trio.fail_after(60):
             await broken.wait()
         late = [broker.publisher.publish("jobs", 0, batch_of(b"a"), "c"), broker.reader.locate("jobs", 0, "end")]
@@ -220,9 +232,7 @@ async def test_no_consumer_ever_holds_more_than_its_prefetch(tmp_path: Path) -> 
         for _ in range(3):
             inbox = Counting()
             options = ConsumerOptions(7, 0, "test")
-            members.append(
-                (inbox, await broker.consumers.attach("jobs", "", options, inbox.deliver, inbox.gone).wait())
-            )
+            members.append((inbox, await broker.consumers.attach("jobs", "", options, inbox).wait()))
         for _ in range(20):
             broker.publisher.publish("jobs", 0, batch_of(*([b"x"] * 10)), "c")
         done = 0
@@ -247,9 +257,7 @@ async def test_claim_uses_the_queue_lease_duration(tmp_path: Path) -> None:
         await broker.publisher.publish("jobs", 0, batch_of(b"a"), "c").wait()
         slow, _ = await consume(broker, "jobs")
         await slow.wait_for(1)
-        rescuer = await broker.consumers.attach(
-            "jobs", "", ConsumerOptions(0, 0, "r"), lambda *_: None, lambda _: None
-        ).wait()
+        rescuer = await broker.consumers.attach("jobs", "", ConsumerOptions(0, 0, "r"), Inbox()).wait()
         _, runs = await rescuer.claim(0, [], 0, 10, True).wait()
         assert [list(run) for run in runs] == [[0, 0, 2]]
         (run,) = partition_of(node, "jobs").state.shared[QUEUE_SUBSCRIPTION].window.runs(0, 0)

@@ -194,11 +194,14 @@ class _Consumer:
 
     async def attach(self, prefetch: int) -> _Consumer:
         options = ConsumerOptions(prefetch, 0, self.client.name, hold=True)
-        attaching = self.client.broker.consumers.attach("work", "", options, self._deliver, lambda error: None)
+        attaching = self.client.broker.consumers.attach("work", "", options, self)
         self.attachment = await attaching.wait()
         return self
 
-    def _deliver(self, partition: int, runs: list[LeasedRun]) -> None:
+    def on_closed(self, error: Exception) -> None:
+        """The workload notices through its next request."""
+
+    def deliver(self, partition: int, runs: list[LeasedRun]) -> None:
         self.waiting += self._workload.items(runs)
 
     def take(self) -> Item:

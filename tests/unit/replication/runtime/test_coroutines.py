@@ -1,6 +1,7 @@
 """Coroutines that run within the turn: results, order, cancellation and the move to a task."""
 
 from contextlib import asynccontextmanager
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
@@ -125,7 +126,7 @@ async def with_nursery():
         with_nursery,
         lambda: trio.Event().wait(),
         lambda: trio.Lock().acquire(),
-        lambda: trio.sleep(0.1),
+        partial(trio.sleep, 0.1),
         lambda: trio.to_thread.run_sync(int),
         trio.lowlevel.cancel_shielded_checkpoint,
     ],
