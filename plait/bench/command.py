@@ -10,11 +10,11 @@ from typing import Annotated, Literal
 from cyclopts import App, Parameter
 
 from plait.bench.cluster.command import cluster
-from plait.bench.harness.broker_process import BrokerFailed
 from plait.bench.harness.results import Measurement
 from plait.bench.harness.run import benchmark_run, sigterm_interrupts
 from plait.bench.raft.command import raft
 from plait.bench.single.suite import LoadFailed, Suite
+from plait.broker_process import BrokerFailed
 from plait.cli.common.session import usage_error
 from plait.config import exit_codes
 

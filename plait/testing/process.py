@@ -14,10 +14,9 @@ from urllib.parse import quote
 
 import pytest
 
-from plait.child_process import kill_and_reap
+from plait import broker_process
 
 POLL_S = 0.005
-LOG_TAIL_BYTES = 4_000
 LISTENERS = ("native", "http", "amqp", "kafka", "sqs", "redis", "rabbitmq_api")
 
 _CHILD = """
@@ -50,9 +49,9 @@ class BrokerProcess:
     def __init__(self, folder: Path, timeout_s: float, addresses: Mapping[str, str], *flags: str) -> None:
         """`addresses` are by listener. The others get free ports."""
         self.timeout_s = timeout_s
-        self._folder = folder
-        self._log = folder / "broker.log"
-        self._flags = flags
+        flags = ("--testing", "--max-record-bytes=1MiB", *flags)  # AMQP would raise the default size
+        program = (sys.executable, "-c", _CHILD, str(os.getpid()))
+        self._broker = broker_process.BrokerProcess(folder, flags, program=program)
         self._set_addresses(dict.fromkeys(LISTENERS, "127.0.0.1:0") | dict(addresses))
 
     def _set_addresses(self, addresses: dict[str, str]) -> None:
@@ -66,32 +65,12 @@ class BrokerProcess:
         self.rabbitmq_api_address = addresses["rabbitmq_api"]
 
     def start(self) -> None:
-        folder = self._folder
-        folder.mkdir(exist_ok=True)
-        (folder / "ready.json").unlink(missing_ok=True)
-        flags = [f"--{name.replace('_', '-')}={address}" for name, address in self._addresses.items()]
-        flags += ["--testing", f"--data={folder / 'data'}", f"--ready-file={folder / 'ready.json'}"]
-        flags += ["--max-record-bytes=1MiB", *self._flags]  # AMQP would raise the default
-        path = os.pathsep.join(filter(None, (str(Path(__file__).parents[2]), os.environ.get("PYTHONPATH"))))
-        variables = {name: value for name, value in os.environ.items() if not name.startswith("PLAIT_")}
-        with self._log.open("ab") as output:
-            self.process = subprocess.Popen(
-                [sys.executable, "-c", _CHILD, str(os.getpid()), "serve", *flags],
-                stdin=subprocess.DEVNULL,
-                stdout=output,
-                stderr=subprocess.STDOUT,
-                env={**variables, "PYTHONPATH": path},
-            )
+        self._broker.launch(*(f"--{name.replace('_', '-')}={at}" for name, at in self._addresses.items()))
+        self.process = self._broker.process
 
     def wait_until_ready(self) -> None:
-        ready = self._folder / "ready.json"
-        if not wait_for(lambda: ready.exists() or not self.is_running, self.timeout_s) or not ready.exists():
-            cause = f"within {self.timeout_s:g} s; raise --plait-start-timeout" if self.is_running else ""
-            self.kill()
-            cause = cause or f"(code {self.process.returncode})"
-            raise RuntimeError(f"the broker for the tests did not start {cause}:\n{self._tail()}")
-        bound = json.loads(ready.read_text())
-        self._set_addresses(self._addresses | {name: bound[name] for name in LISTENERS})
+        self._broker.wait_ready(self.timeout_s, "; raise --plait-start-timeout")
+        self._set_addresses(self._addresses | {name: self._broker.ready[name] for name in LISTENERS})
 
     @property
     def is_running(self) -> bool:
@@ -100,10 +79,10 @@ class BrokerProcess:
     def assert_runs(self) -> None:
         """Fail the test, showing the end of the broker's log, if the broker has exited."""
         if not self.is_running:
-            pytest.fail(f"the broker ended with code {self.process.returncode}\n{self._tail()}")
+            pytest.fail(f"the broker ended with code {self.process.returncode}\n{self._broker.log_tail()}")
 
     def kill(self) -> None:
-        kill_and_reap(self.process)
+        self._broker.kill()
 
     def call(self, method: str, *path: str, namespace: str = "", **body: object) -> Any:
         """Send a request to the HTTP API. Raises the PlaitError that it reports."""
@@ -123,9 +102,6 @@ class BrokerProcess:
         if response.status != 200:
             raise from_wire(result.get("code", ""), result["error"], {})
         return result
-
-    def _tail(self) -> str:
-        return self._log.read_bytes()[-LOG_TAIL_BYTES:].decode(errors="replace")
 
 
 def wait_for(condition: Callable[[], object], timeout_s: float) -> bool:

@@ -1,19 +1,15 @@
 """Nodes that count their calls, and a way to make several requests arrive in one turn (Linux only)."""
 
-import json
 import signal
-import subprocess
-import sys
 import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from plait.bench.harness.broker_process import environment
-from tests.calls.counted_node import REPORT
+from plait.broker_process import BrokerProcess
+from tests.calls.counted_node import count_calls, take_calls
 from tests.integration.clusters import free_port
-from tests.tidy.repository import ROOT
 
 PROTOCOLS = ("native", "amqp", "kafka", "sqs", "redis")
 TIMEOUT_S = 60
@@ -21,21 +17,17 @@ CONNECTIONS_MAX = 50
 
 
 class Cluster:
-    def __init__(self, processes, ports, pool):
-        self.nodes = len(processes)
+    def __init__(self, brokers, ports, pool):
+        self.nodes = len(brokers)
         self.ports = ports[0]
         """The first node's port for each protocol."""
-        self._processes = processes
+        self._brokers = brokers
         self._client_ports = {each[name] for each in ports for name in PROTOCOLS}
         self._pool = pool
 
     def take_calls(self):
         """Return the calls of all nodes since the last time, by `file:function`."""
-        calls = Counter()
-        for process in self._processes:
-            process.send_signal(REPORT)
-            calls.update(json.loads(process.stdout.readline()))
-        return calls
+        return sum(map(take_calls, self._brokers), Counter())
 
     def at_once(self, requests):
         """Call functions that each send one request on their own connection, and return their results.
@@ -51,8 +43,8 @@ class Cluster:
         return [each.result(TIMEOUT_S) for each in futures]
 
     def _signal(self, number):
-        for process in self._processes:
-            process.send_signal(number)
+        for broker in self._brokers:
+            broker.process.send_signal(number)
 
     def _readable(self):
         """Count the client connections on which a node has unread input."""
@@ -66,22 +58,19 @@ def running_cluster(folder, nodes):
     peers = ",".join(f"127.0.0.1:{each['peer']}" for each in ports)
     with ExitStack() as stack:
         pool = stack.enter_context(ThreadPoolExecutor(CONNECTIONS_MAX))
-        processes = []
+        brokers = []
         for n in range(nodes):
             flags = [f"--{name}=127.0.0.1:{port}" for name, port in ports[n].items()]
-            flags += [f"--data={folder}/node-{n}", f"--ready-file={folder}/ready-{n}"]
-            flags += [f"--initial={peers}"] if nodes > 1 else []
-            process = subprocess.Popen(
-                [sys.executable, "-m", "tests.calls.counted_node", "serve", *flags],
-                cwd=ROOT,
-                env=environment({}),
-                stdout=subprocess.PIPE,
-                stderr=stack.enter_context(open(folder / f"node-{n}.log", "w")),
+            brokers.append(
+                BrokerProcess(folder / f"node-{n}", flags + ([f"--initial={peers}"] if nodes > 1 else []))
             )
-            processes.append(stack.enter_context(process))
-            stack.callback(process.kill)
-        _wait(lambda: all((folder / f"ready-{n}").exists() for n in range(nodes)))
-        yield Cluster(processes, ports, pool)
+            count_calls(brokers[-1])
+            stack.callback(brokers[-1].check_log)
+            stack.callback(brokers[-1].kill)
+            brokers[-1].launch()
+        for broker in brokers:
+            broker.wait_ready()
+        yield Cluster(brokers, ports, pool)
 
 
 def _wait(condition):

@@ -22,7 +22,7 @@ from statistics import median
 import trio
 
 from plait import Client, Leased, LeaseLost, OutcomeUnknown, Queue, Topic, connect
-from plait.bench.harness.broker_process import BrokerProcess
+from plait.broker_process import BrokerProcess
 from plait.cli.common.output import Progress
 
 TOPIC_PRODUCERS = 2

@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
 
-from plait.bench.harness.broker_process import memory_bytes
+from plait.bench.harness.process_usage import memory_bytes
 
 TIMEOUT_S = 180.0
 POLL_S = 0.005

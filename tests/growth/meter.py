@@ -10,7 +10,7 @@ from pathlib import Path
 from statistics import fmean
 from threading import Event
 
-from plait.bench.harness.broker_process import cpu_seconds
+from plait.bench.harness.process_usage import cpu_seconds
 from tests.integration.redis.broker import RedisBroker, running_broker
 
 LOOP_INTERVAL_S = 0.05

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
-import signal
 import subprocess
 import sys
 import urllib.error
@@ -15,7 +13,7 @@ from typing import Any
 import anyio
 
 import plait
-from plait.child_process import kill_and_reap
+from plait.broker_process import BrokerProcess
 from tests.integration.clusters import free_port
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -28,11 +26,10 @@ PAGE_S = 20.0
 
 class Brokers:
     def __init__(self, folder: Path) -> None:
-        self._folder = folder
         self.native = {node: f"127.0.0.1:{free_port()}" for node in NODES}
         self.http = {node: f"127.0.0.1:{free_port()}" for node in NODES}
         self.peers = {node: f"127.0.0.1:{free_port()}" for node in NODES}
-        self._processes: dict[int, subprocess.Popen[bytes]] = {}
+        self.nodes = {node: BrokerProcess(folder / f"node-{node}") for node in NODES}
         self.python_arguments = ["-m", "plait"]
         self.secrets: dict[int, str] = {}
         """The cluster secret passed to each node."""
@@ -44,45 +41,40 @@ class Brokers:
     def begin(self, *nodes: int) -> None:
         """Start nodes without waiting for them."""
         for node in nodes:
-            self._ready(node).unlink(missing_ok=True)
-            self._processes[node] = self.spawn(node)
+            self.spawn(node)
 
     async def start(self, *nodes: int) -> None:
         """Start nodes and wait until they accept clients."""
         self.begin(*nodes)
-        with anyio.fail_after(READY_LIMIT_S):
-            for node in nodes:
-                while not self._ready(node).exists():
-                    assert self._processes[node].poll() is None, (self._folder / f"log-{node}").read_text()
-                    await anyio.sleep(0.01)
-                assert json.loads(self._ready(node).read_text())["node_id"] == node
+        for node in nodes:
+            await anyio.to_thread.run_sync(self.nodes[node].wait_ready, READY_LIMIT_S)
+            assert self.nodes[node].node_id == node
 
     async def stop(self, node: int) -> str:
         """Stop a node gracefully and return its log."""
-        process = self._processes.pop(node)
-        process.send_signal(signal.SIGTERM)
-        assert await ended(process) == 0, self.log(node)
+        await anyio.to_thread.run_sync(self.nodes[node].stop)
         return self.log(node)
 
     async def ended(self, node: int) -> int:
         """Wait for a node to exit and return its exit code."""
-        return await ended(self._processes.pop(node))
+        return await ended(self.nodes[node].process)
 
     def log(self, node: int) -> str:
         """Return a node's log, across all restarts."""
-        return (self._folder / f"log-{node}").read_text()
+        return self.nodes[node].log.read_text()
 
     async def page(self, node: int, path: str) -> tuple[int, Any]:
         """GET a path from a node. See `page`."""
         return await anyio.to_thread.run_sync(page, f"http://{self.http[node]}{path}")
 
     def kill(self, node: int) -> None:
-        process = self._processes.pop(node)
-        kill_and_reap(process)
+        self.nodes[node].kill()
 
     def kill_all(self) -> None:
-        for node in list(self._processes):
-            self.kill(node)
+        for each in self.nodes.values():
+            each.kill()
+        for each in self.nodes.values():
+            each.check_log()
 
     async def leader(self) -> int:
         """Return the leader of the first partition of "orders"."""
@@ -90,28 +82,13 @@ class Brokers:
             detail = (await client.describe("orders")).details["partitions_detail"][0]
         return int(detail["leader"])
 
-    def _ready(self, node: int) -> Path:
-        return self._folder / f"ready-{node}.json"
-
     def spawn(self, node: int) -> subprocess.Popen[bytes]:
-        options = {
-            "--native": self.native[node],
-            "--http": self.http[node],
-            "--data": str(self._folder / f"data-{node}"),
-            "--ready-file": str(self._ready(node)),
-            "--peer": self.peers[node],
-            "--initial": ",".join(self.peers.values()),
-        }
-        return subprocess.Popen(
-            [
-                sys.executable,
-                *self.python_arguments,
-                "serve",
-                *(word for option in options.items() for word in option),
-            ],
-            env={**os.environ, "PYTHONPATH": str(ROOT), "PLAIT_CLUSTER_SECRET": self.secrets.get(node, "")},
-            stderr=(self._folder / f"log-{node}").open("ab"),
-        )
+        broker, initial = self.nodes[node], ",".join(self.peers.values())
+        broker.program = (sys.executable, *self.python_arguments)
+        broker.variables = {"PLAIT_CLUSTER_SECRET": self.secrets.get(node, "")}
+        addresses = ["--native", self.native[node], "--http", self.http[node], "--peer", self.peers[node]]
+        broker.launch(*addresses, "--initial", initial)
+        return broker.process
 
 
 def page(address: str) -> tuple[int, Any]:

@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 import json
-import subprocess
-import sys
 import time
 from contextlib import contextmanager
 
 import trustme
 
-from plait.child_process import kill_and_reap
-from tests.integration.brokers import READY_LIMIT_S, ROOT
+from plait.broker_process import BrokerProcess
+from tests.integration.brokers import READY_LIMIT_S
 
 
 class Authority:
@@ -31,13 +29,10 @@ class Authority:
 
 class Broker:
     def __init__(self, folder, flags):
-        folder.mkdir(exist_ok=True)
-        self._ready, self._log = folder / "ready.json", folder / "log"
-        self._ready.unlink(missing_ok=True)
-        command = [sys.executable, "-m", "plait", "serve", "--native", "127.0.0.1:0", *flags]
-        command += ["--data", folder / "data", "--ready-file", self._ready]
-        with self._log.open("wb") as log:
-            self.process = subprocess.Popen(command, cwd=ROOT, stderr=log)
+        self._broker = BrokerProcess(folder, flags)
+        self._broker.log.unlink(missing_ok=True)
+        self._broker.launch()
+        self.process = self._broker.process
 
     def wait_until(self, condition):
         deadline_s = time.monotonic() + READY_LIMIT_S
@@ -50,15 +45,16 @@ class Broker:
         self.wait_until(lambda: self.log.count(text) >= times)
 
     def address(self, port="native"):
-        self.wait_until(self._ready.exists)
-        return json.loads(self._ready.read_text())[port]
+        self.wait_until(self._broker.ready_file.exists)
+        return json.loads(self._broker.ready_file.read_text())[port]
 
     @property
     def log(self):
-        return self._log.read_text()
+        return self._broker.log.read_text()
 
     def kill(self):
-        kill_and_reap(self.process)
+        self._broker.kill()
+        self._broker.check_log()
 
 
 @contextmanager

@@ -12,7 +12,8 @@ from pathlib import Path
 from random import randrange
 
 from plait import blocking
-from plait.bench.harness.broker_process import BrokerFailed, BrokerProcess, cpu_seconds, memory_bytes
+from plait.bench.harness.process_usage import cpu_seconds, memory_bytes
+from plait.broker_process import BrokerFailed, BrokerProcess
 
 SCRAPE_TIMEOUT_S = 30.0
 WAIT_TIMEOUT_S = 120.0

@@ -12,8 +12,8 @@ from pathlib import Path
 import msgspec
 
 from plait.bench.cluster.plan import Job, JobResult, ProgressSample
-from plait.bench.harness.broker_process import environment
 from plait.bench.single.suite import LoadFailed
+from plait.broker_process import environment
 from plait.child_process import kill_and_reap
 
 STDERR_TAIL_CHARACTERS = 4_000

@@ -57,8 +57,8 @@ def cluster(
     if min(astuple(sizes)) <= 0:
         return usage_error("sizes must be greater than 0")
     from plait.bench.cluster.suite import ClusterSuite
-    from plait.bench.harness.broker_process import BrokerFailed
     from plait.bench.single.suite import LoadFailed
+    from plait.broker_process import BrokerFailed
 
     with benchmark_run("plait-bench-cluster-", data, profile, json) as (folder, measurements):
         suite = ClusterSuite(folder, sizes, profile)

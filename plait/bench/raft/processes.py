@@ -14,8 +14,9 @@ from typing import Any
 import msgspec
 import trio
 
-from plait.bench.harness.broker_process import environment, memory_bytes
+from plait.bench.harness.process_usage import memory_bytes
 from plait.bench.raft.plan import NodeConfig, Request, Response
+from plait.broker_process import environment
 
 START_TIMEOUT_S = 120.0
 STOP_TIMEOUT_S = 30.0

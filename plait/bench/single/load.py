@@ -16,7 +16,7 @@ import anyio
 import msgspec
 
 from plait import Client, Consumer, Queue, connect
-from plait.bench.harness.broker_process import cpu_seconds
+from plait.bench.harness.process_usage import cpu_seconds
 from plait.bench.harness.run import profiled
 from plait.bench.single.plan import WORKLOAD
 

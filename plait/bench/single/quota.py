@@ -18,10 +18,10 @@ import anyio
 
 import plait.blocking
 from plait import connect
-from plait.bench.harness.broker_process import BrokerFailed, BrokerProcess, environment
 from plait.bench.harness.results import Measurement
 from plait.bench.single.load import values
 from plait.bench.single.plan import TARGETS, WORKLOAD
+from plait.broker_process import BrokerFailed, BrokerProcess, environment
 
 INTERVAL_S = 0.004
 """The quiet user's pause between publishes."""

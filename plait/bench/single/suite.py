@@ -12,11 +12,12 @@ from statistics import median
 
 import msgspec
 
-from plait.bench.harness.broker_process import BrokerProcess, memory_bytes
+from plait.bench.harness.process_usage import memory_bytes
 from plait.bench.harness.results import Measurement
 from plait.bench.single.load import Job, Result
 from plait.bench.single.plan import TARGETS, WORKLOAD
 from plait.bench.single.quota import measure_quota
+from plait.broker_process import BrokerProcess
 from plait.child_process import kill_and_reap
 from plait.cli.common.output import Progress
 

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import json
 import os
 import subprocess
-import sys
 import time
 import warnings
 from contextlib import contextmanager
@@ -15,7 +13,7 @@ from pathlib import Path
 import pika
 
 import plait.blocking
-from plait.child_process import kill_and_reap
+from plait.broker_process import BrokerProcess
 
 ROOT = Path(__file__).resolve().parents[3]
 WAIT_S = 30.0
@@ -62,19 +60,10 @@ class AmqpBroker:
 
 @contextmanager
 def running_broker(folder, *flags):
-    ready, log = folder / "ready.json", folder / "broker.log"
-    ready.unlink(missing_ok=True)
-    addresses = [word for flag in ("--native", "--amqp") if flag not in flags for word in (flag, "127.0.0.1:0")]
-    files = ["--data", str(folder / "data"), "--ready-file", str(ready)]
-    with log.open("ab") as output:
-        process = subprocess.Popen(
-            [sys.executable, "-m", "plait", "serve", *addresses, *files, *flags],
-            stderr=output,
-            env={**os.environ, "PYTHONPATH": str(ROOT)},
-        )
+    broker = BrokerProcess(folder, ["--amqp", "127.0.0.1:0", *flags])
     try:
-        wait_until(lambda: ready.exists() or process.poll() is not None)
-        assert process.poll() is None, log.read_text()
-        yield AmqpBroker(process, json.loads(ready.read_text()), log)
+        broker.start()
+        yield AmqpBroker(broker.process, broker.ready, broker.log)
     finally:
-        kill_and_reap(process)
+        broker.kill()
+    broker.check_log()

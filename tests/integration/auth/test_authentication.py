@@ -11,7 +11,7 @@ import trustme
 from scramp import ScramClient
 
 import plait
-from plait.bench.harness.broker_process import BrokerFailed, BrokerProcess
+from plait.broker_process import BrokerFailed, BrokerProcess
 from plait.client.network import login
 from plait.wire.native import responses
 from plait.wire.native.frames import FrameReader, encode_frame

@@ -131,7 +131,7 @@ def test_restore_runbook(tmp_path, cli, old_nodes, new_nodes):
         cli("restore", tmp_path / "copy", server=cluster)
         for node in cluster.nodes:
             node.kill()
-            node.spawn()
+            node.launch()
         for node in cluster.nodes:
             node.wait_ready()
         scenario.check(cluster.nodes[-1])
@@ -146,12 +146,12 @@ def test_backup_and_restore_survive_a_leader_kill(tmp_path, cli, monkeypatch):
             client.topic("events").publish_many(values)
         before_call(monkeypatch, create.PartitionExport, "read", 3, cluster.leader("events").kill)
         cli("backup", tmp_path / "copy", server=cluster)
-        assert sum(node.alive for node in cluster.nodes) == 2
+        assert sum(node.is_running for node in cluster.nodes) == 2
     assert (tmp_path / "copy" / MESSAGES).stat().st_size < 7_000_000
     with running_nodes(tmp_path / "new", 3) as cluster:
         before_call(monkeypatch, restore, "import_page", 4, lambda: cluster.leader("events").kill())
         cli("restore", tmp_path / "copy", server=cluster)
-        assert sum(node.alive for node in cluster.nodes) == 2
+        assert sum(node.is_running for node in cluster.nodes) == 2
         with cluster.native() as client:
             assert [message.value for message in client.topic("events").read(to_end=True)] == values
 

@@ -44,7 +44,7 @@ def test_record_limit_is_checked_before_writing(tmp_path, cli, source):
         with node.native() as client:
             assert not client.list()
         node.kill()
-        node._flags[node._flags.index("1MiB")] = "12MiB"
+        node.flags[node.flags.index("1MiB")] = "12MiB"
         node.start()
         cli("restore", tmp_path / "message", server=node.ready["native"])
         with node.native() as client:

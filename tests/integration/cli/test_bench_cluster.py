@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from plait.bench.harness.broker_process import BrokerProcess
+from plait.broker_process import BrokerProcess
 from plait.cli.main import main
 from plait.config import exit_codes
 from plait.testing import process as plugin

@@ -12,8 +12,8 @@ import pytest
 from structlog.testing import capture_logs
 
 import plait
-from plait.bench.harness.broker_process import BrokerProcess
 from plait.blocking import connect
+from plait.broker_process import BrokerProcess
 from tests.integration.cli.command_line import COMMAND_S, CommandLine, environment
 from tests.integration.nodes import running_node
 

@@ -78,15 +78,15 @@ async def test_acknowledged_messages_survive_killing_all_nodes(brokers: Brokers)
 async def test_wiped_node_cannot_rejoin_with_its_old_id(brokers: Brokers, tmp_path: Path) -> None:
     await brokers.start(*NODES)
     brokers.kill(3)
-    (tmp_path / "data-3").rename(tmp_path / "lost")
+    (tmp_path / "node-3/data").rename(tmp_path / "lost")
     assert await ended(brokers.spawn(3)) != 0
-    assert "disk was rolled back or replaced" in (tmp_path / "log-3").read_text()
+    assert "disk was rolled back or replaced" in brokers.log(3)
 
 
 @pytest.mark.verify
 async def test_stale_disk_copy_is_rejected_on_every_attempt(brokers: Brokers, tmp_path: Path) -> None:
     await brokers.start(*NODES)
-    data, copy = tmp_path / "data-1", tmp_path / "copy"
+    data, copy = tmp_path / "node-1/data", tmp_path / "copy"
     brokers.kill(1)
     shutil.copytree(data, copy)
     for _ in range(2):
@@ -101,7 +101,7 @@ async def test_stale_disk_copy_is_rejected_on_every_attempt(brokers: Brokers, tm
     await brokers.start(2, 3)
     for _ in range(5):
         assert await ended(brokers.spawn(1)) != 0
-    assert "this node's disk was rolled back or replaced" in (tmp_path / "log-1").read_text()
+    assert "this node's disk was rolled back or replaced" in brokers.log(1)
     data.rename(tmp_path / "earlier")
     (tmp_path / "later").rename(data)
     await brokers.start(1)

@@ -2,60 +2,25 @@
 
 from __future__ import annotations
 
-import json
-import os
-import subprocess
-import sys
 from contextlib import contextmanager
 
 import plait.blocking
-from plait.child_process import kill_and_reap
-from tests.integration.amqp.broker import ROOT, wait_until
+from plait.broker_process import BrokerProcess
+from tests.integration.amqp.broker import wait_until
 from tests.integration.clusters import free_port
 from tests.integration.kafka.raw import RawClient
 
 
-class KafkaBroker:
+class KafkaBroker(BrokerProcess):
     """One node, which keeps its Kafka address and its data when it restarts."""
 
     def __init__(self, folder, *flags, env=None):
         folder.mkdir(exist_ok=True)
         self.bootstrap = f"127.0.0.1:{free_port()}"
-        self.log = folder / "broker.log"
-        self._ready_file = folder / "ready.json"
-        self._flags = [
-            "--native",
-            "127.0.0.1:0",
-            "--kafka",
-            self.bootstrap,
-            "--data",
-            str(folder / "data"),
-            *flags,
-        ]
-        self._env = {**os.environ, "PYTHONPATH": str(ROOT), **(env or {})}
+        super().__init__(folder, ["--native", "127.0.0.1:0", "--kafka", self.bootstrap, *flags], env)
 
-    def spawn(self):
-        self._ready_file.unlink(missing_ok=True)
-        command = [sys.executable, "-m", "plait", "serve", "--ready-file", str(self._ready_file), *self._flags]
-        with self.log.open("ab") as output:
-            self.process = subprocess.Popen(command, stderr=output, env=self._env)
-
-    def wait_ready(self):
-        wait_until(lambda: self._ready_file.exists() or not self.alive, 120)  # some tests leave a long log
-        assert self.alive, self.log.read_text()
-        self.ready = json.loads(self._ready_file.read_text())
-        self.node_id = self.ready["node_id"]
-
-    def start(self):
-        self.spawn()
-        self.wait_ready()
-
-    def kill(self):
-        kill_and_reap(self.process)
-
-    @property
-    def alive(self):
-        return self.process.poll() is None
+    def wait_ready(self, timeout_s=120):  # some tests leave a long log
+        return super().wait_ready(timeout_s)
 
     def native(self, **options):
         """Connect the blocking SDK."""
@@ -74,7 +39,7 @@ class KafkaCluster:
         return next(node for node in self.nodes if node.node_id == node_id)
 
     def native(self, **options):
-        return next(node for node in self.nodes if node.alive).native(**options)
+        return next(node for node in self.nodes if node.is_running).native(**options)
 
     def catalogue_leader(self):
         with self.native() as client:
@@ -91,7 +56,7 @@ class KafkaCluster:
 @contextmanager
 def running(*nodes):
     for node in nodes:
-        node.spawn()
+        node.launch()
     try:
         for node in nodes:
             node.wait_ready()
@@ -100,7 +65,7 @@ def running(*nodes):
         for node in nodes:
             node.kill()
     for node in nodes:
-        assert "Traceback" not in node.log.read_text(), node.log.read_text()
+        node.check_log()
 
 
 @contextmanager

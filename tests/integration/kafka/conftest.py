@@ -18,7 +18,7 @@ def broker(kafka_process):
     logged_bytes = kafka_process.log.stat().st_size
     yield kafka_process
     log = kafka_process.log.read_bytes()[logged_bytes:].decode()
-    assert kafka_process.alive, log
+    assert kafka_process.is_running, log
     assert "Traceback" not in log, log
 
 

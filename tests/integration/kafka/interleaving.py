@@ -46,4 +46,4 @@ class Writers:
             with node.raw() as producer.raw:
                 return succeeds(producer)
 
-        wait_until(lambda: any(attempt(node) for node in self._nodes if node.alive))
+        wait_until(lambda: any(attempt(node) for node in self._nodes if node.is_running))

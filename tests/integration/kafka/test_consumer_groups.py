@@ -183,7 +183,7 @@ def test_a_rebalance_survives_the_loss_of_the_coordinator(cluster, name, consume
     assert after[0] < before[0]
     assert after[1] < before[1]
     assert consumers[2].committed([TopicPartition(*min(before[0]))], timeout=60)[0].offset == 5
-    for node in filter(lambda node: node.alive, cluster.nodes):  # one of them forwards
+    for node in filter(lambda node: node.is_running, cluster.nodes):  # one of them forwards
         with node.raw() as raw:
             assert len(raw.call(CONSUMER_GROUP_DESCRIBE, 1, group_ids=[name]).groups[0].members) == 3
             joined = join(raw, f"{name}-other", "a", subscribed_topic_names=[name])
@@ -209,11 +209,11 @@ def test_a_consumer_starts_although_its_first_offset_fetch_found_no_coordinator(
 
     consumer = consume(cluster, name, name, auto_offset_reset="earliest", group_protocol=protocol)
     consumer.subscribe([name], on_assign=lose_the_majority)
-    wait_until(lambda: consumer.poll(0.1) or not others[0].alive)
+    wait_until(lambda: consumer.poll(0.1) or not others[0].is_running)
     with coordinator.raw() as raw:  # fails after the consumer's request has
         response = raw.call(OFFSET_FETCH, 7, group_id=name, topics=[{"name": name, "partition_indexes": [0]}])
     assert response is None, "a node that is cut off closes the connection"
     for node in others:
-        node.spawn()
+        node.launch()
     record = wait_until(lambda: consumer.poll(0.1))
     assert (record.error(), record.value()) == (None, b"first")

@@ -210,7 +210,7 @@ def test_one_listener_serves_partitions_that_other_nodes_lead(tmp_path, name):
         for at, peer in enumerate(peers)
     ]
     for node in nodes[1:]:
-        node._flags = [flag for flag in node._flags if flag not in ("--kafka", node.bootstrap)]
+        node.flags = [flag for flag in node.flags if flag not in ("--kafka", node.bootstrap)]
     with running(*nodes), nodes[0].native() as client, nodes[0].raw() as raw:
         topic = client.topic(name, partitions=3, replicas=1)
         wait_until(lambda: not any(each.error_code for each in fetch(raw, name, 0, 0, 0)))

@@ -130,7 +130,7 @@ def test_three_nodes_agree_on_addresses_and_leaders_through_a_kill(tmp_path):
             ]
 
     def agreed(topic):
-        alive = {node.node_id: node.bootstrap for node in nodes if node.alive}
+        alive = {node.node_id: node.bootstrap for node in nodes if node.is_running}
         first, *others = [view(address, topic) for address in alive.values()]
         is_led = first[0] == alive and all(leader in alive for leader, _ in first[1])
         return first[1] if is_led and all(each == first for each in others) else None
@@ -155,7 +155,7 @@ def test_three_nodes_agree_on_addresses_and_leaders_through_a_kill(tmp_path):
         before = wait_until(lambda: agreed("full"))
         killed = KafkaCluster(nodes).catalogue_leader()
         killed.kill()
-        survivor = next(node for node in nodes if node.alive)
+        survivor = next(node for node in nodes if node.is_running)
         with survivor.raw() as raw:
             wait_until(lambda: killed.node_id not in {each.leader_id for each in describe(raw, "full").partitions})
             assert killed.node_id in addresses(raw)  # for ten more seconds

@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import json
 import socket
-import subprocess
-import sys
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
@@ -14,6 +11,7 @@ import pytest
 import trio
 
 import plait
+from plait.broker_process import PLAIT, BrokerProcess
 from plait.config.descriptors import RESERVED_FILES, DescriptorBudget, descriptors_needed
 from plait.wire.addresses import split_address
 from plait.wire.native import responses
@@ -22,8 +20,7 @@ from plait.wire.native.requests import core
 from replication.runtime.poller import Poller
 from replication.runtime.real import KEEPALIVE_IDLE_S, RealNetwork
 from replication.storage.segment_files import OPEN_FILES_MAX
-from tests.integration.brokers import ROOT
-from tests.integration.clusters import free_port, until
+from tests.integration.clusters import free_port
 from tests.unit.gateways.native.raw import RawClient
 
 LIMIT = 256
@@ -32,18 +29,13 @@ LIMIT = 256
 @asynccontextmanager
 async def broker(folder: Path, *flags: str) -> AsyncIterator[dict[str, str]]:
     """Run a broker under a low descriptor limit; yields the contents of its ready file."""
-    ready = folder / "ready.json"
-    command = ["sh", "-c", f'ulimit -n {LIMIT} && exec "$@"', "sh", sys.executable, "-m", "plait", "serve"]
-    command += ["--native", "127.0.0.1:0", "--data", str(folder / "data"), "--ready-file", str(ready), *flags]
-    with (folder / "log").open("wb") as log:
-        process = await trio.lowlevel.open_process(command, cwd=ROOT, stdin=subprocess.DEVNULL, stderr=log)
+    limited = BrokerProcess(folder, flags, program=("sh", "-c", f'ulimit -n {LIMIT} && exec "$@"', "sh", *PLAIT))
     try:
-        await until(ready.exists)
-        yield json.loads(ready.read_text())
+        await trio.to_thread.run_sync(limited.start)
+        yield limited.ready
     finally:
-        process.kill()
-        with trio.CancelScope(shield=True):
-            await process.wait()
+        limited.kill()
+    limited.check_log()
 
 
 async def test_storage_works_while_every_listener_is_full(tmp_path: Path) -> None:
@@ -68,7 +60,7 @@ async def test_storage_works_while_every_listener_is_full(tmp_path: Path) -> Non
                 await queue.publish(bytes(500_000))
         async with plait.connect(ready["native"]) as later:
             assert (await (await later.queue("jobs")).backlog()).records == 12
-    log = (tmp_path / "log").read_text()
+    log = (tmp_path / "broker.log").read_text()
     assert "connection limit lowered" in log
     assert "Too many open files" not in log
 

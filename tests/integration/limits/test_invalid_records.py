@@ -9,8 +9,8 @@ from collections.abc import Iterator
 import pytest
 
 import plait
-from plait.bench.harness.broker_process import BrokerProcess
 from plait.blocking import connect
+from plait.broker_process import BrokerProcess
 from plait.cli.commands.publish import FilePublisher, InputFile
 from plait.client.publishing.accumulator import BATCH_BYTES
 from plait.client.publishing.record_rules import RecordRules

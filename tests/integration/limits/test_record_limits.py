@@ -13,7 +13,7 @@ from cluster.model.features import LEVEL_6
 from cluster.model.topic_settings import RECORD_BYTES_MAX
 from node.records.decompress import DECODED_BYTES_MAX, INLINE_BYTES_MAX
 from node.records.validation import INLINE_HEADERS_MAX, LEVEL_6_DECOMPRESSED_BYTES, check_batch
-from plait.bench.harness.broker_process import BrokerProcess
+from plait.broker_process import BrokerProcess
 from plait.client.publishing.accumulator import Compression
 from plait.wire.batch import (
     CODECS,

@@ -98,7 +98,7 @@ async def test_missing_dead_letter_queue_warns(
         ("typo-1", "jobs"),
         ("typo-2", "billing"),
     ]
-    await until(lambda: all(f"typo-{n}" in plait_broker_process._log.read_text() for n in range(3)))
+    await until(lambda: all(f"typo-{n}" in plait_broker_process._broker.log.read_text() for n in range(3)))
 
 
 async def test_log_sums_repeated_discards(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -14,7 +14,7 @@ import anyio
 import pytest
 
 import plait
-from plait.bench.harness.broker_process import BrokerProcess
+from plait.broker_process import BrokerProcess
 from plait.client.queues.browse import Browsable
 from plait.pytest_plugin import PlaitBroker
 from tests.integration.brokers import NODES, Brokers

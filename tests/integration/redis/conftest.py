@@ -18,7 +18,7 @@ def broker(redis_process):
     logged_bytes = redis_process.log.stat().st_size
     yield redis_process
     log = redis_process.log.read_bytes()[logged_bytes:].decode()
-    assert redis_process.alive, log
+    assert redis_process.is_running, log
     assert "Traceback" not in log, log
 
 

@@ -2,63 +2,32 @@
 
 from __future__ import annotations
 
-import json
-import os
 import signal
-import subprocess
-import sys
 from pathlib import Path
 
 import anyio
 
-from plait.child_process import kill_and_reap
+from plait.broker_process import BrokerProcess
 from tests.integration.clusters import free_port
-
-ROOT = Path(__file__).resolve().parents[3]
-READY_LIMIT_S = 20.0
-"""Timeout for the broker to start."""
 
 
 class Broker:
     """A broker process that can be killed and started again on the same address and data."""
 
     def __init__(self, folder: Path) -> None:
-        self.address = f"127.0.0.1:{free_port()}"
-        self._folder = folder
-        self._ready = folder / "ready.json"
-        self._process: subprocess.Popen[bytes] | None = None
+        self._broker = BrokerProcess(folder, port=(port := free_port()))
+        self.address = f"127.0.0.1:{port}"
 
     async def start(self) -> None:
-        process = self._process = self._spawn()
-        with anyio.fail_after(READY_LIMIT_S):
-            while not self._ready.exists():
-                assert process.poll() is None, (self._folder / "log").read_text()
-                await anyio.sleep(0.005)
-        assert json.loads(self._ready.read_text())["native"] == self.address
-
-    def _spawn(self) -> subprocess.Popen[bytes]:
-        self._ready.unlink(missing_ok=True)
-        options = [
-            "--native",
-            self.address,
-            "--data",
-            str(self._folder / "data"),
-            "--ready-file",
-            str(self._ready),
-        ]
-        return subprocess.Popen(
-            [sys.executable, "-m", "plait", "serve", *options],
-            env={**os.environ, "PYTHONPATH": str(ROOT)},
-            stderr=(self._folder / "log").open("ab"),
-        )
+        await anyio.to_thread.run_sync(self._broker.start)
+        assert self._broker.address == self.address
 
     def kill(self) -> None:
-        if self._process is not None:
-            kill_and_reap(self._process)
+        self._broker.kill()
+        self._broker.check_log()
 
     async def restart(self, how: signal.Signals) -> None:
         """End it with that signal, and start it again."""
-        assert self._process is not None
-        self._process.send_signal(how)
-        await anyio.to_thread.run_sync(self._process.wait)
+        self._broker.process.send_signal(how)
+        await anyio.to_thread.run_sync(self._broker.process.wait)
         await self.start()

@@ -4,14 +4,10 @@ from __future__ import annotations
 
 import json
 import os
-import signal
-import subprocess
-import sys
 import time
 
 import plait.blocking
-from plait.bench.harness.broker_process import environment
-from plait.child_process import kill_and_reap
+from plait.broker_process import BrokerProcess
 from tests.chaos.boxes import children, is_running
 from tests.integration.brokers import page
 from tests.integration.clusters import WAIT_S, free_port
@@ -30,28 +26,25 @@ def until(condition, timeout_s=WAIT_S):
 class Host:
     def __init__(self, folder, *flags):
         folder.mkdir(exist_ok=True)
-        self.data, self._ready, self._log = folder / "data", folder / "ready.json", folder / "log"
+        self._broker = BrokerProcess(
+            folder, ["--log-format=json", "--shard-port-offset=0", "--storage-wal-file-bytes=1MiB"]
+        )
+        self.data, self._ready = folder / "data", self._broker.ready_file
         self.native, self.peer, self.http = (f"127.0.0.1:{free_port()}" for _ in range(3))
         self.flags = list(flags)
         self.process = None
 
     def launch(self, shards, *flags):
-        self._ready.unlink(missing_ok=True)
-        command = [sys.executable, "-m", "plait", "serve", "--data", self.data, "--ready-file", self._ready]
-        command += ["--native", self.native, "--peer", self.peer, "--http", self.http, "--log-format", "json"]
-        command += ["--shards", str(shards), "--shard-port-offset", "0", "--storage-wal-file-bytes", "1MiB"]
-        with self._log.open("ab") as log:
-            self.process = subprocess.Popen(
-                [*command, *self.flags, *flags], stderr=log, env=environment({}), start_new_session=True
-            )
+        addresses = ["--native", self.native, "--peer", self.peer, "--http", self.http]
+        self._broker.launch(*addresses, "--shards", str(shards), *self.flags, *flags, start_new_session=True)
+        self.process = self._broker.process
 
     def start(self, shards, *flags):
         self.launch(shards, *flags)
         return self.wait_ready()
 
     def wait_ready(self):
-        until(lambda: self._ready.exists() or self.process.poll() is not None)
-        assert self.process.poll() is None, self.log
+        self._broker.wait_ready()
         return self
 
     def refuses(self, shards, *flags):
@@ -60,15 +53,15 @@ class Host:
         return self.process.wait(WAIT_S)
 
     def stop(self):
-        self.process.send_signal(signal.SIGTERM)
-        assert self.process.wait(WAIT_S) == 0, self.log
+        self._broker.stop()
         assert not self._ready.exists()
 
     def kill(self):
         if self.process is not None and self.process.poll() is None:
             shards = children(self.process.pid)
-            kill_and_reap(self.process)
+            self._broker.kill()
             until(lambda: not any(map(is_running, shards)))
+        self._broker.check_log()
 
     def signal_shard(self, number, signal_number):
         os.kill(pid := self.pids[number], signal_number)
@@ -84,7 +77,7 @@ class Host:
 
     @property
     def log(self):
-        return self._log.read_text()
+        return self._broker.log.read_text()
 
     def events(self, name):
         lines = [json.loads(line) for line in self.log.splitlines() if line.startswith("{")]

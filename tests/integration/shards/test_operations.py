@@ -8,7 +8,7 @@ import shutil
 
 import pytest
 
-from plait.bench.harness.broker_process import environment
+from plait.broker_process import environment
 from tests.integration.clusters import WAIT_S
 from tests.integration.forked_cli import run_cli
 from tests.integration.shards.hosts import until

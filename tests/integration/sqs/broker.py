@@ -25,9 +25,9 @@ class SqsBroker(KafkaBroker):
     """One node, which keeps its endpoint and its data when it restarts. It serves Kafka too."""
 
     def __init__(self, folder, *flags, env=None):
-        self.address = ("127.0.0.1", free_port())
-        self.endpoint = f"http://127.0.0.1:{self.address[1]}"
-        super().__init__(folder, "--sqs", f"127.0.0.1:{self.address[1]}", *flags, env=env)
+        self.sqs_address = ("127.0.0.1", free_port())
+        self.endpoint = f"http://127.0.0.1:{self.sqs_address[1]}"
+        super().__init__(folder, "--sqs", f"127.0.0.1:{self.sqs_address[1]}", *flags, env=env)
 
     def client(self, service="sqs", *, retries=0, validate=True, **options):
         """Make a boto3 client. `retries=None` keeps boto3's default, and `options` go to `Session.client`."""

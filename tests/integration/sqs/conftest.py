@@ -19,7 +19,7 @@ def broker(sqs_process):
     logged_bytes = sqs_process.log.stat().st_size
     yield sqs_process
     log = sqs_process.log.read_bytes()[logged_bytes:].decode()
-    assert sqs_process.alive, log
+    assert sqs_process.is_running, log
     assert "Traceback" not in log, log
 
 

@@ -14,7 +14,7 @@ from botocore.credentials import Credentials
 
 import plait
 from gateways.sqs.handlers import HANDLERS
-from plait.bench.harness.broker_process import environment
+from plait.broker_process import environment
 from tests.integration.auth.logins import ADMIN, password_flags
 from tests.integration.forked_cli import run_cli
 from tests.integration.sqs.auth_helpers import client_of, code_of, new_user
@@ -56,7 +56,7 @@ def signed(node, key, *, service="sqs", age_s=0, expires_s=None, target="/", hea
 
 def send(node, request):
     url = urlsplit(request.url)
-    with closing(HTTPConnection(*node.address, timeout=60)) as connection:
+    with closing(HTTPConnection(*node.sqs_address, timeout=60)) as connection:
         target = f"{url.path}?{url.query}" if url.query else url.path
         connection.request(request.method, target, request.data or None, dict(request.headers))
         response = connection.getresponse()

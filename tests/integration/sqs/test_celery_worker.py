@@ -15,7 +15,7 @@ def test_leader_kill_loses_no_task(cluster, tmp_path):
     python = venv(("celery[sqs]==5.7.0",))  # with pycurl
     cluster.nodes[0].client().create_queue(QueueName=QUEUE, Attributes={"VisibilityTimeout": "15"})
     leader = cluster.leader(QUEUE)
-    host, port = next(node for node in cluster.nodes if node is not leader).address
+    host, port = next(node for node in cluster.nodes if node is not leader).sqs_address
     shop = Shop(tmp_path, f"sqs://test:test@{host}:{port}", "sqs")
 
     def send(numbers):

@@ -188,7 +188,7 @@ def test_message_delay_overrides_the_queue_and_wakes_a_long_poll(sqs, name):
 def test_long_poll_takes_nothing_after_its_caller_left(broker, sqs, url):
     body = json.dumps({"QueueUrl": url, "WaitTimeSeconds": 20})
     head = f"POST / HTTP/1.1\r\nHost: a\r\nX-Amz-Target: AmazonSQS.ReceiveMessage\r\nContent-Length: {len(body)}"
-    with socket.create_connection(broker.address, timeout=10) as poller:
+    with socket.create_connection(broker.sqs_address, timeout=10) as poller:
         poller.sendall(f"{head}\r\n\r\n{body}".encode())
         assert receive(sqs, url) == []
         poller.shutdown(socket.SHUT_WR)

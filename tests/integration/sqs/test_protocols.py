@@ -20,7 +20,7 @@ from tests.integration.sqs.protocols_helpers import metric
 
 @pytest.fixture
 def connection(broker):
-    with closing(HTTPConnection(*broker.address, timeout=30)) as connection:
+    with closing(HTTPConnection(*broker.sqs_address, timeout=30)) as connection:
         yield connection
 
 
@@ -85,7 +85,7 @@ def test_tls(tmp_path, name):
 def test_shutdown_ends_long_polls_with_a_retriable_error(tmp_path, name):
     with (
         running_broker(tmp_path, "--http", "127.0.0.1:0") as node,
-        closing(HTTPConnection(*node.address, timeout=30)) as connection,
+        closing(HTTPConnection(*node.sqs_address, timeout=30)) as connection,
     ):
         query(connection, Action="CreateQueue", QueueName=name)
         start_long_poll(node, connection, name)
