@@ -22,7 +22,7 @@ from gateways.kafka.schemas.transactions import END_TXN, TXN_OFFSET_COMMIT
 from tests.chaos.events import Events
 from tests.chaos.kafka_load import KAFKA_PARTITIONS
 from tests.history.kafka_transactions import NO_RESPONSE, Ledger, Producer, Request, Response
-from tests.integration.kafka import produce_helpers
+from tests.integration.kafka.producing import produce_helpers
 from tests.integration.kafka.raw import encode_request
 
 PRODUCERS = 2

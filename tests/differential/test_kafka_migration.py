@@ -16,9 +16,9 @@ from tests.compare.brokers import free_ports
 from tests.compare.processes import Processes
 from tests.conformance.kafka import start_peer
 from tests.integration.amqp.broker import ROOT
+from tests.integration.kafka.admin.topic_admin_helpers import result
 from tests.integration.kafka.broker import running_cluster
 from tests.integration.kafka.java_tools import QUICK_START, needs_java, running_tools
-from tests.integration.kafka.topic_admin_helpers import result
 
 pytestmark = [pytest.mark.verify, pytest.mark.timeout(600), needs_java]
 GUIDE = (ROOT / "docs/guides/migrate-from-kafka.md").read_text()

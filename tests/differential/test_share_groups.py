@@ -1,4 +1,4 @@
-"""Kafka passes the share group scenarios that Plait passes in tests/integration/kafka/test_share_groups.py."""
+"""Kafka passes the share group scenarios that Plait passes in tests/integration/kafka/share_groups/test_share_groups.py."""
 
 import os
 import shutil
@@ -8,7 +8,7 @@ import pytest
 
 from tests.compare import brokers
 from tests.compare.processes import Processes
-from tests.integration.kafka.share_scenarios import SCENARIOS, Group
+from tests.integration.kafka.share_groups.share_scenarios import SCENARIOS, Group
 
 pytestmark = [pytest.mark.verify, pytest.mark.timeout(300)]
 

@@ -1,7 +1,7 @@
 """One zstd batch of 10 KB records that is about 1 MB as sent, and 940 MB after decompression at full size."""
 
 import plait
-from tests.integration.kafka.compressible import assert_values, produce_one_batch, value
+from tests.integration.kafka.producing.compressible import assert_values, produce_one_batch, value
 
 SIZE = 90_000
 

@@ -4,8 +4,8 @@ from unittest.mock import patch
 
 from plait.blocking import connect
 from tests.integration.amqp.broker import wait_until
-from tests.integration.kafka.interleaving import Writers
-from tests.integration.kafka.transactions_helpers import read
+from tests.integration.kafka.transactions.interleaving import Writers
+from tests.integration.kafka.transactions.transactions_helpers import read
 
 SIZE = 500_000
 RESTART_S = 600

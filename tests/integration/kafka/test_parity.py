@@ -16,10 +16,10 @@ from gateways.kafka.errors import Code
 from gateways.kafka.schemas.configs import INCREMENTAL_ALTER_CONFIGS
 from gateways.kafka.schemas.topic_admin import CREATE_TOPICS
 from tests.integration.amqp.broker import wait_until
-from tests.integration.kafka.consumer_groups_helpers import settle
-from tests.integration.kafka.list_offsets_helpers import EARLIEST, delete_records, list_offset
-from tests.integration.kafka.topic_admin_helpers import alter, overrides, result, succeeds
-from tests.integration.kafka.transactions_helpers import WAIT_S, committed, consumer_of, producer_of
+from tests.integration.kafka.admin.topic_admin_helpers import alter, overrides, result, succeeds
+from tests.integration.kafka.fetching.list_offsets_helpers import EARLIEST, delete_records, list_offset
+from tests.integration.kafka.groups.consumer_groups_helpers import settle
+from tests.integration.kafka.transactions.transactions_helpers import WAIT_S, committed, consumer_of, producer_of
 
 HOUR_MS = 3_600_000
 

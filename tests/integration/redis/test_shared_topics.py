@@ -6,7 +6,7 @@ import pytest
 from redis.exceptions import ResponseError, TryAgainError
 
 from tests.integration.amqp.broker import wait_until
-from tests.integration.kafka.transactions_helpers import WAIT_S, producer_of
+from tests.integration.kafka.transactions.transactions_helpers import WAIT_S, producer_of
 
 TOP = 2**64 - 1
 

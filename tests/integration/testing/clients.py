@@ -10,7 +10,7 @@ from botocore.config import Config
 from confluent_kafka import Consumer, KafkaException, Producer, ShareConsumer
 
 import plait
-from tests.integration.kafka.share_scenarios import configure
+from tests.integration.kafka.share_groups.share_scenarios import configure
 
 NAME = "orders"
 

@@ -9,8 +9,8 @@ import pytest
 
 from gateways.kafka.errors import Code
 from gateways.kafka.schemas.list_offsets import LIST_OFFSETS, OFFSET_FOR_LEADER_EPOCH
-from tests.integration.kafka.fetch_helpers import fetch, store
-from tests.integration.kafka.list_offsets_helpers import (
+from tests.integration.kafka.fetching.fetch_helpers import fetch, store
+from tests.integration.kafka.fetching.list_offsets_helpers import (
     EARLIEST,
     EARLIEST_LOCAL,
     LATEST,

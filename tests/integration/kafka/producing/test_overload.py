@@ -13,7 +13,7 @@ from gateways.kafka.schemas.produce import PRODUCE
 from plait.wire.batch import encode_batch
 from tests.integration.amqp.broker import wait_until
 from tests.integration.kafka.broker import running_broker
-from tests.integration.kafka.produce_helpers import read, request, result
+from tests.integration.kafka.producing.produce_helpers import read, request, result
 from tests.integration.kafka.raw import encode_request
 
 SMALL_LIMITS = {"partition_in_flight_publishes": 1, "partition_in_flight_bytes": 65_536}

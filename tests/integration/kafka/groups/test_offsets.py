@@ -6,7 +6,7 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 from gateways.kafka.errors import Code
 from gateways.kafka.schemas.offsets import OFFSET_COMMIT, OFFSET_DELETE
 from gateways.kafka.schemas.topic_admin import CREATE_TOPICS
-from tests.integration.kafka.offsets_helpers import commit, fetch
+from tests.integration.kafka.groups.offsets_helpers import commit, fetch
 
 
 @pytest.fixture

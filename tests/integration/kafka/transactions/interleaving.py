@@ -5,7 +5,7 @@ from gateways.kafka.schemas.produce import PRODUCE
 from plait.wire.batch import encode_batch
 from plait.wire.batch.header import transactional
 from tests.integration.amqp.broker import wait_until
-from tests.integration.kafka.transactions_helpers import RawProducer
+from tests.integration.kafka.transactions.transactions_helpers import RawProducer
 
 FLINK_TIMEOUT_MS = 3_600_000
 TURNS_PER_REQUEST = 100

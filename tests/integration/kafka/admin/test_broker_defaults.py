@@ -11,9 +11,9 @@ from gateways.kafka.configs import DELETE
 from gateways.kafka.errors import Code
 from gateways.kafka.schemas.configs import ALTER_CONFIGS, DESCRIBE_CONFIGS, INCREMENTAL_ALTER_CONFIGS
 from tests.integration.amqp.broker import wait_until
+from tests.integration.kafka.admin.topic_admin_helpers import alter, result
 from tests.integration.kafka.broker import running_broker
-from tests.integration.kafka.fetch_helpers import fetch
-from tests.integration.kafka.topic_admin_helpers import alter, result
+from tests.integration.kafka.fetching.fetch_helpers import fetch
 
 RETENTION, WEEK_MS = "log.retention.ms", 604_800_000
 INHERITED = ConfigSource.DYNAMIC_DEFAULT_BROKER_CONFIG.value

@@ -15,7 +15,7 @@ from plait.wire.batch import split
 from tests.integration.amqp.broker import wait_until
 from tests.integration.clusters import free_port
 from tests.integration.kafka.broker import KafkaBroker, running
-from tests.integration.kafka.fetch_helpers import (
+from tests.integration.kafka.fetching.fetch_helpers import (
     LONG_MS,
     assert_waiting,
     fetch,

@@ -14,7 +14,7 @@ from gateways.kafka.schemas.share_groups import SHARE_ACKNOWLEDGE, SHARE_FETCH
 from plait.wire.batch import iterate
 from tests.compare import install
 from tests.integration.amqp.broker import wait_until
-from tests.integration.kafka.share_scenarios import ACCEPT, RELEASE, Group, Member
+from tests.integration.kafka.share_groups.share_scenarios import ACCEPT, RELEASE, Group, Member
 
 GOOD = sorted(b"%d" % number for number in range(34))
 

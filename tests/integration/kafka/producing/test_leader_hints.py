@@ -6,8 +6,8 @@ from gateways.kafka.schemas.metadata import METADATA
 from gateways.kafka.schemas.produce import INIT_PRODUCER_ID, PRODUCE
 from plait.wire.batch import BatchBuilder
 from tests.integration.amqp.broker import wait_until
-from tests.integration.kafka.fetch_helpers import body
-from tests.integration.kafka.produce_helpers import request, result
+from tests.integration.kafka.fetching.fetch_helpers import body
+from tests.integration.kafka.producing.produce_helpers import request, result
 
 
 def batch(**producer):

@@ -16,7 +16,7 @@ from gateways.kafka.schemas.transactions import (
     LIST_TRANSACTIONS,
 )
 from tests.integration.amqp.broker import wait_until
-from tests.integration.kafka.transactions_helpers import (
+from tests.integration.kafka.transactions.transactions_helpers import (
     WAIT_S,
     RawProducer,
     committed,

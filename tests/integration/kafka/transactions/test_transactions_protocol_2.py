@@ -12,8 +12,8 @@ from gateways.kafka.schemas.transactions import END_TXN
 from plait.wire.batch import BatchBuilder
 from plait.wire.batch.header import transactional
 from tests.integration.amqp.broker import wait_until
-from tests.integration.kafka.produce_helpers import request, result
-from tests.integration.kafka.transactions_helpers import RawProducer, committed, read
+from tests.integration.kafka.producing.produce_helpers import request, result
+from tests.integration.kafka.transactions.transactions_helpers import RawProducer, committed, read
 
 
 class Producer(RawProducer):

@@ -19,10 +19,10 @@ from plait.config.settings import Settings
 from plait.config.startup import find_addresses
 from tests.integration.amqp.broker import wait_until
 from tests.integration.clusters import free_port
+from tests.integration.kafka.admin.topic_admin_helpers import succeeds
 from tests.integration.kafka.broker import KafkaBroker, KafkaCluster, running
-from tests.integration.kafka.fetch_helpers import fetch, values
+from tests.integration.kafka.fetching.fetch_helpers import fetch, values
 from tests.integration.kafka.raw import RawClient
-from tests.integration.kafka.topic_admin_helpers import succeeds
 
 
 def describe(raw, name, version=12, create=False):

@@ -10,7 +10,7 @@ from gateways.kafka.schemas.quorum import DESCRIBE_QUORUM
 from gateways.kafka.schemas.reassignments import ALTER_PARTITION_REASSIGNMENTS, LIST_PARTITION_REASSIGNMENTS
 from gateways.kafka.schemas.transactions import WRITE_TXN_MARKERS
 from tests.integration.amqp.broker import wait_until
-from tests.integration.kafka.produce_helpers import read
+from tests.integration.kafka.producing.produce_helpers import read
 
 INVALID = Code.INVALID_REPLICA_ASSIGNMENT
 

@@ -16,8 +16,8 @@ from gateways.kafka.schemas.metadata import METADATA
 from gateways.kafka.schemas.sasl import SASL_AUTHENTICATE, SASL_HANDSHAKE
 from tests.integration.amqp.broker import wait_until
 from tests.integration.kafka.broker import running_broker
+from tests.integration.kafka.connections.sasl_helpers import log_in
 from tests.integration.kafka.raw import RawClient
-from tests.integration.kafka.sasl_helpers import log_in
 from tests.integration.secured import Authority, tls_flags
 
 MECHANISMS = ["PLAIN", "SCRAM-SHA-256"]

@@ -16,7 +16,7 @@ from gateways.kafka.schemas.produce import INIT_PRODUCER_ID, PRODUCE
 from plait.wire.batch import CODECS, encode_batch
 from plait.wire.batch.header import with_max_timestamp
 from tests.integration.amqp.broker import wait_until
-from tests.integration.kafka.produce_helpers import produce, read, request, result
+from tests.integration.kafka.producing.produce_helpers import produce, read, request, result
 
 VALUES = [b"value %d" % n * 10 for n in range(200)]
 

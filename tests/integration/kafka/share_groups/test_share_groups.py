@@ -16,7 +16,15 @@ from plait.cli.app import run
 from tests.compare import install
 from tests.integration.amqp.broker import wait_until
 from tests.integration.kafka.broker import running_broker
-from tests.integration.kafka.share_scenarios import ACCEPT, REJECT, RELEASE, SCENARIOS, Group, Member, configure
+from tests.integration.kafka.share_groups.share_scenarios import (
+    ACCEPT,
+    REJECT,
+    RELEASE,
+    SCENARIOS,
+    Group,
+    Member,
+    configure,
+)
 
 
 @pytest.fixture

@@ -14,7 +14,7 @@ from gateways.kafka.errors import Code
 from gateways.kafka.schemas.configs import ALTER_CONFIGS, LIST_CONFIG_RESOURCES
 from gateways.kafka.schemas.log_dirs import DESCRIBE_LOG_DIRS
 from gateways.kafka.schemas.topic_admin import CREATE_TOPICS, DELETE_TOPICS
-from tests.integration.kafka.topic_admin_helpers import alter, overrides, result
+from tests.integration.kafka.admin.topic_admin_helpers import alter, overrides, result
 
 KAFKA_4_DEFAULTS = {
     "cleanup.policy": "delete",

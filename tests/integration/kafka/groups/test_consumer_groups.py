@@ -12,9 +12,9 @@ from gateways.kafka.schemas.metadata import FIND_COORDINATOR
 from gateways.kafka.schemas.offsets import OFFSET_DELETE, OFFSET_FETCH
 from tests.integration.amqp.broker import wait_until
 from tests.integration.kafka.broker import running_broker
-from tests.integration.kafka.consumer_groups_helpers import settle
-from tests.integration.kafka.offsets_helpers import commit, fetch
-from tests.integration.kafka.sasl_helpers import log_in
+from tests.integration.kafka.connections.sasl_helpers import log_in
+from tests.integration.kafka.groups.consumer_groups_helpers import settle
+from tests.integration.kafka.groups.offsets_helpers import commit, fetch
 
 
 @pytest.fixture

@@ -3,8 +3,8 @@
 from gateways.kafka.errors import Code
 from gateways.kafka.schemas import sasl
 from tests.integration.kafka.broker import running_broker
-from tests.integration.kafka.fetch_helpers import fetch, finish_waiting, start_waiting, values
-from tests.integration.kafka.list_offsets_helpers import LATEST, delete_records, list_offset
+from tests.integration.kafka.fetching.fetch_helpers import fetch, finish_waiting, start_waiting, values
+from tests.integration.kafka.fetching.list_offsets_helpers import LATEST, delete_records, list_offset
 
 DENIED = Code.TOPIC_AUTHORIZATION_FAILED
 

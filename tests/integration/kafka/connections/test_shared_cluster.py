@@ -22,8 +22,8 @@ from plait.wire.errors import InUse, PermissionDenied
 from tests.integration.amqp.broker import wait_until
 from tests.integration.clusters import free_port
 from tests.integration.kafka.broker import running_broker, running_cluster
-from tests.integration.kafka.fetch_helpers import fetch, values
-from tests.integration.kafka.produce_helpers import produce
+from tests.integration.kafka.fetching.fetch_helpers import fetch, values
+from tests.integration.kafka.producing.produce_helpers import produce
 
 PASSWORD = "a-long-password"
 DENIED = Code.TOPIC_AUTHORIZATION_FAILED

@@ -9,9 +9,9 @@ from plait.cli import app
 from plait.wire.batch import HEADER_BYTES, encode_batch, read_header
 from plait.wire.batch.sparse import _with_header
 from tests.integration.amqp.broker import wait_until
-from tests.integration.kafka.compressible import assert_values, produce_one_batch, value
-from tests.integration.kafka.produce_helpers import produce
-from tests.integration.kafka.transactions_helpers import read
+from tests.integration.kafka.producing.compressible import assert_values, produce_one_batch, value
+from tests.integration.kafka.producing.produce_helpers import produce
+from tests.integration.kafka.transactions.transactions_helpers import read
 from tests.integration.redis.broker import running_broker
 
 COUNT = 4_000

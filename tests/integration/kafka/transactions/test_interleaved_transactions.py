@@ -4,8 +4,8 @@ import pytest
 
 from tests.integration.amqp.broker import wait_until
 from tests.integration.kafka.broker import running_cluster
-from tests.integration.kafka.interleaving import Writers
-from tests.integration.kafka.transactions_helpers import read
+from tests.integration.kafka.transactions.interleaving import Writers
+from tests.integration.kafka.transactions.transactions_helpers import read
 
 
 def test_one_commits_and_the_other_aborts(broker, name):
