@@ -66,9 +66,9 @@ class AmqpLoad:
             await trio.sleep(PAUSE_S)
         self._stop_consuming.set()
         if unknown := self.acked - self._sent:
-            self._events.break_promise(f"an AMQP consumer received {min(unknown)!r}, which was never published")
+            self._events.violation(f"an AMQP consumer received {min(unknown)!r}, which was never published")
         if not self.confirmed:
-            self._events.break_promise("no AMQP publish was confirmed")
+            self._events.violation("no AMQP publish was confirmed")
         tell("the stream is read")
         done = threading.Event()
         await self._run(partial(self._read_stream, done), self._addresses, done, trio.Event())
@@ -77,11 +77,11 @@ class AmqpLoad:
     def _check_stream(self) -> None:
         counts, latest = Counter(self._streamed), {}
         if missing := (self.confirmed | self._nacked) - counts.keys():
-            self._events.break_promise(f"the AMQP stream lacks {min(missing)!r}, as one of {len(missing)}")
+            self._events.violation(f"the AMQP stream lacks {min(missing)!r}, as one of {len(missing)}")
         for body in self._streamed:
             channel, number = map(int, body.split(b"/")[1:])
             if counts[body] > 1 or number < latest.get(channel, 0):
-                self._events.break_promise(f"the AMQP stream has {body!r} twice or out of order")
+                self._events.violation(f"the AMQP stream has {body!r} twice or out of order")
                 return
             latest[channel] = number
 

@@ -56,7 +56,7 @@ class Events:
     def reached(self, state: str) -> None:
         self.states[state] += 1
 
-    def break_promise(self, what: str) -> None:
+    def violation(self, what: str) -> None:
         """Record a violation."""
         self.note("BROKEN", what)
         self.broken.append(what)

@@ -302,7 +302,7 @@ async def read_only_disk(fleet: Fleet, random: Random) -> None:
         box.disk.break_down()
         await _pause(random, FAULT_S_MAX)
         if not box.is_up:
-            fleet.events.reached("ended by itself after trouble with its disk")
+            fleet.events.reached("node exited after a disk error")
         fleet.kill(box)
         box.disk.mend()
         await _bring_back_after_trouble(fleet, box)
@@ -311,7 +311,7 @@ async def read_only_disk(fleet: Fleet, random: Random) -> None:
 async def _bring_back_after_trouble(fleet: Fleet, box: Box) -> None:
     """A process that has met trouble may end a moment later."""
     if box.ended is not None:
-        fleet.events.reached("ended by itself after trouble with its disk")
+        fleet.events.reached("node exited after a disk error")
     try:
         await fleet.bring_back(box)
     except BoxFailed:
@@ -332,7 +332,7 @@ async def hung_disk(fleet: Fleet, random: Random) -> None:
                     await _until_withdrawn(client, box)
                     await (await client.queue(HUNG_QUEUE, create=False)).publish(b"forwarded")
             if limit.cancelled_caught:
-                fleet.events.break_promise(f"{box} leads, is ready or forwards nothing while its disk hangs")
+                fleet.events.violation(f"{box} leads, is ready or forwards nothing while its disk hangs")
             await _pause(random, FAULT_S_MAX)
 
 

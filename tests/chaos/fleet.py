@@ -138,10 +138,10 @@ class Fleet:
                 if box.busy or box.ended is None:
                     continue
                 if not box.may_end:
-                    self.events.break_promise(f"{box} ended by itself with code {box.ended}: {box.said()}")
+                    self.events.violation(f"{box} ended by itself with code {box.ended}: {box.said()}")
                     return
-                self.events.reached("ended by itself after trouble with its disk")
+                self.events.reached("node exited after a disk error")
                 try:
                     await self.bring_back(box)
                 except BoxFailed as error:
-                    self.events.break_promise(str(error))
+                    self.events.violation(str(error))

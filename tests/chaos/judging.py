@@ -59,7 +59,7 @@ class Judge:
             await self._come_right()
         if limit.cancelled_caught:
             await world.kafka.describe_groups()
-            self._events.break_promise(
+            self._events.violation(
                 f"not alive {LIVE_S:g} s after everything was healed: {self._stage} {self._told}"
             )
 
@@ -183,7 +183,7 @@ async def _compare(fleet: Fleet) -> None:
             with trio.move_on_after(SAME_S) as limit:
                 await _until(lambda: not any(_unequal(nodes)))
             if limit.cancelled_caught:
-                events.break_promise(f"replicas differ: {'; '.join(_unequal(nodes))}")
+                events.violation(f"replicas differ: {'; '.join(_unequal(nodes))}")
             groups = {group for node in nodes.values() for group in node.replicas._by_group}
             events.say(f"replicas of {len(groups)} partitions are equal on {len(nodes)} nodes")
         nursery.cancel_scope.cancel()

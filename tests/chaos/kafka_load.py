@@ -86,12 +86,12 @@ class KafkaLoad:
                     self._events.reached("Kafka record confirmed without an offset")
                     confirmed[value] = position
             if extra := received - set(confirmed.items()):
-                self._events.break_promise(f"a Kafka record stands at an unconfirmed offset: {min(extra)}")
+                self._events.violation(f"a Kafka record is stored at an unconfirmed offset: {min(extra)}")
         self._stop_consuming.set()
         if self._failed:
-            self._events.break_promise(f"the Kafka producer did not retry {self._failed[0]}")
+            self._events.violation(f"the Kafka producer did not retry {self._failed[0]}")
         if not confirmed:
-            self._events.break_promise("no Kafka record was confirmed")
+            self._events.violation("no Kafka record was confirmed")
 
     async def describe_groups(self) -> None:
         """Add the groups' members and offsets to the event log, after a failed check."""
@@ -167,7 +167,7 @@ class KafkaLoad:
                     for record in records:
                         position = record.partition(), record.offset()
                         if position in accepted:
-                            self._events.break_promise(f"the share consumer got {position} after accepting it")
+                            self._events.violation(f"the share consumer got {position} after accepting it")
                         self._received[SHARE].add((record.value(), position))
                         consumer.acknowledge(record, AcknowledgeType.ACCEPT)
                     results = consumer.commit_sync(DESCRIBE_S) if records else {}

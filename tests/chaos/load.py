@@ -127,9 +127,9 @@ class Round:
         self.number = number
         self.plan = Plan(seed, Shape())
         self.events = events
-        self.topic = Book(f"events-{number}", events.break_promise)
-        self.queue = Book(f"jobs-{number}", events.break_promise)
-        self.delivery_options = DeliveryLedger(f"options-{number}", events.break_promise)
+        self.topic = Book(f"events-{number}", events.violation)
+        self.queue = Book(f"jobs-{number}", events.violation)
+        self.delivery_options = DeliveryLedger(f"options-{number}", events.violation)
         self.delivery_options.expired_dead_letters = number % 2 == 0
         self.amqp = AmqpLoad(f"amqp-{number}", events)
         self.sqs = SqsLoad(f"sqs-{number}", events)
@@ -138,7 +138,7 @@ class Round:
         self.redis = RedisLoad(f"redis-{number}", events)
         self.processed: dict[int, int] = {}
         self.grown = 0
-        self.sharing = Sharing(events.break_promise)
+        self.sharing = Sharing(events.violation)
         self.healed = trio.Event()
         self.emptied = trio.Event()
         self.publishing: dict[str, None] = {}

@@ -34,7 +34,7 @@ async def remove_while_down(fleet: Fleet, random: Random) -> None:
         with suppress(InUse):
             await client.change_node(other.node_id, "leaving" if removes else "draining")
             if removes:
-                fleet.events.break_promise(f"{other} may leave while {down} is down")
+                fleet.events.violation(f"{other} may leave while {down} is down")
 
     await _change_while_down(fleet, down, change)
     await fleet.ask(lambda client: client.change_node(other.node_id, "active"))
@@ -59,7 +59,7 @@ async def _change_while_down(fleet: Fleet, down: Box, change: Callable[[Client],
         try:
             await fleet.ask(_publish_everywhere)
         except BoxFailed as error:
-            fleet.events.break_promise(f"a change of members stopped {QUEUE} while {down} was down: {error}")
+            fleet.events.violation(f"a change of members stopped {QUEUE} while {down} was down: {error}")
         await fleet.bring_back(down)
     finally:
         down.busy = False

@@ -71,7 +71,7 @@ async def paused_leader(fleet: Fleet, random: Random) -> None:
     async def ask() -> None:
         with suppress(AMQPError):  # a closed connection is no final answer
             if not await trio.to_thread.run_sync(question, channel, abandon_on_cancel=True):
-                fleet.events.break_promise(f"{box} woke from a pause and gave {wrong}")
+                fleet.events.violation(f"{box} woke from a pause and gave {wrong}")
             fleet.events.reached("a woken leader answered")
 
     before, meanwhile, question, wrong = random.choice(

@@ -80,13 +80,13 @@ class RedisLoad:
         self._check_stream(stored)
 
     def _check_stream(self, stored: list[Entry]) -> None:
-        violate = self._events.break_promise
+        violate = self._events.violation
         if missing := self.confirmed - set(stored):
             violate(f"the Redis entry {min(missing)} is lost, as one of {len(missing)} confirmed entries")
         first_ids: dict[bytes, tuple[int, ...]] = {}
         for entry_id, value in stored:
             if first_ids.setdefault(value, entry_id) != entry_id:
-                violate(f"the Redis entry {value!r} stands at {first_ids[value]} and {entry_id}")
+                violate(f"the Redis entry {value!r} is stored at {first_ids[value]} and {entry_id}")
         if unknown := first_ids.keys() - self._sent:
             violate(f"the Redis stream has {min(unknown)!r}, which was never added")
         for (before, _), (after, _) in itertools.pairwise(stored):
@@ -107,7 +107,7 @@ class RedisLoad:
                     await trio.to_thread.run_sync(_connected, work, address, abandon_on_cancel=True)
                 except redis.RedisError as error:
                     if not _is_transient(error):
-                        self._events.break_promise(f"a Redis client got an error that no fault explains: {error}")
+                        self._events.violation(f"a Redis client got an error that no fault explains: {error}")
                         break
                     self._events.reached(f"Redis {type(error).__name__}")
                     self._events.note("redis", address, error)
@@ -144,7 +144,7 @@ class RedisLoad:
             ids = {entry_id for entry_id, _ in entries}
             if again := ids & acked_before:
                 what = f"the Redis entry {min(again)!r} was delivered after its XACK was confirmed"
-                trio.from_thread.run_sync(self._events.break_promise, what)
+                trio.from_thread.run_sync(self._events.violation, what)
             if ids:
                 client.xack(self.name, GROUP, *ids)
                 self._acked |= ids

@@ -22,7 +22,7 @@ class Report:
     operations: int = 0
     """Values published, and messages of queues acknowledged."""
     acknowledged: int = 0
-    """Of the values."""
+    """Of the published values."""
     processed: int = 0
     """Messages of queues whose acknowledgement was confirmed."""
     amqp_confirmed: int = 0
@@ -53,18 +53,18 @@ class Report:
             ("nodes", self.nodes),
             ("seed", self.seed),
             ("faults", self.faults),
-            ("rounds, each judged by itself", self.rounds),
+            ("rounds, each checked separately", self.rounds),
             ("operations", self.operations),
-            ("values acknowledged", self.acknowledged),
-            ("messages of queues done with", self.processed),
+            ("SDK publishes acknowledged", self.acknowledged),
+            ("queue messages acked", self.processed),
             ("AMQP messages confirmed and acked", self.amqp_confirmed),
             ("Kafka records confirmed and read", self.kafka_confirmed),
             ("Kafka transactions committed", self.kafka_transactions),
             ("SQS messages sent and received", self.sqs_confirmed),
             ("Redis entries added and acked", self.redis_confirmed),
             ("lost", sum("is lost" in one or "is gone" in one for one in broken)),
-            ("doubled", sum("stands at" in one for one in broken)),
-            ("other promises broken", sum("is lost" not in one and "stands at" not in one for one in broken)),
+            ("duplicated", sum("is stored at" in one for one in broken)),
+            ("other violations", sum("is lost" not in one and "is stored at" not in one for one in broken)),
             ("seconds", round(self.seconds)),
         ]
         return [f"{what:<34}{value:>14,}" for what, value in rows]
@@ -74,11 +74,11 @@ class Report:
             [kind, str(count), f"{middle:.2f}", f"{longest:.2f}"]
             for kind, count, middle, longest in self.outages.rows()
         ]
-        heads = ["fault", "times", "median s without service", "longest"]
+        heads = ["fault", "times", "median outage, s", "longest, s"]
         return plain_table(texts, heads, ["left", "right", "right", "right"], "")
 
     def _rest(self) -> list[str]:
         told = [f"{state}: {count:,}" for state, count in sorted(self.events.states.items())]
-        lines = ["what clients were told, and met:", *(f"  {each}" for each in told)]
-        lines += [f"not done here: {kind}: {why}" for kind, why in self.skipped.items()]
+        lines = ["events and client errors:", *(f"  {each}" for each in told)]
+        lines += [f"skipped: {kind}: {why}" for kind, why in self.skipped.items()]
         return lines + [f"FAILED: {what}" for what in self.events.broken[:20]]

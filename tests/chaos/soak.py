@@ -255,10 +255,10 @@ class Soak:
 def main() -> int:
     """Run from the command line. Return 0 if no guarantee was violated."""
     parser = argparse.ArgumentParser(
-        description="Kill a broker at random moments and count what is lost: nothing."
+        description="Kill a broker at random moments and check that no message is lost or duplicated."
     )
-    parser.add_argument("--kills", type=int, default=200, help="how often (default 200)")
-    parser.add_argument("--seed", type=int, default=None, help="of the random moments (default: a new one)")
+    parser.add_argument("--kills", type=int, default=200, help="number of kills (default: 200)")
+    parser.add_argument("--seed", type=int, default=None, help="seed for the timing (default: random)")
     given = parser.parse_args()
     seed = random.randrange(1 << 32) if given.seed is None else given.seed
     begun = time.perf_counter()
@@ -266,7 +266,7 @@ def main() -> int:
         report = trio.run(Soak(Path(folder), given.kills, seed).run)
     print(report.text())
     print(f"{'took':<36}{time.perf_counter() - begun:>12.1f} s   (seed {seed})")
-    print("\nevery promise was kept" if report.good else "\nFAILED: see above")
+    print("\nall checks passed" if report.good else "\nFAILED: see above")
     return 0 if report.good else 1
 
 

@@ -58,9 +58,9 @@ class SqsLoad:
         for ended in self._receivers_ended:  # deleting the queues would fail a waiting poll
             await ended.wait()
         if unknown := self._received - self.confirmed:
-            self._events.break_promise(f"an SQS client received {min(unknown)}, which was never sent")
+            self._events.violation(f"an SQS client received {min(unknown)}, which was never sent")
         if silent := set(self.names) - {name for name, _ in self.confirmed}:
-            self._events.break_promise(f"no SQS send to {min(silent)} was confirmed")
+            self._events.violation(f"no SQS send to {min(silent)} was confirmed")
 
     async def _start(self, nursery: trio.Nursery, addresses: Sequence[str]) -> None:
         clients = await trio.to_thread.run_sync(_connect, addresses)
@@ -139,7 +139,7 @@ class _Caller:
 
 def _violate(events: Events, what: str) -> NoReturn:
     """Record a violation from a client's thread, and stop that client."""
-    trio.from_thread.run_sync(events.break_promise, what)
+    trio.from_thread.run_sync(events.violation, what)
     raise Stopped
 
 

@@ -99,7 +99,7 @@ class Chaos:
                 nursery.cancel_scope.cancel()
         except* Exception as group:  # still report the findings so far
             for error in _causes(group):
-                events.break_promise(str(error) if isinstance(error, BoxFailed) else _told(error))
+                events.violation(str(error) if isinstance(error, BoxFailed) else _told(error))
         finally:
             self._look_into_logs()
             fleet.close()
@@ -111,7 +111,7 @@ class Chaos:
         with trio.move_on_after(120 + FAULT_S * self._faults):
             await self.report.events.ended.wait()
         if not self.report.events.broken:
-            self.report.events.break_promise("the run takes too long")
+            self.report.events.violation("the run takes too long")
         scope.cancel()
 
     async def _round(self) -> None:
@@ -133,7 +133,7 @@ class Chaos:
             while self._struck < until:
                 await trio.sleep(self._random.uniform(0, CALM_S_MAX))
                 await self._strike(until)
-            events.say(f"{self._struck} faults; judging round {report.rounds}")
+            events.say(f"{self._struck} faults; checking round {report.rounds}")
             await Judge(world, fleet.addresses, events).run()
             clients.cancel_scope.cancel()
         self._count(world)
@@ -216,9 +216,7 @@ class Chaos:
             while not outages.served_since(since_s):  # noqa: ASYNC110 - clients tell nobody
                 await trio.sleep(POLL_S)
         if limit.cancelled_caught:
-            self.report.events.break_promise(
-                f"no service {SERVICE_S:g} s after {behind}: {outages.unserved(since_s)}"
-            )
+            self.report.events.violation(f"no service {SERVICE_S:g} s after {behind}: {outages.unserved(since_s)}")
 
     def _succeeded(self, partition: tuple[str, int]) -> None:
         self.report.outages.succeeded(partition, trio.current_time())
@@ -226,7 +224,7 @@ class Chaos:
     def _look_into_logs(self) -> None:
         for box in self._fleet.boxes:
             for line in box.complaints()[:1]:
-                self.report.events.break_promise(f"{box} has met an error that it did not expect: {line}")
+                self.report.events.violation(f"{box} logged an unexpected error: {line}")
 
 
 def _causes(error: BaseException) -> Iterator[BaseException]:
@@ -259,17 +257,20 @@ async def _run(chaos: Chaos) -> Report:
 def main() -> int:
     """Run from the command line. Return 0 if no guarantee was violated."""
     parser = argparse.ArgumentParser(
-        description="Faults at random for a cluster of real nodes under load, and what became of what it promised."
+        description="Inject random faults into a cluster under load, and check for lost and duplicated messages."
     )
-    parser.add_argument("--faults", type=int, default=60, help="how many (default 60)")
-    parser.add_argument("--nodes", type=int, default=3, help="that found the cluster; one more joins (default 3)")
-    parser.add_argument("--shards", type=int, default=1, help="of each node (default 1)")
-    parser.add_argument("--seed", type=int, default=None, help="of the faults (default: a new one)")
-    parser.add_argument("--kind", action="append", default=[], help="only this kind; may be given several times")
+    parser.add_argument("--faults", type=int, default=60, help="number of faults (default: 60)")
+    parser.add_argument("--nodes", type=int, default=3, help="initial nodes; one more joins later (default: 3)")
+    parser.add_argument("--shards", type=int, default=1, help="shards per node (default: 1)")
+    parser.add_argument("--seed", type=int, default=None, help="seed for the choice of faults (default: random)")
+    parser.add_argument("--kind", action="append", default=[], help="inject only this kind of fault; repeatable")
     parser.add_argument(
-        "--minutes", type=float, default=math.inf, help="begin no further round after so long (default: no limit)"
+        "--minutes",
+        type=float,
+        default=math.inf,
+        help="start no new round after this many minutes (default: no limit)",
     )
-    parser.add_argument("--keep", action="store_true", help="keep the folder with logs and events in any case")
+    parser.add_argument("--keep", action="store_true", help="keep the logs and events of a successful run too")
     given = parser.parse_args()
     seed = random.randrange(1 << 32) if given.seed is None else given.seed
     folder = Path(tempfile.mkdtemp(prefix="plait-chaos-"))
@@ -290,7 +291,7 @@ def main() -> int:
         if not good:
             print("the last events:", *report.events.last, "", sep="\n")
         print(report.text())
-        print("\nevery promise was kept" if good else f"\nFAILED: nodes' logs and all events are in {folder}")
+        print("\nall checks passed" if good else f"\nFAILED: nodes' logs and all events are in {folder}")
     except* KeyboardInterrupt:
         print("interrupted", file=sys.stderr)
     if good and not given.keep:

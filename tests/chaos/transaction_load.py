@@ -86,7 +86,7 @@ class TransactionLoad:
     def __init__(self, name: str, seed: int, events: Events) -> None:
         self.name = name
         """Of the topic."""
-        self.ledger = Ledger(events.break_promise, events.reached)
+        self.ledger = Ledger(events.violation, events.reached)
         self._random = Random(f"{seed} {name}")
         self._addresses: list[str] = []
         self._producing = {f"{name}-{number}" for number in range(PRODUCERS)}

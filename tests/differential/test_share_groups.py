@@ -1,4 +1,4 @@
-"""Kafka passes the share group scenarios that Plait passes in tests/integration/kafka/share_groups/test_share_groups.py."""
+"""Kafka passes the scenarios that Plait passes in tests/integration/kafka/share_groups/."""
 
 import os
 import shutil

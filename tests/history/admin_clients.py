@@ -25,7 +25,7 @@ class Claimer(OptionsConsumer):
     name = "rescuer"
 
     async def run(self) -> None:
-        """Claims what takers have held for a while, and has dead letters taken away."""
+        """Claims what takers have held for a while, and has dead letters removed."""
         queue, book = await options_queue(self, self.client), self.world.delivery_options
         assert book is not None, "this workload needs a ledger"
         while not self.world.healed.is_set():
@@ -38,7 +38,7 @@ class Claimer(OptionsConsumer):
                     dead = await self.client.queue(book.dead_name)
                     await self.client.queue(book.revived_name)
                     await dead.redrive(to=book.revived_name, limit=self.random.choice((None, 3)), wait=False)
-                    self.world.events.reached("dead letters taken away")
+                    self.world.events.reached("dead letters removed")
                     if self.random.random() < 0.5:
                         await dead.stop_redrive()
                 else:

@@ -169,7 +169,7 @@ class Seeker(Program):
             offset = self.random.randrange(max(0, floors.get(partition, 0)) + 1)
             try:
                 await topic.seek_subscription(AUDIT, offset, partition=partition, kind="shared")
-                self.world.events.reached("shared subscription sought")
+                self.world.events.reached("seek of a shared subscription")
                 if self.world.sought is not None and self.world.sought.has_pauses:
                     await topic.change_subscription(AUDIT, paused=self.random.random() < 0.5)
             except PlaitError as error:

@@ -66,7 +66,7 @@ class FilteredConsumer(SharedConsumer):
         """See SharedConsumer. It sees what is committed, as everybody does."""
         self._invoices.seen(message.value, (message.partition, message.offset))
         if not is_picked(message.value):
-            self.world.events.break_promise(f"{self.who} is given what goes to {route_of(message.value)}")
+            self.world.events.violation(f"{self.who} is given what goes to {route_of(message.value)}")
         await super().take(message)
 
 
@@ -93,12 +93,10 @@ class FilteredReader(Program):
                     book.seen(message.value, at)
                     known.pop(at, None)
                     if route_of(message.value) != f"invoice.{place}":
-                        self.world.events.break_promise(
-                            f"{self.who} wants {place}, and reads {message.value[:40]!r}"
-                        )
+                        self.world.events.violation(f"{self.who} wants {place}, and reads {message.value[:40]!r}")
             except PlaitError as error:
                 self.reached(error)
                 continue
             self.world.events.reached("read through a filter")
             if known:
-                self.world.events.break_promise(f"{self.who} wants {place}, and does not read {sorted(known)[:5]}")
+                self.world.events.violation(f"{self.who} wants {place}, and does not read {sorted(known)[:5]}")

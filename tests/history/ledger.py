@@ -75,7 +75,7 @@ class Book:
         published = self.values[value]
         published.fate = REFUSED
         if published.place is not None:
-            self._say(f"{_short(value)} was refused and stands at {published.place}")
+            self._say(f"{_short(value)} was refused and is stored at {published.place}")
 
     # ---- reading
 
@@ -93,11 +93,11 @@ class Book:
         if published.fate == REFUSED:
             self._say(f"{place} holds {_short(value)}, which was refused")
         if published.place is not None:
-            self._say(f"{_short(value)} stands at {published.place} and at {place}")
+            self._say(f"{_short(value)} is stored at {published.place} and at {place}")
         partition, offset = place
         if offset <= published.floors.get(partition, -1):
             known_offset = published.floors[partition]
-            self._say(f"{_short(value)} stands at {place}, and {known_offset} was known before it was begun")
+            self._say(f"{_short(value)} is stored at {place}, and {known_offset} was known before it was begun")
         published.place = place
         self.places[place] = value
         self.floors[partition] = max(self.floors.get(partition, -1), offset)

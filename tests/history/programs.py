@@ -71,7 +71,7 @@ class Events(Protocol):
 
     def note(self, what: str, *about: object) -> None: ...
     def reached(self, state: str) -> None: ...
-    def break_promise(self, what: str) -> None: ...
+    def violation(self, what: str) -> None: ...
 
 
 class World(Protocol):
@@ -244,7 +244,7 @@ class Publisher(Program):
             return
         book.stored(value, (receipt.partition, receipt.offset))
         if receipt.duplicate:
-            self.world.events.reached("retry was taken for what it was")
+            self.world.events.reached("retry deduplicated")
         self.world.events.note(
             "stored", book.name, f"{self.who}/{self._number}", receipt.partition, receipt.offset
         )
@@ -317,7 +317,7 @@ class Tailer(Program):
                         with trio.move_on_after(LOOK_S):
                             message = await anext(reader)
                             if message.offset != at.setdefault(message.partition, 0):
-                                self.world.events.break_promise(
+                                self.world.events.violation(
                                     f"{self.who} reads {message.offset} of partition {message.partition} behind"
                                     f" {at[message.partition] - 1}"
                                 )
@@ -371,7 +371,7 @@ class Subscriber(Program):
                             message = await anext(subscription)
                             partition, offset = message.partition, message.offset
                             if offset > reached.get(partition, 0):
-                                self.world.events.break_promise(
+                                self.world.events.violation(
                                     f"{SUBSCRIPTION} is given {offset} of partition {partition}, and had nothing"
                                     f" from {reached.get(partition, 0)} on"
                                 )
@@ -422,7 +422,7 @@ class GroupMember(Program):
         world.sharing.given(subscription, partition, offset)
         world.topic.seen(message.value, (partition, offset))
         world.topic.given(GROUP, message.value)
-        world.events.reached("message given to a group")
+        world.events.reached("message delivered to a group")
         if self.random.random() < 0.02 and not self.world.healed.is_set():
             await trio.sleep(self.random.uniform(0, 1.5))
 
@@ -524,19 +524,19 @@ class TopicAdmin(Program):
             try:
                 await self.client.describe(name)
             except NotFound:
-                events.break_promise(f"{name} was made, and is not there")
+                events.violation(f"{name} was made, and is not there")
             await topic.publish(b"something")
             listed = [one.name for one in await self.client.list("topic")]
             if name not in listed:
-                events.break_promise(f"{name} was made, and is not listed")
+                events.violation(f"{name} was made, and is not listed")
             await self.client.delete(name)
-            events.reached("topic made and deleted")
+            events.reached("topic created and deleted")
         except PlaitError as error:
             self.reached(error)
             return
         try:
             await self.client.describe(name)
-            events.break_promise(f"{name} was deleted, and is there")
+            events.violation(f"{name} was deleted, and is there")
         except NotFound:
             pass
         except PlaitError as error:

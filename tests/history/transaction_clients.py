@@ -137,12 +137,12 @@ class OrderProcessor(TransactionProgram):
                     if self.random.random() < 0.5:
                         await transaction._prepare()  # what comes of that is left, too
                     stack.pop_all()
-                    self.world.events.reached("transaction left behind")
+                    self.world.events.reached("transaction abandoned")
                     return False
                 elif CANCELLED <= draw < GIVEN_UP:
                     await transaction.abort()
                     self.deals.given_up(deal)
-                    self.world.events.reached("transaction given up")
+                    self.world.events.reached("transaction aborted")
                     return True
                 await self._commit(transaction, deal, own, cancelled=draw < CANCELLED)
             except PlaitError as error:
@@ -224,7 +224,7 @@ class InvoiceReader(TransactionProgram):
                             message = await anext(reader)
                             place = message.partition, message.offset
                             if message.offset < at[message.partition]:
-                                self.world.events.break_promise(f"{self.who} reads {place} again")
+                                self.world.events.violation(f"{self.who} reads {place} again")
                             at[message.partition] = message.offset + 1
                             book.seen(message.value, place)
             except PlaitError as error:

@@ -76,12 +76,12 @@ class GroupChecker:
         self._attempted[operation.client, operation.sequence, attempt] = "refused"
 
     def acknowledge(self, operation: Operation, index: int) -> None:
-        """It was told that the operation stands at that index."""
+        """It was told that the operation is stored at that index."""
         who = operation.client, operation.sequence
         if index <= operation.floor:
-            self._say(f"operation {who} stands at {index}, and {operation.floor} was known before it was begun")
+            self._say(f"operation {who} is stored at {index}, and {operation.floor} was known before it was begun")
         if self._counted.get(who) != index:
-            self._say(f"operation {who} is acknowledged at {index}, and stands at {self._counted.get(who)}")
+            self._say(f"operation {who} is acknowledged at {index}, and is stored at {self._counted.get(who)}")
         operation.index = index
         self.acknowledged[who] = index
         self.floor = max(self.floor, index)

@@ -1,4 +1,4 @@
-"""`scripts/simulate`: run a range of seeds, or trace or shrink a single one."""
+"""Run a range of simulation seeds, or trace or shrink a single one."""
 
 from __future__ import annotations
 
@@ -39,15 +39,19 @@ def _arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="scripts/simulate", description=__doc__)
     parser.add_argument("--seeds", default="0..99", help="A or A..B, both included (default: %(default)s)")
     parser.add_argument("--seed", type=int, help="one seed; if it fails, all its events are printed")
-    parser.add_argument("--trace", action="store_true", help="print the events of --seed in any case")
-    parser.add_argument("--plan", help="a file with a plan, as a shrunk seed prints it, to be run")
-    parser.add_argument("--shrink", action="store_true", help="cut a failing --seed or --plan down first")
-    parser.add_argument("--layer", default=ALL, choices=(*LAYERS, ALL), help="what is simulated (default: all)")
+    parser.add_argument("--trace", action="store_true", help="print the events of --seed even if it passes")
+    parser.add_argument("--plan", help="run the fault plan in this file, as printed by --shrink")
+    parser.add_argument("--shrink", action="store_true", help="find the smallest plan that still fails")
+    parser.add_argument(
+        "--layer", default=ALL, choices=(*LAYERS, ALL), help="the layer to simulate (default: all)"
+    )
     parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1, help="processes (default: one per core)")
     parser.add_argument("--twice", action="store_true", help="run each seed twice and compare the digests")
-    parser.add_argument("--validate", action="store_true", help="hold every step of the cores against the papers")
     parser.add_argument(
-        "--journal", type=Path, metavar="FILE", help="note each run there, and run no seed again that has passed"
+        "--validate", action="store_true", help="check every Raft step against the reference model"
+    )
+    parser.add_argument(
+        "--journal", type=Path, metavar="FILE", help="record each run, and skip the seeds that have passed"
     )
     options = parser.parse_args()
     if options.journal and (options.twice or options.validate):

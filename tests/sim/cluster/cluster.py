@@ -144,7 +144,7 @@ class Cluster:
         return any(box.doubtful for box in self.machines)
 
     def _illegal(self, group: int, what: str) -> None:
-        self.events.break_promise(f"group {group}: {what}")
+        self.events.violation(f"group {group}: {what}")
 
     # parts of machines
 

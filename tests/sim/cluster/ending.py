@@ -43,7 +43,7 @@ class Ending:
             await self._answered.wait()
             await self._until(lambda: all(self._is_whole(group) for group in world.checkers))
         if limit.cancelled_caught:
-            world.events.break_promise(f"not alive {live_s:.0f} s after everything was healed: {self._why()}")
+            world.events.violation(f"not alive {live_s:.0f} s after everything was healed: {self._why()}")
             return
         world.events.note("alive")
         if world.plan.shape.sleeps:
@@ -51,7 +51,7 @@ class Ending:
                 await self._until(lambda: all(_rests(member) for member in self._all()))
             if limit.cancelled_caught:
                 awake = [f"{box} {member.group.name}" for box, member in self._places() if not _rests(member)]
-                world.events.break_promise(f"idle groups do not sleep: {awake}")
+                world.events.violation(f"idle groups do not sleep: {awake}")
                 return
         else:
             await trio.sleep(0.5)
@@ -97,12 +97,12 @@ class Ending:
             assert box.life is not None, "all are up"
             held = box.life.holds()
             if held:
-                world.events.break_promise(f"{box.name} holds at the end: {held}")
+                world.events.violation(f"{box.name} holds at the end: {held}")
 
     def _check_idle(self, name: str, member: Member) -> None:
         held = member.holds()
         if held:
-            self._world.events.break_promise(f"{name} {member.group.name} holds at the end: {held}")
+            self._world.events.violation(f"{name} {member.group.name} holds at the end: {held}")
 
     def _why(self) -> str:
         """How things stand, for people."""

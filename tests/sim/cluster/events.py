@@ -44,7 +44,7 @@ class Events:
         """See sometimes.py."""
         self.states[state] += 1
 
-    def break_promise(self, what: str) -> None:
+    def violation(self, what: str) -> None:
         """Something that must be true is not."""
         self.note("BROKEN", what)
         self.broken.append(what)

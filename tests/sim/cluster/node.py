@@ -168,7 +168,7 @@ class Life:
             self.world.events.reached("node stopped by its disk")
             self.world.events.note("stopped", self.box.name, _first(failed))
         if others is not None:
-            self.world.events.break_promise(f"{self.box.name} ended with {_first(others)!r}")
+            self.world.events.violation(f"{self.box.name} ended with {_first(others)!r}")
 
     async def _main(self, nursery: trio.Nursery) -> None:
         network = self.world.internet.network(self.box.name)
@@ -290,11 +290,11 @@ class Life:
         lost = "were acknowledged and are not here" in reason
         self.world.events.reached("older disk found by its leader" if lost else "damage without remedy")
         if not self.box.doubtful:
-            self.world.events.break_promise(f"{self.box.name} {member.group.name} was fenced: {reason}")
+            self.world.events.violation(f"{self.box.name} {member.group.name} was fenced: {reason}")
 
     def _actor_failed(self, actor: Actor, error: Exception) -> None:
         if not self.dead:
-            self.world.events.break_promise(f"{self.box.name}: actor {actor.name} failed with {error!r}")
+            self.world.events.violation(f"{self.box.name}: actor {actor.name} failed with {error!r}")
 
 
 def _first(error: BaseException) -> BaseException:

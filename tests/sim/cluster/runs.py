@@ -46,7 +46,7 @@ def run_plan(
     assert world is not None, "the run began"
     if failure:
         with suppress(RuntimeError):  # outside of a loop there is no time to note it at
-            world.events.break_promise(failure)
+            world.events.violation(failure)
         if failure not in world.events.broken:
             world.events.broken.append(failure)
     events = world.events

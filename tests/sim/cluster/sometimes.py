@@ -33,7 +33,7 @@ GROUP_STATES = (
     "read answered",
     "read refused",
     "outcome unknown",
-    "retry was taken for what it was",
+    "retry deduplicated",
     "follower caught up from disk",
     "node paused while it led",
 )
@@ -41,8 +41,8 @@ GROUP_STATES = (
 
 DEPTH_STATES = (
     "transaction committed",
-    "transaction given up",
-    "transaction left behind",
+    "transaction aborted",
+    "transaction abandoned",
     "transaction replaced",
     "commit cancelled",
     "told producer_fenced",
@@ -68,15 +68,15 @@ BROKER_STATES = (
     "group slept",
     "group woke",
     "read answered",
-    "retry was taken for what it was",
+    "retry deduplicated",
     "bad message returned",
     "message rejected",
     "message left out for its id",
     "message returned",
     "position committed",
-    "topic made and deleted",
+    "topic created and deleted",
     "queue paused",
-    "shared subscription sought",
+    "seek of a shared subscription",
     "leadership transferred",
     "soft lease acknowledged",
     "soft lease written down",
@@ -91,7 +91,7 @@ BROKER_STATES = (
     "told storage_full",
 )
 """Of the layer of brokers."""
-ONLY_BROKERS = ("told storage_full", "queue paused", "shared subscription sought")
+ONLY_BROKERS = ("told storage_full", "queue paused", "seek of a shared subscription")
 """States that fleets do not reach."""
 FLEET_STATES = (
     *(state for state in BROKER_STATES if state not in ONLY_BROKERS),
@@ -122,7 +122,7 @@ FLEET_STATES = (
     "dead letters",
 )
 """Of the layer of fleets."""
-ONLY_EVERYDAY = ("read answered", "position committed", "topic made and deleted")
+ONLY_EVERYDAY = ("read answered", "position committed", "topic created and deleted")
 """States of programs that no workload of the layer of queues has."""
 QUEUE_STATES = (
     *(state for state in BROKER_STATES if state not in ONLY_EVERYDAY),
@@ -130,7 +130,7 @@ QUEUE_STATES = (
     "message claimed",
     "messages purged",
     "redrive stopped",
-    "dead letters taken away",
+    "dead letters removed",
     "message of a topic acknowledged",
     "oldest dropped",
     "dead letters",

@@ -38,7 +38,7 @@ class World(Cluster):
             self.boxes.append(GroupBox(self, f"n{number + 1}", self.new_node(), self.new_disk(), clock))
         self.founders = {}
         for group in range(1, plan.shape.groups + 1):
-            self.checkers[group] = GroupChecker(group, self.events.break_promise)
+            self.checkers[group] = GroupChecker(group, self.events.violation)
             self.cores[group] = {}
             self.founders[group] = self.members.found(group, self.boxes[: plan.shape.voters])
 
@@ -83,7 +83,7 @@ class World(Cluster):
     def other_states(self) -> Counter[str]:
         """See Cluster."""
         doubled = sum(checker.doubled for checker in self.checkers.values())
-        return Counter({"retry was taken for what it was": doubled} if doubled else {})
+        return Counter({"retry deduplicated": doubled} if doubled else {})
 
     async def live(self) -> None:
         """See Cluster."""

@@ -57,13 +57,13 @@ class Ending:
         with trio.move_on_after(live_s) as limit:
             await self._come_right()
         if limit.cancelled_caught:
-            world.events.break_promise(f"not alive {live_s:.0f} s after everything was healed: {self._why()}")
+            world.events.violation(f"not alive {live_s:.0f} s after everything was healed: {self._why()}")
             return
         world.events.note("alive")
         with trio.move_on_after(REST_S) as limit:
             await self._until(lambda: not any(self._restless()))
         if limit.cancelled_caught:
-            world.events.break_promise(f"no rest: {'; '.join(self._restless())}")
+            world.events.violation(f"no rest: {'; '.join(self._restless())}")
             return
         for group, checker in world.checkers.items():
             for life in world.lives():

@@ -60,7 +60,7 @@ class MembershipChecker:
         if not down.isdisjoint(members.members().values()):
             self._world.events.reached("voters changed while a node was down")
         if _has_majority(members.outgoing, down) and not _has_majority(members.voters, down):
-            self._world.events.break_promise(
+            self._world.events.violation(
                 f"group {group} changes its voters from the nodes {sorted(members.outgoing.values())} to "
                 f"{sorted(members.voters.values())}, while {sorted(down)} are down"
             )

@@ -200,7 +200,7 @@ class BrokerProcess:
         elif isinstance(error, PlaitError | OSError) and self.box.doubtful:
             events.reached("node ended with its damaged disk")
         else:
-            events.break_promise(f"{self.box.name} ended with {error!r}")
+            events.violation(f"{self.box.name} ended with {error!r}")
         events.note("ended", self.box.name, repr(error))
 
     async def _main(self, nursery: trio.Nursery) -> None:
@@ -209,7 +209,7 @@ class BrokerProcess:
         made = sim_environment(nursery, self._seed, self.disk, clock=box.clock, network=network)
         node = self.node = await Node.open(made.environment, self._settings())
         if self._wrong and not self.dead:
-            world.events.break_promise(f"{box.name} serves with a disk that is not its own, or older")
+            world.events.violation(f"{box.name} serves with a disk that is not its own, or older")
         gateway = self.gateway = NativeGateway(made.environment, node.broker, box.name, NATIVE_PORT)
         await gateway.start()
         made.environment.tasks.spawn("gateway", gateway.run)
@@ -223,7 +223,7 @@ class BrokerProcess:
             while not world.was_removed(node.node_id):  # noqa: ASYNC110 - nothing tells
                 await trio.sleep(0.1)
         if not world.was_removed(node.node_id):
-            world.events.break_promise(f"{box.name} takes itself for removed, and was not")
+            world.events.violation(f"{box.name} takes itself for removed, and was not")
         world.events.reached("removed node ended by itself")
         self.scope.cancel()
 

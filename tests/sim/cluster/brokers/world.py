@@ -49,42 +49,40 @@ class BrokerWorld(Cluster):
     def __init__(self, plan: Plan) -> None:
         super().__init__(plan)
         self.workload = workload_of(plan)
-        self.topic = Book("events", self.events.break_promise)
-        self.queue = Book(
-            "jobs", self.events.break_promise, soft=self.workload.soft, limits_ready=limits_ready(plan)
-        )
-        self.leases = LeaseChecker(self.events.break_promise)
-        self.delivery_checker = DeliveryChecker(self.events.break_promise, self.events.reached, self.leases)
+        self.topic = Book("events", self.events.violation)
+        self.queue = Book("jobs", self.events.violation, soft=self.workload.soft, limits_ready=limits_ready(plan))
+        self.leases = LeaseChecker(self.events.violation)
+        self.delivery_checker = DeliveryChecker(self.events.violation, self.events.reached, self.leases)
         self.delivery_options = (
-            DeliveryLedger(NAME, self.events.break_promise) if self.workload.delivery_options else None
+            DeliveryLedger(NAME, self.events.violation) if self.workload.delivery_options else None
         )
         """Of the queue with messages that ask for something; None: there is none in this run."""
         if self.delivery_options is not None:
             self.delivery_options.expired_dead_letters = Random(f"{plan.seed} letters").random() < 0.5
             self.delivery_options.expired = partial(self.delivery_checker.expired, f"{NAME}/0")
-        self.audit = Book("events", self.events.break_promise) if self.workload.audit else None
+        self.audit = Book("events", self.events.violation) if self.workload.audit else None
         """Of a shared subscription of the topic; None: there is none in this run."""
         self.sought: Sought | None = None
         """Of the topic's shared subscription, where it is set back."""
         self.served = self._served() if plan.shape.serving else None
         """Of the queue that is paused, and serves by rules; None: there is none in this run."""
         if self.served is not None:
-            self.sought = Sought("events", self.events.break_promise)
+            self.sought = Sought("events", self.events.violation)
             self.sought.has_pauses = plan.seed % 5 == 0
             self.sought.begins = lambda partition: self.leases.begins(f"events/{partition}")
             self.audit = self.sought
         single = self.served is not None and self.served.single
-        self.dispatch_checker = DispatchChecker(self.events.break_promise, self.leases, single=single)
-        self.deals = TransactionLedger(self.events.break_promise) if plan.shape.transactions else None
+        self.dispatch_checker = DispatchChecker(self.events.violation, self.leases, single=single)
+        self.deals = TransactionLedger(self.events.violation) if plan.shape.transactions else None
         """Of transactions; None: there are none in this run."""
-        self.prices = Prices(PRICES, self.events.break_promise) if plan.shape.compaction else None
+        self.prices = Prices(PRICES, self.events.violation) if plan.shape.compaction else None
         """Of a compacted topic; None: there is none in this run."""
         if self.prices is not None:
             self.prices.reached = self.events.reached
             self.prices.tombstone_ms = Random(f"{plan.seed} tombstones").choice(TOMBSTONES_MS)
         self.processed: dict[int, int] = {}
         """By partition, the offset behind the last one that the subscription was given."""
-        self.sharing = Sharing(self.events.break_promise)
+        self.sharing = Sharing(self.events.violation)
         self.publishing: dict[str, None] = {}
         """Programs that publish."""
         self.emptied = trio.Event()
@@ -106,7 +104,7 @@ class BrokerWorld(Cluster):
         self._groups: dict[int, ReplicaChecker] = {}
 
     def _served(self) -> Served:
-        book = Served(SERVED, self.events.break_promise, single=self.plan.seed % 3 > 0)
+        book = Served(SERVED, self.events.violation, single=self.plan.seed % 3 > 0)
         book.is_leased = lambda place: self.leases.was_asked(f"{SERVED}/{place[0]}", place[1])
         book.is_paused = self._is_paused
         return book
@@ -129,7 +127,7 @@ class BrokerWorld(Cluster):
     def checker(self, group: int) -> ReplicaChecker:
         """What is known of a group."""
         if group not in self._groups:
-            self.checkers[group] = self._groups[group] = ReplicaChecker(group, self.events.break_promise)
+            self.checkers[group] = self._groups[group] = ReplicaChecker(group, self.events.violation)
         return self._groups[group]
 
     def lives(self) -> list[BrokerProcess]:
@@ -206,7 +204,7 @@ class BrokerWorld(Cluster):
             while self.acknowledged < WARM_UP_MESSAGES:  # noqa: ASYNC110 - books tell nobody
                 await trio.sleep(LOOK_S)
             return
-        self.events.break_promise(f"no work is done within {WARM_UP_S} s, and nothing has gone wrong")
+        self.events.violation(f"no work is done within {WARM_UP_S} s, and nothing has gone wrong")
 
     def nemesis(self) -> BrokerNemesis:
         """What goes wrong."""

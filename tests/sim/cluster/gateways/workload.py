@@ -65,7 +65,7 @@ class Workload:
 
     def __init__(self, world: GatewayWorld) -> None:
         self.random = Random(f"{world.plan.seed} workload")
-        self.broken = world.events.break_promise
+        self.broken = world.events.violation
         self.reached = world.events.reached
         self.healed = world.healed
         self.logs: dict[str, PartitionLog] = {}

@@ -63,13 +63,11 @@ _Job = tuple[str, int, int]
 
 def _arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="scripts/mutants", description=__doc__)
-    parser.add_argument("--mutant", default="", metavar="NAME", help="only this one")
-    parser.add_argument("--list", action="store_true", help="say what the mutants do, and run none")
+    parser.add_argument("--mutant", default="", metavar="NAME", help="run only this mutant")
+    parser.add_argument("--list", action="store_true", help="describe the mutants and exit")
+    parser.add_argument("--seeds", type=int, default=SEEDS, help="seeds to try per mutant (default: %(default)s)")
     parser.add_argument(
-        "--seeds", type=int, default=SEEDS, help="within which to be caught (default: %(default)s)"
-    )
-    parser.add_argument(
-        "--remember", action="store_true", help="keep the seeds in first_seeds.py, where quick tests look first"
+        "--remember", action="store_true", help="save the catching seeds in first_seeds.py for the tests"
     )
     parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1, help="processes (default: one per core)")
     return parser.parse_args()
