@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import ast
-from collections.abc import Iterator
+import re
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from functools import lru_cache
 
 REAL_ENVIRONMENT = tuple(
     f"replication/runtime/{name}.py" for name in ("real", "portable", "cgroups", "poller", "sockets", "tls")
@@ -68,16 +71,50 @@ BANNED_CALLS = {
 BANNED_ATTRIBUTES = {"trio.socket": "use Environment.network", "trio.Path": "use Environment.disk"}
 
 
+FUNCTION_LINES_MAX = 70
+CALLED_BY_LIBRARIES = (
+    "on_message_begin on_url on_header on_headers_complete on_message_complete",  # httptools
+    "get_buffer buffer_updated pause_writing resume_writing",  # asyncio
+    "add_arguments create_module pytest_configure task_scheduled",  # Django, importlib, pytest, trio
+)
+
+
+@lru_cache(maxsize=1)
+def _nodes(text: str) -> list[ast.AST]:
+    """Return all nodes, the module first. The rules for one file share them."""
+    return list(ast.walk(ast.parse(text)))
+
+
+def long_functions(name: str, text: str) -> Iterator[str]:
+    for node in _nodes(text):
+        is_function = isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)
+        if is_function and (lines := node.end_lineno - node.lineno + 1) > FUNCTION_LINES_MAX:
+            yield f"{name}:{node.lineno}: {node.name} has {lines} lines; the limit is {FUNCTION_LINES_MAX}"
+
+
+def count_words(texts: Iterable[str]) -> Counter[str]:
+    return Counter(re.findall(r"\w+", "\n".join((*texts, *CALLED_BY_LIBRARIES))))
+
+
+def unused_definitions(name: str, text: str, words: Counter[str]) -> Iterator[str]:
+    """Report a function or class whose name occurs only once in `words`. A decorator may register one."""
+    for node in _nodes(text):
+        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef) and words[node.name] < 2:
+            decorators = set(map(_dotted, node.decorator_list)) - {"property", "staticmethod", "classmethod"}
+            if not (decorators or node.name.startswith("__")):
+                yield f"{name}:{node.lineno}: {node.name} is never used; delete it, or see CALLED_BY_LIBRARIES"
+
+
 def missing_docstring(name: str, text: str) -> Iterator[str]:
     """Report a non-empty module without a docstring."""
-    tree = ast.parse(text)
+    tree = _nodes(text)[0]
     if tree.body and ast.get_docstring(tree) is None:
         yield f"{name}:1: missing module docstring"
 
 
 def environment_bypasses(name: str, text: str) -> Iterator[str]:
     """Report server code that bypasses `Environment`."""
-    for node in ast.walk(ast.parse(text)):
+    for node in _nodes(text):
         if isinstance(node, ast.Import):
             for alias in node.names:
                 yield from _banned_import(name, node.lineno, alias.name, None)
@@ -95,7 +132,7 @@ def unexplained_broad_excepts(name: str, text: str) -> Iterator[str]:
     if "except" not in text:
         return
     lines = text.splitlines()
-    for node in ast.walk(ast.parse(text)):
+    for node in _nodes(text):
         if not isinstance(node, ast.ExceptHandler):
             continue
         wide = node.type is None or _dotted(node.type) in ("Exception", "BaseException")

@@ -6,26 +6,21 @@ from tests.tidy import code, metrics, repository
 from tests.tidy.repository import fail_on, text_of
 
 
-def test_modules_have_docstrings():
-    names = repository.python_files(*repository.PACKAGES)
-    fail_on([each for name in names for each in code.missing_docstring(name, text_of(name))])
-
-
-def test_server_does_io_only_through_environment():
-    names = [
-        name for name in repository.python_files(*repository.SERVER_PACKAGES) if name not in code.REAL_ENVIRONMENT
+def test_source_follows_the_rules():
+    words, violations = code.count_words(map(text_of, repository.python_files())), []
+    rules = [
+        code.missing_docstring,
+        code.unexplained_broad_excepts,
+        code.unexplained_type_ignores,
+        code.long_functions,
     ]
-    fail_on([each for name in names for each in code.environment_bypasses(name, text_of(name))])
-
-
-def test_broad_excepts_have_comments():
-    names = repository.python_files(*repository.PACKAGES)
-    fail_on([each for name in names for each in code.unexplained_broad_excepts(name, text_of(name))])
-
-
-def test_type_ignores_have_reasons():
-    names = repository.python_files(*repository.PACKAGES)
-    fail_on([each for name in names for each in code.unexplained_type_ignores(name, text_of(name))])
+    for name in repository.python_files(*repository.PACKAGES):
+        text = text_of(name)
+        violations += [each for rule in rules for each in rule(name, text)]
+        violations += code.unused_definitions(name, text, words)
+        if name.startswith(repository.SERVER_PACKAGES) and name not in code.REAL_ENVIRONMENT:
+            violations += code.environment_bypasses(name, text)
+    fail_on(violations)
 
 
 def test_metrics_page_is_up_to_date():

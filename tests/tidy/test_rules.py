@@ -190,3 +190,15 @@ def test_local_path_or_registry_host_is_reported(text):
 @pytest.mark.parametrize("text", ["/home/*", "/var/lib/plait", "a/root/b", "the root", "/tmp/x", "/dev/null"])
 def test_portable_paths_pass(text):
     assert violations(prose.nonportable_references, text) == []
+
+
+def test_long_functions_are_reported():
+    longest = "def f():\n" + "    pass\n" * (code.FUNCTION_LINES_MAX - 1)
+    assert not list(code.long_functions("a.py", longest))
+    assert "f has 71 lines" in next(code.long_functions("a.py", longest + "    pass\n"))
+
+
+def test_unused_definitions_are_reported():
+    text = "def used(): pass\n@handles(1)\ndef registered(): used()\ndef unused(): pass\n"
+    found = list(code.unused_definitions("a.py", text, code.count_words([text])))
+    assert [each.partition(";")[0] for each in found] == ["a.py:4: unused is never used"]
