@@ -1,4 +1,4 @@
-"""Runs workloads at their full size and at a tenth of it, and compares the broker's CPU time per operation."""
+"""Runs workloads at their full size and at a tenth of it, and compares the broker's cost per operation."""
 
 from __future__ import annotations
 
@@ -12,39 +12,31 @@ from tempfile import TemporaryDirectory
 from tests.growth import rows
 from tests.growth.meter import Meter, Phase
 
-RATIO_MAX = 1.5
-RUNS_MAX = 3
-"""A workload above RATIO_MAX is repeated. Noise only adds CPU time, so the lowest figure at each size counts."""
+CALLS_RATIO_MAX = 1.5
+CPU_RATIO_MAX = 3
+"""Catches work that grows within one call, such as a search of a list. CPU time varies by up to 1.7 times."""
+CPU_S_MIN = 0.1
+"""A shorter phase counts as this long, because the kernel reports CPU time in steps of 10 ms."""
 ROWS = [each.name for each in iter_modules(rows.__path__)]
 
 
-def measure(name: str, share: float) -> tuple[int, dict[str, Phase]]:
+def measure(name: str, share: float, prelude: str = "") -> tuple[int, dict[str, Phase]]:
     row = import_module(f"{rows.__name__}.{name}")
     size = max(1, round(row.SIZE * share))
-    with TemporaryDirectory(prefix="plait-growth-") as folder, Meter(Path(folder)) as meter:
+    with TemporaryDirectory(prefix="plait-growth-") as folder, Meter(Path(folder), prelude) as meter:
         row.run(meter, size)
         return size, meter.phases
 
 
-def compare(name: str, scale: float) -> tuple[int, dict[str, tuple[Phase, Phase]]]:
-    """Return the full size, and each phase's figures at a tenth of it and at the full size."""
-    best: dict[str, tuple[Phase, Phase]] = {}
-    for _ in range(RUNS_MAX):
-        (_, tenth), (size, full) = measure(name, scale / 10), measure(name, scale)
-        for phase in full:
-            small, large = best.get(phase, (tenth[phase], full[phase]))
-            best[phase] = cheaper(small, tenth[phase]), cheaper(large, full[phase])
-        if all(growth(*pair) <= RATIO_MAX for pair in best.values()):
-            break
-    return size, best
+def ratios(small: Phase, large: Phase) -> tuple[float, float]:
+    """Return how the calls and the CPU time per operation have grown."""
+    cpu = max(large.cpu_s, CPU_S_MIN) / max(small.cpu_s, CPU_S_MIN) * small.operations / large.operations
+    return large.calls / small.calls, cpu
 
 
-def cheaper(*phases: Phase) -> Phase:
-    return min(phases, key=lambda phase: phase.cost)
-
-
-def growth(small: Phase, large: Phase) -> float:
-    return large.cost / small.cost
+def has_grown(small: Phase, large: Phase) -> bool:
+    calls, cpu = ratios(small, large)
+    return calls > CALLS_RATIO_MAX or cpu > CPU_RATIO_MAX
 
 
 def main() -> int:
@@ -54,20 +46,21 @@ def main() -> int:
     arguments = parser.parse_args()
     if unknown := set(arguments.rows) - set(ROWS):
         parser.error(f"unknown rows: {', '.join(sorted(unknown))}")
-    print("| Workload | Size | µs at a tenth | µs at full size | Cost ratio | MiB at a tenth | MiB at full size |")
-    print("|-|-:|-:|-:|-:|-:|-:|")
+    print("| Workload | Size | Calls | Call ratio | CPU s | CPU ratio | MiB at a tenth | MiB at full size |")
+    print("|-|-:|-:|-:|-:|-:|-:|-:|")
     failed = []
     for name in arguments.rows or ROWS:
-        size, phases = compare(name, arguments.scale)
-        for phase, (small, large) in phases.items():
-            ratio = growth(small, large)
-            failed += [phase] if ratio > RATIO_MAX else []
-            cpu = f"{small.cpu_us:,.1f} | {large.cpu_us:,.1f} | {ratio:.2f}"
+        (_, tenth), (size, full) = measure(name, arguments.scale / 10), measure(name, arguments.scale)
+        for phase, large in full.items():
+            calls, cpu = ratios(small := tenth[phase], large)
+            failed += [phase] if has_grown(small, large) else []
+            costs = f"{large.calls:,.1f} | {calls:.2f} | {large.cpu_s:.1f} | {cpu:.2f}"
             print(
-                f"| {phase} | {size:,} | {cpu} | {small.peak_bytes >> 20} | {large.peak_bytes >> 20} |", flush=True
+                f"| {phase} | {size:,} | {costs} | {small.peak_bytes >> 20} | {large.peak_bytes >> 20} |",
+                flush=True,
             )
     if failed:
-        print(f"CPU time per operation grew more than {RATIO_MAX} times: {'; '.join(failed)}", file=sys.stderr)
+        print(f"The cost per operation grew with the size: {'; '.join(failed)}", file=sys.stderr)
     return bool(failed)
 
 

@@ -1,69 +1,61 @@
-"""Starts a broker for one run of a workload, and measures the CPU time and memory of its phases."""
+"""Starts a broker for one run of a workload, and measures the calls, CPU time and memory of its phases."""
 
 from __future__ import annotations
 
-import time
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from statistics import fmean
-from threading import Event
 
 from plait.bench.harness.process_usage import cpu_seconds
-from tests.integration.redis.broker import RedisBroker, running_broker
+from tests.calls.counted_node import count_calls, take_calls
+from tests.integration.kafka.broker import running
+from tests.integration.redis.broker import RedisBroker
 
-LOOP_INTERVAL_S = 0.05
+RESTART_TIMEOUT_S = 1_200
+"""Ends a restart that hangs. Its cost is judged like that of any phase."""
 
 
 @dataclass(frozen=True)
 class Phase:
-    cpu_us: float
-    """The broker's CPU time per operation."""
+    calls: float
+    """The broker's calls of Python and C functions per operation, in all threads."""
+    cpu_s: float
+    """The broker's CPU time in the whole phase, including that of counting."""
+    operations: int
     peak_bytes: int
     """The broker's highest resident memory so far."""
-    loop_us: float
-    """The CPU time of a fixed loop during the phase, which follows the drift in a virtual machine's speed."""
-
-    @property
-    def cost(self) -> float:
-        """CPU time per operation, corrected for the machine's speed."""
-        return max(self.cpu_us, 1e-3) / self.loop_us
-
-
-def time_loop(done: Event) -> float:
-    """Run a fixed loop at intervals until `done` is set, and return its mean CPU time in microseconds."""
-    samples_s = []
-    while True:
-        last = done.wait(LOOP_INTERVAL_S)
-        start_s = time.thread_time()
-        _ = {number: str(number) for number in range(5_000)}
-        samples_s.append(time.thread_time() - start_s)
-        if last:
-            return fmean(samples_s) * 1e6
 
 
 class Meter(ExitStack):
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, prelude: str = "") -> None:
+        """The broker runs the Python statements in `prelude` first."""
         super().__init__()
         self.phases: dict[str, Phase] = {}
-        self._folder = folder
+        self._folder, self._prelude = folder, prelude
 
     def start(self, *flags: str) -> RedisBroker:
         """Start one node that serves the SDK, Kafka and Redis."""
-        self.broker = self.enter_context(running_broker(self._folder, *flags))
+        self.broker = RedisBroker(self._folder, *flags)
+        count_calls(self.broker, everything=True, prelude=self._prelude)
+        self.enter_context(running(self.broker))
+        self._empty_start = take_calls(self.broker).total(), cpu_seconds(self.broker.pid)
         return self.broker
 
     @contextmanager
     def phase(self, name: str, operations: int):
-        pid = self.broker.process.pid
-        before_s, done = cpu_seconds(pid), Event()
-        with ThreadPoolExecutor(1) as pool:
-            loop = pool.submit(time_loop, done)
-            try:
-                yield
-                cpu_us = (cpu_seconds(pid) - before_s) * 1e6 / operations
-            finally:
-                done.set()
-        peak_kib = Path(f"/proc/{pid}/status").read_text().partition("VmHWM:")[2].split()[0]
-        self.phases[name] = Phase(cpu_us, int(peak_kib) << 10, loop.result())
+        take_calls(self.broker)
+        before_s = cpu_seconds(self.broker.pid)
+        yield
+        self._record(name, operations, 0, before_s)
+
+    def restart(self, name: str, stored: int) -> None:
+        """Kill the broker, and measure what its start costs beyond an empty one, per stored item."""
+        self.broker.kill()
+        self.broker.launch()
+        self.broker.wait_ready(RESTART_TIMEOUT_S)
+        self._record(name, stored, *self._empty_start)
+
+    def _record(self, name: str, operations: int, calls_before: int, before_s: float) -> None:
+        cpu_s, calls = cpu_seconds(self.broker.pid) - before_s, take_calls(self.broker).total() - calls_before
+        peak_kib = Path(f"/proc/{self.broker.pid}/status").read_text().partition("VmHWM:")[2].split()[0]
+        self.phases[name] = Phase(max(1, calls) / operations, max(0, cpu_s), operations, int(peak_kib) << 10)

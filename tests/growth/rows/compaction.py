@@ -82,8 +82,7 @@ def run(meter, size):
     with meter.phase("Publish and compact a random update or delete", half):
         log.publish(random.choices(range(size), k=half), deletes=range(0, size, 100))
         log.compact()
-    broker.kill()
-    broker.start()
+    meter.restart("Restart with compacted keys", size)
     log.check(0, 1)
     sample = min(SAMPLE, size // 10)
     with meter.phase("Read a compacted record, after a crash", 3 * sample):

@@ -6,7 +6,7 @@ from struct import pack
 
 import plait
 from tests.chaos.boxes import CLOCKS
-from tests.integration.amqp.broker import wait_until
+from tests.integration.amqp.broker import ROOT
 
 SIZE = 1_000_000
 DELAY_S = 3_600
@@ -19,14 +19,11 @@ def publish(broker, count, **options):
             queue.publish_many([b"%d" % n for n in range(start, min(count, start + 100_000))], **options)
 
 
-def crash_and_skip_the_delay(broker):
-    broker.kill()
-    offset = broker.log.with_name("clock")
+def crash_and_skip_the_delay(meter, phase, size):
+    offset = meter.broker.folder / "clock"
     offset.write_bytes(pack("<q", 2 * DELAY_S * 10**9))
-    broker._env |= {"CHAOS_CLOCK": str(offset), "PYTHONPATH": f"{broker._env['PYTHONPATH']}{os.pathsep}{CLOCKS}"}
-    broker.spawn()
-    wait_until(lambda: broker._ready_file.exists() or not broker.alive, timeout_s=600)
-    broker.wait_ready()
+    meter.broker.variables |= {"CHAOS_CLOCK": str(offset), "PYTHONPATH": f"{ROOT}{os.pathsep}{CLOCKS}"}
+    meter.restart(phase, size)
 
 
 async def consume(address, expected, is_retried):
@@ -46,6 +43,6 @@ def run(meter, size):
     publish(broker, 2 * size)
     with meter.phase("SDK delivery, every second one retried in an hour", 2 * size):
         asyncio.run(consume(broker.ready["native"], range(2 * size), lambda number: number % 2))
-    crash_and_skip_the_delay(broker)
+    crash_and_skip_the_delay(meter, "Restart with due retries", size)
     with meter.phase("SDK delivery of a due retry, after a crash", size):
         asyncio.run(consume(broker.ready["native"], range(1, 2 * size, 2), lambda number: False))

@@ -34,6 +34,6 @@ def run(meter, size):
                 entries.append({"Id": str(number), "ReceiptHandle": handle, "VisibilityTimeout": timeout_s})
             assert not call("ChangeMessageVisibilityBatch", QueueUrl=url, Entries=entries).get("Failed")
     connection.close()
-    crash_and_skip_the_delay(broker)
+    crash_and_skip_the_delay(meter, "Restart with SQS visibility timeouts", size)
     with meter.phase("Delivery after an SQS visibility timeout and a crash", size):
         asyncio.run(consume(broker.ready["native"], range(size), lambda number: False))

@@ -44,8 +44,7 @@ def run(meter, size):
         assert all(reply for _, reply in pipelined(range(size), store))
     with meter.phase("Redis `SET` over a random result", size // 5):
         assert all(reply for _, reply in pipelined(random.choices(range(size), k=size // 5), store))
-    broker.kill()
-    broker.start()
+    meter.restart("Restart with Redis strings", size)
     client = broker.client()
     assert client.get("large-2") == large
     evict_from_page_cache(broker.log.parent)

@@ -1,21 +1,16 @@
 """Two transactions that take turns writing batches of one record to a partition, and then end."""
 
-from unittest.mock import patch
-
 from plait.blocking import connect
 from tests.integration.amqp.broker import wait_until
 from tests.integration.kafka.transactions.interleaving import Writers
 from tests.integration.kafka.transactions.transactions_helpers import read
 
 SIZE = 500_000
-RESTART_S = 600
-"""A restart replays the log since the last snapshot, which is slow for such small batches."""
 SDK_SHARE = 5
 """The SDK sends only full batches early, so it gets its ranges from messages with differing delivery options."""
 
 
 def run(meter, size):
-    meter.enter_context(patch("tests.integration.amqp.broker.WAIT_S", RESTART_S))
     broker = meter.start()
     with broker.native() as client:
         client.topic("events")
@@ -24,8 +19,7 @@ def run(meter, size):
         writers = Writers(broker, name)
         with meter.phase(f"Interleaved transactional batch on a {kind}", size):
             writers.take_turns(broker, size // 2)
-        broker.kill()
-        broker.start()
+        meter.restart(f"Restart with open transactions on a {kind}", size)
         for number, committed in enumerate((True, False)):
             with meter.phase(f"Its {'commit' if committed else 'abort'}, on a {kind}", size // 2):
                 writers.end(number, committed)
