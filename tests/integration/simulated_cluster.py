@@ -120,10 +120,7 @@ class World:
                 self.internet.cut(HOSTS[other], HOSTS[node_id])
 
 
-def simulate(seed: int, scenario: Callable[[World], Awaitable[None]]) -> str:
-    """Run a scenario and return its fingerprint."""
-    trace = Trace()
-
+def simulate(seed: int, scenario: Callable[[World], Awaitable[None]], trace: Trace | None = None) -> None:
     async def world(random: Random) -> None:
         async with trio.open_nursery() as nursery:
             made = World(random, nursery)
@@ -132,4 +129,3 @@ def simulate(seed: int, scenario: Callable[[World], Awaitable[None]]) -> str:
             nursery.cancel_scope.cancel()
 
     run_sim(seed, world, trace=trace)
-    return trace.digest()

@@ -16,6 +16,7 @@ from tests.integration.simulated_cluster import (
     simulate,
 )
 from tests.sampling import sampled
+from tests.sim.run import Trace
 
 
 async def _publish_through_a_cut(world: World) -> None:
@@ -41,7 +42,10 @@ def test_isolated_leader_causes_no_loss_or_duplicates(seed: int) -> None:
 
 @pytest.mark.verify
 def test_equal_seeds_give_equal_runs() -> None:
-    assert simulate(7, _publish_through_a_cut) == simulate(7, _publish_through_a_cut)
+    first, second = traces = Trace(), Trace()
+    for trace in traces:
+        simulate(7, _publish_through_a_cut, trace)
+    assert first.digest() == second.digest()
 
 
 async def _ask_a_stale_leader(world: World) -> None:
