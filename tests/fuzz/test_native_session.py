@@ -112,7 +112,7 @@ class RandomBroker(ScriptedBroker):
     def ask(self, method: str, *arguments: Any) -> Any:
         promise = super().ask(method, *arguments)
         if method == "attach":
-            self.callbacks.append(arguments[3:])
+            self.callbacks.append((arguments[3].deliver, arguments[3].on_closed))
         if self._data.draw(st.booleans(), label=f"{method} now"):
             self.answer(-1)
         return promise

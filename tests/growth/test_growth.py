@@ -9,7 +9,7 @@ from node.coordinator.offsets import OffsetStore
 apply = OffsetStore.apply_command
 
 def apply_and_visit_all(store, *arguments):
-    for _ in range(100):
+    for _ in range(1_000):  # makes up for the small sizes, of which each coordinator holds a part
         [len(each) for each in store._topics.values()]
     return apply(store, *arguments)
 

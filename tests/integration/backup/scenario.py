@@ -33,7 +33,7 @@ class Node(SqsBroker):
     def restart_with_logins(self, password):
         self.kill()
         (file := self.log.with_name("password")).write_text(password)
-        self._flags += ["--admin-password-file", str(file)]
+        self.flags += ["--admin-password-file", str(file)]
         self.start()
 
     def redis(self):

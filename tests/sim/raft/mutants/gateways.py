@@ -36,7 +36,7 @@ MUTANTS = (
         "routed publish gives up during an outage",
         (),
         "A message that may be stored fails when the leader search ends, although its client would wait.",
-        (edit(Accumulator._on_stall, ("not any(copy.flow for copy in copies)", "True")),),
+        (edit(Accumulator._on_stall, ("not any(message.flow for message in messages)", "True")),),
         Layer.GATEWAYS,
         kinds=("outage",),
         workload="fanout",

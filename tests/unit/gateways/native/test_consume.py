@@ -33,7 +33,8 @@ class Consuming:
         self.attachment = ScriptedAttachment(self.broker)
         self.broker.answers["attach"] = self.attachment
         assert self.talk.say(core.Consume(2, 5, "jobs", "", 10, 30_000)) == [Ok(2, [], OK)]
-        name, subscription, self.options, self.deliver, self.gone = self.broker.calls("attach")[0].arguments
+        name, subscription, self.options, receiver = self.broker.calls("attach")[0].arguments
+        self.deliver, self.gone = receiver.deliver, receiver.on_closed
         assert (name, subscription) == ("jobs", "")
 
 

@@ -235,7 +235,7 @@ async def test_stalled_reader_is_disconnected_and_detached(
         server.broker.answers["attach"] = attachment
         server.broker.answers["detach"] = None
         assert isinstance(await slow.ask(core.Consume(2, 1, "jobs", "", 10, 0)), Ok)
-        deliver = server.broker.calls("attach")[0].arguments[3]
+        deliver = server.broker.calls("attach")[0].arguments[3].deliver
         for _ in range(20):
             deliver(0, [leased(bytes(50_000))])
         assert attachment.paused
@@ -253,7 +253,7 @@ async def test_a_client_that_reads_slowly_gets_everything(autojump_clock: MockCl
         server.broker.answers = {"attach": ScriptedAttachment(server.broker), "detach": None}
         client = await server.client()
         await client.ask(core.Consume(2, 1, "jobs", "", 10, 0))
-        deliver = server.broker.calls("attach")[0].arguments[3]
+        deliver = server.broker.calls("attach")[0].arguments[3].deliver
         for number in range(30):
             deliver(0, [leased(bytes([number]) * 50_000)])
         for number in range(30):

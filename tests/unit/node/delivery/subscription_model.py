@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from array import array
 from dataclasses import dataclass, field, replace
 from typing import Any
 
 from node.delivery.record_state import DEAD_LETTER_PENDING, DELAYED, LEASED, NEVER_MS, RETURNED
+from node.structures.int_codec import pack
 from node.structures.ranges import Range
 
 NEW, DONE = -1, 0
@@ -108,7 +110,7 @@ class Model:
                 states.append(state)
             flat += [first - behind, last - first + 1, states.index(state)]
             behind = last + 1
-        return [1, self.end, states, flat]
+        return [3, self.end, states, pack(array("q", flat))]
 
     # Commands
 

@@ -50,7 +50,7 @@ def test_value_must_appear_once_at_its_acknowledged_offset(told: Told) -> None:
     told.book.seen(b"b", (0, 0))
     told.book.seen(b"c", (0, 7))
     assert [found.split(": ")[1] for found in told.broken] == [
-        "a stands at (0, 0) and at (0, 1)",
+        "a is stored at (0, 0) and at (0, 1)",
         "(0, 0) holds a for one and b for another",
         "(0, 7) holds c, which nobody published",
     ]

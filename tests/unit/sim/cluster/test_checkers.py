@@ -84,7 +84,7 @@ def test_detects_unproposed_and_rejected_entries(group: Group) -> None:
 
 def test_detects_an_ack_for_a_missing_entry(group: Group) -> None:
     group.checker.acknowledge(group.operation(), 5)
-    assert "stands at None" in group.broken[0]
+    assert "is stored at None" in group.broken[0]
 
 
 def test_detects_a_real_time_order_violation(group: Group) -> None:
