@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -11,8 +12,10 @@ from tests.calls.counted_node import count_calls, take_calls
 from tests.integration.kafka.broker import running
 from tests.integration.redis.broker import RedisBroker
 
-RESTART_TIMEOUT_S = 1_200
-"""Ends a restart that hangs. Its cost is judged like that of any phase."""
+TIMEOUT_S = 1_200
+"""Ends a wait that hangs. The cost of a restart is judged like that of any phase."""
+IDLE_S, IDLE_CALLS_MAX = 0.5, 20_000
+"""A broker is idle if it makes fewer calls in this time. Its timers make a few thousand."""
 
 
 @dataclass(frozen=True)
@@ -38,24 +41,34 @@ class Meter(ExitStack):
         self.broker = RedisBroker(self._folder, *flags)
         count_calls(self.broker, everything=True, prelude=self._prelude)
         self.enter_context(running(self.broker))
-        self._empty_start = take_calls(self.broker).total(), cpu_seconds(self.broker.pid)
+        self._empty_start_calls = self._calls_until_idle()
         return self.broker
 
     @contextmanager
     def phase(self, name: str, operations: int):
-        take_calls(self.broker)
+        self._calls_until_idle()
         before_s = cpu_seconds(self.broker.pid)
         yield
         self._record(name, operations, 0, before_s)
 
     def restart(self, name: str, stored: int) -> None:
-        """Kill the broker, and measure what its start costs beyond an empty one, per stored item."""
+        """Kill the broker, and measure its start per stored item. The calls of an empty start do not count."""
         self.broker.kill()
         self.broker.launch()
-        self.broker.wait_ready(RESTART_TIMEOUT_S)
-        self._record(name, stored, *self._empty_start)
+        self.broker.wait_ready(TIMEOUT_S)
+        self._record(name, stored, self._empty_start_calls, 0)
+
+    def _calls_until_idle(self) -> int:
+        """Background work belongs to the phase that caused it, whenever it runs."""
+        total, deadline_s = take_calls(self.broker).total(), time.monotonic() + TIMEOUT_S
+        while True:
+            assert time.monotonic() < deadline_s, "the broker does not become idle"
+            time.sleep(IDLE_S)
+            if (calls := take_calls(self.broker).total()) < IDLE_CALLS_MAX:
+                return total
+            total += calls
 
     def _record(self, name: str, operations: int, calls_before: int, before_s: float) -> None:
-        cpu_s, calls = cpu_seconds(self.broker.pid) - before_s, take_calls(self.broker).total() - calls_before
+        calls, cpu_s = self._calls_until_idle() - calls_before, cpu_seconds(self.broker.pid) - before_s
         peak_kib = Path(f"/proc/{self.broker.pid}/status").read_text().partition("VmHWM:")[2].split()[0]
-        self.phases[name] = Phase(max(1, calls) / operations, max(0, cpu_s), operations, int(peak_kib) << 10)
+        self.phases[name] = Phase(max(1, calls) / operations, cpu_s, operations, int(peak_kib) << 10)
