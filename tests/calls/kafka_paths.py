@@ -1,18 +1,29 @@
 """Request paths of Kafka clients."""
 
-import confluent_kafka
+import time
+from itertools import count
 
+from gateways.kafka.schemas.produce import INIT_PRODUCER_ID
+from plait.client.publishing.sequencer import with_producer_fields
+from plait.wire.batch import encode_batch
 from tests.calls.measure import repeat, request_path
+from tests.calls.native_paths import connect
+from tests.integration.kafka.producing.produce_helpers import produce
+from tests.integration.kafka.raw import RawClient
+
+RECORDS = 2_000
 
 
-@request_path(calls_max=620, tasks_max=2)
+@request_path(calls_max=600, tasks_max=2)
 def kafka_produce_batch(cluster):
-    settings = {"bootstrap.servers": f"127.0.0.1:{cluster.ports['kafka']}", "enable.idempotence": True}
-    producer = confluent_kafka.Producer(settings | {"linger.ms": 10_000, "log_level": 2})
+    """The batch is built once. While a busy client builds one, the node's timers fire and add calls."""
+    batch, sequences = encode_batch([b"x" * 100] * RECORDS, int(time.time() * 1_000)), count(0, RECORDS)
+    with connect(cluster) as client, RawClient(f"127.0.0.1:{cluster.ports['kafka']}") as raw:
+        client.topic("kafka-produce")
+        producer_id = raw.call(INIT_PRODUCER_ID, 4).producer_id
 
-    def request():
-        for _ in range(2_000):
-            producer.produce("kafka-produce", b"x" * 100, partition=0)
-        assert producer.flush(60) == 0
+        def request():
+            stamped = with_producer_fields(batch, producer_id, 0, next(sequences))
+            assert produce(raw, "kafka-produce", bytes(stamped)).error_code == 0
 
-    yield repeat(2, request)
+        yield repeat(2, request)

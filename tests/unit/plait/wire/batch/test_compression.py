@@ -64,24 +64,24 @@ def test_garbage_is_refused(codec, data):
         decompress(codec, data, MIB)
 
 
-ZEROS = bytes(256 * MIB)
-BOMBS = {
-    "gzip": [igzip.compress(ZEROS)],
-    "snappy": [
-        XERIAL + struct.pack(">i", len(block)) + block for block in [bytes(cramjam.snappy.compress_raw(ZEROS))]
-    ],
-    "lz4": [compress("lz4", ZEROS), bytes(cramjam.lz4.compress(ZEROS, level=0))],
-    "zstd": [zstandard.ZstdCompressor().compress(ZEROS), zstd_stream(ZEROS)],
-}
-del ZEROS
+def xerial_block(data):
+    block = bytes(cramjam.snappy.compress_raw(data))
+    return XERIAL + struct.pack(">i", len(block)) + block
 
 
 @pytest.mark.parametrize(
-    ("codec", "bomb"),
-    [(codec, bomb) for codec, bombs in BOMBS.items() for bomb in bombs],
-    ids=lambda each: str(each)[:6],
+    ("codec", "pack"),
+    [
+        ("gzip", igzip.compress),
+        ("snappy", xerial_block),
+        ("lz4", lambda data: compress("lz4", data)),
+        ("lz4", lambda data: bytes(cramjam.lz4.compress(data, level=0))),
+        ("zstd", lambda data: zstandard.ZstdCompressor().compress(data)),
+        ("zstd", zstd_stream),
+    ],
 )
-def test_decompression_bomb_is_rejected_with_bounded_memory(codec, bomb):
+def test_decompression_bomb_is_rejected_with_bounded_memory(codec, pack):
+    bomb = pack(bytes(256 * MIB))
     decompress(codec, compress(codec, b"import the library first"), MIB)
     tracemalloc.start()
     try:
