@@ -23,7 +23,8 @@ FEATURES = 8
 7: the original brokers' rules for queue length, priorities, compaction and publish order; shards; policies;
    RabbitMQ's password hashes and consistent-hash exchanges; share groups and group configs.
 8: Kafka's transaction protocol 2, numbered attempts to begin a transaction, exact priorities for old AMQP
-   messages, fenced dead-letter targets, sealing before automatic deletion, AMQP's TTL of 0, leadership offers.
+   messages, fenced dead-letter targets, sealing before automatic deletion, AMQP's TTL of 0, leadership offers,
+   producers that outlast a jump of the time.
 """
 FIRST_FEATURE = 0
 """The level that every version supports."""

@@ -224,6 +224,7 @@ class PartitionLeader:
     def handle(self, messages: list[Any], now_ns: int, log_time_ms: int) -> None:
         """Handle a batch of mailbox messages, lease records, and propose the resulting log entries together."""
         self._publishes.log_time_ms = log_time_ms
+        self._publishes.is_in_grace_period = now_ns < self._context.clock_status.grace_until_ns
         only_proposes, ack_delay = True, self._ack_delay
         for message in messages:
             if type(message) is Publish:

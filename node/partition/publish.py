@@ -15,7 +15,7 @@ from msgspec import Struct, field
 from cluster.admission.limits import NO_BACKLOG, Backlog
 from cluster.admission.outcomes import Admit, Evict, Permit, Refuse, WaitResult
 from cluster.admission.partition import PartitionAdmission
-from cluster.model.features import FEATURES, LEVEL_6, LEVEL_7
+from cluster.model.features import FEATURES, LEVEL_6, LEVEL_7, LEVEL_8
 from cluster.model.topic_settings import QueueSettings
 from node.delivery.attributes import RecordAttributes
 from node.partition.counters import TrafficCounters
@@ -31,7 +31,7 @@ from node.records.delivery_options import (
     parse_options,
     resolve_attributes,
 )
-from node.records.entries import KEEPS_SENDERS, KIND_BATCH, PRODUCER, encode_batch
+from node.records.entries import KEEPS_PRODUCERS, KEEPS_SENDERS, KIND_BATCH, PRODUCER, encode_batch
 from node.records.redis.stream_ids import ID_MAX
 from node.records.validation import INLINE_PARSE_RECORDS, check_keys
 from node.state.commands import queues
@@ -137,6 +137,8 @@ class PublishHandler:
         """Whether the leader replaces the producer's timestamps with its own (Kafka's LogAppendTime)."""
         self.is_importing = False
         """Whether publishes are refused because a backup is being restored (node/partition/backup/importer.py)."""
+        self.is_in_grace_period = False
+        """Whether the time has recently jumped forward (node/clock/monitor.py)."""
         self.cluster_is_restoring: Callable[[], bool] = lambda: False
         self.term = 0
         """The leader's Raft term, which each batch stores as its leader epoch."""
@@ -515,6 +517,8 @@ class PublishHandler:
         if publish.dropped:
             self.length.drop(self.proposed_next + index for index in publish.dropped)
         flags = KEEPS_SENDERS if self.features() >= LEVEL_7 else 0
+        if self.is_in_grace_period and self.features() >= LEVEL_8:
+            flags |= KEEPS_PRODUCERS
         payload = encode_batch(
             self.log_time_ms, publish.origin, parts, attributes, stamp, flags, publish.producers
         )

@@ -13,6 +13,7 @@ import structlog
 
 from cluster.model.features import LEVEL_7
 from node.clock.cluster_clock import STEP_MS
+from node.clock.monitor import GRACE_MS
 from node.partition.context import PartitionContext
 from node.partition.log_clock import LogClock
 from node.partition.publish import PublishHandler
@@ -23,6 +24,7 @@ from node.state.machine import PartitionState
 from plait.wire.errors import PlaitError
 from replication.group.driver import Group
 from replication.machine.interface import Proposal, Role, RoleChange
+from replication.runtime.environment import NS_PER_MS
 
 _logger = structlog.get_logger("plait.partition")
 
@@ -42,6 +44,9 @@ def correct_time(replica: LeadingReplica, context: PartitionContext, now_ns: int
     """Correct the leader's log time if it is wrong. Return the index of the entry that does so, or 0."""
     status, state = context.clock_status, replica.state
     log_time_ms, wall_ms = replica.log_time_ms(now_ns), context.clock.wall_ms()
+    if not status.is_agreed and log_time_ms > wall_ms + STEP_MS and now_ns >= status.grace_until_ns:
+        # An earlier leader's time has jumped forward, and this node's has not.
+        status.jumped_to_ms, status.grace_until_ns = log_time_ms, now_ns + GRACE_MS * NS_PER_MS
     if not status.is_agreed or replica.publishes.is_importing:
         return 0
     if status.must_rewind(log_time_ms, wall_ms):

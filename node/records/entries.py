@@ -51,6 +51,9 @@ KEEPS_SENDERS = 0x04
 HAS_PRODUCERS = 0x08
 """Batch entry flag from LEVEL_7 on: each record has its own producer (node/routing/publish_merger.py)."""
 
+KEEPS_PRODUCERS = 0x10
+"""Batch entry flag from LEVEL_8 on: the time has jumped forward, so a producer that looks idle may still retry."""
+
 LEASE_POSITIONS = 65_536
 """Maximum commands per entry. A lease id is the entry's index times this value, plus the command's position."""
 

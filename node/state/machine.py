@@ -24,6 +24,7 @@ from node.records.entries import (
     HAS_ATTRIBUTES,
     HAS_PRODUCERS,
     HAS_STAMP,
+    KEEPS_PRODUCERS,
     KEEPS_SENDERS,
     KIND_BATCH,
     KIND_COMMANDS,
@@ -324,6 +325,7 @@ class PartitionState:
         if not header.base_offset == entry.base_offset == self.next_offset:
             raise AssertionError(f"the batch does not start at the next offset, {self.next_offset}")
         keeps_senders = envelope.flags & KEEPS_SENDERS != 0
+        keeps_idle = envelope.flags & KEEPS_PRODUCERS != 0
         if header.producer_id >= 0:
             self.producers.record(
                 header.producer_id,
@@ -333,10 +335,11 @@ class PartitionState:
                 header.base_offset,
                 log_time_ms,
                 keeps_senders,
+                keeps_idle,
             )
         elif envelope.flags & HAS_PRODUCERS:
             for offset, producer in enumerate(read_producers(entry.payload), header.base_offset):
-                self.producers.record(*producer, 1, offset, log_time_ms, keeps_senders)
+                self.producers.record(*producer, 1, offset, log_time_ms, keeps_senders, keeps_idle)
         if envelope.forward_incarnation:
             forward_id = envelope.forward_incarnation, envelope.forward_request
             self.forward_dedup.record(forward_id, header.base_offset, log_time_ms, keeps_senders)

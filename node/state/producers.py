@@ -144,13 +144,15 @@ class ProducerTable:
         base_offset: int,
         log_time_ms: int,
         keeps_retrying: bool = False,
+        keeps_idle: bool = False,
     ) -> None:
-        """Remember a committed batch, and evict idle or excess producers."""
+        """Remember a committed batch, and evict idle or excess producers. With `keeps_idle`, none is idle."""
+        now_ms = 0 if keeps_idle else log_time_ms
         batch = (first_sequence, last_sequence(first_sequence, count), base_offset)
         producer = self._producers.get(producer_id)
         if producer is None:
             self._producers[producer_id] = Producer(epoch, (batch,), log_time_ms)
-            self._evict(log_time_ms, keeps_retrying)
+            self._evict(now_ms, keeps_retrying)
         else:
             if producer.epoch != epoch:
                 producer.epoch = epoch
@@ -159,7 +161,7 @@ class ProducerTable:
             producer.last_active_ms = log_time_ms
             self._producers.move_to_end(producer_id)
         self.last_base_offset = base_offset
-        self.expire(log_time_ms)
+        self.expire(now_ms)
 
     def _evict(self, log_time_ms: int, keeps_retrying: bool) -> None:
         """Make room for a new producer. Evicting two lets the table shrink after a burst."""

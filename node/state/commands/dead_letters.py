@@ -56,7 +56,7 @@ def fence_outbox(state: State, _: int, log_time_ms: int, producer_id: int, epoch
     known = state.producers.get(producer_id)
     if known is None or known.epoch < epoch or (known.epoch == epoch and known.batches[-1][0] != sequence):
         # After an empty batch, the next epoch still starts at sequence 0.
-        state.producers.record(producer_id, epoch + 1, 0, 0, state.next_offset - 1, log_time_ms, True)
+        state.producers.record(producer_id, epoch + 1, 0, 0, state.next_offset - 1, log_time_ms, True, True)
 
 
 @command(12)

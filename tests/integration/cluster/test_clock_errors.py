@@ -8,6 +8,7 @@ import trio
 from node.broker.redis.keys import ChangeKeys, ExpireKeys
 from node.clock import monitor
 from node.coordinator.registry import coordinator_groups
+from plait.wire.batch import encode_batch
 from tests.integration.simulated_cluster import simulate
 from tests.integration.simulated_node import Machine
 from tests.sim.environment import EPOCH_MS
@@ -94,6 +95,35 @@ async def test_after_long_downtime_only_older_data_waits_for_the_grace_period(ma
         await trio.sleep(GRACE_S)
         assert (await read(client, "events"), await drain(client, "jobs")) == ([], [])
         assert machine.node.replicas.string_replica.state.index.get("session") is None
+
+
+@on_one_machine
+async def test_a_retry_after_a_jump_is_stored_once_and_its_producer_expires_later(machine):
+    async def publish(producer_id, sequence=0):
+        batch = encode_batch([b"x"], EPOCH_MS, producer_id=producer_id, producer_epoch=0, base_sequence=sequence)
+        return (await machine.node.broker.publisher.publish("events", 0, batch, "test").wait()).duplicate
+
+    async with machine.running() as client:
+        await client.topic("events", retention_ms=100 * DAY_MS)
+        assert not await publish(1)
+    async with machine.running(10 * DAY_MS):
+        assert not await publish(2)
+        assert await publish(1)
+        await trio.sleep(2 * GRACE_S)
+        await publish(2, 1)
+        assert not await publish(1)
+
+
+@on_one_machine
+async def test_a_leader_that_missed_a_jump_in_its_log_begins_a_grace_period(machine):
+    async with machine.running() as client:
+        await store_aging_data(machine, client)
+        for partition in machine.node.replicas.all_partitions():
+            partition.state.log_time_ms += 10 * DAY_MS  # as an earlier leader's entry would
+        partition._context.clock_status.is_agreed = False
+        await (await client.topic("events")).publish("later")
+        assert machine.node.clock_monitor.grace_ms > 0
+        assert await read(client, "events") == ["event", "later"]
 
 
 @on_one_machine
