@@ -86,7 +86,7 @@ class ProposalQueue:
         ordered = self._soft.order_commands(self.commands, publishes.log_time_ms)
         for chunk in pack_entries(ordered, self._state.cost, self._state.split_item) if ordered else ():
             commands = [command for command, _ in chunk]
-            features = max(self._context.features(), LEVEL_5)
+            features = max(self._context.features(), LEVEL_5)  # a stale catalogue may show less
             is_known = features >= FEATURES or all(declaration_of(each).since <= features for each in commands)
             assert is_known, "a command needs a higher feature level and would stop replicas on older nodes"
             payload = encode_commands(publishes.log_time_ms, commands, features)

@@ -79,9 +79,7 @@ class Accumulator(Actor):
         self._waiting: dict[str, deque[WaitingMessage]] = {}  # by client, in the order in which clients are served
         self._waiting_count = 0
         self._waiting_bytes = 0
-        self._parts: list[
-            list[WaitingMessage]
-        ] = []  # stack of the parts of a refused batch; the last is sent next
+        self._parts: list[list[WaitingMessage]] = []  # the parts of a refused batch; the last is sent next
         self._rejection: PlaitError | None = None  # set while the next part is sent only to be dead-lettered
         self._in_flight: PendingPublish | None = None
         self._busy = False

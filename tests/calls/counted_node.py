@@ -1,4 +1,4 @@
-"""A broker process that counts its calls. As a program, it runs `plait` and writes the counts on each REPORT."""
+"""A broker process that counts its calls. In that process, `run` writes the counts on each REPORT."""
 
 import cProfile
 import json

@@ -62,7 +62,8 @@ class AmqpBroker:
 def running_broker(folder, *flags):
     broker = BrokerProcess(folder, ["--amqp", "127.0.0.1:0", *flags])
     try:
-        broker.start()
+        broker.launch()
+        broker.wait_ready(WAIT_S)
         yield AmqpBroker(broker.process, broker.ready, broker.log)
     finally:
         broker.kill()

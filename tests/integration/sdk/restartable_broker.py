@@ -10,6 +10,9 @@ import anyio
 from plait.broker_process import BrokerProcess
 from tests.integration.clusters import free_port
 
+READY_LIMIT_S = 20.0
+"""Timeout for the broker to start."""
+
 
 class Broker:
     """A broker process that can be killed and started again on the same address and data."""
@@ -19,7 +22,8 @@ class Broker:
         self.address = f"127.0.0.1:{port}"
 
     async def start(self) -> None:
-        await anyio.to_thread.run_sync(self._broker.start)
+        self._broker.launch()
+        await anyio.to_thread.run_sync(self._broker.wait_ready, READY_LIMIT_S)
         assert self._broker.address == self.address
 
     def kill(self) -> None:

@@ -7,8 +7,7 @@ import trio
 
 import plait
 from gateways.native.server import NativeGateway
-from node.node import Node
-from replication.runtime.real import real_environment
+from tests.integration.nodes import running_node
 from tests.tidy.repository import ROOT, text_of
 
 ROW = re.compile(r"^\|[\w ]*\| `(\S+\.py)` \| `([\w.]+)` \|", re.MULTILINE)
@@ -21,10 +20,8 @@ async def test_a_message_passes_through_the_documented_functions_in_order(tmp_pa
         if event == "call":
             calls.append((frame.f_code.co_filename.removeprefix(f"{ROOT}/"), frame.f_code.co_qualname))
 
-    async with trio.open_nursery() as nursery:
-        environment = real_environment(str(tmp_path), nursery)
-        node = await Node.open(environment)
-        gateway = NativeGateway(environment, node.broker, "127.0.0.1", 0)
+    async with running_node(tmp_path) as node, trio.open_nursery() as nursery:
+        gateway = NativeGateway(node._environment, node.broker, "127.0.0.1", 0)
         host, port = await gateway.start()
         nursery.start_soon(gateway.run)
         async with plait.connect(f"{host}:{port}") as client:
@@ -37,7 +34,6 @@ async def test_a_message_passes_through_the_documented_functions_in_order(tmp_pa
                         await (await anext(consumer)).ack()
                 finally:
                     sys.setprofile(None)
-        await node.close()
         nursery.cancel_scope.cancel()
 
     assert len(documented) >= 20
