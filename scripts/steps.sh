@@ -31,8 +31,8 @@ static_checks() {
 
 parallel_tests() { # parallel_tests PYTEST_ARGUMENT...
     # Two workers per core, because integration tests spend much of their time waiting.
-    "$venv/bin/python" -m pytest --numprocesses "$((2 * $(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)))" --maxprocesses 16 --dist worksteal \
-        --durations=15 -rfEs "$@"
+    local workers="$((2 * $(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)))"
+    "$venv/bin/python" -m pytest --workers "$((workers < 16 ? workers : 16))" --durations=15 -rfEs "$@"
 }
 
 finish() { # finish NAME: prints the summary and exits with 1 if any step failed

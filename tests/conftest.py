@@ -9,6 +9,11 @@ from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
+from hypothesis.internal.conjecture import providers
+
+from tests import fork_server
+
+pytest_plugins = ["tests.workers"]
 
 SAMPLE_DIVISOR = 5
 """By default a property test runs its `max_examples` divided by this."""
@@ -37,6 +42,17 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         metavar="FACTOR",
         help="run property tests on FACTOR times their max_examples, at random, instead of a seeded sample",
     )
+    parser.addoption("--no-fork-server", action="store_true", help="start every process with a new interpreter")
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    if not config.getoption("--no-fork-server"):
+        fork_server.install()
+    if not config.getoption("--random-examples"):
+        # Hypothesis also draws the constants of all imported modules. Parsing them takes up to a minute in each
+        # process, and makes a seeded sample depend on the other tests.
+        assert hasattr(providers, "_get_local_constants")
+        providers._get_local_constants = lambda: providers._local_constants
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Function]) -> None:

@@ -9,11 +9,12 @@ import re
 import socket
 import struct
 from contextlib import redirect_stderr, redirect_stdout
+from functools import cache
 from unittest.mock import patch
 
 import cbor2
 
-from plait.cli.main import main
+from plait.cli.app import build, run
 from tests.compat.processes import TIMEOUT_S, Broker, wait_until
 from tests.compat.scenario import client_of
 
@@ -49,13 +50,14 @@ cluster status
 node activate 1"""
 
 UNRELEASED_SETTINGS = {"max_transaction_timeout_ms"}
+_app = cache(build)
 
 
 def cli(address: str, namespace: str, command: str) -> dict:
     """Run a command with `--json` and return its exit code and the documents that it printed."""
     output, errors = io.TextIOWrapper(io.BytesIO(), write_through=True), io.StringIO()
     with open(os.devnull) as stdin, patch("sys.stdin", stdin), redirect_stdout(output), redirect_stderr(errors):
-        code = main([*command.split(), "--json", "--server", address, "--namespace", namespace])
+        code = run([*command.split(), "--json", "--server", address, "--namespace", namespace], _app)
     text = output.buffer.getvalue().decode() + (errors.getvalue() if code else "")
     assert all(line[:1] in ("[", "{") for line in text.splitlines()), f"`{command}` printed {text!r}"
     return {"exit": code, "output": [json.loads(line) for line in text.splitlines()]}

@@ -44,12 +44,13 @@ class Version:
 
     def spawn(self, module: str, *arguments: object, **options) -> subprocess.Popen[str]:
         program = (
-            f"import plait, runpy; assert plait.__path__ == [{str(self.source / 'plait')!r}], plait.__path__\n"
+            "import faulthandler, plait, runpy; faulthandler.enable()\n"
+            f"assert plait.__path__ == [{str(self.source / 'plait')!r}], plait.__path__\n"
             f"{self.prelude}\nrunpy.run_module({module!r}, run_name='__main__', alter_sys=True)"
         )
         variables = {name: value for name, value in os.environ.items() if not name.startswith("PLAIT_")}
         variables["PYTHONPATH"] = f"{self.source}:{ROOT}"
-        command = [self.python, "-P", "-X", "faulthandler", "-c", program, *map(str, arguments)]
+        command = [self.python, "-P", "-c", program, *map(str, arguments)]
         return subprocess.Popen(command, env=variables, text=True, **options)
 
     def run(self, module: str, *arguments: object) -> str:

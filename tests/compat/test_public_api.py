@@ -22,7 +22,11 @@ def api(request):
 
 
 def each_of(section: str) -> list[tuple[str, str]]:
-    return [(release, key) for release in RELEASES for key in APIS[release][section]]
+    """Return (release, key) for the entries of a section, without those that repeat an earlier release's."""
+    entries = (
+        (release, key, value) for release in RELEASES[::-1] for key, value in APIS[release][section].items()
+    )
+    return list({(key, repr(value)): (release, key) for release, key, value in entries}.values())
 
 
 def test_modules_keep_their_exports(api):

@@ -23,6 +23,7 @@ from replication.runtime.promise import Promise
 from replication.runtime.real import real_environment
 from replication.storage.log import GroupLog
 from replication.storage.store import LOCK, StorageSettings
+from tests import workers
 from tests.integration.clock import LoopClock
 
 T = TypeVar("T")
@@ -282,8 +283,7 @@ async def retrying(ask: Callable[[], Promise[T]]) -> T:
 
 def free_port() -> int:
     """Find an unused port below the ephemeral range. Each pytest worker has its own share of the ports."""
-    worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
-    ports = range(10_000 + worker, 32_000, int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1")))
+    ports = range(10_000 + workers.number, 32_000, workers.count)
     begin = os.getpid() * 97 + next(_TAKEN) * 13
     for step in range(len(ports)):
         port = ports[(begin + step) % len(ports)]

@@ -62,6 +62,7 @@ class World:
     def __init__(self, random: Random, nursery: trio.Nursery) -> None:
         self.random = random
         self.internet = Internet(Random(random.getrandbits(64)))
+        self.internet.whole_share = 0.95  # reading every frame in pieces would take a third of the time
         self.nodes: dict[int, Node] = {}
         self.disks: dict[int, SimDisk] = {}
         self._nursery = nursery

@@ -5,7 +5,7 @@ import pytest
 from tests.integration.amqp.broker import running_broker
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def amqp_process(tmp_path_factory):
     with running_broker(tmp_path_factory.mktemp("amqp")) as running:
         yield running

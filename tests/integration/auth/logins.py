@@ -1,7 +1,7 @@
 """Passwords and a CLI runner for brokers that require logins."""
 
 from plait.broker_process import environment
-from tests.integration.forked_cli import run_cli
+from tests.integration.cli.command_line import run_cli
 
 SECRET = "s3cr3t"
 """Part of every password in this file."""

@@ -18,7 +18,7 @@ from node.broker import BrokerSession
 from node.metadata.service import Metadata
 from tests.integration.amqp.broker import running_broker, wait_until
 from tests.integration.auth.logins import ADMIN, SECRET, assert_no_secret, password_flags
-from tests.integration.forked_cli import run_cli
+from tests.integration.cli.command_line import run_cli
 from tests.integration.virtual_logins import PASSWORD, secured
 
 OLD = f"{SECRET}-é"

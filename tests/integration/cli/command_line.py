@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import json
 import os
+import subprocess
 from pathlib import Path
 
-from tests.integration.forked_cli import run_cli
+from plait.broker_process import PLAIT
 
 ROOT = Path(__file__).resolve().parents[3]
 COMMAND_S = 60
@@ -17,6 +18,12 @@ def environment(**variables: str) -> dict[str, str]:
     """Variables for a command of this checkout."""
     kept = {name: value for name, value in os.environ.items() if not name.startswith("PLAIT_")}
     return kept | {"PYTHONPATH": str(ROOT)} | variables
+
+
+def run_cli(arguments, *, stdin, env, cwd, timeout_s):
+    return subprocess.run(
+        [*PLAIT, *arguments], input=stdin, capture_output=True, env=env, cwd=cwd, timeout=timeout_s
+    )
 
 
 class CommandLine:

@@ -6,8 +6,8 @@ import pytest
 import plait
 from plait.wire.batch.checks import MAX_RECORD_BYTES
 from plait.wire.headers.dead_letters import ERROR_BYTES_MAX
+from tests.integration.cli.command_line import run_cli
 from tests.integration.dead_letters.redrive_helpers import arrived
-from tests.integration.forked_cli import run_cli
 
 
 async def errors(dead, count):

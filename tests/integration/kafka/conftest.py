@@ -7,7 +7,7 @@ import pytest
 from tests.integration.kafka.broker import running_broker, running_cluster
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def kafka_process(tmp_path_factory):
     with running_broker(tmp_path_factory.mktemp("kafka")) as running:
         yield running

@@ -14,9 +14,9 @@ from plait.wire.native.requests.core import ListNames
 from plait.wire.native.responses import Listed
 from plait.worker.sources import default_dead_letter_name
 from tests.integration.brokers import NODES, Brokers
+from tests.integration.cli.command_line import run_cli
 from tests.integration.clusters import running_cluster
 from tests.integration.dead_letters.redrive_helpers import arrived
-from tests.integration.forked_cli import run_cli
 
 NAMESPACE = "n" * 40
 PIECES = [*" \n\r\t\"'\\,%/#@:*.{}=-\x1b\u2028я😀", "%20", "/#1/2", "@host:5672", "[red]"]

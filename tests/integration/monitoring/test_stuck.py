@@ -13,9 +13,9 @@ from node.records.redis.stream_ids import Trim
 from node.rpc.redis.streams import TrimStreamRpc
 from plait.broker_process import environment
 from replication.machine.interface import Proposal
+from tests.integration.cli.command_line import run_cli
 from tests.integration.clusters import WAIT_S, running_cluster, until
 from tests.integration.disk_pressure import FAST_SPACE_CHECKS, LOW, PLENTY, Machines
-from tests.integration.forked_cli import run_cli
 from tests.integration.monitoring.stuck_helpers import codes, reports
 from tests.integration.nodes import batch_of, running_node
 from tests.integration.virtual_time import in_virtual_time

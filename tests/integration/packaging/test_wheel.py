@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 
 from plait.child_process import kill_and_reap
+from tests import workers
 
 ROOT = Path(__file__).resolve().parents[3]
 SERVER_PACKAGES = ("replication", "cluster", "node", "gateways")
@@ -79,9 +80,9 @@ def install(wheel: Path, folder: Path) -> None:
 
 @pytest.fixture(scope="module")
 def installed(tmp_path_factory: pytest.TempPathFactory) -> Installed:
-    """An empty environment with the wheel of `scripts/verify compiled` or a new one. xdist workers share it."""
+    """An empty environment with the wheel of `scripts/verify compiled` or a new one. All workers share it."""
     base = tmp_path_factory.getbasetemp()
-    folder = (base.parent if "PYTEST_XDIST_WORKER" in os.environ else base) / "wheel"
+    folder = (base.parent if workers.count > 1 else base) / "wheel"
     folder.mkdir(exist_ok=True)
     with (folder / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)

@@ -7,7 +7,7 @@ import pytest
 from tests.integration.redis.broker import running_broker, running_cluster
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def redis_process(tmp_path_factory):
     with running_broker(tmp_path_factory.mktemp("redis"), "--http", "127.0.0.1:0") as node:
         yield node

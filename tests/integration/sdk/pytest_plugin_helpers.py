@@ -6,7 +6,6 @@ import os
 import subprocess
 import sys
 import time
-from importlib.metadata import entry_points
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -25,12 +24,11 @@ def test_crashes(plait_broker_process, plait_broker):
 
 
 def run_pytest(folder: Path, **variables: str) -> subprocess.CompletedProcess[str]:
-    installed = any(entry.value == "plait.pytest_plugin" for entry in entry_points(group="pytest11"))
-    plugin = [] if installed else ["-p", "plait.pytest_plugin"]
+    """Run a project that has no plugin but Plait's."""
     return subprocess.run(
-        [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", *plugin, str(folder)],
+        [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-p", "plait.pytest_plugin", str(folder)],
         cwd=folder,
-        env={**environment(), **variables},
+        env={**environment(), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", **variables},
         capture_output=True,
         text=True,
         timeout=120,

@@ -8,7 +8,7 @@ import pytest
 from tests.integration.sqs.broker import running_broker, running_cluster
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def sqs_process(tmp_path_factory):
     with running_broker(tmp_path_factory.mktemp("sqs"), "--amqp", "127.0.0.1:0", "--http", "127.0.0.1:0") as node:
         yield node

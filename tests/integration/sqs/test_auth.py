@@ -16,7 +16,7 @@ import plait
 from gateways.sqs.handlers import HANDLERS
 from plait.broker_process import environment
 from tests.integration.auth.logins import ADMIN, password_flags
-from tests.integration.forked_cli import run_cli
+from tests.integration.cli.command_line import run_cli
 from tests.integration.sqs.auth_helpers import client_of, code_of, new_user
 from tests.integration.sqs.broker import running_broker, running_cluster
 
