@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
+from itertools import product
 
 import pytest
 
@@ -12,3 +13,11 @@ def sampled(cases: Collection[object], quick: Iterable[object]) -> list[object]:
     quick = list(quick)
     assert all(case in cases for case in quick), f"the sample {quick} names a case that does not exist"
     return [case if case in quick else pytest.param(case, marks=pytest.mark.verify) for case in cases]
+
+
+def sampled_grid(**values: Sequence[object]) -> pytest.MarkDecorator:
+    """Parametrize a test with all combinations. scripts/test runs the fewest in which every value occurs."""
+    columns = values.values()
+    quick = [tuple(column[row % len(column)] for column in columns) for row in range(max(map(len, columns)))]
+    cases = [pytest.param(*case, marks=[] if case in quick else pytest.mark.verify) for case in product(*columns)]
+    return pytest.mark.parametrize(tuple(values), cases)

@@ -8,8 +8,10 @@ from plait.wire.batch import encode_batch, read_header
 from tests.compat import outputs, scenario
 from tests.compat.processes import CURRENT, RELEASES, Broker, wait_until
 from tests.compat.recorded import NAMESPACES, REOPENED_AT_S, differences, load, missing, unpack_data
+from tests.sampling import sampled
 
-pytestmark = pytest.mark.parametrize("release", RELEASES)
+# Each storage format runs in scripts/test.
+pytestmark = pytest.mark.parametrize("release", sampled(RELEASES, [RELEASES[0], RELEASES[-1]]))
 PUBLISH, END_TRANSACTION = 21, 74
 
 

@@ -652,7 +652,7 @@ def test_corrupt_frame_closes_the_connection_and_is_not_delivered() -> None:
     play(story)
 
 
-@pytest.mark.parametrize("seed", sampled(range(25), range(5)))
+@pytest.mark.parametrize("seed", sampled(range(25), range(2)))
 def test_peers_reconnect_and_agree_after_random_faults(seed: int) -> None:
     async def trouble(world: PeerWorld, nodes: dict[int, Process]) -> None:
         random, internet = world.random, world.internet

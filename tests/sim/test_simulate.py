@@ -33,10 +33,9 @@ would_vote = elections._would_vote
 @pytest.mark.parametrize(
     ("layer", "seeds"),
     [
-        ("groups", [0]),
         ("queues", [1]),
         ("gateways", [2]),
-        pytest.param("groups", [1, 2], marks=pytest.mark.verify),
+        pytest.param("groups", [0, 1, 2], marks=pytest.mark.verify),
         pytest.param("gateways", [0, 1, 3, 28], marks=pytest.mark.verify),
     ],
 )

@@ -20,6 +20,7 @@ from tests.integration.amqp.broker import running_broker, wait_until
 from tests.integration.auth.logins import ADMIN, SECRET, assert_no_secret, password_flags
 from tests.integration.cli.command_line import run_cli
 from tests.integration.virtual_logins import PASSWORD, secured
+from tests.sampling import sampled_grid
 
 OLD = f"{SECRET}-é"
 FLAGS = ("--redis", "127.0.0.1:0", "--http", "127.0.0.1:0", "--kafka", "127.0.0.1:0")
@@ -61,8 +62,7 @@ def amqp(broker, name, password=OLD):
     return broker.connect(credentials=pika.PlainCredentials(name, password))
 
 
-@pytest.mark.parametrize("named", [True, False])
-@pytest.mark.parametrize("algorithm", ["sha256", "sha512", "md5"])
+@sampled_grid(algorithm=["sha256", "sha512", "md5"], named=[True, False])
 def test_the_first_login_replaces_the_hash_and_stays_open(broker, algorithm, named):
     name, fields = (
         f"{algorithm}-{named}",

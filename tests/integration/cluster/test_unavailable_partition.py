@@ -12,7 +12,7 @@ from node.state.time_index import POINTS_MAX
 from plait.cli.commands.consume import ConsumerFlags, Printer, _from_queue
 from plait.worker.sources import QueueSource, SubscriptionSource
 from tests.integration.simulated_cluster import CLIENT, HOSTS, simulate
-from tests.sampling import sampled
+from tests.sampling import sampled_grid
 
 PARTITIONS = 9
 
@@ -237,9 +237,7 @@ OPENERS = {
 }
 
 
-@pytest.mark.parametrize("lost", sampled([0, 2], [0]))
-@pytest.mark.parametrize("start", ["beginning", "end", 1])
-@pytest.mark.parametrize("kind", OPENERS)
+@sampled_grid(kind=list(OPENERS), start=[1, "end", "beginning"], lost=[0, 2])
 def test_a_topic_consumer_starts_in_the_outage_and_misses_nothing(kind, start, lost):
     healthy = [number for number in range(3) if number != lost]
     old = {"beginning": (1, 2), "end": (0, 0), 1: (0, 1)}[start]
@@ -296,13 +294,14 @@ def test_a_late_partition_commits_its_start_before_it_has_messages(kind):
     with_lost_topic_partition(scenario, 0)
 
 
-@pytest.mark.parametrize("lost", sampled([0, 2], [2]))
-@pytest.mark.parametrize(
-    ("start", "again", "old"),
-    [("end", "end", 0), ("end", 0, 0), ("beginning", "end", 2), (1, 1, 1), (1, "end", 1)],
+@sampled_grid(
+    kind=["subscription", "group"],
+    case=[("end", "end", 0), ("end", 0, 0), ("beginning", "end", 2), (1, 1, 1), (1, "end", 1)],
+    lost=[2, 0],
 )
-@pytest.mark.parametrize("kind", ["subscription", "group"])
-def test_a_subscription_that_closes_in_the_outage_keeps_its_start(kind, start, again, old, lost):
+def test_a_subscription_that_closes_in_the_outage_keeps_its_start(kind, case, lost):
+    start, again, old = case
+
     async def scenario(world, topic, beyond):
         await trio.sleep(5)
         async with OPENERS[kind](topic, start) as reader:
@@ -326,9 +325,12 @@ def test_a_subscription_that_closes_in_the_outage_keeps_its_start(kind, start, a
 FUTURE = datetime(2100, 1, 1, tzinfo=UTC)
 
 
-@pytest.mark.parametrize(("start", "offset"), [("beginning", 0), (1, 1), ("end", 2), (FUTURE, 3), (1 << 62, 4)])
-@pytest.mark.parametrize("kind", ["subscription", "group"])
-def test_a_closed_subscription_gets_its_offset_when_the_partition_returns(kind, start, offset):
+@sampled_grid(
+    kind=["group", "subscription"], case=[("beginning", 0), (1, 1), ("end", 2), (FUTURE, 3), (1 << 62, 4)]
+)
+def test_a_closed_subscription_gets_its_offset_when_the_partition_returns(kind, case):
+    start, offset = case
+
     async def scenario(world, topic, beyond):
         await trio.sleep(5)
         async with OPENERS[kind](topic, start):
@@ -343,8 +345,7 @@ def test_a_closed_subscription_gets_its_offset_when_the_partition_returns(kind, 
     with_lost_topic_partition(scenario, 2)
 
 
-@pytest.mark.parametrize("again", ["beginning", "end", 0])
-@pytest.mark.parametrize("kind", ["subscription", "group"])
+@sampled_grid(kind=["group", "subscription"], again=["beginning", "end", 0])
 def test_a_start_at_a_time_outranks_the_next_readers_position_in_the_outage(kind, again):
     async def scenario(world, topic, beyond):
         await trio.sleep(5)
@@ -392,8 +393,7 @@ def test_an_added_partition_that_is_offline_is_read_from_its_beginning():
     with_lost_topic_partition(scenario, 2)
 
 
-@pytest.mark.parametrize("wait_s", [2, 10])
-@pytest.mark.parametrize("way", ["consume", "receive", "read"])
+@sampled_grid(way=["receive", "consume", "read"], wait_s=[2, 10])
 def test_a_client_leaves_a_node_that_alone_cannot_reach_a_partition(way, wait_s):
     async def scenario(world):
         async with world.client() as client:

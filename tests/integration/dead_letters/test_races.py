@@ -15,11 +15,10 @@ from replication.runtime.promise import rejected
 from tests.integration.dead_letters.redrive_helpers import arrived
 from tests.integration.queues.consuming_helpers import gone
 from tests.integration.virtual_time import in_virtual_time
+from tests.sampling import sampled_grid
 
 
-@pytest.mark.parametrize("partitions", [1, 2])
-@pytest.mark.parametrize("cause", ["expiry", "overflow"])
-@pytest.mark.parametrize("deletion", [{"expires_ms": 100}, {"exclusive": True}])
+@sampled_grid(deletion=[{"expires_ms": 100}, {"exclusive": True}], cause=["expiry", "overflow"], partitions=[2, 1])
 @in_virtual_time
 async def test_a_dead_letter_after_the_check_of_an_automatic_deletion_is_moved(
     plait_broker, monkeypatch, deletion, cause, partitions

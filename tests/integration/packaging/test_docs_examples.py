@@ -4,12 +4,8 @@ from __future__ import annotations
 
 import ast
 import inspect
-import os
 import re
-import subprocess
-import sys
 from collections.abc import Awaitable, Callable
-from importlib.metadata import entry_points
 from pathlib import Path
 from types import FunctionType
 from typing import Any
@@ -18,6 +14,7 @@ import anyio
 import pytest
 
 from plait.pytest_plugin import PlaitBroker
+from tests.integration.sdk.pytest_plugin_helpers import run_pytest
 
 ROOT = Path(__file__).resolve().parents[3]
 PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").glob("**/*.md"))]
@@ -79,14 +76,5 @@ def run_async(main: Callable[[], Awaitable[Any]]) -> None:
 def run_as_tests(source: str, folder: Path) -> None:
     """Run a block as a test module of a project that has nothing but Plait installed."""
     (folder / "test_example.py").write_text(source, encoding="utf-8")
-    installed = any(entry.value == "plait.pytest_plugin" for entry in entry_points(group="pytest11"))
-    plugin = [] if installed else ["-p", "plait.pytest_plugin"]
-    finished = subprocess.run(
-        [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", *plugin, str(folder)],
-        cwd=folder,
-        env={**os.environ, "PYTHONPATH": str(ROOT)},
-        capture_output=True,
-        text=True,
-        timeout=2 * EXAMPLE_LIMIT_S,
-    )
+    finished = run_pytest(folder, PYTEST_ADDOPTS="-p time_machine -p anyio -p trio")
     assert finished.returncode == 0, finished.stdout + finished.stderr

@@ -11,6 +11,7 @@ from node.node import Node
 from replication.storage.wal import DEFERRED_BYTES_MAX
 from tests.integration.simulated_cluster import simulate
 from tests.integration.simulated_node import Machine
+from tests.sampling import sampled_grid
 from tests.sim.crash import Survival
 from tests.sim.run import run_sim
 
@@ -102,8 +103,7 @@ def test_exclusive_queue_waits_for_a_hung_disk_once_it_has_deferred_enough():
     run_sim(0, scenario)
 
 
-@pytest.mark.parametrize("published", [0, 3, 100])
-@pytest.mark.parametrize("survival", [Survival.NOTHING, Survival.PREFIX])
+@sampled_grid(published=[0, 3, 100], survival=[Survival.NOTHING, Survival.PREFIX])
 def test_power_cut_deletes_an_exclusive_queue_and_harms_no_other(published, survival):
     async def scenario(random):
         machine = Machine(random)

@@ -6,9 +6,11 @@ import os
 import subprocess
 import sys
 import time
+from importlib.metadata import entry_points
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[3]
+PLUGIN = "plait" if entry_points(group="pytest11", name="plait") else "plait.pytest_plugin"
 GONE_LIMIT_S = 60
 """Timeout for the broker to exit after its tests."""
 CRASH = """
@@ -26,7 +28,7 @@ def test_crashes(plait_broker_process, plait_broker):
 def run_pytest(folder: Path, **variables: str) -> subprocess.CompletedProcess[str]:
     """Run a project that has no plugin but Plait's."""
     return subprocess.run(
-        [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-p", "plait.pytest_plugin", str(folder)],
+        [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-p", PLUGIN, str(folder)],
         cwd=folder,
         env={**environment(), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", **variables},
         capture_output=True,

@@ -25,12 +25,10 @@ from tests.unit.node.dispatch import test_soft_lease_mutants
 from tests.unit.node.state import test_transactions_mutants
 
 SAMPLE = {"log written and not synced", "a delivery counts twice", "delay ignored"}
-"""Mutants of whole nodes that scripts/test runs. It also runs all Raft core mutants and directed tests."""
-QUICK = [
-    mutant
-    for mutant in MUTANTS
-    if mutant.layer in (Layer.CORES, Layer.SCRIPTS) or mutant.directed or mutant.name in SAMPLE
-]
+SAMPLE |= {"joint consensus never left", "learner votes before it has caught up", "stale snapshot installed"}
+"""Mutants that scripts/test runs, besides a quarter of the cheap ones."""
+CHEAP = [mutant for mutant in MUTANTS if mutant.layer in (Layer.CORES, Layer.SCRIPTS) or mutant.directed]
+QUICK = [*CHEAP[::4], *(mutant for mutant in MUTANTS if mutant.name in SAMPLE)]
 MUTANTS_LEAST = 40
 
 

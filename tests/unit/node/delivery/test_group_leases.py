@@ -12,6 +12,7 @@ from node.delivery.snapshot import restore_subscription, snapshot_subscription
 from node.dispatch.lease_selector import LeaseSelector
 from node.state.dedup import DedupTable
 from replication.machine.interface import run_steps
+from tests.sampling import sampled
 from tests.unit.node.delivery.group_leases_helpers import queue_of
 
 
@@ -56,7 +57,7 @@ def test_lease_skips_records_behind_a_gap_in_its_ranges():
     assert queue_of("aaa").lease_groups(0, 1, "pull.1", [(0, 0), (2, 2)], 10) == [(0, 0, 1)]
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", sampled(range(20), range(6)))
 def test_random_histories_keep_order_across_snapshots(seed):
     rng = random.Random(seed)
     groups = rng.choices("abcd", k=60)

@@ -11,6 +11,7 @@ from node.delivery.record_state import Rules
 from node.delivery.snapshot import restore_subscription, snapshot_subscription
 from node.dispatch.lease_selector import LeaseSelector
 from replication.machine.interface import run_steps
+from tests.sampling import sampled
 from tests.unit.node.delivery.group_leases_helpers import queue_of
 
 LEASE_MS, MAX_RECEIVES = 20, 3
@@ -40,7 +41,7 @@ def lease(shared, now_ms, ranges):
     return [offset for first, last, _ in runs for offset in range(first, last + 1)]
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", sampled(range(20), range(6)))
 def test_random_histories_match_the_model(seed):
     rng = random.Random(seed)
     groups = rng.choices("abc" if seed % 2 else [""], k=30)

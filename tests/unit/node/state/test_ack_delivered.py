@@ -8,12 +8,13 @@ import pytest
 
 from node.delivery.attributes import RecordAttributes
 from tests.partition_commands import Command
+from tests.sampling import sampled
 from tests.unit.node.state.transactions_helpers import Log
 
 RECORDS = 20
 
 
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", sampled(range(10), range(3)))
 def test_removes_exactly_the_delivered_records(seed: int) -> None:
     random, log = Random(seed), Log(is_queue=True)
     for _ in range(RECORDS):

@@ -17,6 +17,7 @@ from node.partition.retention import compaction as log_cleaner
 from node.state import time_index
 from node.state.machine import PartitionState
 from tests.partition_commands import Command
+from tests.sampling import sampled
 from tests.unit.node.partition.retention.compaction_helpers import World
 
 HOUR_MS = 3_600_000
@@ -46,7 +47,7 @@ class Segment:
     size_bytes: int = 0
 
 
-@pytest.mark.parametrize("seed", range(30))
+@pytest.mark.parametrize("seed", sampled(range(30), range(8)))
 def test_nothing_goes_earlier_than_in_kafka(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(time_index, "POINTS_MAX", 96)
     monkeypatch.setattr(time_index, "INTERVALS", 8)

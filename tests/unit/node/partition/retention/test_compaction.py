@@ -21,6 +21,7 @@ from node.state.machine import PartitionState
 from plait.wire.batch import BatchBuilder, read_header
 from plait.wire.errors import BatchInvalid
 from tests.partition_commands import Command
+from tests.sampling import sampled
 from tests.unit.node.memory_log import command_entry
 from tests.unit.node.partition.retention.compaction_helpers import World
 
@@ -221,7 +222,7 @@ class Reader:
                 self.known[record.key] = record.value
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", sampled(range(8), range(3)))
 async def test_read_within_tombstone_retention_yields_the_latest_values(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
