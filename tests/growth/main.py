@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import argparse
 import sys
+from concurrent.futures import ProcessPoolExecutor
+from functools import partial
 from importlib import import_module
 from pathlib import Path
 from pkgutil import iter_modules
@@ -28,6 +30,13 @@ def measure(name: str, share: float, prelude: str = "") -> tuple[int, dict[str, 
         return size, meter.phases
 
 
+def measure_both(scale: float, name: str) -> tuple[int, dict[str, Phase], dict[str, Phase]]:
+    """Return the size, and the phases at a tenth of it and at all of it."""
+    scale = max(scale, getattr(import_module(f"{rows.__name__}.{name}"), "SCALE_MIN", 0))
+    (_, tenth), (size, full) = measure(name, scale / 10), measure(name, scale)
+    return size, tenth, full
+
+
 def ratios(small: Phase, large: Phase) -> tuple[float, float]:
     """Return how the calls and the CPU time per operation have grown."""
     cpu = max(large.cpu_s, CPU_S_MIN) / max(small.cpu_s, CPU_S_MIN) * small.operations / large.operations
@@ -49,16 +58,14 @@ def main() -> int:
     print("| Workload | Size | Calls | Call ratio | CPU s | CPU ratio | MiB at a tenth | MiB at full size |")
     print("|-|-:|-:|-:|-:|-:|-:|-:|")
     failed = []
-    for name in arguments.rows or ROWS:
-        (_, tenth), (size, full) = measure(name, arguments.scale / 10), measure(name, arguments.scale)
-        for phase, large in full.items():
-            calls, cpu = ratios(small := tenth[phase], large)
-            failed += [phase] if has_grown(small, large) else []
-            costs = f"{large.calls:,.1f} | {calls:.2f} | {large.cpu_s:.1f} | {cpu:.2f}"
-            print(
-                f"| {phase} | {size:,} | {costs} | {small.peak_bytes >> 20} | {large.peak_bytes >> 20} |",
-                flush=True,
-            )
+    with ProcessPoolExecutor() as pool:
+        for size, tenth, full in pool.map(partial(measure_both, arguments.scale), arguments.rows or ROWS):
+            for phase, large in full.items():
+                calls, cpu = ratios(small := tenth[phase], large)
+                failed += [phase] if has_grown(small, large) else []
+                costs = f"{large.calls:,.1f} | {calls:.2f} | {large.cpu_s:.1f} | {cpu:.2f}"
+                memory = f"{small.peak_bytes >> 20} | {large.peak_bytes >> 20}"
+                print(f"| {phase} | {size:,} | {costs} | {memory} |", flush=True)
     if failed:
         print(f"The cost per operation grew with the size: {'; '.join(failed)}", file=sys.stderr)
     return bool(failed)

@@ -4,6 +4,8 @@ import plait
 from tests.integration.kafka.producing.compressible import assert_values, produce_one_batch, value
 
 SIZE = 90_000
+SCALE_MIN = 1
+"""A smaller batch is decompressed whole and not in parts, which takes a third fewer calls."""
 
 
 def run(meter, size):
