@@ -30,8 +30,8 @@ static_checks() {
 }
 
 parallel_tests() { # parallel_tests PYTEST_ARGUMENT...
-    # Two workers per core, because integration tests spend much of their time waiting.
-    local workers="$((2 * $(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)))"
+    # Several workers per core, because integration tests spend much of their time waiting.
+    local workers="$((${workers_per_core:-2} * $(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)))"
     "$venv/bin/python" -m pytest --workers "$((workers < 16 ? workers : 16))" --durations=15 -rfEs "$@"
 }
 

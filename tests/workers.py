@@ -7,6 +7,8 @@ a whole file, so that its tests share their fixtures. When no file is left, it t
 from __future__ import annotations
 
 import multiprocessing
+import os
+import sys
 from collections import deque
 from itertools import groupby
 from multiprocessing.connection import Connection, wait
@@ -122,6 +124,8 @@ class Worker:
         folders._basetemp = folders.mktemp(f"worker-{number}", numbered=False)
         capture = config.pluginmanager.getplugin("capturemanager")
         capture.stop_global_capturing()  # its files are the parent's
+        sys.stderr = os.fdopen(os.dup(2), "w", buffering=1)
+        os.dup2(os.open(os.devnull, os.O_WRONLY), 2)  # librdkafka's threads also write between tests
         capture.start_global_capturing()
         capture.suspend_global_capture()
         config.pluginmanager.register(self)

@@ -50,15 +50,18 @@ class Cost:
     def tasks(self):
         return sum(count for name, count in self.by_function.items() if name.endswith(":Runner.spawn_impl"))
 
+    def is_within(self, path):
+        return self.calls <= path.calls_max and self.tasks <= path.tasks_max
 
-def measure(cluster, path):
+
+def measure(cluster, path, rounds=ROUNDS):
     """Return the cheapest round, which is the one that timers disturbed least."""
     costs = []
     with path.setup(cluster) as run_round:
         for _ in range(WARM_UP_ROUNDS):
             run_round()
         cluster.take_calls()
-        while len(costs) < (ROUNDS if any(cost.calls <= path.calls_max for cost in costs) else ROUNDS_MAX):
+        while len(costs) < (rounds if any(cost.is_within(path) for cost in costs) else ROUNDS_MAX):
             requests = run_round()
             costs.append(Cost({name: count / requests for name, count in cluster.take_calls().items()}))
     return min(costs, key=lambda cost: cost.calls)

@@ -15,6 +15,6 @@ def cluster(tmp_path_factory):
 
 @pytest.mark.parametrize("path", PATHS.values(), ids=PATHS)
 def test_calls_per_request_stay_below_the_cap(cluster, path):
-    cost = measure(cluster, path)
+    cost = measure(cluster, path, rounds=1)
     assert 0 < cost.calls <= path.calls_max
     assert cost.tasks <= path.tasks_max

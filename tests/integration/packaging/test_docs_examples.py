@@ -23,23 +23,31 @@ EXAMPLE_LIMIT_S = 60.0
 """Timeout for one example."""
 
 
-def examples() -> list[Any]:
-    """Every block, named by its page and line."""
-    found = []
+def examples(*, tests: bool) -> dict[str, str]:
+    """Return the blocks that define tests, or the others, by page and line."""
+    found = {}
     for page in PAGES:
         text = page.read_text(encoding="utf-8")
         for match in BLOCK.finditer(text):
             line = text.count("\n", 0, match.start()) + 1
-            found.append(pytest.param(match[1], id=f"{page.relative_to(ROOT)}:{line}"))
+            if bool(re.search(r"^(async )?def test_", match[1], re.MULTILINE)) == tests:
+                found[f"{page.relative_to(ROOT)}:{line}"] = match[1]
     return found
 
 
-@pytest.mark.parametrize("source", examples())
-def test_example_runs(source: str, plait_broker: PlaitBroker, tmp_path: Path) -> None:
-    if re.search(r"^(async )?def test_", source, re.MULTILINE):
-        run_as_tests(source, tmp_path)
-    else:
-        run_as_program(source, plait_broker)
+PROGRAMS = examples(tests=False)
+
+
+@pytest.mark.parametrize("source", PROGRAMS.values(), ids=PROGRAMS)
+def test_example_runs(source: str, plait_broker: PlaitBroker) -> None:
+    run_as_program(source, plait_broker)
+
+
+def test_example_tests_pass(tmp_path: Path) -> None:
+    for name, source in examples(tests=True).items():
+        (tmp_path / re.sub(r"\W", "_", f"test_{name}")).with_suffix(".py").write_text(source, encoding="utf-8")
+    finished = run_pytest(tmp_path, PYTEST_ADDOPTS="-p time_machine -p anyio -p trio")
+    assert finished.returncode == 0, finished.stdout + finished.stderr
 
 
 def run_as_program(source: str, broker: PlaitBroker) -> None:
@@ -71,10 +79,3 @@ def run_async(main: Callable[[], Awaitable[Any]]) -> None:
             await main()
 
     anyio.run(limited, backend="trio")
-
-
-def run_as_tests(source: str, folder: Path) -> None:
-    """Run a block as a test module of a project that has nothing but Plait installed."""
-    (folder / "test_example.py").write_text(source, encoding="utf-8")
-    finished = run_pytest(folder, PYTEST_ADDOPTS="-p time_machine -p anyio -p trio")
-    assert finished.returncode == 0, finished.stdout + finished.stderr
