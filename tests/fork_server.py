@@ -4,6 +4,9 @@
 folder and standard streams, so tests can signal it and wait for it. A command that needs more, such as a
 `preexec_fn` or other `PYTHON*` variables, starts as usual. So does every command with `--no-fork-server`, and
 outside Linux.
+
+The child has the server's umask, hash seed and name in `ps`. A missing import can go unnoticed in it; the tests of
+the wheel and `scripts/verify compiled` start real interpreters.
 """
 
 from __future__ import annotations
@@ -17,7 +20,9 @@ import io
 import os
 import pickle
 import pkgutil
+import resource
 import runpy
+import signal
 import socket
 import subprocess
 import sys
@@ -65,6 +70,7 @@ class Request(NamedTuple):
     folder: str
     import_path: list[str]
     starts_session: bool
+    descriptor_limits: tuple[int, int]
 
 
 def install() -> None:
@@ -105,14 +111,15 @@ def _request(given: dict) -> Request | None:
     if words[:1] == ["-P"]:
         words, path = words[1:], path[1:]
     is_cli = words[:2] == ["-m", "plait"] or (words[:1] == ["-c"] and words[1].rstrip().endswith(CLI_ENDINGS))
-    if command[0] != sys.executable or not is_cli:
+    if command[0] != sys.executable or not is_cli or not os.path.isdir(folder):
         return None
     if any(name.startswith(("PYTHON", "LD_", "LC_ALL")) for name in variables.keys() - APPLIED_VARIABLES):
         return None
     others = set(map(Path, path)) - {ROOT}
     if any((each / name).exists() for each in others for name in ("plait", "sitecustomize.py")):
         return None
-    return Request(command, words, variables, folder, path, given["start_new_session"])
+    limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+    return Request(command, words, variables, folder, path, given["start_new_session"], limits)
 
 
 @cache
@@ -145,32 +152,38 @@ def _serve() -> None:
             request, streams, _, _ = socket.recv_fds(client, REQUEST_BYTES_MAX, 3)
             if not request:
                 os._exit(0)
-            reader, writer = os.pipe()
-            adopted, notify = os.pipe()
-            if (middle := os.fork()) == 0:
-                if pid := os.fork():
-                    os.write(writer, b"%d" % pid)
-                    os._exit(0)
-                os.close(notify)
-                os.read(adopted, 1)
-                for own, stream in enumerate(streams):
-                    os.dup2(stream, own)
-                for descriptor in (client.detach(), reader, writer, adopted, *streams):
-                    os.close(descriptor)
-                _run(Request(*pickle.loads(request)))
-            os.waitpid(middle, 0)
-            pid = os.read(reader, 100)
-            for descriptor in (reader, writer, adopted, notify, *streams):
-                os.close(descriptor)
-            client.send(pid)
+            client.send(_fork(Request(*pickle.loads(request)), streams, client))
+
+
+def _fork(request: Request, streams: list[int], client: socket.socket) -> bytes:
+    """Start a grandchild, which the client adopts when the process between them exits. Return its pid."""
+    (reader, writer), (adopted, notify) = os.pipe(), os.pipe()
+    if (middle := os.fork()) == 0:
+        if os.fork():
+            os._exit(0)
+        if request.starts_session:
+            os.setsid()
+        os.write(writer, b"%d" % os.getpid())
+        os.close(notify)
+        os.read(adopted, 1)
+        for own, stream in enumerate(streams):
+            os.dup2(stream, own)
+        for descriptor in (client.detach(), reader, writer, adopted, *streams):
+            os.close(descriptor)
+        _run(request)
+    os.close(writer)
+    os.waitpid(middle, 0)
+    pid = os.read(reader, 100)
+    for descriptor in (reader, adopted, notify, *streams):
+        os.close(descriptor)
+    return pid
 
 
 def _run(request: Request) -> None:
     """Do what the interpreter does with this command line, and exit."""
     code, (mode, program, *arguments) = 0, request.words
     try:
-        if request.starts_session:
-            os.setsid()
+        resource.setrlimit(resource.RLIMIT_NOFILE, request.descriptor_limits)
         os.chdir(request.folder)
         os.environ.clear()
         os.environ.update(request.variables)
@@ -178,7 +191,9 @@ def _run(request: Request) -> None:
         faulthandler.enable(2)
         sys.path[:1] = request.import_path
         sys.orig_argv, sys.argv = request.command, [mode, *arguments]
-        sys.stdin = sys.__stdin__ = io.TextIOWrapper(os.fdopen(0, "rb", closefd=False), "utf-8", "surrogateescape")
+        sys.stdin = sys.__stdin__ = io.TextIOWrapper(
+            os.fdopen(0, "rb", closefd=False), "utf-8", "surrogateescape", "\n"
+        )
         is_unbuffered = bool(os.environ.get("PYTHONUNBUFFERED"))
         sys.stdout = sys.__stdout__ = _output(1, "surrogateescape", is_unbuffered)
         sys.stderr = sys.__stderr__ = _output(2, "backslashreplace", is_unbuffered)
@@ -189,6 +204,13 @@ def _run(request: Request) -> None:
             exec(program, {"__name__": "__main__"})
     except SystemExit as exit:
         code = exit.code or 0
+        if not isinstance(code, int):
+            print(code, file=sys.stderr)
+            code = 1
+    except KeyboardInterrupt:
+        traceback.print_exc()
+        signal.signal(signal.SIGINT, signal.SIG_DFL)
+        signal.raise_signal(signal.SIGINT)
     except BaseException:
         code = 1
         traceback.print_exc()
