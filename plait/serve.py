@@ -187,5 +187,7 @@ def _format_error(error: BaseException, settings: Settings) -> str:
     if error.errno in (errno.EADDRNOTAVAIL, errno.EACCES) and (error.filename2 or not error.filename):
         return f"cannot listen on {endpoint}: {error.strerror}; choose another address with {flag}"
     if error.errno in (errno.EACCES, errno.EPERM, errno.EROFS, errno.ENOTDIR, errno.EEXIST, errno.ENOENT):
+        if settings.ready_file and str(error.filename).startswith(f"{settings.ready_file}."):
+            return f"cannot write {settings.ready_file}: {error.strerror}; choose another path with --ready-file"
         return f"cannot use {error.filename or settings.data}: {error.strerror}; choose a folder with --data"
     return f"operating system error: {error}"

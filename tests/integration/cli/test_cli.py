@@ -438,6 +438,22 @@ def test_locked_data_directory_gives_one_line_error(broker: BrokerProcess) -> No
     assert "Traceback" not in done.stderr
 
 
+def test_unwritable_ready_file_is_named(tmp_path: Path) -> None:
+    file = tmp_path / "missing" / "ready.json"
+    done = serve(
+        "--native",
+        "127.0.0.1:0",
+        "--http",
+        "127.0.0.1:0",
+        "--data",
+        str(tmp_path / "data"),
+        "--ready-file",
+        str(file),
+    )
+    assert done.returncode == 1
+    assert f"cannot write {file}: No such file or directory; choose another path with --ready-file" in done.stderr
+
+
 def test_uncreatable_data_directory_gives_one_line_error(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     done = serve("--native", "127.0.0.1:0", "--data", str(tmp_path / "file" / "data"))
