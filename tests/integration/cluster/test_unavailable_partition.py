@@ -237,7 +237,7 @@ OPENERS = {
 }
 
 
-@sampled_grid(kind=list(OPENERS), start=[1, "end", "beginning"], lost=[0, 2])
+@sampled_grid(kind=["reader", "subscription", "shared", "group"], start=[1, "beginning", "end"], lost=[0, 2])
 def test_a_topic_consumer_starts_in_the_outage_and_misses_nothing(kind, start, lost):
     healthy = [number for number in range(3) if number != lost]
     old = {"beginning": (1, 2), "end": (0, 0), 1: (0, 1)}[start]

@@ -50,6 +50,14 @@ async def test_a_record_without_a_key_is_refused_by_a_compacted_topic(plait_brok
         assert await newest(prices) == []
 
 
+async def test_a_batch_too_large_for_the_event_loop_also_needs_keys(plait_broker: PlaitBroker) -> None:
+    async with plait_broker.connect() as client:
+        prices = await client.topic("prices", cleanup="compact")
+        with pytest.raises(plait.BatchInvalid, match="has no key"):
+            await prices.publish_many([b"x"] * 2_000)
+        assert await newest(prices) == []
+
+
 @pytest.mark.verify
 async def test_one_unacked_message_does_not_pin_later_disk_space(tmp_path: Path) -> None:
     """In batches of fifty, of which the first record and every thousandth are not acknowledged."""

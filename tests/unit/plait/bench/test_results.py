@@ -6,6 +6,7 @@ import pytest
 
 from plait.bench.cluster.clients import combined_rate, rate_between
 from plait.bench.cluster.plan import JobResult, ProgressSample
+from plait.bench.harness.results import Measurement
 from plait.bench.harness.run import select_parts
 
 
@@ -39,3 +40,19 @@ def test_no_progress_is_assumed_after_the_last_sample() -> None:
     ticks = [ProgressSample(100, 11.0), ProgressSample(200, 12.0)]
     assert rate_between(ticks, 11.0, 21.0) == pytest.approx(10)
     assert rate_between([], 0.0, 1.0) == 0
+
+
+@pytest.mark.parametrize(
+    ("measured", "target", "at_most", "ratio", "reached"),
+    [
+        (4, 2, False, 2, True),
+        (4, 2, True, 0.5, False),
+        (4, None, False, None, None),
+        (0, 2, False, None, None),
+        (0, 0, True, None, True),
+        (1, 0, True, None, False),
+    ],
+)
+def test_a_result_is_compared_with_its_target(measured, target, at_most, ratio, reached) -> None:
+    result = Measurement(what="rate", measured=measured, unit="1/s", target=target, at_most=at_most)
+    assert (result.ratio, result.reached) == (ratio, reached)

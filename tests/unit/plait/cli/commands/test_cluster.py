@@ -8,7 +8,7 @@ import pytest
 
 from cluster.catalogue.cluster_settings import SharedSettings
 from plait import SettingInvalid
-from plait.cli.commands.cluster import parse_settings, setting_row, split_settings
+from plait.cli.commands.cluster import _format_uptime, parse_settings, setting_row, split_settings
 
 KNOWN = SharedSettings().describe()
 PAGE = Path(__file__).resolve().parents[5] / "docs/reference/settings.md"
@@ -54,3 +54,8 @@ def test_docs_list_every_cluster_setting() -> None:
     for each in map(setting_row, KNOWN):
         line = f"| `{each['name']}` | {each['default']} | {each['unit']} | {each['description']}. |"
         assert line in text, f"docs/reference/settings.md must have: {line}"
+
+
+def test_uptime_shows_its_two_largest_units():
+    uptimes = [_format_uptime(each) for each in (None, 0, 61, 3_600, 273_605)]
+    assert uptimes == [None, "0s", "1m 1s", "1h 0m", "3d 4h"]
