@@ -153,14 +153,6 @@ def _patterns(expression: str) -> list[str]:
     return ["*"] if expression in (".*", "^.*", "^.*$") else [_SEARCH.format(expression)]
 
 
-def searched_expression(pattern: str) -> str | None:
-    """Return the expression that `Permission.patterns` turns into a pattern, or None if there is none."""
-    before, _, after = _SEARCH.partition("{}")
-    if pattern.startswith(before) and pattern.endswith(after):
-        return pattern[len(before) : -len(after)]
-    return {"*": ".*", NO_NAME: ""}.get(pattern)
-
-
 def parse_definitions(data: bytes) -> Definitions:
     """Parse an export in UTF-8, UTF-16 or UTF-32. Raises ValueError."""
     try:

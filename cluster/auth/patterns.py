@@ -7,12 +7,27 @@ from __future__ import annotations
 
 import fnmatch
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import NamedTuple
 
-from cluster.auth.users import check_pattern
+from cluster.auth.users import PATTERN_CHARACTERS_MAX
+from cluster.patterns.pattern import compile_pattern
 from plait.wire.errors import BadRequest
 
 REGEX_PREFIX = "re:"
+NO_NAME = "re:^$"
+"""A rule that makes its user a member of a namespace without a right on any name."""
+_SEARCH = "re:.*(?:{}).*"
+"""The rule for an expression of RabbitMQ, which is searched for in a name."""
+_EVERYTHING = (".*", "^.*", "^.*$")
+EVERY_NAME = ("*", *(form.format(each) for each in _EVERYTHING for form in ("re:{}", _SEARCH)))
+
+
+class Rule(NamedTuple):
+    text: str
+    matches: Callable[[str], bool | None]
+    """Returns None if that takes too much work."""
 
 
 def split_rules(pattern: str) -> list[str]:
@@ -24,20 +39,59 @@ def join_rules(rules: Sequence[str]) -> str:
     for rule in rules:
         if not rule or not rule.isprintable():
             raise BadRequest(f"a pattern must be printable text, such as 'orders.*', got {rule!r:.100}")
-        check_pattern(regex_of(rule))
+        _compile(rule)
     return "\n".join(dict.fromkeys(rules))
 
 
-def compile_rules(pattern: str) -> list[re.Pattern[str]]:
-    """Compile a pattern for `fullmatch`. A rule that this Python version rejects matches nothing."""
+def compile_rules(pattern: str) -> list[Rule]:
+    """Leave out the rules that this version rejects, and RabbitMQ's "^$", which grants nothing."""
     compiled = []
     for rule in split_rules(pattern):
-        try:
-            compiled.append(re.compile(check_pattern(regex_of(rule))))
-        except BadRequest:
-            continue
+        with suppress(BadRequest):
+            compiled += [] if _searched(rule) == "^$" else [Rule(rule, _compile(rule))]
     return compiled
 
 
-def regex_of(rule: str) -> str:
+def rules_of(expression: str, as_given: bool) -> list[str]:
+    """Convert an expression of RabbitMQ. Nodes below level 8 need it in its shortest form. Raises BadRequest."""
+    if not expression or (expression == "^$" and not as_given):
+        return []
+    if expression in (_EVERYTHING[:1] if as_given else _EVERYTHING):
+        return ["*"]
+    _compile(REGEX_PREFIX + expression)
+    return [_SEARCH.format(expression)]
+
+
+def expression_of(rules: Sequence[str]) -> str:
+    """Return one expression for RabbitMQ's API that is found in the names that `rules` match."""
+    return "|".join(_searched(each) or f"^(?:{_regex_of(each)})$" for each in rules if each != NO_NAME)
+
+
+def _searched(rule: str) -> str:
+    before, _, after = _SEARCH.partition("{}")
+    if rule.startswith(before) and rule.endswith(after):
+        return rule[len(before) : -len(after)]
+    return ".*" if rule == "*" else ""
+
+
+def _regex_of(rule: str) -> str:
     return rule.removeprefix(REGEX_PREFIX) if rule.startswith(REGEX_PREFIX) else fnmatch.translate(rule)
+
+
+def _compile(rule: str) -> Callable[[str], bool | None]:
+    """Raises BadRequest. Never call this while applying a command: versions accept different expressions."""
+    if len(rule) > PATTERN_CHARACTERS_MAX and rule.startswith(REGEX_PREFIX):
+        raise BadRequest(f"a pattern has at most {PATTERN_CHARACTERS_MAX:,} characters; nothing was changed")
+    if not rule.startswith(REGEX_PREFIX):  # the standard library translates globs so that they do not backtrack
+        glob = re.compile(_regex_of(rule))
+        return lambda name: glob.fullmatch(name) is not None
+    try:
+        whole = compile_pattern(_regex_of(rule), whole=True, is_python=True)
+    except ValueError as error:
+        problem = f"{_regex_of(rule)!r:.100} is not a valid regular expression: {error}"
+        raise BadRequest(f"{problem}; nothing was changed") from None
+    if expression := _searched(rule):
+        with suppress(ValueError):
+            search = compile_pattern(expression, is_python=True)  # the same, but faster
+            return lambda name: (whole if "\n" in name else search).matches(name)
+    return whole.matches

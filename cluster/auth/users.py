@@ -190,21 +190,6 @@ def _trimmed(row: list[Any], known: int) -> list[Any]:
     return row if any(row[known:]) else row[:known]
 
 
-def check_pattern(pattern: str) -> str:
-    """Validate and return a regular expression. Raises BadRequest.
-
-    Call this before proposing a command, not while applying it: Python versions accept different patterns, so
-    replicas could diverge.
-    """
-    try:
-        re.compile(pattern)
-    except (re.error, RecursionError, OverflowError) as error:
-        raise BadRequest(
-            f"{pattern!r:.100} is not a valid regular expression: {error}; nothing was changed"
-        ) from None
-    return pattern
-
-
 def _checked_tags(tags: Sequence[Any]) -> tuple[str, ...]:
     if len(tags) > TAGS_MAX:
         raise BadRequest(f"a user has at most {TAGS_MAX} tags; nothing was done")

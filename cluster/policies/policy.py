@@ -156,7 +156,7 @@ def check_policy(policy: Policy) -> None:
 
 
 def check_fields(policy: Policy) -> None:
-    """Check all but the pattern, whose validity may depend on the version of RE2."""
+    """Check all but the pattern, whose validity may depend on the version of Plait."""
     check_short_text("policy name", policy.name, 1)
     encode_arguments(policy.definition)
     if policy.apply_to not in APPLY_TO:

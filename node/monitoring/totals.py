@@ -88,15 +88,15 @@ class ReplicaSum(Struct):
         return lagging
 
 
-async def in_slices(clock: Clock, items: Iterable[T]) -> AsyncIterator[T]:
-    """Iterate over `items`, yielding to the event loop about every SLICE_NS.
+async def in_slices(clock: Clock, items: Iterable[T], step: int = SLICE_PARTITIONS) -> AsyncIterator[T]:
+    """Iterate over `items`, yielding to the event loop about every SLICE_NS, checked every `step` items.
 
     With fixed slices, a node that is busy for 100 ms between them would need fifty times as long.
     """
     until_ns = clock.monotonic_ns() + SLICE_NS
     for number, item in enumerate(items):
         yield item
-        if number % SLICE_PARTITIONS == 0 and (paused_ns := clock.monotonic_ns()) > until_ns:
+        if number % step == 0 and (paused_ns := clock.monotonic_ns()) > until_ns:
             await trio.lowlevel.checkpoint()
             now_ns = clock.monotonic_ns()
             until_ns = now_ns + min(max(SLICE_NS, now_ns - paused_ns), BUSY_SLICE_NS)

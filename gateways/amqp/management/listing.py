@@ -7,7 +7,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from cluster.policies.patterns import PatternSet, check_pattern
+from cluster.policies.patterns import check_pattern
 from gateways.amqp.management.call import ApiError, Call, Json
 from node.monitoring.totals import in_slices
 from plait.wire.errors import BadRequest
@@ -29,7 +29,7 @@ async def lazy_listing(
     clock, page, total_count = call.env.clock, _page(call), len(items)
     if page and call.query.get("name"):
         matches = _matcher(call)
-        items = [each async for each in in_slices(clock, items) if matches(name_of(each))]
+        items = [each async for each in in_slices(clock, items, 1) if matches(name_of(each))]
     if column := call.query.get("sort"):
         keys = [_sort_key(row_of(each), column) async for each in in_slices(clock, items)]
         items = [items[index] for index in sorted(range(len(keys)), key=keys.__getitem__)]
@@ -93,8 +93,7 @@ def _matcher(call: Call) -> Callable[[str], object]:
     text = call.query["name"]
     if not call.flag("use_regex"):
         return lambda name: text.lower() in name.lower()
-    check_pattern(f"(?i){text}")
-    return PatternSet([f"(?i){text}"]).matching
+    return check_pattern(f"(?i){text}").matches
 
 
 def _sort_key(row: Json, column: str) -> tuple[int, float, str]:

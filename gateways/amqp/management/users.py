@@ -7,12 +7,12 @@ from contextlib import suppress
 from msgspec import Struct
 
 from cluster.auth.accounts import ADMINISTRATOR
-from cluster.auth.patterns import regex_of
+from cluster.auth.patterns import expression_of
 from gateways.amqp.management.call import ROOT, Call, Json, Status, not_found, one, stored
 from gateways.amqp.management.listing import listing
 from node.broker import Grant
 from node.broker.auth.permissions import UserPermissions
-from plait.rabbitmq_definitions import Permission, User, searched_expression
+from plait.rabbitmq_definitions import Permission, User
 from plait.wire.errors import BadRequest, NotFound
 
 
@@ -99,7 +99,7 @@ def _is_unchecked(call: Call, user: str) -> bool:
 def permission_rows(users: list[UserPermissions], vhost: str | None = None) -> list[Json]:
     return [
         {"user": user.name, "vhost": vhost or grant.namespace or ROOT}
-        | {right: _expression(getattr(grant, right)) for right in Expressions.__struct_fields__}
+        | {right: expression_of(getattr(grant, right)) for right in Expressions.__struct_fields__}
         for user in users
         for grant in user.permissions
         if vhost is None or grant.namespace == vhost.removeprefix(ROOT)
@@ -145,9 +145,3 @@ async def delete_permission(call: Call, vhost: str, user: str) -> None:
     if _is_unchecked(call, user):
         raise BadRequest("authentication is off, so every client may do everything; turn it on to revoke rights")
     await call.cluster.permissions.revoke(user, Grant(vhost.removeprefix(ROOT), (), (), ()), True).wait()
-
-
-def _expression(patterns: list[str]) -> str:
-    """Return one regular expression that is found in the names that `patterns` match."""
-    found = [(searched_expression(each), each) for each in patterns]
-    return "|".join(f"^(?:{regex_of(each)})$" if known is None else known for known, each in found if known != "")

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import fnmatch
-import re
 from collections.abc import Iterable
 from struct import Struct
 from typing import Any, NoReturn, TypeVar
 
 from cluster.auth.accounts import MONITORING
+from cluster.auth.patterns import EVERY_NAME, Rule
 from cluster.auth.producer_ids import is_foreign, owner_tag
 from node.broker.access.localize import localize
 from node.broker.auth.access_control import ANY_RIGHT, AccessControl, Right
@@ -27,7 +26,6 @@ NAMES_CACHED = 1_024
 GRANT_ADVICE = "ask an administrator to add it with `plait user grant`"
 _PRODUCER_ID = Struct(">43xq")
 """Reads the producer id from the header of a batch."""
-_EVERY_NAME = (fnmatch.translate("*"), ".*", "^.*", "^.*$")
 
 
 class Guard:
@@ -172,18 +170,18 @@ class Guard:
             return True
         namespace, name = self._owner(key)
         rules = self._control.rules(self.user)
-        return any(rule.fullmatch(name) for right in rights for rule in rules.get((namespace, right), ()))
+        return any(rule.matches(name) for right in rights for rule in rules.get((namespace, right), ()))
 
     def may_share(self, right: Right, key: str) -> bool:
         return self.unrestricted or (self.names.owner(key)[0], right) in self._control.rules(self.user)
 
-    def rules_here(self, right: Right) -> list[re.Pattern[str]]:
+    def rules_here(self, right: Right) -> list[Rule]:
         """Return the user's patterns for `right` in the session's namespace."""
         return self._control.rules(self.user).get((self.names.name, right), [])
 
     def may_all(self, right: Right) -> bool:
         """Return whether the user has `right` on every possible name in the session's namespace."""
-        return self.unrestricted or any(rule.pattern in _EVERY_NAME for rule in self.rules_here(right))
+        return self.unrestricted or any(rule.text in EVERY_NAME for rule in self.rules_here(right))
 
     def refuse(self, missing: str, advice: str = GRANT_ADVICE) -> NoReturn:
         """Raise PermissionDenied, AuthenticationFailed for a deleted user, or Unavailable on a stale node."""

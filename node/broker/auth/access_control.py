@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable
 from typing import Literal, get_args
 
@@ -11,7 +10,7 @@ import structlog
 from cluster.admission.limit_log import LimitLog
 from cluster.auth.accounts import ADMINISTRATOR
 from cluster.auth.acls import rules_from_acls
-from cluster.auth.patterns import compile_rules, split_rules
+from cluster.auth.patterns import Rule, compile_rules, split_rules
 from cluster.auth.users import Permissions
 from cluster.catalogue.machine import Catalogue
 from plait.wire.errors import PermissionDenied
@@ -21,7 +20,7 @@ Right = Literal["read", "write", "configure", "view", "create", "group"]
 RIGHTS: tuple[Right, ...] = ("read", "write", "configure")
 ANY_RIGHT: tuple[Right, ...] = (*RIGHTS, "view", "create")
 """The rights with which a user sees a queue, topic or exchange."""
-Rules = dict[tuple[str, Right], list[re.Pattern[str]]]
+Rules = dict[tuple[str, Right], list[Rule]]
 """One user's compiled patterns by (namespace, right). No list is empty."""
 
 REFUSALS_LOGGED = 10
@@ -52,7 +51,7 @@ class AccessControl:
         """Where sessions record the refusals of limits that belong to no partition."""
         self._clock = clock
         self._rules: dict[str, Rules] = {}
-        self._reserved: dict[str, list[re.Pattern[str]]] = {}  # all users' group patterns, by namespace
+        self._reserved: dict[str, list[Rule]] = {}  # all users' group patterns, by namespace
         self._refusals: dict[str, tuple[int, int]] = {}  # by user: (end of the window in ns, refusals in it)
 
     def reconcile(self) -> None:
@@ -111,7 +110,7 @@ class AccessControl:
             host = definitions.hosts.of_namespace(namespace)
             granted = definitions.users.permissions_in(host.name) if host is not None else []
             rules = self._reserved[namespace] = [rule for each in granted for rule in _compile(each, "group")]
-        return any(rule.fullmatch(group) for rule in rules)
+        return any(rule.matches(group) is not False for rule in rules)
 
     def log_action(self, user: str, action: str, **fields: object) -> None:
         _logger.info("administrative request", user=user, action=action, **fields)
@@ -128,6 +127,6 @@ class AccessControl:
             _logger.warning("permission denied", user=user, reason=reason, suppressed=suppressed)
 
 
-def _compile(granted: Permissions, right: Right) -> list[re.Pattern[str]]:
+def _compile(granted: Permissions, right: Right) -> list[Rule]:
     rules = split_rules(getattr(granted, right)) + rules_from_acls(split_rules(granted.acls), right)
     return compile_rules("\n".join(rules))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
 from msgspec.structs import replace
@@ -41,7 +41,7 @@ __all__ = [
 ]
 
 T = TypeVar("T")
-MatchTopics = Callable[[list[str], str], list[tuple[int, int]]]
+MatchTopics = Callable[[list[str], str], Awaitable[list[tuple[int, int]]]]
 """Takes topic names and a regex, and returns the sorted (topic id, partition count) of the matching topics."""
 
 SUBSCRIPTION_CHARACTERS_MAX = 500_000
@@ -89,14 +89,16 @@ class KafkaGroups(BrokerService):
         heartbeat = replace(heartbeat, client=heartbeat.client[:MEMBER_CLIENT_CHARACTERS_MAX])
         if heartbeat.epoch == JOIN_EPOCH:
             await self._metadata.read_barrier()
-            heartbeat = replace(heartbeat, topics=match(heartbeat.topic_names or [], heartbeat.regex or ""))
+            heartbeat = replace(heartbeat, topics=await match(heartbeat.topic_names or [], heartbeat.regex or ""))
         elif heartbeat.epoch > 0 and (heartbeat.topic_names or heartbeat.regex):
-            match(heartbeat.topic_names or [], heartbeat.regex or "")  # raises before the subscription is stored
+            await match(
+                heartbeat.topic_names or [], heartbeat.regex or ""
+            )  # raises before the subscription is stored
         status = await self._call(heartbeat.group, ConsumerHeartbeatRpc(heartbeat)).wait()
-        if status.epoch < 0 or match(status.topic_names, status.regex) == status.topics:
+        if status.epoch < 0 or await match(status.topic_names, status.regex) == status.topics:
             return status
         await self._metadata.read_barrier()  # a node that is behind must not take topics away
-        topics = match(status.topic_names, status.regex)
+        topics = await match(status.topic_names, status.regex)
         return await self._call(heartbeat.group, ConsumerHeartbeatRpc(replace(heartbeat, topics=topics))).wait()
 
     def describe(self, group: str) -> Promise[GroupDescription | None]:

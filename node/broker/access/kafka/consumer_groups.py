@@ -7,16 +7,16 @@ from collections.abc import Callable
 from msgspec.structs import replace
 
 from cluster.consumer_groups.kafka.consumer_protocol import Heartbeat, MemberStatus
-from cluster.policies.regex import compile_regex
+from cluster.patterns.pattern import Pattern
 from node.broker.access.guard import Guard, GuardedService
 from node.broker.facade import Broker
 from node.coordinator.kafka.group_offsets import FetchedOffsets, GroupOffset
+from node.monitoring.totals import in_slices
 from node.rpc.kafka.consumer_groups import GroupDescription
 from plait.wire.errors import BadRequest, NotFound, PermissionDenied
 from replication.runtime.promise import Promise
 
 REGEX_CHARACTERS_MAX = 2_000
-REGEX_SIZE_MAX = 30_000
 
 
 class SessionKafkaGroups(GuardedService):
@@ -77,7 +77,7 @@ class SessionKafkaGroups(GuardedService):
         topic = self._guard.catalogue.topic_by_id(topic_id)
         return topic is not None and self._guard.may(topic.name, "read", "view")
 
-    def _match(self, names: list[str], regex: str) -> list[tuple[int, int]]:
+    async def _match(self, names: list[str], regex: str) -> list[tuple[int, int]]:
         """A regex matches only the topics that the user may read."""
         guard, catalogue = self._guard, self._guard.catalogue
         arguments = (catalogue.version, names, regex)
@@ -88,13 +88,13 @@ class SessionKafkaGroups(GuardedService):
                 raise PermissionDenied(error.message, reason="topic") from None
             if regex:
                 matches = _compile(regex)
-                topics += (
+                topics += [
                     topic
-                    for topic in catalogue.topics("topic")
+                    async for topic in in_slices(self._broker.overview.clock, list(catalogue.topics("topic")), 1)
                     if guard.names.has(topic.name)
                     and matches(guard.names.unqualify(topic.name))
                     and guard.may(topic.name, "read")
-                )
+                ]
             streams = (topic for topic in topics if topic and topic.kind == "topic" and not topic.internal)
             self._last_match = arguments, sorted({(topic.topic_id, len(topic.groups)) for topic in streams})
         return self._last_match[1]
@@ -107,6 +107,9 @@ def _compile(regex: str) -> Callable[[str], object]:
             reason="regex",
         )
     try:
-        return compile_regex(regex, REGEX_SIZE_MAX, whole=True).matches
-    except (ValueError, OverflowError) as error:
+        pattern = Pattern(regex, whole=True)
+        if pattern.structure.has_lookaround or pattern.structure.needs_backtracking:
+            raise ValueError("as in Kafka, lookaround and backreferences are not supported")
+        return pattern.matches
+    except ValueError as error:
         raise BadRequest(f"{regex!r:.100} is not a valid RE2 expression: {error}", reason="regex") from None

@@ -21,6 +21,7 @@ from plait.wire.queue_arguments import parse_declaration
 from tests.unit.cluster.logged_catalogue import CatalogueHarness, modern
 
 PATTERNS = [
+    *(r"(a)\1", "a(?!b)", "^a*(?!b)", "^(?!a)*", "(?<!a)b."),
     *("", ".*", "^a", "b$", r"^a\.b$", "a|^b", "(?i)^A", "[(?!]", "ab{0}", "^a{2}b?"),
     *(r"^(?!a\.).*", "^(?!a|b)", "^(?!.*b$).+", "^(?=a)(?!ab).*b", r"^a\.(?!b)", "^(?!a)b|a$", "(?i)^(?!A)"),
     *(
@@ -51,9 +52,7 @@ def test_many_large_patterns_match():
     assert patterns.matching("17:q") == {17}
 
 
-@pytest.mark.parametrize(
-    "pattern", ["(", "*", r"(a)\1", "a(?!b)", "^a*(?!b)", "^(?!a", "^(?!a)*", r"\pL{900}", "a" * 1_001, "\ud800"]
-)
+@pytest.mark.parametrize("pattern", ["(", "*", r"(a|aa)+\1", "a)", "^(?!a", "(a{900}){9}", "a" * 1_001, "\ud800"])
 def test_an_unsupported_pattern_is_refused(pattern):
     with pytest.raises(SettingInvalid):
         check_pattern(pattern)

@@ -1,0 +1,1 @@
+"""Users' regular expressions, matched with bounded work (docs/decisions/0019-patterns.md)."""

@@ -1,0 +1,60 @@
+"""Matches a pattern at all positions of a name at once, where backtracking could take too long.
+
+A set of positions is an integer with one bit for each. The work is counted, so every replica gets the same result.
+"""
+
+from __future__ import annotations
+
+import regex
+
+from cluster.patterns.structure import Part
+
+STEPS_MAX = 20_000
+
+
+class Positions:
+    def __init__(self, name: str) -> None:
+        self._name, self._steps = name, 0
+        self._all = (2 << len(name)) - 1
+        self._known: dict[Part | str, tuple[int, int]] = {}
+
+    def matches(self, root: Part, whole: bool) -> bool:
+        """Raises TimeoutError after STEPS_MAX steps."""
+        return bool(self._after(root, 1, True) >> len(self._name) if whole else self._after(root, self._all, True))
+
+    def _after(self, part: Part, starts: int, forward: bool) -> int:
+        """Return where `part` can end if it begins at one of `starts`."""
+        self._steps += 1
+        if self._steps > STEPS_MAX:
+            raise TimeoutError
+        if part.kind == "atom" or part.text.endswith(("=", "!")):
+            where, width = self._occurrences(part)
+            return (starts & where) << width if forward else (starts >> width) & where
+        if part.kind == "choice":
+            return self._after_any(part, starts, forward)
+        for each in (part.parts if forward else part.parts[::-1]) * part.low:
+            if not (starts := self._after(each, starts, forward)):
+                return 0
+        new, count = starts, part.low
+        while new and count < part.high:
+            new, count = self._after(part.parts[0], new, forward) & ~starts, count + 1
+            starts |= new
+        return starts
+
+    def _after_any(self, choice: Part, starts: int, forward: bool) -> int:
+        ends = 0
+        for each in choice.parts:
+            ends |= self._after(each, starts, forward)
+        return ends
+
+    def _occurrences(self, part: Part) -> tuple[int, int]:
+        """Return where an atom or a lookaround matches, and how many characters it takes."""
+        key = part.text if part.kind == "atom" else part
+        if key not in self._known:
+            if part.kind == "atom":
+                found = list(regex.finditer(part.text, self._name, concurrent=False))
+                self._known[key] = sum([1 << each.start() for each in found]), len(found[0][0]) if found else 0
+            else:
+                where = self._after_any(part, self._all, "<" in part.text)
+                self._known[key] = self._all & ~where if "!" in part.text else where, 0
+        return self._known[key]
