@@ -38,7 +38,7 @@ from cluster.model.definition_commands import (
 )
 from cluster.model.redis_key_commands import MoveStrings
 from cluster.model.subscription_commands import SubscriptionCommand
-from cluster.model.topic_settings import ends_with_node, keeps_unmoved
+from cluster.model.topic_settings import ends_with_node
 from node.coordinator.group_coordinator import Coordinator
 from node.coordinator.registry import CoordinatorRegistry
 from node.partition.actor import Partition
@@ -342,7 +342,7 @@ class Replicas:
         """Reconfigure the queues whose rules depend on whether dead-letter queue `name` exists. None means any."""
         for topic in self._catalogue.topics() if name is None else self._catalogue.dead_letter_sources(name):
             local = self._topics.get(topic.topic_id)
-            if local is not None and topic.settings.dead_letter and keeps_unmoved(topic.settings):
+            if local is not None and topic.settings.dead_letter and topic.settings.rules.keeps_unmoved:
                 for partition in local.partitions.values():
                     partition.apply_settings(partition.topic)
 

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
-from cluster.model.kafka_configs import ATTRIBUTE_PREFIX, created_by_kafka
+from cluster.model.kafka_configs import ATTRIBUTE_PREFIX
 from cluster.model.topic_settings import Settings, TopicSettings
 from cluster.policies.policy import NO_POLICIES
 from cluster.policies.settings import Overlay
@@ -28,7 +28,7 @@ _UNSET = TopicSettings()
 def with_defaults(declared: Settings, policies: Overlay | None, defaults: Mapping[str, Any]) -> Overlay | None:
     """Add the `defaults` for which neither the topic nor a policy has a value to the overlay of its policies."""
     attributes = declared.attributes or {}
-    if not defaults or not isinstance(declared, TopicSettings) or not created_by_kafka(attributes):
+    if not defaults or not isinstance(declared, TopicSettings) or not declared.rules.by_kafka:
         return policies
     if attributes.get(ATTRIBUTE_PREFIX + "cleanup.policy") == "":  # it keeps everything
         return policies

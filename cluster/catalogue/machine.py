@@ -53,7 +53,6 @@ from cluster.model.features import (
     LEVEL_7,
     check_features,
 )
-from cluster.model.kafka_configs import created_by_kafka
 from cluster.model.move_commands import RequestMove
 from cluster.model.nodes import Node, Nodes
 from cluster.model.redis_key_commands import ChangeKeys, ExpireKeys, KeyCommand, MoveStrings, RewindTime
@@ -222,7 +221,7 @@ class Catalogue:
 
         In Kafka, two replicas survive the loss of one node. A Raft group needs three for that.
         """
-        is_kafka_pair = settings.replicas == 2 and created_by_kafka(settings.attributes or {})
+        is_kafka_pair = settings.replicas == 2 and settings.rules.by_kafka
         return 3 if is_kafka_pair and hosts >= 3 and self.features_used >= LEVEL_7 else settings.replicas
 
     def group_is_deleted(self, group: int) -> bool:

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from msgspec import Struct
 
-from cluster.model.topic_settings import DURATION_MS_MAX, Attributes, Settings, TopicSettings
+Attributes = Mapping[str, str | int | bool]
+UNLIMITED = 2**53
 
 ATTRIBUTE_PREFIX = "kafka."
 CREATED = "kafka.created"
@@ -35,19 +38,16 @@ def created_by_kafka(attributes: Attributes) -> bool:
     return bool(attributes.get(CREATED, any(name.startswith(ATTRIBUTE_PREFIX) for name in attributes)))
 
 
-def segment_rules(settings: Settings) -> SegmentRules | None:
-    """Return None unless records are removed by Kafka's rules."""
-    attributes = settings.attributes
-    if not isinstance(settings, TopicSettings) or not attributes:
-        return None
+def segment_rules(attributes: Attributes, is_compacted: bool) -> SegmentRules | None:
+    """Return None unless a topic's records are removed by Kafka's rules."""
     if not (
         created_by_kafka(attributes) or any(ATTRIBUTE_PREFIX + name in attributes for name in SEGMENT_CONFIGS)
     ):
         return None
-    segment_ms = _whole(attributes, "segment.ms") or SEGMENT_MS_DEFAULT
-    max_lag_ms = _whole(attributes, "max.compaction.lag.ms") if settings.cleanup != "delete" else None
-    size_bytes = _whole(attributes, "internal.segment.bytes") or _whole(attributes, "segment.bytes")
-    ahead_ms = _whole(attributes, "message.timestamp.after.max.ms")
+    segment_ms = whole_config(attributes, "segment.ms") or SEGMENT_MS_DEFAULT
+    max_lag_ms = whole_config(attributes, "max.compaction.lag.ms") if is_compacted else None
+    size_bytes = whole_config(attributes, "internal.segment.bytes") or whole_config(attributes, "segment.bytes")
+    ahead_ms = whole_config(attributes, "message.timestamp.after.max.ms")
     try:
         dirty_ratio = float(attributes[ATTRIBUTE_PREFIX + "min.cleanable.dirty.ratio"])
     except (KeyError, ValueError):
@@ -61,29 +61,16 @@ def segment_rules(settings: Settings) -> SegmentRules | None:
     )
 
 
-def max_message_bytes(settings: Settings, node_limit_bytes: int) -> int | None:
-    """Return `max.message.bytes`, unless it is not set or `max_record_bytes` has been changed since."""
-    size_bytes = _whole(settings.attributes or {}, "max.message.bytes")
-    if size_bytes is None or settings.max_record_bytes not in (size_bytes, min(size_bytes, node_limit_bytes)):
-        return None
-    return size_bytes
+def timestamp_limit_ms(attributes: Attributes, side: str) -> int | None:
+    limit_ms = whole_config(attributes, f"message.timestamp.{side}.max.ms")
+    return None if limit_ms == UNLIMITED else limit_ms
 
 
-def timestamp_limits_ms(settings: Settings) -> tuple[int | None, int | None]:
-    """Return how far a producer's timestamp may be behind and ahead of the node's clock. None is unlimited."""
-    attributes = settings.attributes
-    if not attributes or not isinstance(settings, TopicSettings) or settings.timestamps == "append":
-        return None, None
-    behind_ms = _whole(attributes, "message.timestamp.before.max.ms")
-    ahead_ms = _whole(attributes, "message.timestamp.after.max.ms")
-    return (None if behind_ms == DURATION_MS_MAX else behind_ms, None if ahead_ms == DURATION_MS_MAX else ahead_ms)
-
-
-def _whole(attributes: Attributes, name: str) -> int | None:
+def whole_config(attributes: Attributes, name: str) -> int | None:
     """Return a config, or None if it is missing or invalid: native clients can store any attribute."""
     if (value := attributes.get(ATTRIBUTE_PREFIX + name)) is None:
         return None
     try:
-        return min(int(value), DURATION_MS_MAX) if int(value) >= 0 else None
+        return min(int(value), UNLIMITED) if int(value) >= 0 else None
     except ValueError:
         return None

@@ -19,7 +19,9 @@ from cluster.model.features import (
     LEVEL_6,
     LEVEL_7,
 )
+from cluster.model.kafka_configs import Attributes as Attributes
 from cluster.model.names import check_queue_name
+from cluster.model.rules import NO_RULES, Rules, queue_rules, topic_rules
 from plait.wire.errors import NameInvalid, SettingInvalid
 from plait.wire.headers.delivery import PRIORITY_MAX
 from plait.wire.names import NAME_BYTES_MAX
@@ -80,7 +82,6 @@ CONNECTION = re.compile(r"[0-9]{1,19}\.[0-9]{1,19}\.[!-~]{1,100}")
 """The format of a connection id: `node.incarnation.name`."""
 
 Check = Callable[[str, Any], Any]
-Attributes = Mapping[str, str | int | bool]
 
 
 @dataclass(frozen=True, slots=True)
@@ -160,23 +161,32 @@ def _optional_short_text(name: str, value: Any) -> Any:
     return value
 
 
-def _setting(default: Any, check: Check, since: int = FIRST_FEATURE) -> Any:
-    return field(default=default, metadata={"check": check, "since": since})
+def _setting(default: Any, check: Check, since: int = FIRST_FEATURE, *, policy: str | None = "own") -> Any:
+    """`policy` says whether the "own" or the "lower" value applies if a policy sets it too. None: it cannot."""
+    return field(default=default, metadata={"check": check, "since": since, "policy": policy})
+
+
+def _limit(default: int | None, low: int, high: int, unit: str, since: int = FIRST_FEATURE) -> Any:
+    return _setting(default, IntegerCheck(low, high, unit, optional=True), since, policy="lower")
+
+
+class _WithRules:
+    __slots__ = ("rules",)
+    rules: Rules
+    """Derived from `attributes`. It is no field, so it is neither stored nor compared."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class TopicSettings:
+class TopicSettings(_WithRules):
     """Settings of a topic, which keeps records until retention or compaction removes them."""
 
-    partitions: int = _setting(1, IntegerCheck(1, PARTITIONS_MAX, "partitions"))
+    partitions: int = _setting(1, IntegerCheck(1, PARTITIONS_MAX, "partitions"), policy=None)
     """The number of partitions, which can only grow. Order holds within one."""
-    replicas: int | None = _setting(None, IntegerCheck(1, REPLICAS_MAX, "replicas", optional=True))
+    replicas: int | None = _setting(None, IntegerCheck(1, REPLICAS_MAX, "replicas", optional=True), policy=None)
     """The replication factor. None uses the cluster default, capped at the number of nodes."""
-    retention_ms: int | None = _setting(
-        RETENTION_MS_DEFAULT, IntegerCheck(1, QUANTITY_MAX, "milliseconds", optional=True)
-    )
+    retention_ms: int | None = _limit(RETENTION_MS_DEFAULT, 1, QUANTITY_MAX, "milliseconds")
     """Age at which records are deleted. None keeps them forever."""
-    retention_bytes: int | None = _setting(None, IntegerCheck(1, QUANTITY_MAX, "bytes", optional=True))
+    retention_bytes: int | None = _limit(None, 1, QUANTITY_MAX, "bytes")
     """Partition size above which the oldest records are deleted."""
     cleanup: Cleanup = _setting("delete", _one_of(CLEANUPS), LEVEL_5)  # noqa: RUF009 - returns a field()
     """The cleanup policy: retention by age and size, compaction by key, or both."""
@@ -184,48 +194,50 @@ class TopicSettings:
     """How long a tombstone is kept after compaction has removed the records it replaces."""
     compact_lag_ms: int = _setting(0, IntegerCheck(0, QUANTITY_MAX, "milliseconds"), LEVEL_5)
     """Age below which records are not compacted."""
-    max_record_bytes: int | None = _setting(None, IntegerCheck(1, RECORD_BYTES_MAX, "bytes", optional=True))
+    max_record_bytes: int | None = _limit(None, 1, RECORD_BYTES_MAX, "bytes")
     """The record size limit. None uses the broker's limit."""
     lease_ms: int = _setting(LEASE_MS_DEFAULT, IntegerCheck(LEASE_MS_MIN, LEASE_MS_MAX, "milliseconds"))
     """Default lease duration for consumers of shared subscriptions."""
-    max_deliveries: int | None = _setting(None, IntegerCheck(1, DELIVERIES_MAX, "deliveries", optional=True))
-    """Ignored on a topic, and kept only to read older data. Set it on each subscription instead."""
-    dead_letter: str | None = _setting(None, check_optional_queue)
-    """Ignored on a topic, and kept only to read older data. Set it on each subscription instead."""
-    max_publish_bytes_per_s: int | None = _setting(
-        None, IntegerCheck(1, QUANTITY_MAX, "bytes per second", optional=True)
+    max_deliveries: int | None = _setting(
+        None, IntegerCheck(1, DELIVERIES_MAX, "deliveries", optional=True), policy=None
     )
+    """Ignored on a topic, and kept only to read older data. Set it on each subscription instead."""
+    dead_letter: str | None = _setting(None, check_optional_queue, policy=None)
+    """Ignored on a topic, and kept only to read older data. Set it on each subscription instead."""
+    max_publish_bytes_per_s: int | None = _limit(None, 1, QUANTITY_MAX, "bytes per second")
     """Publish rate limit per partition."""
-    max_publish_records_per_s: int | None = _setting(
-        None, IntegerCheck(1, QUANTITY_MAX, "records per second", optional=True)
-    )
+    max_publish_records_per_s: int | None = _limit(None, 1, QUANTITY_MAX, "records per second")
     """Publish rate limit per partition."""
     timestamps: Timestamps = _setting("create", _one_of(TIMESTAMPS), LEVEL_6)  # noqa: RUF009 - returns a field()
     """Whether records keep the producer's timestamp ("create") or get the time they are stored ("append")."""
-    attributes: Attributes | None = _setting(None, _attributes, LEVEL_6)  # noqa: RUF009 - returns a field()
-    """What a gateway records about the declaration. The broker does not interpret it."""
+    attributes: Attributes | None = _setting(None, _attributes, LEVEL_6, policy=None)  # noqa: RUF009
+    """The declaration, as a gateway records it. `rules` has what follows from it."""
+
+    def __post_init__(self) -> None:
+        given, modes = self.attributes, (self.cleanup != "delete", self.timestamps == "create")
+        object.__setattr__(self, "rules", topic_rules(given, *modes) if given else NO_RULES)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class QueueSettings:
+class QueueSettings(_WithRules):
     """Settings of a queue, which keeps records until they are acknowledged."""
 
-    partitions: int = _setting(1, IntegerCheck(1, PARTITIONS_MAX, "partitions"))
+    partitions: int = _setting(1, IntegerCheck(1, PARTITIONS_MAX, "partitions"), policy=None)
     """The number of partitions, which can only grow. Order holds within one."""
-    replicas: int | None = _setting(None, IntegerCheck(1, REPLICAS_MAX, "replicas", optional=True))
+    replicas: int | None = _setting(None, IntegerCheck(1, REPLICAS_MAX, "replicas", optional=True), policy=None)
     """The replication factor. None uses the cluster default, capped at the number of nodes."""
-    max_record_bytes: int | None = _setting(None, IntegerCheck(1, RECORD_BYTES_MAX, "bytes", optional=True))
+    max_record_bytes: int | None = _limit(None, 1, RECORD_BYTES_MAX, "bytes")
     """The record size limit. None uses the broker's limit."""
     lease_ms: int = _setting(LEASE_MS_DEFAULT, IntegerCheck(LEASE_MS_MIN, LEASE_MS_MAX, "milliseconds"))
     """How long a consumer may hold a message before it is requeued (visibility timeout)."""
     leases: Leases = _setting("durable", _one_of(LEASES), LEVEL_5)  # noqa: RUF009 - returns a field()
     """Whether a delivery is replicated before it is sent ("durable") or at first only the leader knows ("soft").
     """
-    max_deliveries: int | None = _setting(None, IntegerCheck(1, DELIVERIES_MAX, "deliveries", optional=True))
+    max_deliveries: int | None = _limit(None, 1, DELIVERIES_MAX, "deliveries")
     """Deliveries after which a message is dead-lettered or discarded. None means unlimited."""
-    max_backlog_records: int | None = _setting(None, IntegerCheck(1, QUANTITY_MAX, "records", optional=True))
+    max_backlog_records: int | None = _limit(None, 1, QUANTITY_MAX, "records")
     """Backlog limit per partition."""
-    max_backlog_bytes: int | None = _setting(None, IntegerCheck(1, QUANTITY_MAX, "bytes", optional=True))
+    max_backlog_bytes: int | None = _limit(None, 1, QUANTITY_MAX, "bytes")
     """Backlog limit per partition."""
     overflow: Overflow = _setting("refuse", _one_of(OVERFLOWS))  # noqa: RUF009 - returns a field()
     """Overflow policy when the backlog is full."""
@@ -238,13 +250,11 @@ class QueueSettings:
     """
     dead_letter_routing_key: str | None = _setting(None, _optional_short_text, LEVEL_6)
     """The routing key for `dead_letter_exchange`. None keeps each message's own routing keys."""
-    dead_letter_namespace: str | None = _setting(None, _optional_short_text, LEVEL_6)
+    dead_letter_namespace: str | None = _setting(None, _optional_short_text, LEVEL_6, policy=None)
     """Set by the broker for a queue in an unregistered namespace, which the queue's key does not identify."""
     delay_ms: int = _setting(0, IntegerCheck(0, DURATION_MS_MAX, "milliseconds"), LEVEL_4)
     """Default delivery delay, which a message can override."""
-    message_ttl_ms: int | None = _setting(
-        None, IntegerCheck(0, DURATION_MS_MAX, "milliseconds", optional=True), LEVEL_4
-    )
+    message_ttl_ms: int | None = _limit(None, 0, DURATION_MS_MAX, "milliseconds", LEVEL_4)
     """Message TTL, which a message can shorten. None means no expiry."""
     expired: Expired = _setting("drop", _one_of(EXPIRED), LEVEL_4)  # noqa: RUF009 - returns a field()
     """Whether expired messages are dropped or dead-lettered."""
@@ -252,17 +262,11 @@ class QueueSettings:
         DEDUP_WINDOW_MS_DEFAULT, IntegerCheck(1, DEDUP_WINDOW_MS_MAX, "milliseconds"), LEVEL_4
     )
     """How long a deduplication id is remembered."""
-    max_publish_bytes_per_s: int | None = _setting(
-        None, IntegerCheck(1, QUANTITY_MAX, "bytes per second", optional=True)
-    )
+    max_publish_bytes_per_s: int | None = _limit(None, 1, QUANTITY_MAX, "bytes per second")
     """Publish rate limit per partition."""
-    max_publish_records_per_s: int | None = _setting(
-        None, IntegerCheck(1, QUANTITY_MAX, "records per second", optional=True)
-    )
+    max_publish_records_per_s: int | None = _limit(None, 1, QUANTITY_MAX, "records per second")
     """Publish rate limit per partition."""
-    max_deliver_records_per_s: int | None = _setting(
-        None, IntegerCheck(1, QUANTITY_MAX, "records per second", optional=True), LEVEL_5
-    )
+    max_deliver_records_per_s: int | None = _limit(None, 1, QUANTITY_MAX, "records per second", LEVEL_5)
     """Delivery rate limit per partition, shared by all consumers."""
     paused: bool = _setting(False, check_boolean, LEVEL_5)
     """A paused queue accepts publishes but delivers nothing."""
@@ -270,36 +274,24 @@ class QueueSettings:
     """Deliver to one consumer while the others stand by."""
     auto_delete: bool = _setting(False, check_boolean, LEVEL_5)
     """Delete the queue when its last consumer leaves."""
-    expires_ms: int | None = _setting(
-        None, IntegerCheck(1, DURATION_MS_MAX, "milliseconds", optional=True), LEVEL_5
-    )
+    expires_ms: int | None = _limit(None, 1, DURATION_MS_MAX, "milliseconds", LEVEL_5)
     """Delete the queue after it has been unused for this long."""
-    exclusive: str | None = _setting(None, _connection, LEVEL_5)
+    exclusive: str | None = _setting(None, _connection, LEVEL_5, policy=None)
     """The id of the owning connection. The queue is deleted when it closes. Clients pass True for their own."""
     max_priority: int = _setting(PRIORITY_MAX, IntegerCheck(0, PRIORITY_MAX, "levels"), LEVEL_6)
     """A message with a higher priority is delivered as if it had this one. With 0, priorities are ignored."""
-    max_age_ms: int | None = _setting(
-        None, IntegerCheck(1, DURATION_MS_MAX, "milliseconds", optional=True), LEVEL_6
-    )
+    max_age_ms: int | None = _limit(None, 1, DURATION_MS_MAX, "milliseconds", LEVEL_6)
     """Age at which messages are discarded, even if delayed or leased. A change also applies to stored messages."""
-    attributes: Attributes | None = _setting(None, _attributes, LEVEL_6)  # noqa: RUF009 - returns a field()
-    """What a gateway records about the declaration. The broker takes RabbitMQ's queue rules and
-    KEEPS_UNMOVED from it. New behaviour gets a setting of its own.
-    """
+    attributes: Attributes | None = _setting(None, _attributes, LEVEL_6, policy=None)  # noqa: RUF009
+    """The declaration, as a gateway records it. `rules` has what follows from it."""
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "rules", queue_rules(self.attributes) if self.attributes else NO_RULES)
 
 
 Settings = TopicSettings | QueueSettings
 
 _CLASSES: dict[Kind, type[TopicSettings] | type[QueueSettings]] = {"topic": TopicSettings, "queue": QueueSettings}
-
-
-KEEPS_UNMOVED = "sqs.KeepsUnmoved"
-"""The queue attribute that `keeps_unmoved` reads. Setting or removing an SQS RedrivePolicy stores it."""
-
-
-def keeps_unmoved(settings: Settings) -> bool:
-    """Return whether messages at `max_deliveries` stay in the queue if its dead-letter queue is gone or unset."""
-    return isinstance(settings, QueueSettings) and KEEPS_UNMOVED in (settings.attributes or ())
 
 
 def has_dead_letter_target(settings: Settings) -> bool:
@@ -397,7 +389,7 @@ def settings_to_store(settings: Settings) -> dict[str, Any]:
 def feature_of_settings(kind: str, mapping: Mapping[str, Any]) -> int:
     """Return the feature level required to give a topic or queue these settings, at creation or later."""
     declared = declared_feature(_CLASSES[kind], mapping) if kind in KINDS else FIRST_FEATURE
-    return max(declared, feature_of_partitions(mapping.get("partitions")))
+    return max(declared, feature_of_partitions(mapping.get("partitions"), policy=None))
 
 
 def declared_feature(settings: type[Any], names: Collection[object]) -> int:

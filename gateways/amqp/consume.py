@@ -11,7 +11,6 @@ from gateways.amqp.queues import find_queue
 from gateways.amqp.reply_to import REPLY_QUEUE, ReplyConsumer
 from gateways.amqp.stream_consumer import StreamConsumer
 from gateways.amqp.tx import Transaction
-from plait.wire.queue_arguments import effective_argument, is_quorum
 from replication.runtime.promise import all_of
 
 LIVE_PREFETCH_CLIENT = "py-amqp"
@@ -28,15 +27,10 @@ async def _new_consumer(channel: Channel, method: methods.BasicConsume) -> Consu
     found = await find_queue(channel, name, exact=False)
     if found is None:
         raise channel.not_found("queue", name)
-    consumer: Consumer
     if found.kind == "topic":
-        consumer = StreamConsumer(channel, method, name, found)
-    else:
-        consumer = QueueConsumer(channel, method, name, is_quorum(found.settings.get("attributes")))
-    if "x-consumer-timeout" not in method.arguments:
-        timeout_ms = effective_argument(found.settings.get("attributes"), "x-consumer-timeout")
-        consumer.timeout_ms = timeout_ms or consumer.timeout_ms
-    return consumer
+        return StreamConsumer(channel, method, name, found)
+    rules = channel.broker.topology.rules(name)
+    return QueueConsumer(channel, method, name, rules is not None and rules.is_quorum)
 
 
 async def _consume(channel: Channel, method: methods.BasicConsume) -> None:

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 from gateways.amqp import methods
 from gateways.amqp.channel import Channel, ChannelState
 from gateways.amqp.consume_unacked import Item
-from gateways.amqp.consumers import CONSUMER_TIMEOUT, PREFETCH_GROWN_MAX, Consumer, Consumers, integer_argument
+from gateways.amqp.consumers import PREFETCH_GROWN_MAX, Consumer, Consumers, integer_argument
 from gateways.amqp.errors import AmqpError, Code
 from gateways.amqp.message import envelope_of
 from gateways.amqp.queues import locked
@@ -18,7 +18,6 @@ from node.broker import Attachment, ConsumerOptions, LeasedRun, ReceivedRecords,
 from plait.wire.amqp.properties import with_headers
 from plait.wire.batch.records import Record, iterate_run
 from plait.wire.errors import InUse, NotFound, PlaitError, WrongKind
-from plait.wire.queue_arguments import effective_argument
 from replication.runtime.promise import Promise, all_of
 
 WRITE_BYTES = 64 * 1024
@@ -30,7 +29,6 @@ class QueueConsumer(Consumer):
         super().__init__(channel, method, queue)
         self._is_quorum = is_quorum
         self._exclusive = method.exclusive and not is_quorum  # a quorum queue ignores the flag
-        self._has_own_timeout = CONSUMER_TIMEOUT in method.arguments
         self._priority = integer_argument(method.arguments, "x-priority", -(1 << 63), 0)
         self._attachment: Attachment | None = None
         self._waiting: deque[tuple[int, LeasedRun, Iterator[Record]]] = deque()
@@ -49,8 +47,6 @@ class QueueConsumer(Consumer):
         await all_of([attaching]).wait()
         if error := attaching.error or self._error:
             raise explain_consume(self.channel, self.queue, error)
-        if not self._has_own_timeout:
-            self.timeout_ms = _timeout_ms(attaching.result().attributes, self.timeout_ms)
 
     @property
     def ids(self) -> list[str]:
@@ -144,10 +140,12 @@ class QueueConsumer(Consumer):
 class _Fetched:
     """The messages that a channel holds from one queue through basic.get."""
 
-    def __init__(self, settle: Callable[[int, str, Sequence[Item]], Promise[None]], timeout_ms: int) -> None:
+    def __init__(
+        self, settle: Callable[[int, str, Sequence[Item]], Promise[None]], queue: str, timeout_ms: int
+    ) -> None:
         self._settle = settle
         self.unacked = 0
-        self.timeout_ms = timeout_ms
+        self.queue, self.timeout_ms, self.has_own_timeout = queue, timeout_ms, False
 
     def settle(self, partition: int, action: str, items: Sequence[Item]) -> Promise[None] | None:
         return self._settle(partition, action, items) if items else None  # these acks are never delayed
@@ -186,8 +184,10 @@ class Gets(ChannelState):
     ) -> None:
         unacked, key = self._consumers.unacked, (received.topic_id, partition)
         self._sources = {each: source for each, source in self._sources.items() if source.unacked}
-        timeout_ms = _timeout_ms(received.attributes, self._consumers.timeout_ms)
-        source = self._sources.setdefault(key, _Fetched(received.settle_until_applied, timeout_ms))
+        source = self._sources.setdefault(
+            key, _Fetched(received.settle_until_applied, queue, unacked.default_timeout_ms)
+        )
+        unacked.refresh_timeout(source)
         source.unacked += 1
         tag = unacked.last_tag = unacked.last_tag + 1
         unacked.by_tag[tag] = (
@@ -195,7 +195,7 @@ class Gets(ChannelState):
             partition,
             leased.lease_id,
             leased.run.first_offset,
-            unacked.deadline_ns(source),
+            unacked.start_timeout(source),
         )
         (record,) = iterate_run(leased.run)
         envelope, redelivered = envelope_of(record, queue), leased.deliveries > 1
@@ -206,12 +206,6 @@ class Gets(ChannelState):
         )
         if no_ack:
             unacked.settle([unacked.by_tag.pop(tag)], "ack")
-
-
-def _timeout_ms(attributes: Mapping[str, Any], default_ms: int) -> int:
-    """Return the consumer timeout of a queue or its policy. Any client can set attributes, so check it."""
-    timeout_ms = effective_argument(attributes, CONSUMER_TIMEOUT)
-    return timeout_ms if isinstance(timeout_ms, int) and timeout_ms >= 0 else default_ms
 
 
 def with_delivery_count(properties: bytes, deliveries: int) -> bytes:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from functools import partial
-from itertools import chain, takewhile
+from itertools import takewhile
 from typing import Any, Protocol
 
 import trio
@@ -17,6 +17,9 @@ from replication.runtime.turn import Stage
 
 _NEVER_NS = 1 << 126
 
+TIMEOUT_CHECK_MS = 10_000
+"""How soon a channel with unacknowledged messages notices a lower consumer timeout."""
+
 Item = tuple[int, int, int]
 """(lease id, first offset, last offset)."""
 
@@ -27,6 +30,8 @@ class Source(Protocol):
     unacked: int
     timeout_ms: int
     """The consumer timeout, or 0 for none."""
+    has_own_timeout: bool
+    queue: str
 
     def settle(self, partition: int, action: str, items: Sequence[Item]) -> Promise[None] | None:
         """Apply "ack", "return" or "reject". A returned promise resolves once that has committed.
@@ -36,13 +41,14 @@ class Source(Protocol):
 
 
 Delivery = tuple[Source, int, int, int, int]
-"""(source, partition, lease id, offset, time of the consumer timeout in ns)."""
+"""(source, partition, lease id, offset, time of the delivery in ns)."""
 
 
 class Unacked:
     def __init__(self, channel: Channel) -> None:
         self._channel = channel
         self._env = channel.session.env
+        self.default_timeout_ms = 1_000 * channel.session.limits.consumer_timeout_s
         self.last_tag = 0
         self._first_tag = 1  # `by_tag` has no lower tag. Finding its first key gets slower as keys are deleted.
         self.by_tag: dict[int, Delivery] = {}
@@ -55,14 +61,20 @@ class Unacked:
         self._timer = trio.CancelScope()
         self._timer_ns = _NEVER_NS
 
-    def deadline_ns(self, source: Source) -> int:
-        """Return the time by which a message delivered now must be settled, and watch for it."""
-        if not source.timeout_ms:
-            return _NEVER_NS
-        deadline_ns = self._env.clock.monotonic_ns() + source.timeout_ms * NS_PER_MS
-        if deadline_ns < self._timer_ns:
-            self._set_timer(deadline_ns)
-        return deadline_ns
+    def refresh_timeout(self, source: Source) -> int:
+        """Update and return a source's timeout, which a policy may have changed."""
+        if not source.has_own_timeout and (rules := self._channel.broker.topology.rules(source.queue)):
+            given_ms = rules.consumer_timeout_ms
+            source.timeout_ms = self.default_timeout_ms if given_ms is None else given_ms
+        return source.timeout_ms
+
+    def start_timeout(self, source: Source) -> int:
+        """Watch for the timeout of a message that is delivered now, and return the time."""
+        now_ns = self._env.clock.monotonic_ns()
+        wait_ms = source.timeout_ms if 0 < source.timeout_ms < TIMEOUT_CHECK_MS else TIMEOUT_CHECK_MS
+        if (check_ns := now_ns + wait_ms * NS_PER_MS) < self._timer_ns:
+            self._set_timer(check_ns)
+        return now_ns
 
     def take(self, tag: int, multiple: bool) -> dict[int, Delivery]:
         """Remove the deliveries that an ack, nack or reject names. Raises AmqpError."""
@@ -163,17 +175,17 @@ class Unacked:
     async def _watch(self, scope: trio.CancelScope) -> None:
         clock = self._env.clock
         with scope:
-            while True:
+            while self._timer_ns != _NEVER_NS:
                 await clock.sleep_until(self._timer_ns)
-                held = chain(self.by_tag.values(), self._in_transaction.values())
-                first = min(held, key=lambda delivery: delivery[4], default=None)
-                if first is None or first[4] == _NEVER_NS:
-                    self._timer_ns = _NEVER_NS
-                    return
-                if first[4] <= clock.monotonic_ns():
-                    self._time_out(first[0])
-                    return
-                self._timer_ns = first[4]
+                oldest = {each[0]: each for each in reversed(self.by_tag.values())}
+                held, now_ns = [*oldest.values(), *self._in_transaction.values()], clock.monotonic_ns()
+                self._timer_ns = now_ns + TIMEOUT_CHECK_MS * NS_PER_MS if held else _NEVER_NS
+                for source, *_, delivered_ns in held:
+                    if timeout_ms := self.refresh_timeout(source):
+                        self._timer_ns = min(self._timer_ns, delivered_ns + timeout_ms * NS_PER_MS)
+                    if self._timer_ns <= now_ns:
+                        self._time_out(source)
+                        return
 
     def _time_out(self, source: Source) -> None:
         reason = (

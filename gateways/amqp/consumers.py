@@ -37,7 +37,11 @@ class Consumer:
         self.prefetch = consumers.prefetch
         """The limit that basic.qos set for this consumer, or 0."""
         self.default_prefetch = PREFETCH_DEFAULT
-        self.timeout_ms = integer_argument(method.arguments, CONSUMER_TIMEOUT, 0, consumers.timeout_ms)
+        self.timeout_ms = integer_argument(
+            method.arguments, CONSUMER_TIMEOUT, 0, consumers.unacked.default_timeout_ms
+        )
+        self.has_own_timeout = CONSUMER_TIMEOUT in method.arguments
+        consumers.unacked.refresh_timeout(self)
         self.unacked = 0
         self.active = False
         """True from consume-ok until the consumer ends."""
@@ -88,14 +92,14 @@ class Consumer:
         """Deliver at most `room` messages, each given as (`Envelope.route`, properties, body, offset)."""
         channel, unacked = self.channel, self.consumers.unacked
         number, frame_max, tag = channel.number, channel.session.frame_max, unacked.last_tag
-        by_tag, deadline_ns = (None, 0) if self.no_ack else (unacked.by_tag, unacked.deadline_ns(self))
+        by_tag, delivered_ns = (None, 0) if self.no_ack else (unacked.by_tag, unacked.start_timeout(self))
         encoded: list[bytes] = []
         for route, properties, body, offset in messages:
             tag += 1
             encoded.append(frames.deliver(number, self._encoded_tag, tag, redelivered, route))
             encoded.append(frames.content(number, properties, body, frame_max))
             if by_tag is not None:
-                by_tag[tag] = self, partition, lease_id, offset, deadline_ns
+                by_tag[tag] = self, partition, lease_id, offset, delivered_ns
         unacked.last_tag = tag
         if not self.no_ack:
             self.unacked += len(messages)
@@ -119,7 +123,6 @@ class Consumers(ChannelState):
     def __init__(self, channel: Channel) -> None:
         super().__init__(channel)
         self.unacked = Unacked(channel)
-        self.timeout_ms = 1_000 * channel.session.limits.consumer_timeout_s
         self.by_tag: dict[str, Consumer] = {}
         self.prefetch = 0
         """The limit for each new consumer, or 0."""

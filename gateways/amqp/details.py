@@ -64,6 +64,6 @@ def _consumer(consumer: Consumer) -> dict[str, Any]:
         "ack_required": not consumer.no_ack,
         "exclusive": consumer.method.exclusive,
         "prefetch_count": consumer.prefetch,
-        "consumer_timeout": consumer.timeout_ms,
+        "consumer_timeout": consumer.consumers.unacked.refresh_timeout(consumer),
         "arguments": json_value(consumer.method.arguments),
     }

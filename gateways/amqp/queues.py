@@ -6,6 +6,7 @@ from collections.abc import Callable
 from functools import partial
 
 from cluster.model.features import LEVEL_7
+from cluster.model.rules import queue_rules
 from gateways.amqp import methods
 from gateways.amqp.channel import Channel, Handlers
 from gateways.amqp.errors import AmqpError, Code
@@ -14,7 +15,7 @@ from gateways.amqp.scope import Scope
 from gateways.amqp.session import SessionState
 from node.broker import QueueStatus
 from plait.wire.errors import AlreadyExists, InUse, NotFound, SettingInvalid, Unavailable
-from plait.wire.queue_arguments import Declaration, parse_declaration, rejects_to_dead_letters
+from plait.wire.queue_arguments import Declaration, parse_declaration
 from replication.runtime.promise import Promise
 
 COUNT_MAX = 2**32 - 1
@@ -101,7 +102,7 @@ async def find_or_create(
 async def _create(scope: Scope, name: str, declaration: Declaration, owner: Callable[[], str] | None) -> bool:
     """Return False if another client has just created the queue differently, or deleted it."""
     settings = declaration.settings()
-    if rejects_to_dead_letters(settings["attributes"]) and scope.broker.topology.features < LEVEL_7:
+    if scope.broker.topology.features < LEVEL_7 and queue_rules(settings["attributes"]).dead_letters_rejected:
         raise SettingInvalid(f"invalid arg 'x-overflow' for {declaration.label}: upgrade every node to use it")
     if owner is not None:
         settings |= {"exclusive": owner(), "replicas": 1}

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TypeVar
 
+from cluster.model.rules import CREATED_BY_REDIS
 from gateways.redis.errors import WRONG_TYPE, RedisError
 from gateways.redis.key_names import name_of
 from gateways.redis.session import Session
 from node.broker import KeyState, TopicView
-from node.broker.redis.streams import CREATED_BY_REDIS
 from node.broker.redis.strings import Operation
 from plait.wire.errors import NotFound
 from replication.runtime.coroutines import move_to_task
@@ -100,7 +100,7 @@ def type_of(state: KeyState | None) -> str:
 
 
 def is_created_by_redis(state: KeyState) -> bool:
-    return CREATED_BY_REDIS in (state.topic.settings.attributes or {})
+    return state.topic.settings.rules.by_redis
 
 
 def wrong_type(state: KeyState) -> RedisError:

@@ -9,7 +9,8 @@ from typing import Any
 import msgspec
 from msgspec import Struct
 
-from cluster.model.topic_settings import KEEPS_UNMOVED, LEASE_MS_MIN
+from cluster.model.rules import KEEPS_UNMOVED
+from cluster.model.topic_settings import LEASE_MS_MIN
 from gateways.sqs.errors import AwsError
 from gateways.sqs.queue import MESSAGE_BYTES_MAX, WAIT_S_MAX, SqsQueue
 from gateways.sqs.redrive_policy import (

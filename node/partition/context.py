@@ -25,7 +25,6 @@ from node.state.routed_dead_letters import Route
 from node.state.transactions import Transactions
 from plait.wire.errors import Unavailable
 from plait.wire.headers.dead_letters import Headers
-from plait.wire.queue_arguments import dead_letters_at_most_once
 from replication.group.driver import Group
 from replication.machine.interface import Entry
 from replication.runtime.actor import Actor, ActorTasks, Host
@@ -168,7 +167,7 @@ class PartitionContext:
         """Return whether the dead letters of a Raft group's queue are dropped by a full target, as in RabbitMQ."""
         router = self.dead_letter_router
         source = self.topic(router.queue_name(group)) if router is not None else None
-        return source is not None and dead_letters_at_most_once(source.settings.attributes)
+        return source is not None and source.settings.rules.dead_letters_at_most_once
 
     async def refresh_catalogue(self) -> None:
         """Wait until this node has every catalogue change made so far. Raises PlaitError."""

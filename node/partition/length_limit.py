@@ -38,12 +38,6 @@ from node.structures.ranges import count as count_offsets
 from node.structures.run_map import HIGHEST_OFFSET
 from plait.wire.batch import BatchHeader, decompress_body
 from plait.wire.batch.records import records_of
-from plait.wire.queue_arguments import (
-    effective_argument,
-    is_quorum,
-    keeps_unroutable_dead_letters,
-    rejects_to_dead_letters,
-)
 from replication.runtime.environment import Buffer
 
 MEASURED_RECORDS_MAX = 1_000
@@ -79,25 +73,25 @@ def length_limit_of(settings: Settings, features: int) -> LengthLimit | None:
     if features < LEVEL_7 or not isinstance(settings, QueueSettings) or settings.overflow == "block":
         return None
 
-    def limit(argument: str, setting: int | None) -> int | None:
-        declared = effective_argument(settings.attributes, argument)
+    def limit(declared: int | None, setting: int | None) -> int | None:
         if declared is None:
             return None
         return 0 if declared == 0 and setting == 1 else setting  # the setting cannot be 0
 
-    records = limit("x-max-length", settings.max_backlog_records)
-    size_bytes = limit("x-max-length-bytes", settings.max_backlog_bytes)
+    rules = settings.rules
+    records = limit(rules.max_length, settings.max_backlog_records)
+    size_bytes = limit(rules.max_length_bytes, settings.max_backlog_bytes)
     if records is None and size_bytes is None:
         return None
-    expires_at_once = limit("x-message-ttl", settings.message_ttl_ms) == 0
+    expires_at_once = limit(rules.message_ttl_ms, settings.message_ttl_ms) == 0
     return LengthLimit(
         records,
         size_bytes,
         settings.overflow,
-        is_quorum(settings.attributes),
+        rules.is_quorum,
         expires_at_once,
-        keeps_unroutable_dead_letters(settings.attributes),
-        rejects_to_dead_letters(settings.attributes) and settings.dead_letter_exchange is not None,
+        rules.dead_letters_at_least_once,
+        rules.dead_letters_rejected and settings.dead_letter_exchange is not None,
     )
 
 

@@ -23,7 +23,7 @@ from node.state.commands.declaration import ENTRY_RANGES_MAX
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from plait.wire.batch import read_header
 from plait.wire.errors import BadRequest, BatchInvalid, PlaitError, StorageDamaged
-from plait.wire.queue_arguments import has_scaled_priorities, priority_level
+from plait.wire.headers.delivery import PRIORITY_MAX
 from replication.machine.interface import Entry
 from replication.runtime.promise import Promise
 from replication.storage.log import GroupLog
@@ -38,7 +38,7 @@ RETRY_MS = 100
 
 def needs_upgrade(state: PartitionState, settings: QueueSettings, features: int) -> bool:
     is_due = features >= LEVEL_8 and not state.has_exact_priorities and not state.imported.is_active
-    return is_due and has_scaled_priorities(settings.attributes)
+    return is_due and settings.rules.highest_priority > PRIORITY_MAX
 
 
 async def upgrade_priorities(
@@ -84,7 +84,7 @@ def _exact_priorities(entries: Sequence[Entry], settings: QueueSettings, max_byt
     """Return [first, last, priority] for the records that an AMQP publisher gave a priority."""
     runs: list[list[int]] = []
     parsed: OptionCache = {}
-    level_of = cache(partial(priority_level, max_priority=settings.max_priority, attributes=settings.attributes))
+    level_of = cache(partial(settings.rules.priority_level, max_priority=settings.max_priority))
     for entry in entries:
         batch, base = batch_of(entry.payload), entry.base_offset
         with suppress(BadRequest, BatchInvalid):

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from cluster.catalogue.topics import Topic
 from cluster.model.features import LEVEL_6
-from cluster.model.topic_settings import QueueSettings, has_dead_letter_target, keeps_unmoved
+from cluster.model.topic_settings import QueueSettings, has_dead_letter_target
 from node.delivery.record_state import Rules
 from node.partition.context import PartitionContext
 from node.raft_groups.controlled_shutdown import choose_successor
@@ -85,7 +85,7 @@ def configure_commands(topic: Topic, state: PartitionState, context: PartitionCo
         return []
     has_dead_letter_queue = has_dead_letter_target(settings)
     rules = Rules(settings.max_deliveries or 0, has_dead_letter_queue, settings.expired == "dead-letter")
-    keeps = keeps_unmoved(settings) and context.features() >= LEVEL_6
+    keeps = settings.rules.keeps_unmoved and context.features() >= LEVEL_6
     if keeps and settings.dead_letter and context.topic(settings.dead_letter) is None:
         rules = rules._replace(max_deliveries=0)
     commands: list[list[Any]] = []

@@ -18,7 +18,7 @@ from node.records.decompress import DECODED_BYTES_MAX, INLINE_BYTES_MAX
 from plait.wire.batch import BatchHeader, as_bytes, header_runs, read_headers, sections
 from plait.wire.errors import BadRequest
 from plait.wire.headers.delivery import GROUP, ONCE, PREFIX, PRIORITY, PRIORITY_MAX, Delivery, read_delivery
-from plait.wire.queue_arguments import AMQP_PRIORITY, priority_level, scaled_priority_level
+from plait.wire.queue_arguments import AMQP_PRIORITY
 from replication.runtime.environment import Buffer
 
 
@@ -131,11 +131,11 @@ def resolve_attributes(
     option_runs: Sequence[OptionRun], log_time_ms: int, settings: QueueSettings, features: int = FEATURES
 ) -> Iterator[RecordAttributes]:
     """Combine delivery options with queue defaults, turning delays and TTLs into absolute log times."""
-    level_of = priority_level if features >= LEVEL_7 else scaled_priority_level
+    level_of = settings.rules.priority_level if features >= LEVEL_7 else settings.rules.scaled_priority_level
     for first, last, delivery, amqp_priority, message_id in option_runs:
         priority = min(delivery.priority, settings.max_priority)
         if amqp_priority:
-            priority = level_of(amqp_priority, settings.max_priority, settings.attributes)
+            priority = level_of(amqp_priority, settings.max_priority)
         delay_ms = delivery.delay_ms
         if delay_ms is None:
             delay_ms = 0 if delivery.deliver_at_ms else settings.delay_ms

@@ -15,7 +15,6 @@ import trio
 from msgspec import Struct
 
 from cluster.model.features import LEVEL_6, LEVEL_7
-from cluster.model.kafka_configs import max_message_bytes, timestamp_limits_ms
 from cluster.model.topic_settings import RECORD_BYTES_MAX, Settings, record_limit_bytes
 from node.records.decompress import DECODED_BYTES_MAX, decode_in_thread, decode_inline
 from plait.wire.batch import (
@@ -61,15 +60,16 @@ def batch_limits(settings: Settings, node_limits: BatchLimits, size_bytes: int) 
         return node_limits
     record_bytes, batch_bytes = node_limits.max_record_bytes, node_limits.max_batch_bytes
     # Kafka's limit is on the compressed batch, and a topic's may exceed the broker's.
-    kafka_bytes = min(max_message_bytes(settings, record_bytes) or 0, RECORD_BYTES_MAX)
-    if size_bytes <= kafka_bytes:
+    given_bytes = settings.rules.max_message_bytes or 0
+    is_current = settings.max_record_bytes in (given_bytes, min(given_bytes, record_bytes))  # or changed since
+    if is_current and size_bytes <= (kafka_bytes := min(given_bytes, RECORD_BYTES_MAX)):
         return BatchLimits(max(record_bytes, kafka_bytes), max(batch_bytes, kafka_bytes))
     return BatchLimits(record_limit_bytes(settings, record_bytes), batch_bytes)
 
 
 def valid_timestamps(settings: Settings, wall_ms: Callable[[], int]) -> range | None:
     """Return the timestamps that a topic accepts now, or None if it accepts all."""
-    behind_ms, ahead_ms = timestamp_limits_ms(settings)
+    behind_ms, ahead_ms = settings.rules.timestamp_behind_ms, settings.rules.timestamp_ahead_ms
     if behind_ms is None and ahead_ms is None:
         return None
     now_ms = wall_ms()

@@ -1,13 +1,14 @@
 """Maps a RabbitMQ queue declaration to Plait's settings, and compares it with an existing queue. No I/O.
 
-The AMQP gateway and `plait import rabbitmq` share it.
-Error texts are RabbitMQ's, because clients match them. Unknown arguments are ignored, as RabbitMQ ignores them.
+Error texts are RabbitMQ's, because clients match them. As there, unknown arguments are only stored.
 """
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
@@ -19,11 +20,14 @@ ATTRIBUTE_PREFIX = "amqp."
 """Prefix of the queue attributes that record the declaration."""
 POLICY_PREFIX = "amqp-policy."
 """Prefix of the attributes with the arguments in effect under a policy. The broker derives them."""
+OTHER_ARGUMENTS = "amqp-arguments"
+"""The attribute with the arguments that the others do not show, as JSON."""
+OTHER_ARGUMENTS_BYTES_MAX = 24_000
+DECLARED_IN = "amqp-namespace"
+"""The attribute that tells `a.b` in the default virtual host from `b` in the unregistered host `a`."""
 AMQP_PRIORITY = "amqp.priority"
 """Header with the priority, up to 255, that an AMQP publisher gave a message."""
 AMQP_PRIORITY_MAX = 255
-QUORUM_HIGH_PRIORITY = 5
-"""A quorum queue has two levels, and this is the lowest priority of the high one."""
 DURATION_MS_MAX = 315_360_000_000
 """RabbitMQ's longest TTL: ten years."""
 DELIVERY_LIMIT_DEFAULT = 20
@@ -82,19 +86,24 @@ class Declaration:
     """The declared arguments that are in ARGUMENTS, and always `x-queue-type`."""
     replicas: int | None = None
     """The initial group size, if one was given. It is not compared, because `resize` may have changed it."""
+    others: str = ""
+    """The value of OTHER_ARGUMENTS."""
 
     @property
     def kind(self) -> str:
         return "topic" if self.arguments["x-queue-type"] == "stream" else "queue"
 
-    def settings(self) -> dict[str, Any]:
+    def settings(self, declared_in: str | None = None) -> dict[str, Any]:
         """Return the settings of the queue or topic to create."""
         declared = {"durable": self.durable, **self.arguments}
         if declared["x-queue-type"] == "quorum":
             declared.setdefault("x-dead-letter-strategy", "at-most-once")
         settings = self._stream_settings() if self.kind == "topic" else self._queue_settings()
         settings |= {"replicas": self.replicas} if self.replicas else {}
-        return settings | {"attributes": {ATTRIBUTE_PREFIX + name: value for name, value in declared.items()}}
+        attributes = {ATTRIBUTE_PREFIX + name: value for name, value in declared.items()}
+        attributes |= {OTHER_ARGUMENTS: self.others} if self.others else {}
+        attributes |= {} if declared_in is None else {DECLARED_IN: declared_in}
+        return settings | {"attributes": attributes}
 
     def check_equivalent(self, kind: str, settings: Mapping[str, Any]) -> None:
         """Raise SettingInvalid if an existing queue or topic differs.
@@ -180,10 +189,13 @@ def parse_declaration(
     durable: bool,
     auto_delete: bool,
     exclusive: bool = False,
+    default_type: str = "classic",
 ) -> Declaration:
     """Validate a declaration. Raises SettingInvalid."""
     label = f"queue '{name}' in vhost '{vhost}'"
-    known: dict[str, Any] = {"x-queue-type": "classic"}
+    known: dict[str, Any] = {
+        "x-queue-type": "classic" if auto_delete or exclusive or not durable else default_type
+    }
     for key in ARGUMENTS:
         if key in arguments:
             value = arguments[key]
@@ -209,7 +221,18 @@ def parse_declaration(
     size = arguments.get(size_key) if size_key else None
     if size is not None and (type(size) is not int or size < 1):
         raise SettingInvalid(f"invalid arg '{size_key}' for {label}: give a positive integer, not {size!r:.40}")
-    return Declaration(label, durable and not exclusive, auto_delete, known, size and min(size, REPLICAS_MAX))
+    others = {key: value for key, value in arguments.items() if key not in known or known[key] == "at-most-once"}
+    encoded = json.dumps(others, sort_keys=True, default=_json_value) if others else ""
+    if (
+        encoded and len(json.dumps(encoded)) > OTHER_ARGUMENTS_BYTES_MAX
+    ):  # releases accepted these, so do not refuse
+        encoded = ""
+    replicas = size and min(size, REPLICAS_MAX)
+    return Declaration(label, durable and not exclusive, auto_delete, known, replicas, encoded)
+
+
+def _json_value(value: Any) -> str:
+    return value.decode(errors="backslashreplace") if isinstance(value, bytes) else str(value)
 
 
 def declared_arguments(settings: Mapping[str, Any]) -> dict[str, Any]:
@@ -222,66 +245,18 @@ def declared_arguments(settings: Mapping[str, Any]) -> dict[str, Any]:
     }
 
 
-def effective_argument(attributes: Mapping[str, Any] | None, name: str) -> Any:
-    """Return an argument as policies left it, or None."""
-    if not attributes:
-        return None
-    return attributes.get(POLICY_PREFIX + name, attributes.get(ATTRIBUTE_PREFIX + name))
+def given_arguments(attributes: Mapping[str, Any] | None) -> dict[str, Any]:
+    """Like `declared_arguments`, but exactly as they were given, including those without an effect."""
+    arguments = declared_arguments({"attributes": attributes})
+    if arguments.get("x-dead-letter-strategy") == "at-most-once":  # recorded also if it was not given
+        del arguments["x-dead-letter-strategy"]
+    with suppress(ValueError, TypeError, RecursionError):  # native clients can store any attribute
+        arguments |= json.loads((attributes or {}).get(OTHER_ARGUMENTS, "{}"))
+    return arguments
 
 
 def without_policy(attributes: Mapping[str, Any]) -> dict[str, Any]:
     return {name: value for name, value in attributes.items() if not name.startswith(POLICY_PREFIX)}
-
-
-def is_quorum(attributes: Mapping[str, Any] | None) -> bool:
-    return attributes is not None and attributes.get(ATTRIBUTE_PREFIX + "x-queue-type") == "quorum"
-
-
-def rejects_to_dead_letters(attributes: Mapping[str, Any] | None) -> bool:
-    overflow = effective_argument(attributes, "x-overflow")
-    return overflow == "reject-publish-dlx" and not is_quorum(attributes)
-
-
-def keeps_unroutable_dead_letters(attributes: Mapping[str, Any] | None) -> bool:
-    """Return whether a queue was declared with what RabbitMQ needs for at-least-once dead-lettering."""
-    return _dead_letter_strategy(attributes) == "at-least-once"
-
-
-def dead_letters_at_most_once(attributes: Mapping[str, Any] | None) -> bool:
-    """Return whether a queue was certainly declared with RabbitMQ's default dead-letter strategy."""
-    return _dead_letter_strategy(attributes) == "at-most-once"
-
-
-def _dead_letter_strategy(attributes: Mapping[str, Any] | None) -> str | None:
-    """Return None for another protocol's queue, and for one whose strategy Plait 0.1 may have failed to record."""
-    declared = declared_arguments({"attributes": attributes})
-    if is_quorum(attributes) and effective_argument(attributes, "x-overflow") == "reject-publish":
-        strategy: str | None = effective_argument(attributes, "x-dead-letter-strategy")
-        return strategy
-    return "at-most-once" if "durable" in declared else None
-
-
-def priority_level(amqp_priority: int, max_priority: int, attributes: Mapping[str, Any] | None) -> int:
-    """Return a message's level in a queue. The setting `max_priority` is 9 if `x-max-priority` is higher."""
-    if is_quorum(attributes):
-        return min(QUORUM_HIGH_PRIORITY, max_priority) if amqp_priority >= QUORUM_HIGH_PRIORITY else 0
-    return min(amqp_priority, _highest_priority(attributes) if max_priority == PRIORITY_MAX else max_priority)
-
-
-def scaled_priority_level(amqp_priority: int, max_priority: int, attributes: Mapping[str, Any] | None) -> int:
-    """Like `priority_level`, for a cluster with nodes that know only ten levels."""
-    highest = _highest_priority(attributes)
-    return min(min(amqp_priority, highest) * PRIORITY_MAX // highest, max_priority)
-
-
-def has_scaled_priorities(attributes: Mapping[str, Any] | None) -> bool:
-    """Return whether `scaled_priority_level` scales a queue's priorities, because it has more than ten."""
-    return _highest_priority(attributes) > PRIORITY_MAX
-
-
-def _highest_priority(attributes: Mapping[str, Any] | None) -> int:
-    declared = attributes.get(ATTRIBUTE_PREFIX + "x-max-priority") if attributes else None
-    return min(max(declared, PRIORITY_MAX), AMQP_PRIORITY_MAX) if type(declared) is int else PRIORITY_MAX
 
 
 def interval_ms(text: str) -> int | None:

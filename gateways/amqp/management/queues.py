@@ -19,7 +19,7 @@ from node.broker import TopicView
 from node.monitoring.totals import in_slices
 from plait.rabbitmq_definitions import Resource
 from plait.wire.errors import BadRequest, PlaitError
-from plait.wire.queue_arguments import declared_arguments
+from plait.wire.queue_arguments import given_arguments
 
 CURRENT_S = 1.0
 """How long the page of one queue waits for current counts, before it uses those of the overview."""
@@ -113,9 +113,7 @@ async def purge(call: Call, vhost: str, name: str) -> None:
 def declaration(queue: Queue) -> Json:
     """Describe a queue as it was declared, without policies. One of another protocol counts as a quorum queue."""
     settings = queue.view.declared or queue.view.settings
-    arguments = declared_arguments({"attributes": settings.attributes})
-    if arguments.get("x-dead-letter-strategy") == "at-most-once":  # recorded also if it was not given
-        del arguments["x-dead-letter-strategy"]
+    arguments = given_arguments(settings.attributes)
     auto_delete, exclusive = getattr(settings, "auto_delete", False), bool(getattr(settings, "exclusive", None))
     other = "stream" if queue.view.kind == "topic" else "classic" if auto_delete or exclusive else "quorum"
     return {

@@ -16,7 +16,6 @@ from gateways.http.api.settings_schema import (
 )
 from gateways.sqs.queue import FIFO_SUFFIX
 from node.broker import TopicView
-from node.broker.redis.streams import CREATED_BY_REDIS
 from node.broker.results import SubscriptionInfo, TopicInfo
 from plait.wire.errors import SettingInvalid
 
@@ -125,7 +124,7 @@ async def purge_subscription(call: Call, topic: str, name: str) -> Json:
 
 def _check_divisible(found: TopicView) -> None:
     """Partitions cannot be removed again."""
-    if found.kind == "topic" and CREATED_BY_REDIS in (found.settings.attributes or {}):
+    if found.kind == "topic" and found.settings.rules.by_redis:
         raise SettingInvalid(
             "a Redis stream has one partition, and Redis clients could no longer use it with more"
         )

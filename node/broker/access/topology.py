@@ -12,6 +12,7 @@ from cluster.catalogue.kafka_defaults import inherited
 from cluster.catalogue.subscriptions import Subscription
 from cluster.catalogue.topics import Topic
 from cluster.model.names import check_topic_name
+from cluster.model.rules import Rules
 from cluster.model.topic_settings import REPLICAS_MAX, Kind, Settings, pinned_node, settings_from
 from cluster.placement.leader_lookup import Leader
 from node.broker.access.guard import GuardedService
@@ -92,6 +93,11 @@ class SessionTopology(GuardedService):
         """Look up a topic or queue. One that the user may not see is reported as missing."""
         topic = self._guard.catalogue.topic_by_id(topic_id)
         return None if topic is None else self._if_visible(topic)
+
+    def rules(self, name: str) -> Rules | None:
+        """Return the current rules of a queue or topic that the caller has already been allowed to use."""
+        topic = self._guard.catalogue.topic(self._guard.names.qualify(name))
+        return None if topic is None else topic.settings.rules
 
     def topics(self, kind: Kind = "topic") -> list[TopicView]:
         """List the topics, or the queues, on which the user has any right."""

@@ -265,12 +265,6 @@ class Attachment:
         self._update_paused()
 
     @property
-    def attributes(self) -> Mapping[str, Any]:
-        """The `attributes` setting of the queue."""
-        topic = self._attachments.catalogue.topic_by_id(self.topic_id)
-        return {} if topic is None else dict(topic.settings.attributes or {})
-
-    @property
     def limits_deliveries(self) -> bool:
         """Whether the queue or subscription has `max_deliveries`."""
         catalogue, number = self._attachments.catalogue, self.subscription_id

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
-from typing import Any
+from collections.abc import Callable, Sequence
 
 from msgspec import Struct
 
@@ -50,8 +49,6 @@ class ReceivedRecords(Struct):
     topic_id: int
     runs: dict[int, list[LeasedRun]]
     """Leased records by partition. Empty if none arrived in time."""
-    attributes: Mapping[str, Any]
-    """The `attributes` setting of the queue."""
     ready: int
     """The number of records that are left and not leased."""
     settle_until_applied: Callable[[int, str, Sequence[tuple[int, int, int]]], Promise[None]]
@@ -71,7 +68,7 @@ class ReceivedRecords(Struct):
         total = sum([leased.run.count for runs in self.runs.values() for leased in runs])
         each, more = divmod(min(total, callers * max_records), callers or 1)
         sizes = [*[each + 1] * more, *[each] * (callers - more), total]
-        common = self.attributes, self.ready, self.settle_until_applied
+        common = self.ready, self.settle_until_applied
         shares = [ReceivedRecords(self.topic_id, {}, *common, {}) for _ in sizes]
         index = 0
         for partition, runs in self.runs.items():

@@ -40,7 +40,6 @@ from node.routing.rpc_client import RpcClient, is_transient
 from node.rpc.partition import SettleLeasesRpc
 from node.rpc.receive import CancelReceiveRpc, ReceiveRpc, SettleReceivedRpc
 from plait.wire.errors import BadRequest, NotFound, PlaitError
-from plait.wire.queue_arguments import is_quorum
 from replication.runtime.actor import Host
 from replication.runtime.environment import NS_PER_MS, Clock
 from replication.runtime.promise import Promise, all_of, rejected
@@ -78,7 +77,7 @@ class Receiver(BrokerService):
                 if (options.partition or 0) >= len(topic.groups):
                     raise NotFound(f"{topic.name} has no partition {options.partition}")
                 single = isinstance(topic.settings, QueueSettings) and topic.settings.single_active_consumer
-                if single and (not options.hold or is_quorum(topic.settings.attributes)):  # as for basic.get
+                if single and (not options.hold or topic.settings.rules.is_quorum):  # as for basic.get
                     raise single_active_error(topic.name)
             except PlaitError as error:
                 return rejected(error)
@@ -254,10 +253,9 @@ class _Request:
             self.abandon()
 
     def _result(self) -> ReceivedRecords:
-        attributes = dict(self._topic.settings.attributes or {})
         ready = sum([call.value.ready for call in self._calls.values() if call.value is not None])
         settle = partial(_settle_until_applied, self._router, self._topic.groups, self._subscription)
-        return ReceivedRecords(self._topic.topic_id, self._runs, attributes, ready, settle, self._times)
+        return ReceivedRecords(self._topic.topic_id, self._runs, ready, settle, self._times)
 
     def abandon(self) -> None:
         """Stop waiting, and requeue the records, including any that are on their way to this node."""

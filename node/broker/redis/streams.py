@@ -29,8 +29,6 @@ from replication.runtime.coroutines import Coroutines
 from replication.runtime.promise import Promise, rejected
 
 T = TypeVar("T")
-CREATED_BY_REDIS = "redis"
-"""The topic attribute that allows FLUSHALL to delete a stream, SET to replace it, and XADD to use up its IDs."""
 
 
 class EntryMeter(Protocol):
@@ -138,7 +136,7 @@ def may_exhaust_ids(entry_id: int | None) -> bool:
 
 
 def _check_ids_left(topic: Topic, entry_id: int | None) -> None:
-    if may_exhaust_ids(entry_id) and CREATED_BY_REDIS not in (topic.settings.attributes or {}):
+    if may_exhaust_ids(entry_id) and not topic.settings.rules.by_redis:
         raise BadRequest(
             f"an ID with the time {ID_MAX >> SEQUENCE_BITS} could leave no IDs for other publishers to "
             f"{topic.name}, which Redis did not create; nothing was changed: use a lower ID"

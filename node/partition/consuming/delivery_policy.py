@@ -20,7 +20,6 @@ from node.partition.publish import PublishHandler
 from node.state.commands import lease_expiry
 from node.state.commands import leases as lease_commands
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
-from plait.wire.queue_arguments import is_quorum
 from replication.runtime.environment import Clock
 
 
@@ -58,7 +57,7 @@ class DeliveryPolicy:
         queue = settings if isinstance(settings, QueueSettings) else QueueSettings()
         self.paused, self.single = queue.paused, queue.single_active_consumer
         self.soft = queue.leases == "soft"
-        self._is_quorum = is_quorum(queue.attributes)
+        self._is_quorum = queue.rules.is_quorum
         self.next_ns = None
         rate = queue.max_deliver_records_per_s
         if rate != (self._bucket.rate_per_s if self._bucket is not None else None):

@@ -34,7 +34,6 @@ from node.state.machine import PartitionState
 from node.state.routed_dead_letters import OutboxEntry, Route
 from plait.wire.batch import BatchBuilder, Record
 from plait.wire.errors import Overloaded, PlaitError, SequenceOutOfOrder, Unavailable
-from plait.wire.queue_arguments import keeps_unroutable_dead_letters
 from replication.runtime.promise import Promise
 
 BATCH_COPIES_MAX = 4_096
@@ -137,7 +136,7 @@ class ExchangeMover:
         choices: list[list[Any]] = []
         records = copies = size_bytes = 0
         topic = self._context.topic(self._origin.queue)
-        waits = topic is not None and keeps_unroutable_dead_letters(topic.settings.attributes)
+        waits = topic is not None and topic.settings.rules.dead_letters_at_least_once
         for entry in entries:
             offset = entry.first
             while offset <= entry.last:

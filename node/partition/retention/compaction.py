@@ -19,7 +19,7 @@ import structlog
 
 from cluster.admission.limit_log import LimitLog
 from cluster.model.features import LEVEL_7
-from cluster.model.kafka_configs import SegmentRules, segment_rules
+from cluster.model.kafka_configs import SegmentRules
 from cluster.model.topic_settings import Settings, TopicSettings
 from node.partition.context import PartitionContext
 from node.partition.kafka.segments import KafkaSegments
@@ -198,7 +198,7 @@ class LogCleaner:
         """Apply the topic's settings, and return whether compaction is enabled."""
         before = self._compacts
         self._settings = settings if isinstance(settings, TopicSettings) else TopicSettings()
-        self._rules = segment_rules(settings)
+        self._rules = settings.rules.segments
         if self._compacts != before:
             self._limits.resumed(GAPS_LIMIT)
             self._not_before_ms = 0
@@ -389,7 +389,7 @@ class LogCleaner:
             or self._settings.tombstone_ms > pass_settings.tombstone_ms
         ):
             raise Unavailable(f"compact_lag_ms or tombstone_ms of {self._name} was raised during the pass")
-        if self._rules != segment_rules(pass_settings):
+        if self._rules != pass_settings.rules.segments:
             raise Unavailable(f"the segment configs of {self._name} changed during the pass")
         message = Submit(command)
         self._submitted = message.promise

@@ -8,7 +8,6 @@ from typing import Any
 import structlog
 
 from cluster.catalogue.topics import Topic
-from cluster.model.kafka_configs import SegmentRules, segment_rules
 from cluster.model.topic_settings import Settings, TopicSettings
 from node.partition.kafka.segments import KafkaSegments
 from node.records.rewrite import shrink_entry
@@ -39,8 +38,6 @@ class Retention:
 
     __slots__ = (
         "_log",
-        "_rules",
-        "_settings",
         "_state",
         "next_release_ns",
         "next_trim_ns",
@@ -50,8 +47,6 @@ class Retention:
     def __init__(self, state: PartitionState, log: GroupLog) -> None:
         self._state = state
         self._log = log
-        self._settings: Settings | None = None
-        self._rules: SegmentRules | None = None  # of `_settings`
         self.next_trim_ns = 0
         self.next_release_ns = 0
         self.release_pending = False
@@ -59,10 +54,8 @@ class Retention:
 
     def due_ms(self, settings: Settings) -> int | None:
         """Return the log time at which retention can next trim, or None if time alone will not trigger it."""
-        if settings is not self._settings:
-            self._settings, self._rules = settings, segment_rules(settings)
-        if self._rules is not None and isinstance(settings, TopicSettings):
-            return KafkaSegments(self._state, self._rules).retention_due_ms(settings)
+        if (rules := settings.rules.segments) is not None and isinstance(settings, TopicSettings):
+            return KafkaSegments(self._state, rules).retention_due_ms(settings)
         return self._state.retention_due_ms(settings)
 
     def trim(self, topic: Topic, now_ns: int, log_time_ms: int) -> list[list[Any]]:
@@ -106,7 +99,7 @@ def trim_commands(topic: Topic, state: PartitionState, log_time_ms: int) -> list
 
 
 def _retention_point(state: PartitionState, settings: Settings, log_time_ms: int, factor: int) -> int:
-    if (rules := segment_rules(settings)) is not None and isinstance(settings, TopicSettings):
+    if (rules := settings.rules.segments) is not None and isinstance(settings, TopicSettings):
         return KafkaSegments(state, rules).retention_point(settings, log_time_ms, factor)
     return state.retention_point(settings, log_time_ms, factor)
 

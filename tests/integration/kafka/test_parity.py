@@ -10,7 +10,6 @@ import pytest
 from confluent_kafka import Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from cluster.model.kafka_configs import segment_rules
 from cluster.model.topic_settings import settings_from
 from gateways.kafka.errors import Code
 from gateways.kafka.schemas.configs import INCREMENTAL_ALTER_CONFIGS
@@ -59,7 +58,7 @@ def test_only_topics_created_through_kafka_have_segments(broker, admin, name):
     with broker.native() as client:
 
         def has_segments(topic):
-            return segment_rules(settings_from("topic", client.describe(topic).settings)) is not None
+            return settings_from("topic", client.describe(topic).settings).rules.segments is not None
 
         client.topic(name)
         for topic in (name, f"{name}-created"):

@@ -10,7 +10,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from cluster.model.kafka_configs import CREATED, segment_rules
+from cluster.model.kafka_configs import CREATED
 from cluster.model.topic_settings import TopicSettings
 from node.partition.kafka.segments import KafkaSegments
 from node.partition.retention import compaction as log_cleaner
@@ -29,7 +29,7 @@ def kafka_topic(configs: dict[str, object], **settings: Any) -> TopicSettings:
 
 
 def segments_of(state: PartitionState, settings: TopicSettings) -> KafkaSegments:
-    rules = segment_rules(settings)
+    rules = settings.rules.segments
     assert rules is not None
     return KafkaSegments(state, rules)
 
@@ -112,7 +112,7 @@ def test_records_without_timestamps_close_segments_by_log_time() -> None:
     ],
 )
 def test_which_topics_have_segments(attributes: Any, has_segments: bool) -> None:
-    assert (segment_rules(TopicSettings(attributes=attributes)) is not None) == has_segments
+    assert (TopicSettings(attributes=attributes).rules.segments is not None) == has_segments
 
 
 async def later(world: World, delay_ms: int, *records: tuple[str, bytes | None]) -> list[int]:

@@ -1,0 +1,114 @@
+"""The behaviour that follows from a gateway's declaration of a queue or topic.
+
+A gateway stores the declaration in the setting `attributes`. The broker reads only `settings.rules`.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from msgspec import Struct
+
+from cluster.model import kafka_configs
+from cluster.model.kafka_configs import Attributes, SegmentRules
+from plait.wire.headers.delivery import PRIORITY_MAX
+from plait.wire.queue_arguments import AMQP_PRIORITY_MAX, ATTRIBUTE_PREFIX, DECLARED_IN, POLICY_PREFIX
+
+KEEPS_UNMOVED = "sqs.KeepsUnmoved"
+"""Setting or removing an SQS RedrivePolicy stores this attribute."""
+CREATED_BY_REDIS = "redis"
+QUORUM_HIGH_PRIORITY = 5
+"""A quorum queue has two levels, and this is the lowest priority of the high one."""
+
+
+class Rules(Struct, frozen=True, kw_only=True):
+    by_amqp: bool = False
+    by_kafka: bool = False
+    by_redis: bool = False
+    """Allows FLUSHALL to delete a stream, SET to replace it, and XADD to use up its IDs."""
+    declared_in: str | None = None
+    """The namespace in which an AMQP client declared it, if its key does not tell."""
+    is_classic: bool = False
+    is_quorum: bool = False
+    max_length: int | None = None
+    """This and the next three are AMQP's arguments, as policies left them. Unlike settings, they can be 0."""
+    max_length_bytes: int | None = None
+    message_ttl_ms: int | None = None
+    consumer_timeout_ms: int | None = None
+    highest_priority: int = PRIORITY_MAX
+    dead_letters_rejected: bool = False
+    """Whether the overflow policy is `reject-publish-dlx`."""
+    dead_letters_at_least_once: bool = False
+    dead_letters_at_most_once: bool = False
+    """Neither is set for another protocol's queue, or for one whose strategy Plait 0.1 may not have recorded."""
+    keeps_unmoved: bool = False
+    """Whether messages at `max_deliveries` stay in the queue if its dead-letter queue is gone or unset."""
+    segments: SegmentRules | None = None
+    max_message_bytes: int | None = None
+    timestamp_behind_ms: int | None = None
+    """How far a producer's timestamp may be behind the node's clock."""
+    timestamp_ahead_ms: int | None = None
+
+    def priority_level(self, amqp_priority: int, max_priority: int) -> int:
+        """Return a message's level in a queue. The setting `max_priority` is 9 if `x-max-priority` is higher."""
+        if self.is_quorum:
+            return min(QUORUM_HIGH_PRIORITY, max_priority) if amqp_priority >= QUORUM_HIGH_PRIORITY else 0
+        return min(amqp_priority, self.highest_priority if max_priority == PRIORITY_MAX else max_priority)
+
+    def scaled_priority_level(self, amqp_priority: int, max_priority: int) -> int:
+        """Like `priority_level`, for a cluster with nodes that know only ten levels."""
+        highest = self.highest_priority
+        return min(min(amqp_priority, highest) * PRIORITY_MAX // highest, max_priority)
+
+
+NO_RULES = Rules()
+
+
+def queue_rules(attributes: Attributes) -> Rules:
+    common, overflow = _common(attributes), _argument(attributes, "x-overflow")
+    queue_type, strategy = _argument(attributes, "x-queue-type"), common["by_amqp"] and "at-most-once"
+    if queue_type == "quorum" and overflow == "reject-publish":
+        strategy = _argument(attributes, "x-dead-letter-strategy")
+    return Rules(
+        **common,
+        is_classic=queue_type == "classic",
+        is_quorum=queue_type == "quorum",
+        max_length=_number(attributes, "x-max-length"),
+        max_length_bytes=_number(attributes, "x-max-length-bytes"),
+        message_ttl_ms=_number(attributes, "x-message-ttl"),
+        highest_priority=min(max(_number(attributes, "x-max-priority") or 0, PRIORITY_MAX), AMQP_PRIORITY_MAX),
+        dead_letters_rejected=overflow == "reject-publish-dlx" and queue_type != "quorum",
+        dead_letters_at_least_once=strategy == "at-least-once",
+        dead_letters_at_most_once=strategy == "at-most-once",
+        keeps_unmoved=KEEPS_UNMOVED in attributes,
+    )
+
+
+def topic_rules(attributes: Attributes, is_compacted: bool, keeps_timestamps: bool) -> Rules:
+    return Rules(
+        **_common(attributes),
+        segments=kafka_configs.segment_rules(attributes, is_compacted),
+        timestamp_behind_ms=kafka_configs.timestamp_limit_ms(attributes, "before") if keeps_timestamps else None,
+        timestamp_ahead_ms=kafka_configs.timestamp_limit_ms(attributes, "after") if keeps_timestamps else None,
+    )
+
+
+def _common(attributes: Attributes) -> dict[str, Any]:
+    return {
+        "by_amqp": ATTRIBUTE_PREFIX + "durable" in attributes,
+        "by_kafka": kafka_configs.created_by_kafka(attributes),
+        "by_redis": CREATED_BY_REDIS in attributes,
+        "declared_in": attributes.get(DECLARED_IN),
+        "consumer_timeout_ms": _number(attributes, "x-consumer-timeout"),
+        "max_message_bytes": kafka_configs.whole_config(attributes, "max.message.bytes"),
+    }
+
+
+def _argument(attributes: Attributes, name: str) -> object:
+    return attributes.get(POLICY_PREFIX + name, attributes.get(ATTRIBUTE_PREFIX + name))
+
+
+def _number(attributes: Attributes, name: str) -> int | None:
+    """Native clients can store any attribute, so an invalid one counts as missing."""
+    value = _argument(attributes, name)
+    return value if type(value) is int and value >= 0 else None
