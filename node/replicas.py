@@ -34,7 +34,9 @@ from cluster.model.definition_commands import (
     CreateVirtualHost,
     DeletePolicy,
     DeleteVirtualHost,
+    PutPolicies,
     PutPolicy,
+    PutVirtualHost,
 )
 from cluster.model.redis_key_commands import MoveStrings
 from cluster.model.subscription_commands import SubscriptionCommand
@@ -162,9 +164,11 @@ class Replicas:
             case command if isinstance(command, SubscriptionCommand) and isinstance(value, Topic):
                 if (local := self._topics.get(value.topic_id)) is not None:  # also if only some have a leader
                     self._subscriptions_changed(local.partitions)
-            case PutPolicy() | DeletePolicy() | ChangeClusterSettings():
+            case PutPolicy() | PutPolicies() | DeletePolicy() | ChangeClusterSettings():
                 await self._policies_changed()
-            case CreateVirtualHost() | DeleteVirtualHost() if self._catalogue.definitions.policies:
+            case CreateVirtualHost() | PutVirtualHost() | DeleteVirtualHost() if (
+                self._catalogue.definitions.policies
+            ):
                 await self._policies_changed()
             case RegisterNode() | AddNode() | SetLiveness():
                 self.on_assignment(METADATA_GROUP)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterator
 from typing import Any, Literal
 
 import msgspec
@@ -12,35 +11,38 @@ from msgspec import Struct, field
 
 Table = dict[str, Any]
 EXPORT_HINT = "create one with `rabbitmqctl export_definitions FILE`"
-_DROPPED_KEYS = ("ha-", "federation-", "shards-per-node", "routing-key")
-_NO_EFFECT = {"queue-version": 2}
-_INFORMATIONAL_PARAMETERS = (
-    "cluster_name",
-    "internal_cluster_id",
-    "cluster_tags",
-    "imported_definition_hash_value",
-)
-_SEARCH = "re:.*(?:{}).*"
-NO_NAME = "re:^$"
-"""A pattern that makes its user a member of a namespace without a right on any name."""
+OPERATOR_POLICY, VHOST_LIMITS = "operator_policy", "vhost-limits"
+"""The components of the parameters that Plait has."""
+FILE_BYTES_MAX = 64 << 20
+VALUES_MAX = 3_000_000
+"""Maximum JSON values in a file, which bounds the memory that parsing takes. A queue has about eight."""
 
 
 class InHost(Struct, kw_only=True):
-    vhost: str | None = None
-    """None in the export of a single virtual host."""
+    vhost: str = ""
+    """The export of a single virtual host has none, so `parse_definitions` fills it in."""
 
 
 class VirtualHost(Struct):
     name: str
+    description: str | None = None
+    tags: list[str] | str | None = None
     default_queue_type: str | None = None
+    protected_from_deletion: bool | None = None
     metadata: Table | None = None
-    limits: Any = None
 
-    @property
-    def queue_type(self) -> str | None:
-        """The default queue type, unless it is the classic one."""
-        found = self.default_queue_type or (self.metadata or {}).get("default_queue_type")
-        return found if found in ("quorum", "stream") else None
+    def fields(self) -> Table:
+        """Return what a request sets. As in RabbitMQ, only the protection is kept if it is left out."""
+        own = {name: value for name, value in msgspec.structs.asdict(self).items() if value is not None}
+        get = ((self.metadata or {}) | own).get
+        tags, queue_type = get("tags") or [], get("default_queue_type")
+        return {
+            "state": "open",
+            "description": get("description") or "",
+            "tags": [each.strip() for each in tags.split(",") if each.strip()] if isinstance(tags, str) else tags,
+            "default_queue_type": "classic" if queue_type in (None, "", "undefined") else queue_type,
+            **({"protected_from_deletion": True} if get("protected_from_deletion") else {}),
+        }
 
 
 class User(Struct):
@@ -51,6 +53,8 @@ class User(Struct):
     hashing_algorithm: str | None = None
     tags: list[str] | str = []
     limits: Any = None
+    not_exported: list[str] = []
+    """What a user of Plait has that the format cannot hold."""
 
     @property
     def tag_list(self) -> list[str]:
@@ -62,11 +66,6 @@ class Permission(InHost):
     configure: str = ""
     write: str = ""
     read: str = ""
-
-    def patterns(self) -> dict[str, list[str]]:
-        """Return Plait's patterns by right. Monitoring users often have a permission that matches nothing."""
-        found = {right: _patterns(getattr(self, right)) for right in ("read", "write", "configure")}
-        return found if any(found.values()) else found | {"configure": [NO_NAME]}
 
 
 class Resource(InHost, kw_only=True):
@@ -93,11 +92,6 @@ class Policy(InHost):
     apply_to: str = field(default="all", name="apply-to")
     priority: int = 0
 
-    def supported(self) -> Table:
-        """Return the definition without the keys of mirroring and plugins, so that the others apply."""
-        kept = {key: value for key, value in self.definition.items() if not key.startswith(_DROPPED_KEYS)}
-        return kept or _NO_EFFECT  # it still hides the policies with a lower priority
-
 
 class Parameter(InHost):
     name: str
@@ -121,40 +115,14 @@ class Definitions(Struct):
     parameters: list[Parameter] = []
     global_parameters: list[Parameter] = []
 
-    def unsupported(self, default_host: str) -> Iterator[tuple[str, str | None, str, str]]:
-        """Yield the kind, virtual host, name and reason of each thing that an import leaves out."""
-        for policy in self.policies:
-            if dropped := [key for key in policy.definition if key.startswith(_DROPPED_KEYS)]:
-                reason = f"these keys have no equivalent: {', '.join(dropped)}"
-                yield "policy", policy.vhost or default_host, policy.name, reason
-        for host in self.vhosts:
-            if host.queue_type:
-                reason = f"its default queue type is not kept; clients must declare x-queue-type={host.queue_type}"
-                yield "vhost", None, host.name, reason
-            if host.limits:
-                yield "vhost", None, host.name, "connection and queue limits per vhost are not supported"
-        for each in self.topic_permissions:
-            reason = f"the routing keys on exchange {each.get('exchange')} are not restricted"
-            yield "topic permission", each.get("vhost"), str(each.get("user")), reason
-        for parameter in (*self.parameters, *self.global_parameters):
-            if parameter.component != "operator_policy" and parameter.name not in _INFORMATIONAL_PARAMETERS:
-                yield (
-                    "parameter",
-                    parameter.vhost,
-                    parameter.name,
-                    f"{parameter.component} parameters are not supported",
-                )
+    def in_hosts(self) -> list[InHost]:
+        return [*self.policies, *self.parameters, *self.exchanges, *self.queues, *self.bindings, *self.permissions]
 
 
-def _patterns(expression: str) -> list[str]:
-    """RabbitMQ searches a name for the expression, whereas Plait's patterns match the whole name."""
-    if expression in ("", "^$"):
-        return []
-    return ["*"] if expression in (".*", "^.*", "^.*$") else [_SEARCH.format(expression)]
-
-
-def parse_definitions(data: bytes) -> Definitions:
+def parse_definitions(data: bytes, default_host: str = "/") -> Definitions:
     """Parse an export in UTF-8, UTF-16 or UTF-32. Raises ValueError."""
+    if len(data) > FILE_BYTES_MAX or sum(map(data.count, b"{[,")) > VALUES_MAX:
+        raise ValueError(f"it has over {FILE_BYTES_MAX >> 20} MiB or {VALUES_MAX:,} values; import it in parts")
     try:
         parsed = json.loads(data)
     except (ValueError, RecursionError) as error:
@@ -163,12 +131,16 @@ def parse_definitions(data: bytes) -> Definitions:
         raise ValueError(f"it is not a RabbitMQ definitions export; {EXPORT_HINT}")
     for section in parsed.values():
         for item in section if isinstance(section, list) else ():
-            if isinstance(item, dict) and item.get("arguments", {}) in ([], None):  # Erlang's empty table is []
-                item["arguments"] = {}
+            for name in ("arguments", "metadata", "vhost") if isinstance(item, dict) else ():
+                if item.get(name, {}) in ([], None):  # Erlang's empty table is []
+                    del item[name]
     try:
-        found = msgspec.convert({name: value for name, value in parsed.items() if value is not None}, Definitions)
-    except (msgspec.ValidationError, UnicodeError) as error:
+        found = msgspec.convert(
+            {name: value for name, value in parsed.items() if value is not None}, Definitions, strict=False
+        )
+        msgspec.json.encode(found)  # which refuses text that is not valid Unicode
+    except (msgspec.ValidationError, UnicodeError, RecursionError) as error:
         raise ValueError(f"it is not a valid definitions export: {error}") from None
-    # An export may list RabbitMQ's own exchanges, such as amq.rabbitmq.log, which no client can declare.
-    found.exchanges = [each for each in found.exchanges if not each.name.startswith("amq.rabbitmq.")]
+    for each in found.in_hosts():
+        each.vhost = each.vhost or default_host
     return found

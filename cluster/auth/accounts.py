@@ -72,6 +72,12 @@ class Accounts:
         """Return the salt of the verifier that replaces a hash from RabbitMQ, so that all nodes make the same."""
         return derived_salt(self.decoy_key, imported_hash)
 
+    def has_hash(self, name: str, given: str) -> bool:
+        """Return whether a user has this hash, or the verifier that has replaced it."""
+        stored = self.password_hash(name)
+        is_upgradable = is_imported(given) and is_scram(stored)
+        return stored == given or (is_upgradable and parse_hash(stored).salt == self.upgrade_salt(given))
+
     def apply(self, command: AccountCommand) -> bool:
         """Apply a command and return whether the state changed. A PlaitError leaves the state unchanged."""
         match command:
@@ -130,14 +136,14 @@ class Accounts:
             self._check_not_last_administrator(command.name, "demoted")
         given, stored = command.password_hash, self.password_hash(command.name)
         # Importing a hash again must not undo its upgrade, which would lock out SCRAM clients.
-        is_upgraded = (
-            is_imported(given) and is_scram(stored) and parse_hash(stored).salt == self.upgrade_salt(given)
-        )
-        return self._put(command.name, stored if command.keep_password or is_upgraded else given, command.tags)
+        is_kept = command.keep_password or self.has_hash(command.name, given)
+        return self._put(command.name, stored if is_kept else given, command.tags)
 
     def _change_administrator(self, user: User, administrator: bool) -> bool:
         if administrator:
-            return self._put(user.name, user.password, [*user.tags, ADMINISTRATOR])
+            return ADMINISTRATOR not in user.tags and self._put(
+                user.name, user.password, [*user.tags, ADMINISTRATOR]
+            )
         self._check_not_last_administrator(user.name, "demoted")
         return self._put(user.name, user.password, [tag for tag in user.tags if tag != ADMINISTRATOR])
 

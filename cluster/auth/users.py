@@ -39,7 +39,7 @@ class User:
     password: str = field(repr=False)
     """The password hash. An empty string disables password login."""
     tags: tuple[str, ...] = ()
-    """Sorted role tags, such as "administrator"."""
+    """Role tags, such as "administrator"."""
     namespace: str = ""
     """The namespace of the user's Kafka, SQS and Redis clients."""
     password_sha512: str = field(default="", repr=False)
@@ -74,6 +74,8 @@ class Users:
     def __init__(self) -> None:
         self._users: dict[str, User] = {}
         self._permissions: dict[tuple[str, str], Permissions] = {}  # by (user, virtual host)
+        self.sorts_tags = True
+        """As below feature level 8. The catalogue sets it before each command."""
         self.keys = AccessKeys()
         """Stored in a snapshot section of its own."""
 
@@ -103,6 +105,7 @@ class Users:
         """Create or update a user. Raises NameInvalid, BadRequest or LimitReached."""
         check_short_text("user name", command.name, 1)
         tags = _checked_tags(command.tags)
+        tags = tuple(sorted(set(tags))) if self.sorts_tags else tags
         existing = self._users.get(command.name)
         if command.keep_password:
             password = existing.password if existing is not None else ""
@@ -199,4 +202,4 @@ def _checked_tags(tags: Sequence[Any]) -> tuple[str, ...]:
                 f"tag {tag!r:.80}: a tag is 1 to {TAG_CHARACTERS_MAX} letters, digits, '.', ':', '_' and '-'; "
                 "nothing was done"
             )
-    return tuple(sorted(set(tags)))
+    return tuple(tags)

@@ -46,6 +46,7 @@ from cluster.model.definition_commands import (
     DeclareExchange,
     PutPolicy,
     PutUser,
+    PutVirtualHost,
     SetPermissions,
     SetQuota,
 )
@@ -117,8 +118,8 @@ def _account_entries(catalogue: Catalogue) -> Iterator[Entry]:
     if catalogue.accounts.enabled:
         yield AuthenticationEntry()
     for host in catalogue.definitions.hosts.all():
-        if host.name != ROOT:
-            yield NamespaceEntry(host.namespace, host.name)
+        if host.name != ROOT or host.fields():
+            yield NamespaceEntry(host.namespace, host.name, host.fields() or UNSET)
     users, permissions = catalogue.definitions.users.to_snapshot()
     yield from (UserEntry(*row) for row in users)
     yield from (PermissionEntry(*row) for row in permissions)
@@ -165,6 +166,9 @@ def restore_commands(entry: Entry, catalogue: Catalogue, now_ms: int, avoid: lis
     match entry:
         case SettingEntry(name, value):
             return [ChangeClusterSettings({name: value}, [], now_ms)]
+        case NamespaceEntry(name, host, dict(fields)):
+            put = PutVirtualHost(str(fields.get("given_name", host)), name, fields, now_ms)
+            return [put] if "given_name" in fields else [CreateVirtualHost(host, name, now_ms), put]
         case NamespaceEntry(name, host):
             return [CreateVirtualHost(host, name, now_ms)]
         case UserEntry(name, password_hash, tags) if not catalogue.accounts.exists(name):

@@ -13,7 +13,7 @@ from cluster.catalogue.group_configs import GroupConfigs
 from cluster.catalogue.quotas import Quotas
 from cluster.catalogue.topics import Topics
 from cluster.exchanges.table import LEVEL_7_SCALE, Exchanges
-from cluster.exchanges.virtual_hosts import VirtualHosts
+from cluster.exchanges.virtual_hosts import VirtualHost, VirtualHosts
 from cluster.model.definition_commands import (
     Bind,
     ChangeGroupConfigs,
@@ -26,8 +26,10 @@ from cluster.model.definition_commands import (
     DeletePolicy,
     DeleteUser,
     DeleteVirtualHost,
+    PutPolicies,
     PutPolicy,
     PutUser,
+    PutVirtualHost,
     SetPermissions,
     SetQuota,
     Unbind,
@@ -68,6 +70,10 @@ class Definitions:
             case CreateVirtualHost():
                 # The namespace may adopt queues, which the default namespace's policies then no longer match.
                 return self._apply_policies(self.hosts.create(command), bool(self.policies))
+            case PutVirtualHost():
+                if (host := self.hosts.put(command)) is not None and host.state == "deleted":
+                    self._empty_host(host)
+                return self._apply_policies(host is not None, bool(self.policies and command.namespace))
             case DeleteVirtualHost():
                 return self._delete_host(command.name)
             case ChangeGroupConfigs():
@@ -101,7 +107,7 @@ class Definitions:
                 return self.users.set_permissions(command)
             case ClearPermissions():
                 return self.users.clear_permissions(command)
-            case PutPolicy():
+            case PutPolicy() | PutPolicies():
                 return self._apply_policies(self.policies.put(command))
             case DeletePolicy():
                 return self._apply_policies(self.policies.delete(command))
@@ -123,11 +129,14 @@ class Definitions:
                 "not deleted: delete those first"
             )
         self.hosts.remove(name)
-        self.exchanges.drop_host(name)
-        self.users.drop_host(name)
-        self.policies.drop_host(name)
-        self.quotas.drop_namespace(host.namespace)
+        self._empty_host(host)
         return self._apply_policies(True, bool(self.policies))
+
+    def _empty_host(self, host: VirtualHost) -> None:
+        self.exchanges.drop_host(host.name)
+        self.users.drop_host(host.name)
+        self.policies.drop_host(host.name)
+        self.quotas.drop_namespace(host.namespace)
 
     def _check_destination(self, host: str, name: str, may_be_missing: bool = False) -> None:
         namespace = self.hosts.namespace_of(host)

@@ -34,11 +34,10 @@ def with_defaults(declared: Settings, policies: Overlay | None, defaults: Mappin
         return policies
     base = policies or Overlay(declared, declared, NO_POLICIES, {})
     values, sources = {}, dict(base.sources)
-    for name, value in defaults.items():
-        setting, config = INHERITED[name]
+    for name, (setting, config) in INHERITED.items():
         is_set = ATTRIBUTE_PREFIX + config in attributes or getattr(declared, setting) != getattr(_UNSET, setting)
-        if not is_set and setting not in sources:
-            values[setting], sources[setting] = value, _SOURCE + name
+        if name in defaults and not is_set and setting not in sources:
+            values[setting], sources[setting] = defaults[name], _SOURCE + name
     return Overlay(declared, replace(base.effective, **values), base.policies, sources) if values else policies
 
 

@@ -45,12 +45,14 @@ from cluster.model.definition_commands import (
     CreateVirtualHost,
     Definition,
     DeleteVirtualHost,
+    PutVirtualHost,
 )
 from cluster.model.features import (
     FIRST_FEATURE,
     LEVEL_5,
     LEVEL_6,
     LEVEL_7,
+    LEVEL_8,
     check_features,
 )
 from cluster.model.move_commands import RequestMove
@@ -524,16 +526,17 @@ class Catalogue:
     def _define(self, command: Definition | AccountCommand | ChangeClusterSettings) -> None:
         needed = feature_to_apply(command)
         check_features(needed, self.features_supported)
+        self.definitions.users.sorts_tags = self.features_used < LEVEL_8
         if isinstance(command, ChangeClusterSettings):
             changed = self.shared_settings.change(command.values, command.reset)
             self._topics.inherit(self.shared_settings.to_snapshot())
         elif isinstance(command, AccountCommand):
             changed = self.accounts.apply(command)
-        elif isinstance(command, CreateVirtualHost | DeleteVirtualHost):
-            deleted = self.definitions.hosts.get(command.name)
-            if changed := self.definitions.apply(command, self.features_used):
-                host = deleted or self.definitions.hosts.find(command.name)
-                self.keys.follow_namespace(host.namespace, is_registered=deleted is None)
+        elif isinstance(command, CreateVirtualHost | PutVirtualHost | DeleteVirtualHost):
+            before = {each.namespace for each in self.definitions.hosts.all()}
+            changed = self.definitions.apply(command, self.features_used)
+            for namespace in before ^ {each.namespace for each in self.definitions.hosts.all()}:
+                self.keys.follow_namespace(namespace, is_registered=namespace not in before)
         else:
             changed = self.definitions.apply(command, self.features_used)
         if changed:

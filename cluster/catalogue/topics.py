@@ -209,11 +209,7 @@ class Topics:
         """Derive the settings in effect again, after a change of policies or namespaces."""
         for topic in list(self._topics.values()):
             if (changed := self._with_policies(topic)) is not topic:
-                self._topics[topic.topic_id] = self._by_name[topic.name] = changed
-                if name := _connection_of(topic):
-                    self.exclusive[name][topic.topic_id] = changed
-                for partition, group in enumerate(topic.groups):
-                    self._by_group[group] = (changed, partition)
+                self._store(changed, self._encoded[topic.topic_id])
 
     def _with_policies(self, topic: Topic) -> Topic:
         old, declared = topic.overlay, topic.declared

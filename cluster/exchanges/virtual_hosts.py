@@ -6,26 +6,63 @@ queue `shop.orders`. The virtual host "/" has no namespace and always exists.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Any
+from collections.abc import Mapping, Sequence
+from typing import Any, Literal
 
-from msgspec import Struct
+from msgspec import Struct, ValidationError, convert, to_builtins
+from msgspec.structs import replace
 
-from cluster.model.definition_commands import CreateVirtualHost
+from cluster.model.definition_commands import CreateVirtualHost, PutVirtualHost
 from cluster.model.field_tables import check_short_text
 from cluster.model.names import check_namespace
-from plait.wire.errors import AlreadyExists, LimitReached, NameInvalid, NotFound
+from plait.wire.errors import AlreadyExists, LimitReached, NameInvalid, NotFound, SettingInvalid
 
 ROOT = "/"
 """The default virtual host."""
 VIRTUAL_HOSTS_MAX = 1_000
 """Maximum virtual hosts per cluster."""
+VHOST_BYTES_MAX = 1_024
+FIELDS_CHARACTERS_MAX = 8_192
 
 
-class VirtualHost(Struct, frozen=True):
+class VirtualHost(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
     name: str
+    """The host's key in the catalogue's other tables: its namespace, or ROOT."""
     namespace: str
     """The prefix of the host's queue names, without the dot. Empty for the default virtual host."""
+    given_name: str = ""
+    """Empty for a host that was created as a namespace. That has two spellings: `name`, and `name` after "/"."""
+    description: str = ""
+    tags: list[str] = []
+    default_queue_type: Literal["classic", "quorum", "stream"] = "classic"
+    protected_from_deletion: bool = False
+    unlimited: dict[str, int] = {}
+    """The limits that were given as negative numbers. The others are the namespace's quotas."""
+    state: Literal["open", "closed", "deleted"] = "open"
+    """A closed host is being deleted. A deleted one stays registered for the escaped keys that depend on it."""
+
+    @property
+    def vhost(self) -> str:
+        """The name that AMQP clients and RabbitMQ's API use."""
+        return self.given_name or self.name
+
+    def fields(self) -> dict[str, Any]:
+        """Return the fields from level 8 that differ from their defaults."""
+        return {name: value for name, value in to_builtins(self).items() if name not in ("name", "namespace")}
+
+    def changed(self, fields: Mapping[str, Any]) -> VirtualHost:
+        """Raises NameInvalid or SettingInvalid."""
+        try:
+            host = convert(
+                {**self.fields(), **fields, "name": self.name, "namespace": self.namespace}, VirtualHost
+            )
+        except ValidationError as error:
+            raise SettingInvalid(f"invalid virtual host: {error}") from None
+        if not 0 < len(host.vhost.encode()) <= VHOST_BYTES_MAX:
+            raise NameInvalid(f"the name of a virtual host has 1 to {VHOST_BYTES_MAX:,} bytes")
+        if len(",".join([host.description, *host.tags])) > FIELDS_CHARACTERS_MAX:
+            raise SettingInvalid(f"a description and tags have at most {FIELDS_CHARACTERS_MAX:,} characters")
+        return replace(host, given_name=f"\0{host.name}") if host.state == "deleted" else host
 
 
 class VirtualHosts:
@@ -34,6 +71,7 @@ class VirtualHosts:
     def __init__(self) -> None:
         self._hosts: dict[str, VirtualHost] = {}
         self._by_namespace: dict[str, VirtualHost] = {}
+        self._by_vhost: dict[str, VirtualHost] = {}
         self.restore([])
 
     def all(self) -> list[VirtualHost]:
@@ -45,6 +83,11 @@ class VirtualHosts:
 
     def of_namespace(self, namespace: str) -> VirtualHost | None:
         return self._by_namespace.get(namespace)
+
+    def named(self, vhost: str) -> VirtualHost | None:
+        """Look up a host by the name that AMQP clients use."""
+        other = self._by_namespace.get(vhost[1:]) if vhost.startswith("/") else None
+        return self._by_vhost.get(vhost) or (None if other is None or other.given_name else other)
 
     def name_of(self, namespace: str) -> str:
         """Return the virtual host of a namespace's exchanges. An unregistered namespace has exchanges too."""
@@ -65,31 +108,55 @@ class VirtualHosts:
         """Add a virtual host and return whether it is new. Raises NameInvalid, AlreadyExists or LimitReached."""
         check_short_text("virtual host name", command.name, 1)
         existing = self._hosts.get(command.name)
+        if existing is None or existing.state == "deleted":
+            existing = self._by_vhost.get(command.name)
         if existing is not None:
             if existing.namespace == command.namespace:
                 return False
             raise AlreadyExists(
-                f"virtual host {existing.name} has the namespace {existing.namespace!r}, "
+                f"virtual host {existing.vhost} has the namespace {existing.namespace!r}, "
                 f"not {command.namespace!r:.60}; nothing was changed"
             )
-        if not check_namespace(command.namespace):
-            raise NameInvalid(f"virtual host {command.name} needs a namespace; only {ROOT} has none")
-        for other in self._hosts.values():
-            if other.namespace == command.namespace:
+        self._add(VirtualHost(command.name, command.namespace))
+        return True
+
+    def put(self, command: PutVirtualHost) -> VirtualHost | None:
+        """Return the host if it changed. Raises like `create`, and NotFound or SettingInvalid."""
+        existing, namespace = self.named(command.vhost), command.namespace
+        if existing is None and not namespace:
+            raise NotFound(f"there is no virtual host {command.vhost!r:.300}; nothing was changed")
+        if existing is not None and namespace not in ("", existing.namespace):
+            raise AlreadyExists(f"virtual host {existing.vhost!r} has the namespace {existing.namespace!r}")
+        host = (existing or VirtualHost(namespace, namespace, command.vhost)).changed(command.fields)
+        if existing is None:
+            self._add(host)
+        else:
+            self._by_vhost.pop(existing.vhost, None)
+            self._store(host)
+        return None if host == existing else host
+
+    def _add(self, host: VirtualHost) -> None:
+        if not check_namespace(host.namespace):
+            raise NameInvalid(f"virtual host {host.vhost} needs a namespace; only {ROOT} has none")
+        if (other := self._by_namespace.get(host.namespace)) is not None:
+            if other.state != "deleted":
                 raise AlreadyExists(
-                    f"namespace {command.namespace} belongs to virtual host {other.name}; {command.name} "
+                    f"namespace {host.namespace} belongs to virtual host {other.vhost}; {host.vhost} "
                     "was not created: choose another namespace"
                 )
+            self.remove(other.name)
         if len(self._hosts) >= VIRTUAL_HOSTS_MAX:
             raise LimitReached(
-                f"virtual host {command.name} was not created: a cluster has at most {VIRTUAL_HOSTS_MAX:,}; "
+                f"virtual host {host.vhost} was not created: a cluster has at most {VIRTUAL_HOSTS_MAX:,}; "
                 "delete some first",
                 reason="virtual_hosts",
             )
-        self._hosts[command.name] = self._by_namespace[command.namespace] = VirtualHost(
-            command.name, command.namespace
-        )
-        return True
+        self._store(host)
+
+    def _store(self, host: VirtualHost) -> None:
+        self._hosts[host.name] = self._by_namespace[host.namespace] = host
+        if host.state != "deleted":
+            self._by_vhost[host.vhost] = host
 
     def check_delete(self, name: str) -> VirtualHost:
         """Return a virtual host if it may be deleted. Raises NotFound or NameInvalid."""
@@ -99,14 +166,16 @@ class VirtualHosts:
         return host
 
     def remove(self, name: str) -> None:
-        del self._by_namespace[self._hosts.pop(name).namespace]
+        host = self._by_namespace.pop(self._hosts.pop(name).namespace)
+        self._by_vhost.pop(host.vhost, None)
 
     def to_snapshot(self) -> list[list[Any]]:
-        """Return all virtual hosts except the default one as plain values."""
-        return [[host.name, host.namespace] for host in self._hosts.values() if host.name != ROOT]
+        """Return plain values. Fields, and the default virtual host, are left out until they are changed."""
+        rows: list[list[Any]] = [[host.name, host.namespace, host.fields()] for host in self._hosts.values()]
+        return [row if row[2] else row[:2] for row in rows if row[1] or row[2]]
 
     def restore(self, hosts: Sequence[Sequence[Any]]) -> None:
-        self._hosts = {ROOT: VirtualHost(ROOT, "")}
-        for name, namespace in hosts:
-            self._hosts[name] = VirtualHost(name, namespace)
-        self._by_namespace = {host.namespace: host for host in self._hosts.values()}
+        self._hosts, self._by_namespace, self._by_vhost = {}, {}, {}
+        self._store(VirtualHost(ROOT, ""))
+        for name, namespace, *fields in hosts:
+            self._store(VirtualHost(name, namespace, **dict(*fields)))

@@ -30,6 +30,8 @@ class SettingEntry(_Entry, tag="setting"):
 class NamespaceEntry(_Entry, tag="namespace"):
     name: str
     host: str
+    fields: dict[str, Any] | msgspec.UnsetType = msgspec.UNSET
+    """The other fields of a `VirtualHost`."""
 
 
 class UserEntry(_Entry, tag="user", omit_defaults=True):

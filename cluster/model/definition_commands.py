@@ -28,6 +28,16 @@ class DeleteVirtualHost(Struct, frozen=True):
     log_time_ms: int
 
 
+@command(CATALOGUE, 380, since=8)
+class PutVirtualHost(Struct, frozen=True):
+    """Change fields of a `VirtualHost`. With a `namespace`, create the host if it is missing."""
+
+    vhost: str
+    namespace: str
+    fields: Mapping[str, Any]
+    log_time_ms: int
+
+
 @command(CATALOGUE, 15, since=3)
 class DeclareExchange(Struct, frozen=True):
     """Create an exchange unless an equivalent one exists."""
@@ -163,6 +173,16 @@ class PutPolicy(Struct, frozen=True):
     log_time_ms: int
 
 
+@command(CATALOGUE, 381, since=8)
+class PutPolicies(Struct, frozen=True):
+    """Set several policies at once, so that none applies before another that overrides it."""
+
+    host: str
+    policies: list[list[Any]]
+    """The fields of each `Policy`."""
+    log_time_ms: int
+
+
 @command(CATALOGUE, 331, since=7)
 class DeletePolicy(Struct, frozen=True):
     host: str
@@ -193,6 +213,7 @@ class SetQuota(Struct, frozen=True):
 
 Definition = (
     CreateVirtualHost
+    | PutVirtualHost
     | DeleteVirtualHost
     | DeclareExchange
     | DeleteExchange
@@ -204,6 +225,7 @@ Definition = (
     | SetPermissions
     | ClearPermissions
     | PutPolicy
+    | PutPolicies
     | DeletePolicy
     | ChangeGroupConfigs
     | SetQuota

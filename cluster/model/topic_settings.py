@@ -389,7 +389,7 @@ def settings_to_store(settings: Settings) -> dict[str, Any]:
 def feature_of_settings(kind: str, mapping: Mapping[str, Any]) -> int:
     """Return the feature level required to give a topic or queue these settings, at creation or later."""
     declared = declared_feature(_CLASSES[kind], mapping) if kind in KINDS else FIRST_FEATURE
-    return max(declared, feature_of_partitions(mapping.get("partitions"), policy=None))
+    return max(declared, feature_of_partitions(mapping.get("partitions")))
 
 
 def declared_feature(settings: type[Any], names: Collection[object]) -> int:

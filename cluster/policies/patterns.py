@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from cluster.patterns.pattern import Pattern, compile_pattern
+from cluster.patterns.structure import Structure
 from plait.wire.errors import SettingInvalid
 
 PATTERN_CHARACTERS_MAX = 1_000
@@ -50,5 +51,7 @@ class PatternSet:
 
 def is_known_at_level_7(pattern: str) -> bool:
     """Return whether nodes with only RE2's syntax and lookaround at the ends of a name give the same results."""
-    structure = check_pattern(_LEVEL_7_LOOKAROUND.sub("", pattern)).structure
-    return not (structure.has_lookaround or structure.needs_backtracking or _BEYOND_RE2.search(pattern))
+    with suppress(ValueError):
+        structure = Structure(_LEVEL_7_LOOKAROUND.sub("", pattern), False)
+        return not (structure.has_lookaround or structure.needs_backtracking or _BEYOND_RE2.search(pattern))
+    return False

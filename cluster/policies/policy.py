@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
+from dataclasses import fields
 from difflib import get_close_matches
 from typing import Any, Literal
 
 from msgspec import Struct
 
+from cluster.model.features import LEVEL_7, LEVEL_8
 from cluster.model.field_tables import check_short_text, encode_arguments
-from cluster.policies.patterns import check_pattern
+from cluster.model.topic_settings import OVERFLOWS, QueueSettings, TopicSettings
+from cluster.policies.patterns import check_pattern, is_known_at_level_7
 from plait.wire.errors import SettingInvalid
 from plait.wire.names import NAME_BYTES_MAX
 from plait.wire.queue_arguments import interval_ms
@@ -73,7 +76,7 @@ KEYS = {
     "expires": _Key(_integers(1, "milliseconds"), _QUEUES, True),
     "max-length": _Key(_integers(0), _QUEUES, True),
     "max-length-bytes": _Key(_integers(0, "bytes"), _ALL, True),
-    "overflow": _Key(_one_of("drop-head", "reject-publish", "reject-publish-dlx"), _QUEUES, True),
+    "overflow": _Key(_one_of("drop-head", "reject-publish", "reject-publish-dlx", *OVERFLOWS), _QUEUES, True),
     "delivery-limit": _Key(
         _Values("a whole number", _integers(-(2**63)).has, {"type": "integer"}), ("quorum",), True
     ),
@@ -97,7 +100,29 @@ IGNORED_KEYS = {
     "stream-filter-size-bytes": _Key(_integers(16), _ALL),
 }
 """These tune RabbitMQ's storage and placement, and have no effect here."""
-KEYS |= IGNORED_KEYS
+_ANY = _Values("any value", lambda value: True, {})
+_MIRRORING = ("mode", "params", "sync-mode", "sync-batch-size", "promote-on-shutdown", "promote-on-failure")
+_PLUGINS = ("federation-upstream", "federation-upstream-set", "federation-upstream-pattern", "shards-per-node")
+IMPORTED_KEYS = {f"ha-{name}": _Key(_ANY, ("classic",), True) for name in _MIRRORING}
+"""Keys of RabbitMQ 3 and of plugins, which only an import accepts. They only restrict what a policy matches."""
+IMPORTED_KEYS |= {name: _Key(_ANY, _ALL) for name in (*_PLUGINS, "routing-key")}
+
+_OF_QUEUES, _OF_TOPICS = (
+    {each.name: each for each in fields(kind) if each.metadata["policy"]}
+    for kind in (QueueSettings, TopicSettings)
+)
+NATIVE = _OF_TOPICS | _OF_QUEUES
+"""The declarations of the settings that a policy can carry under their own names."""
+KEYS |= IGNORED_KEYS | IMPORTED_KEYS
+for _name, _field in NATIVE.items():
+    _types = _QUEUES if _name not in _OF_TOPICS else _ALL if _name in _OF_QUEUES else _ALL[2:]
+    KEYS.setdefault(_name, _Key(_ANY, _types, _field.metadata["policy"] == "lower"))
+
+
+def native_settings(definition: dict[str, Any]) -> dict[str, Any]:
+    """Return the part that names native settings. `overflow` is one if it has a native value."""
+    found = {name: value for name, value in definition.items() if name in NATIVE}
+    return {name: value for name, value in found.items() if name != "overflow" or value in OVERFLOWS}
 
 
 class Policy(Struct, frozen=True):
@@ -139,14 +164,22 @@ def combine(policy: Policy | None, operator: Policy | None) -> AppliedPolicies:
     imposed = {
         key: value
         for key, value in operator.definition.items()
-        if key not in own or type(value) is not int or lower(value, own[key]) == value
+        if key not in own
+        or not isinstance(value, int | None)
+        or key in IMPORTED_KEYS
+        or lower(value, own[key]) == value
     }
     return AppliedPolicies(policy.name if policy else None, operator.name, own | imposed, tuple(imposed))
 
 
-def lower(first: int, second: int) -> int:
-    """Return the stricter of two limits. A negative one means unlimited."""
-    return min(first, second, key=lambda limit: (limit < 0, limit))
+def lower(first: Any, second: Any) -> Any:
+    """Return the stricter of two limits. None or a negative one means unlimited."""
+    return min(first, second, key=lambda limit: (limit is None or limit < 0, limit or 0))
+
+
+def feature_of_policy(policy: Policy) -> int:
+    has_new_keys = native_settings(policy.definition) or IMPORTED_KEYS.keys() & policy.definition
+    return LEVEL_8 if has_new_keys or not is_known_at_level_7(policy.pattern) else LEVEL_7
 
 
 def check_policy(policy: Policy) -> None:
@@ -168,9 +201,12 @@ def check_fields(policy: Policy) -> None:
     known = [name for name, key in KEYS.items() if key.for_operators or not policy.operator]
     for name, value in policy.definition.items():
         if name not in known:
+            known = [each for each in known if each not in IMPORTED_KEYS]
             close = get_close_matches(name, known, n=1, cutoff=0.8)
             hint = f"did you mean {close[0]}?" if close else f"use {', '.join(known)}"
             kind = "operator policy" if policy.operator else "policy"
             raise SettingInvalid(f"{name!r} is not a recognised {kind} setting; {hint}")
         if not (values := KEYS[name].values).has(value):
             raise SettingInvalid(f"policy setting {name} must be {values.description}, not {value!r:.60}")
+    for name, value in native_settings(policy.definition).items():
+        NATIVE[name].metadata["check"](name, value)

@@ -6,15 +6,20 @@ key that needs another one is skipped without it.
 
 from __future__ import annotations
 
-from dataclasses import replace
+from dataclasses import MISSING, replace
 from typing import Any
 
 from msgspec import Struct
 
-from cluster.model.topic_settings import DURATION_MS_MAX, QueueSettings, Settings, has_dead_letter_target
-from cluster.policies.policy import AppliedPolicies, Target, lower
+from cluster.model.topic_settings import (
+    DURATION_MS_MAX,
+    OVERFLOWS,
+    QueueSettings,
+    Settings,
+    has_dead_letter_target,
+)
+from cluster.policies.policy import NATIVE, AppliedPolicies, Target, lower, native_settings
 from plait.wire.queue_arguments import (
-    ATTRIBUTE_PREFIX,
     DELIVERY_LIMIT_DEFAULT,
     POLICY_PREFIX,
     declared_arguments,
@@ -28,6 +33,11 @@ _LIMITS = {
     "max-length": ("max_backlog_records", QUANTITY_MAX),
     "max-length-bytes": ("max_backlog_bytes", QUANTITY_MAX),
 }
+_KEEPING = (
+    *(setting for setting, _ in _LIMITS.values()),
+    *("retention_ms", "retention_bytes", "max_age_ms", "max_deliveries", "tombstone_ms", "compact_lag_ms"),
+)
+_REMOVING = ("overflow", "cleanup", "auto_delete")
 
 
 class Overlay(Struct, frozen=True):
@@ -44,24 +54,59 @@ def target_of(settings: Settings) -> Target:
     """Return RabbitMQ's queue type. Other protocols' queues count as quorum queues, and topics as streams."""
     if not isinstance(settings, QueueSettings):
         return "stream"
-    queue_type = settings.attributes and settings.attributes.get(ATTRIBUTE_PREFIX + "x-queue-type")
-    return "classic" if queue_type == "classic" else "quorum"
+    return "classic" if settings.rules.is_classic else "quorum"
 
 
-def overlay(declared: Settings, policies: AppliedPolicies) -> Overlay:
-    merge = _Merge(declared, policies)
-    if isinstance(declared, QueueSettings):
+def overlay(declared: Settings, policies: AppliedPolicies, dead_letter: str | None = None) -> Overlay:
+    """Apply the native settings, and then RabbitMQ's keys. `dead_letter` is the key of the policy's target."""
+    native = _native_values(declared, policies, dead_letter)
+    base = replace(declared, **native) if native else declared
+    merge = _Merge(base, policies)
+    if isinstance(base, QueueSettings):
         merge.limits()
-        merge.dead_letters(declared)
-        merge.delivery_limit(declared)
-        merge.overflow(declared)
+        merge.dead_letters(base)
+        merge.delivery_limit(base)
+        if "overflow" not in native:
+            merge.overflow(base)
     else:
         merge.retention()
     merge.record_number("consumer-timeout")
     values = merge.values
     if merge.arguments:
         values = values | {"attributes": {**(declared.attributes or {}), **merge.arguments}}
-    return Overlay(declared, replace(declared, **values), policies, merge.sources)
+    sources = {name: policies.source(name) for name in native} | merge.sources
+    return Overlay(declared, replace(base, **values), policies, sources)
+
+
+def _native_values(declared: Settings, policies: AppliedPolicies, dead_letter: str | None) -> dict[str, Any]:
+    values = {}
+    for name, value in native_settings(policies.definition).items():
+        own, field = getattr(declared, name, MISSING), NATIVE[name]
+        is_lower = field.metadata["policy"] == "lower" and own is not MISSING and lower(value, own) == value
+        if own == field.default or is_lower:
+            values[name] = dead_letter if name == "dead_letter" else value
+    if not values or not isinstance(declared, QueueSettings):
+        return values
+    if declared.dead_letter_exchange is not None:
+        values.pop("dead_letter", None)
+    if has_queue := declared.dead_letter or values.get("dead_letter"):
+        values.pop("dead_letter_exchange", None)
+    is_routed = values.get("dead_letter_exchange", declared.dead_letter_exchange) is not None
+    if has_queue or not (is_routed or "dead-letter-exchange" in policies.definition):
+        values.pop("dead_letter_routing_key", None)
+        if not has_queue:
+            return {name: value for name, value in values.items() if value != "dead-letter"}
+    return values
+
+
+def may_discard(old: Settings, new: Settings) -> bool:
+    """Return whether a change of settings can remove messages that would otherwise stay."""
+    pairs = {name: (getattr(old, name, None), getattr(new, name, None)) for name in (*_KEEPING, *_REMOVING)}
+    return (
+        any(lower(*pairs[name]) != pairs[name][0] for name in _KEEPING)
+        or any(pairs[name][1] not in (pairs[name][0], "refuse", "block", False) for name in _REMOVING)
+        or has_dead_letter_target(old) > has_dead_letter_target(new)
+    )
 
 
 class _Merge:
@@ -74,8 +119,8 @@ class _Merge:
         self._policies = policies
         self._given = policies.definition
         self._own = declared_arguments({"attributes": declared.attributes})
-        self._is_amqp = "durable" in self._own
-        self._is_quorum = self._own.get("x-queue-type") == "quorum"
+        self._is_amqp = declared.rules.by_amqp
+        self._is_quorum = declared.rules.is_quorum
 
     def retention(self) -> None:
         """On a stream, the policy wins even over a lower argument."""
@@ -121,7 +166,7 @@ class _Merge:
         if self._is_amqp and declared.overflow != "block":
             is_default = "x-overflow" not in self._own
         lengths = [key for key in ("max-length", "max-length-bytes") if key in self._given]
-        if "overflow" in self._given and (is_default or self._is_quorum):
+        if self._given.get("overflow") not in (None, *OVERFLOWS) and (is_default or self._is_quorum):
             key, mode = "overflow", self._given["overflow"]
             if self._is_amqp:
                 self._record(key, mode)

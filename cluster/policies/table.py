@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
+from itertools import starmap
 from typing import Any
 
 from msgspec.structs import astuple
 
 from cluster.exchanges.virtual_hosts import ROOT, VirtualHosts
-from cluster.model.definition_commands import DeletePolicy, PutPolicy
+from cluster.model.definition_commands import DeletePolicy, PutPolicies, PutPolicy
 from cluster.model.topic_settings import Settings
 from cluster.policies.patterns import PatternSet
 from cluster.policies.policy import NO_POLICIES, AppliedPolicies, Policy, Target, check_fields, combine
@@ -31,7 +33,7 @@ class _Chooser:
         self._policies = sorted(policies, key=lambda each: (-each.priority, each.name))
         self._patterns = PatternSet([each.pattern for each in self._policies])
         self._choices: dict[tuple[frozenset[int], Target], AppliedPolicies] = {}
-        self._overlays: dict[tuple[str | None, str | None, str], Overlay] = {}
+        self._overlays: dict[tuple[str | None, ...], Overlay] = {}
 
     def choose(self, name: str, target: Target) -> AppliedPolicies:
         key = self._patterns.matching(name), target
@@ -43,16 +45,23 @@ class _Chooser:
             found = self._choices[key] = combine(best.get(False), best.get(True))
         return found
 
-    def overlay(self, name: str, declared: Settings) -> Overlay | None:
+    def overlay(self, name: str, declared: Settings, key_of: Callable[[str], str]) -> Overlay | None:
         chosen = self.choose(name, target_of(declared))
         if chosen is NO_POLICIES:
             return None
-        key = chosen.policy, chosen.operator_policy, repr(declared.attributes)  # in which 1 and True differ
+        target = chosen.definition.get("dead_letter")
+        target = key_of(target) if target and target != name else None
+        key = (
+            chosen.policy,
+            chosen.operator_policy,
+            target,
+            repr(declared.attributes),
+        )  # in which 1 and True differ
         found = self._overlays.get(key)
         if found is None or (found.declared is not declared and found.declared != declared):
             if len(self._overlays) >= CACHED_MAX:
                 self._overlays.clear()
-            found = self._overlays[key] = overlay(declared, chosen)
+            found = self._overlays[key] = overlay(declared, chosen, target)
         return found
 
 
@@ -82,7 +91,21 @@ class Policies:
         if not self._by_host:
             return None
         host, name = self.owner(key)
-        return self._chooser(host).overlay(name, declared) if host in self._by_host else None
+        if host not in self._by_host:
+            return None
+        return self._chooser(host).overlay(name, declared, partial(self._key, host))
+
+    def _key(self, host: str, name: str) -> str:
+        if host != ROOT:
+            return f"{self._hosts.namespace_of(host)}.{name}"
+        return name if self.owner(name) == (ROOT, name) else ESCAPE + name
+
+    def copy(self) -> Policies:
+        """Return a table on which a change can be tried."""
+        copied = Policies(self._hosts)
+        copied._by_host = {host: dict(each) for host, each in self._by_host.items()}
+        copied._choosers = dict(self._choosers)
+        return copied
 
     def owner(self, key: str) -> tuple[str, str]:
         """Return the virtual host of a queue or topic, and its name there."""
@@ -92,23 +115,25 @@ class Policies:
             return ROOT, key
         return (ROOT, key.removeprefix(ESCAPE)) if key.startswith(ESCAPE) else (host.name, name)
 
-    def put(self, command: PutPolicy) -> bool:
+    def put(self, command: PutPolicy | PutPolicies) -> bool:
         """Return whether the state changed. Raises NameInvalid, BadRequest, SettingInvalid or LimitReached."""
-        host, name, pattern, apply_to, priority, definition, operator, _ = astuple(command)
-        policy = Policy(name, pattern, apply_to, priority, dict(definition), operator)
-        check_fields(policy)
-        existing = self.get(host, name, operator)
-        is_full = len(self._by_host.get(host, ())) >= HOST_POLICIES_MAX or len(self) >= POLICIES_MAX
-        if existing is None and is_full:
+        host, rows = (
+            command.host,
+            command.policies if isinstance(command, PutPolicies) else [astuple(command)[1:-1]],
+        )
+        changed = [each for each in starmap(Policy, rows) if each != self.get(host, each.name, each.operator)]
+        for policy in changed:
+            check_fields(policy)
+        new = [each.name for each in changed if self.get(host, each.name, each.operator) is None]
+        if len(new) > min(HOST_POLICIES_MAX - len(self._by_host.get(host, ())), POLICIES_MAX - len(self)):
             raise LimitReached(
-                f"policy {name!r} was not created: a namespace has at most {HOST_POLICIES_MAX:,} and a cluster "
+                f"policy {new[-1]!r} was not created: a namespace has at most {HOST_POLICIES_MAX:,} and a cluster "
                 f"{POLICIES_MAX:,}; delete some first",
                 reason="policies",
             )
-        if policy == existing:
-            return False
-        self._store(host, policy)
-        return True
+        for policy in changed:
+            self._store(host, policy)
+        return bool(changed)
 
     def delete(self, command: DeletePolicy) -> bool:
         """Raises NotFound."""

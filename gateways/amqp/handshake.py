@@ -14,7 +14,7 @@ from gateways.amqp.session import Session
 from node.broker import BrokerSession
 from plait.version import __version__
 from plait.wire.amqp.tables import MALFORMED, decode_table, encode_table
-from plait.wire.errors import AuthenticationFailed, LimitReached, NameInvalid, PermissionDenied
+from plait.wire.errors import AuthenticationFailed, LimitReached, NameInvalid, NotFound, PermissionDenied
 
 CAPABILITIES = (
     "publisher_confirms",
@@ -120,11 +120,9 @@ def _open(session: Session, method: methods.ConnectionOpen) -> None:
     host, principal, access = method.virtual_host, session.login.principal, session.node.access
     try:
         namespace = access.namespace_of(host, principal.user)
-        if namespace and session.login.required and not access.is_registered(namespace):
-            raise AmqpError(Code.NOT_ALLOWED, f"vhost {host} not found")
         session.broker = BrokerSession(session.node, principal, namespace)
         session.broker.connect(session.slow_down, session.abort)
-    except LimitReached as error:
+    except (LimitReached, NotFound) as error:
         raise AmqpError(Code.NOT_ALLOWED, error.message) from None
     except NameInvalid as error:
         raise AmqpError(Code.NOT_ALLOWED, f"vhost {host} not found: {error.message}") from None

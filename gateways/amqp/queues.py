@@ -15,7 +15,7 @@ from gateways.amqp.scope import Scope
 from gateways.amqp.session import SessionState
 from node.broker import QueueStatus
 from plait.wire.errors import AlreadyExists, InUse, NotFound, SettingInvalid, Unavailable
-from plait.wire.queue_arguments import Declaration, parse_declaration
+from plait.wire.queue_arguments import Declaration, declared_arguments, parse_declaration
 from replication.runtime.promise import Promise
 
 COUNT_MAX = 2**32 - 1
@@ -77,7 +77,8 @@ async def find_or_create(
     scope: Scope, name: str, method: methods.QueueDeclare, owner: Callable[[], str] | None = None
 ) -> QueueStatus | None:
     """Return the existing queue, or None after creating it. `owner` returns the owner of an exclusive queue."""
-    declaration = parse_declaration(
+    parse = partial(
+        parse_declaration,
         name,
         scope.virtual_host,
         method.arguments,
@@ -85,11 +86,15 @@ async def find_or_create(
         auto_delete=method.auto_delete,
         exclusive=method.exclusive,
     )
+    default_type = scope.broker.hosts.of(scope.broker.names.name).default_queue_type if method.queue else "classic"
+    declaration = parse(default_type=default_type)
     for _ in range(DECLARE_ATTEMPTS):
         found = await find_queue(scope, name, touch=True, exact=False) if method.queue else None
         if found is not None:
             if method.exclusive != bool(found.settings.get("exclusive")):
                 raise locked(scope, name)
+            if default_type != "classic" and declared_arguments(found.declared).get("x-queue-type") == "classic":
+                declaration = parse()  # a new default must not lock out the clients of older queues
             declaration.check_equivalent(found.kind, found.declared)
             return found
         if method.queue.startswith("amq."):
@@ -101,7 +106,7 @@ async def find_or_create(
 
 async def _create(scope: Scope, name: str, declaration: Declaration, owner: Callable[[], str] | None) -> bool:
     """Return False if another client has just created the queue differently, or deleted it."""
-    settings = declaration.settings()
+    settings = declaration.settings(scope.broker.names.ambiguous_owner(name))
     if scope.broker.topology.features < LEVEL_7 and queue_rules(settings["attributes"]).dead_letters_rejected:
         raise SettingInvalid(f"invalid arg 'x-overflow' for {declaration.label}: upgrade every node to use it")
     if owner is not None:

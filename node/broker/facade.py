@@ -9,8 +9,10 @@ from cluster.admission.limit_log import LimitLog
 from node.broker.admin.cluster import ClusterAdmin
 from node.broker.admin.declared_queues import DeclaredQueues
 from node.broker.admin.policies import PolicyAdmin
+from node.broker.admin.previews import Previews
 from node.broker.admin.purge_and_redrive import QueueAdmin
 from node.broker.admin.topics import TopicAdmin
+from node.broker.admin.virtual_hosts import HostAdmin
 from node.broker.auth.access_control import AccessControl
 from node.broker.auth.login import Authenticator
 from node.broker.auth.permissions import PermissionAdmin
@@ -87,7 +89,6 @@ class Broker:
         self.access = AccessControl(
             metadata.catalogue, context.clock, lambda: self.auth.required, limits_reached, metadata.check_current
         )
-        self.permissions = PermissionAdmin(context)
         self.exclusives = exclusives
         self.replies = DirectReplies(context.peers, metadata.node_id)
         self.topology = topology
@@ -102,6 +103,9 @@ class Broker:
         self.quotas = QuotaAdmin(context, self.usage, visibility)
         self.admin = TopicAdmin(context, partitioner, self.subscriptions, visibility, self.overview, self.quotas)
         self.declared = DeclaredQueues(context, self.admin, exclusives)
+        self.hosts = HostAdmin(context, visibility, self.declared, self.overview)
+        self.permissions = PermissionAdmin(context, self.hosts)
+        self.previews = Previews(context)
         self.keys = KeyService(context, self.admin, visibility)
         self.strings = StringService(context, self.keys, self.access.is_registered, forwarder.incarnation)
         self.backup = BackupEntries(context, self.keys, self.strings)

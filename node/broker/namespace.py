@@ -70,6 +70,12 @@ class Namespace:
         namespace, _, name = key.partition(".")
         return namespace, name
 
+    def ambiguous_owner(self, name: str) -> str | None:
+        """Return this namespace if a name's key could also come from another, because neither is registered."""
+        key = self.qualify(name)
+        is_clear = "." not in key or key.startswith("amq.") or collides(key, self._is_registered)
+        return None if is_clear else self.name
+
     def qualify_settings(self, settings: dict[str, Any]) -> dict[str, Any]:
         """Add the namespace prefix to settings that name a queue, such as `dead_letter`."""
         qualified = self._with_names(settings, self.qualify)

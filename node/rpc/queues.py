@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
+from cluster.model.topic_settings import settings_from
 from node.delivery.record_state import DELAYED
 from node.partition.actor import Partition
+from node.partition.retention.forecast import removed_records
 from node.rpc.base import (
     PartitionRead,
     rpc,
@@ -41,6 +43,18 @@ class QueueCountsRpc(PartitionRead[QueueCounts]):
         consumers = dispatcher.consumer_count(QUEUE_SUBSCRIPTION)
         delayed = min(ready, window.counts[DELAYED])
         return QueueCounts(ready, consumers, partition.lifecycle.is_ending, leased, delayed, state.outbox.records)
+
+
+@rpc(380, HEADER, since=8, read_only=True)
+class ForecastRpc(PartitionRead[tuple[int, int]]):
+    """Return how many messages a partition holds, and how many of them `settings` would remove."""
+
+    settings: dict[str, Any]
+
+    def read(self, partition: Partition) -> tuple[int, int]:
+        now_ms = partition.log_time_ms(partition.host.clock.monotonic_ns())
+        removed = removed_records(partition.state, settings_from(partition.topic.kind, self.settings), now_ms)
+        return partition.state.backlog_records(), removed
 
 
 Originals = dict[str, tuple[int, str]]

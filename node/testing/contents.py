@@ -69,7 +69,7 @@ async def delete(broker: Broker, namespaces: Collection[str] | None) -> None:
             await _empty_default_namespace(broker)
         elif broker.access.is_registered(namespace):
             with suppress(InUse, NotFound):  # a client of the test is still running
-                await broker.permissions.delete_namespace(namespace).wait()
+                await broker.hosts.delete(namespace).wait()
 
 
 async def _empty_default_namespace(broker: Broker) -> None:

@@ -17,7 +17,7 @@ from plait.client.destination import Kind
 from plait.client.destination import Receipt as Receipt
 from plait.client.exchange import Exchange, ExchangeType
 from plait.client.network.address import from_environment, parse_target
-from plait.client.network.connection import Connection
+from plait.client.network.connection import LONG_REQUEST_S, Connection
 from plait.client.network.environment import ClientEnvironment
 from plait.client.network.login import find_login
 from plait.client.network.metadata import look_up
@@ -166,7 +166,7 @@ class Client:
     ) -> bool:
         """Create or replace a policy for the names in which the regular expression `pattern` is found.
 
-        `definition` has RabbitMQ's keys, such as `{"max-length": 1000}`. Returns whether the policy is new.
+        `definition` has RabbitMQ's keys, such as `max-length`, or settings. Returns whether the policy is new.
         Raises SettingInvalid, PermissionDenied, or NotFound if the client's namespace is not registered.
         """
         request = SetPolicy(0, name, pattern, apply_to, priority, definition, operator)
@@ -386,9 +386,14 @@ class Client:
         """List the registered namespaces, each with its `name` and its numbers of `queues` and `topics`."""
         return (await self._connection.request(lambda: ListNamespaces(0), Listed)).items
 
-    async def delete_namespace(self, name: str) -> None:
-        """Delete a namespace and all permissions in it. Raises NotFound, or InUse unless it is empty."""
-        await self._connection.request(lambda: DeleteNamespace(0, name), Empty, idempotent=False)
+    async def delete_namespace(self, name: str, *, force: bool = False) -> None:
+        """Delete a namespace and all permissions in it. Raises NotFound, or InUse unless it is empty.
+
+        With `force`, its queues and topics are deleted too, with their messages.
+        """
+        await self._connection.request(
+            lambda: DeleteNamespace(0, name, force), Empty, idempotent=False, response_s=LONG_REQUEST_S * force
+        )
 
     async def delete(self, name: str) -> None:
         """Delete a topic or queue and all its messages. Raises NotFound.

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from functools import cached_property
+from functools import cache, cached_property
 from typing import Any, TypeVar
 
 import msgspec
 
 from cluster.auth.principal import Principal
+from cluster.exchanges.virtual_hosts import VirtualHost
 from gateways.amqp.management.rates import Rates
 from gateways.amqp.scope import Scope
 from gateways.common.http.messages import HttpRequest
@@ -21,6 +22,8 @@ from replication.runtime.environment import Environment
 T = TypeVar("T")
 Json = dict[str, Any]
 ROOT = "/"
+TABLE_BYTES_MAX = 512 << 10
+"""Maximum size of an object or array in a body. Parsed, it can take 25 times as much."""
 
 
 class Surroundings(msgspec.Struct, frozen=True):
@@ -87,7 +90,7 @@ class Call:
         self.user = user
         """The name that the client gave, even if authentication is off."""
         self.query = query
-        self._principal = principal
+        self.principal = principal
         self._sessions: list[BrokerSession] = []
         self._scopes: dict[str, Scope] = {}
         self.cluster = self._open("", qualified_names=True)
@@ -115,9 +118,7 @@ class Call:
     def body(self, shape: type[T], **more: object) -> T:
         """Decode the body, in which RabbitMQ also takes numbers and booleans as text, and null for a default."""
         try:
-            parsed = msgspec.json.decode(self.http.body or b"{}")
-            if not isinstance(parsed, dict):
-                raise BadRequest("not_json")
+            parsed = _parse_fields(self.http.body or b"{}", shape)
             given = {name: value for name, value in parsed.items() if value is not None}
             for name in ("arguments", "properties", "definition"):
                 if given.get(name) == []:  # Erlang's empty table
@@ -132,25 +133,36 @@ class Call:
 
     def vhosts(self) -> list[str]:
         """List the virtual hosts that the user may open."""
-        return [name or ROOT for name in self.cluster.topology.namespaces() if self._may_open(name)]
+        return sorted(self.vhost_of(name) for name in self.cluster.topology.namespaces() if self._may_open(name))
 
-    async def vhost_exists(self, vhost: str) -> bool:
+    def vhost_of(self, namespace: str) -> str:
+        return self.cluster.hosts.of(namespace).vhost
+
+    async def find_host(self, vhost: str) -> VirtualHost | None:
         """Only a missing one needs a quorum."""
-        namespace, access = vhost.removeprefix(ROOT), self.around.broker.access
-        if namespace and not access.is_registered(namespace):
+        if self.cluster.hosts.named(vhost) is None:
             await self.cluster.topology.refresh().wait()
-        return vhost == ROOT or access.is_registered(namespace)
+        return self.cluster.hosts.named(vhost)
+
+    async def host(self, vhost: str) -> VirtualHost:
+        """Look up a virtual host for an administrator. Raises 401 or 404."""
+        self.require_administrator()
+        if (found := await self.find_host(vhost)) is None:
+            raise not_found()
+        return found
 
     async def scope(self, vhost: str) -> Scope:
         """Open a virtual host. Raises 404 or 401."""
         if vhost not in self._scopes:
-            namespace = vhost.removeprefix(ROOT)
+            host = await self.find_host(vhost)
+            namespace = host.namespace if host else vhost.removeprefix(ROOT)
             try:
                 session = self._open(namespace)
             except NameInvalid:
                 raise not_found() from None
             # Without authentication, AMQP clients use a virtual host without creating it.
-            if not await self.vhost_exists(vhost) and not (self._is_open_broker and _is_in_use(session)):
+            may_be_implicit = self._is_open_broker and not self.around.broker.access.is_registered(namespace)
+            if host is None and not (may_be_implicit and _is_in_use(session)):
                 raise not_found()
             if not self._may_open(namespace):
                 raise not_authorised("User not authorised to access virtual host")
@@ -172,12 +184,12 @@ class Call:
         return not self.around.broker.auth.required
 
     def _may_open(self, namespace: str) -> bool:
-        return self.around.broker.access.is_member(self._principal.user, namespace)
+        return self.around.broker.access.is_member(self.principal.user, namespace)
 
     def _open(self, namespace: str, qualified_names: bool = False) -> BrokerSession:
         broker = self.around.broker
         session = BrokerSession(
-            broker, self._principal, namespace, qualified_names=qualified_names, monitoring=True
+            broker, self.principal, namespace, qualified_names=qualified_names, monitoring=True
         )
         self._sessions.append(session)
         return session
@@ -185,3 +197,22 @@ class Call:
 
 def _is_in_use(session: BrokerSession) -> bool:
     return bool(session.names.name and (session.topology.topics("queue") or session.topology.topics("topic")))
+
+
+def _parse_fields(body: bytes, shape: Any) -> Json:
+    """Parse only the fields that `shape` has, each after checking its size."""
+    try:
+        raw = msgspec.structs.astuple(msgspec.json.decode(body, type=_unparsed(shape)))
+    except msgspec.ValidationError:
+        raise BadRequest("not_json") from None
+    fields = dict(zip(shape.__struct_encode_fields__, raw, strict=True))
+    for name, value in fields.items():
+        if len(value) > TABLE_BYTES_MAX and memoryview(value)[0] != ord('"'):
+            raise BadRequest(f"{name} has {len(value):,} bytes; at most {TABLE_BYTES_MAX:,} are allowed")
+    return {name: msgspec.json.decode(value) for name, value in fields.items() if value}
+
+
+@cache
+def _unparsed(shape: Any) -> type[msgspec.Struct]:
+    names = dict(zip(shape.__struct_fields__, shape.__struct_encode_fields__, strict=True))
+    return msgspec.defstruct("Unparsed", [(name, msgspec.Raw, msgspec.Raw()) for name in names], rename=names)

@@ -10,10 +10,30 @@ from gateways.amqp.management.call import Call, Json, one
 from gateways.amqp.management.listing import listing, selector
 from node.broker import NodeStatus
 from plait.version import __version__
+from plait.wire.errors import BadRequest
 
 API_VERSION = "4.2.0"
 """The version of RabbitMQ whose API this follows. Tools choose their requests by it."""
 VERSIONS = {"rabbitmq_version": API_VERSION, "product_name": "Plait", "product_version": __version__}
+FEATURE_FLAGS = {
+    "detailed_queues_endpoint": "The endpoint /api/queues/detailed",
+    "implicit_default_bindings": "The default exchange binds every queue",
+    "quorum_queue": "Queues of the type quorum",
+    "stream_queue": "Queues of the type stream",
+    "virtual_host_metadata": "Descriptions and tags of virtual hosts",
+}
+"""Those of RabbitMQ's flags whose features Plait has. Frameworks check them at startup."""
+
+
+async def feature_flags(call: Call) -> list[Json]:
+    fixed = {"doc_url": "", "state": "enabled", "stability": "required", "provided_by": "rabbit"}
+    return [{"name": name, "desc": text, **fixed} for name, text in FEATURE_FLAGS.items()]
+
+
+async def enable_feature_flag(call: Call, name: str) -> None:
+    call.require_administrator()
+    if name not in FEATURE_FLAGS:
+        raise BadRequest(f"unsupported feature flag {name!r:.100}")
 
 
 async def overview(call: Call) -> Json:
@@ -28,6 +48,9 @@ async def overview(call: Call) -> Json:
         "cluster_name": call.cluster.cluster_id,
         "node": call.node_names[call.cluster.topology.node_id],
         "rates_mode": "basic",
+        "disable_stats": False,
+        "enable_queue_totals": False,
+        "is_op_policy_updating_enabled": True,
         "default_queue_type": "classic",
         "exchange_types": [{"name": each, "enabled": True} for each in TYPES],
         "message_stats": stats,

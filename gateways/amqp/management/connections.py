@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from gateways.amqp.management.call import ROOT, Call, Json, one
+from gateways.amqp.management.call import Call, Json, one
 from gateways.amqp.management.listing import lazy_listing, listing, selector
 from node.broker.overview.results import ConnectionDetails
 from node.monitoring.totals import in_slices
@@ -41,8 +41,8 @@ async def close_of_user(call: Call, user: str) -> None:
     await close_all(call, [each for each in await find_all(call) if each.details["user"] == user])
 
 
-async def close_all(call: Call, found: list[ConnectionDetails], reason: str = DEFAULT_REASON) -> None:
-    reason = call.http.headers.get(b"x-reason", b"").decode(errors="replace")[:200] or reason
+async def close_all(call: Call, found: list[ConnectionDetails]) -> None:
+    reason = call.http.headers.get(b"x-reason", b"").decode(errors="replace")[:200] or DEFAULT_REASON
     for each in found:
         await call.cluster.overview.close_connection(each.info, reason).wait()
 
@@ -118,7 +118,7 @@ def _row(call: Call, connection: ConnectionDetails) -> Json:
     info = connection.info
     return connection.details | {
         "name": _name(connection),
-        "vhost": info.namespace or ROOT,
+        "vhost": call.vhost_of(info.namespace),
         "type": "network",
         "protocol": "AMQP 0-9-1",
         "ssl": call.around.certificate_expiry_s() is not None,
@@ -133,7 +133,7 @@ def _row(call: Call, connection: ConnectionDetails) -> Json:
 def _channel_row(call: Call, connection: ConnectionDetails, channel: Json) -> Json:
     return {name: value for name, value in channel.items() if name != "consumers"} | {
         "name": _channel_name(connection, channel),
-        "vhost": connection.info.namespace or ROOT,
+        "vhost": call.vhost_of(connection.info.namespace),
         "state": "running",
         "consumer_count": len(channel["consumers"]),
         "connection_details": {"name": _name(connection), **_peer(connection)},
@@ -148,7 +148,7 @@ def consumer_row(call: Call, connection: ConnectionDetails, channel: Json, consu
     return {name: value for name, value in consumer.items() if name not in ("key", "ids")} | {
         "active": status != "waiting",
         "activity_status": status,
-        "queue": {"name": consumer["queue"], "vhost": connection.info.namespace or ROOT},
+        "queue": {"name": consumer["queue"], "vhost": call.vhost_of(connection.info.namespace)},
         "channel_details": {
             "name": _channel_name(connection, channel),
             "number": channel["number"],

@@ -2,44 +2,30 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
 from email import message_from_bytes
-from functools import partial
-from typing import TypeVar
 
-import msgspec
 import structlog
-import trio
 
-from gateways.amqp.errors import AmqpError
-from gateways.amqp.exchanges import bind
 from gateways.amqp.management import cluster, exchanges, policies, queues, users, vhosts
-from gateways.amqp.management.call import ROOT, ApiError, Call, Json
-from gateways.amqp.scope import Scope
-from node.broker import BindingInfo
+from gateways.amqp.management.call import Call, Json
+from gateways.common.rabbitmq import accounts
+from gateways.common.rabbitmq.importer import Importer
+from node.broker.auth.permissions import UserPermissions
 from node.monitoring.totals import in_slices
 from plait.rabbitmq_definitions import (
-    Binding,
-    Definitions,
-    InHost,
-    Parameter,
-    Permission,
-    Resource,
     parse_definitions,
 )
-from plait.wire.errors import BadRequest, PlaitError
+from plait.wire.errors import BadRequest
 from plait.wire.native.requests.exchanges import PREDECLARED
 
-T = TypeVar("T")
-H = TypeVar("H", bound=InHost)
-TASKS = 32
-"""Queues that an import declares at a time."""
+NOT_SILENT = ("login", "topic permission", "parameter")
+"""What Plait lacks that changes who may do what, or where messages go. Only an error reaches the caller."""
 FAILURES_SHOWN = 10
 _logger = structlog.get_logger("plait.gateways.rabbitmq_api")
 
 
 async def export(call: Call, vhost: str | None = None) -> Json:
-    """Like RabbitMQ's, this leaves out exclusive queues. It has no password hashes."""
+    """Like RabbitMQ's, this leaves out exclusive queues."""
     call.require_administrator()
     clock = call.env.clock
     declared = [queues.declaration(each) async for each in in_slices(clock, await queues.find_all(call, vhost))]
@@ -67,13 +53,26 @@ async def export(call: Call, vhost: str | None = None) -> Json:
         head
         | sections
         | {
-            "vhosts": [{"name": name} for name in call.vhosts()],
-            "users": [*map(users.row, found)],
-            "permissions": users.permission_rows(found),
+            "vhosts": [vhosts.declaration(call, name) for name in call.vhosts()],
+            "users": [_exported_user(call, each) for each in found],
+            "permissions": users.permission_rows(call, found),
             "topic_permissions": [],
             "global_parameters": [],
         }
     )
+
+
+def _exported_user(call: Call, user: UserPermissions) -> Json:
+    stored = call.cluster.users.stored(user.name)
+    others = {
+        "default namespace": user.default_namespace,
+        "access keys": call.around.broker.access.catalogue.accounts.keys.of(user.name),
+        "Kafka ACLs": any(each.acls for each in user.permissions),
+        "view, group and create rights": any(each.view or each.group or each.create for each in user.permissions),
+    }
+    missing = [name for name, is_set in others.items() if is_set]
+    login = accounts.exported_login(stored) if stored else {}
+    return users.row(user) | login | ({"not_exported": missing} if missing else {})
 
 
 async def load(call: Call, vhost: str | None = None) -> None:
@@ -82,111 +81,23 @@ async def load(call: Call, vhost: str | None = None) -> None:
     if vhost is not None:
         await call.scope(vhost)
     try:
-        found = await call.env.tasks.offload("definitions", lambda: _parse(_uploaded(call)))
+        found = await call.env.tasks.offload("definitions", lambda: parse_definitions(_uploaded(call)))
     except ValueError as error:
         raise BadRequest(f"the body cannot be imported: {error}") from None
-    run = _Import(call, vhost)
-    if vhost is None:
-        await run.each("vhost", found.vhosts, lambda each: vhosts.create(call, each.name))
-    operators = [each for each in found.parameters if each.component == policies.OPERATOR_COMPONENT]
-    await run.in_hosts(
-        "policy", found.policies, lambda at, each: policies.store(at, each, each.supported(), False)
-    )
-    await run.in_hosts("operator policy", operators, _store_operator_policy)
-    await run.in_hosts(
-        "exchange", [each for each in found.exchanges if each.name not in PREDECLARED], exchanges.declare
-    )
-    await run.in_hosts("queue", found.queues, _declare_if_missing, TASKS)
-    await run.in_hosts("binding", [each for each in found.bindings if each.source], _bind)
-    if vhost is None:
-        # The importing user is left as it is, so that a file from another broker cannot lock it out.
-        others = [each for each in found.users if each.name != call.user]
-        await run.each("user", others, partial(users.store, call))
-        await run.each("permission", found.permissions, lambda each: users.grant(call, each.vhost or ROOT, each))
-    for kind, host, name, reason in found.unsupported(vhost or ROOT):
-        _logger.warning("not imported", kind=kind, vhost=host, name=name, why=reason)
-        if kind != "policy":
-            run.failures.append(f"{kind} {name!r:.100}: {reason}")
-    if failures := run.failures:
+    if vhost is not None:
+        found.vhosts, found.users, found.permissions = [], [], []
+        for item in found.in_hosts():
+            item.vhost = vhost
+    unmapped = (await Importer(call.around.broker, call.principal, call.cluster).run(found)).unmapped
+    for each in unmapped:
+        _logger.warning("not imported", kind=each.kind, vhost=each.vhost, name=each.name, why=each.reason)
+    if failures := [
+        f"{each.kind} {each.name!r:.100}: {each.reason}"
+        for each in unmapped
+        if each.failed or each.kind in NOT_SILENT
+    ]:
         shown = "; ".join(failures[:FAILURES_SHOWN])
         raise BadRequest(f"{len(failures):,} of the definitions failed, and all others were imported: {shown}")
-
-
-class _Import:
-    def __init__(self, call: Call, vhost: str | None) -> None:
-        self.failures: list[str] = []
-        self._call = call
-        self._vhost = vhost
-
-    async def each(
-        self, kind: str, items: Sequence[T], create: Callable[[T], Awaitable[object]], tasks: int = 1
-    ) -> None:
-        """Raises a temporary failure, and records the others."""
-        remaining, interrupted = iter(items), list[PlaitError]()
-
-        async def work() -> None:
-            for item in remaining:
-                label = f"{kind} {_name(item)!r:.100}"
-                try:
-                    await create(item)
-                except AmqpError as error:
-                    self.failures.append(f"{label}: {error.reason}")
-                except ApiError:
-                    self.failures.append(f"{label}: its vhost does not exist; create it first")
-                except msgspec.ValidationError as error:
-                    self.failures.append(f"{label}: {error}")
-                except PlaitError as error:
-                    self.failures.append(f"{label}: {error.message}")
-                    interrupted.extend([error] * error.retriable)
-                if interrupted:
-                    return
-
-        async with trio.open_nursery() as nursery:
-            for _ in range(tasks):
-                nursery.start_soon(work)
-        if interrupted:
-            raise interrupted[0]
-
-    async def in_hosts(
-        self, kind: str, items: Sequence[H], create: Callable[[Scope, H], Awaitable[object]], tasks: int = 1
-    ) -> None:
-        async def in_host(item: H) -> None:
-            await create(await self._call.scope(self._vhost or item.vhost or ROOT), item)
-
-        await self.each(kind, items, in_host, tasks)
-
-
-def _name(item: object) -> str:
-    if isinstance(item, Binding):
-        return f"{item.source} -> {item.destination}"
-    return item.user if isinstance(item, Permission) else getattr(item, "name", "")
-
-
-async def _store_operator_policy(scope: Scope, parameter: Parameter) -> None:
-    found = parameter.as_policy()
-    await policies.store(scope, found, found.supported(), True)
-
-
-async def _declare_if_missing(scope: Scope, queue: Resource) -> None:
-    """As in RabbitMQ, an existing queue is kept even if it differs."""
-    if scope.broker.topology.listed(queue.name) is None:
-        await queues.declare(scope, queue)
-
-
-async def _bind(scope: Scope, each: Binding) -> None:
-    await bind(
-        scope, BindingInfo(each.source, each.destination, each.destination_type, each.routing_key, each.arguments)
-    )
-
-
-def _parse(data: bytes) -> Definitions:
-    """Raises ValueError."""
-    found = parse_definitions(data)
-    try:
-        msgspec.json.encode(found)
-    except (UnicodeError, RecursionError):
-        raise ValueError("it has text that is not valid Unicode, or is nested too deeply") from None
-    return found
 
 
 def _uploaded(call: Call) -> bytes:

@@ -18,7 +18,6 @@ from gateways.amqp.management.listing import lazy_listing, selector
 from gateways.amqp.scope import Scope
 from node.broker import BindingInfo, ExchangeInfo
 from node.monitoring.totals import in_slices
-from plait.rabbitmq_definitions import Resource
 from plait.wire.errors import NotFound
 from plait.wire.native.requests.exchanges import POLICY_ALTERNATE_EXCHANGE
 
@@ -59,17 +58,14 @@ async def describe(call: Call, vhost: str, name: str) -> Json:
 
 async def put(call: Call, vhost: str, name: str) -> Status:
     scope = await call.scope(vhost)
+    scope.broker.exchanges.require("configure", name)
     exchange = call.body(queues.Declared, name=amqp.exchange_name(real_name(name)))
     is_new = await _find(scope, exchange.name) is None
-    await declare(scope, exchange)
-    return stored(is_new)
-
-
-async def declare(scope: Scope, exchange: Resource) -> None:
     flags = exchange.durable, exchange.auto_delete, exchange.internal
     await amqp.create_exchange(
         scope, ExchangeInfo(exchange.name, exchange.type or "direct", *flags, exchange.arguments)
     )
+    return stored(is_new)
 
 
 async def delete(call: Call, vhost: str, name: str) -> None:
@@ -135,7 +131,9 @@ async def bindings_to(call: Call, vhost: str, destination: str, *, to: str) -> o
 
 
 async def bind(call: Call, vhost: str, source: str, destination: str, *, to: str) -> Status:
-    scope, body = await call.scope(vhost), call.body(NewBinding)
+    scope = await call.scope(vhost)
+    scope.broker.exchanges.require("read", source)
+    body = call.body(NewBinding)
     name = destination if to == "queue" else amqp.exchange_name(real_name(destination))
     binding = BindingInfo(amqp.exchange_name(real_name(source)), name, to, body.routing_key, body.arguments)
     await amqp.bind(scope, binding)

@@ -37,8 +37,11 @@ _ACTIONS = {
 }
 
 
-class Publish(Struct):
+class Route(Struct):
     routing_key: str
+
+
+class Publish(Route):
     properties: dict[str, Any]
     payload: str
     payload_encoding: Literal["string", "base64"]
@@ -53,7 +56,12 @@ class Get(Struct):
 
 async def publish(call: Call, vhost: str, exchange: str) -> Json:
     """Answer once a majority has synced every copy."""
-    scope, request = await call.scope(vhost), call.body(Publish)
+    scope = await call.scope(vhost)
+    try:
+        scope.broker.exchanges.authorize(real_name(exchange), call.body(Route).routing_key)
+    except PermissionDenied as error:  # RabbitMQ answers with 400 here, and not with 401
+        raise BadRequest(error.message) from None
+    request = call.body(Publish)
     try:
         is_text = request.payload_encoding == "string"
         body = (
@@ -74,8 +82,6 @@ async def publish(call: Call, vhost: str, exchange: str) -> Json:
     except PlaitError as error:
         if is_queue_full(error):
             raise BadRequest(f"Unable to publish message. Check queue limits: {error.message}") from None
-        if isinstance(error, PermissionDenied):  # RabbitMQ answers with 400 here, and not with 401
-            raise BadRequest(error.message) from None
         raise
 
 

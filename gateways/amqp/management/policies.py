@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
+from gateways.amqp.management import vhosts
 from gateways.amqp.management.call import Call, Json, Status, not_found, one, stored
 from gateways.amqp.management.listing import listing
 from gateways.amqp.scope import Scope
 from node.broker import Policy
+from plait.rabbitmq_definitions import OPERATOR_POLICY, VHOST_LIMITS
 from plait.rabbitmq_definitions import Policy as PolicyDefinition
-
-OPERATOR_COMPONENT = "operator_policy"
 
 
 async def find_all(call: Call, vhost: str | None, operator: bool) -> list[Json]:
@@ -29,14 +29,11 @@ async def describe(call: Call, vhost: str, name: str, *, operator: bool) -> Json
 
 
 async def put(call: Call, vhost: str, name: str, *, operator: bool) -> Status:
-    scope, policy = await call.scope(vhost), call.body(PolicyDefinition, name=name)
-    return stored(await store(scope, policy, policy.definition, operator))
-
-
-async def store(scope: Scope, policy: PolicyDefinition, definition: Json, operator: bool) -> bool:
-    """Return whether the policy is new."""
-    wanted = Policy(policy.name, policy.pattern, policy.apply_to, policy.priority, definition, operator)
-    return await scope.broker.policies.put(wanted).wait()
+    policies = (await call.scope(vhost)).broker.policies
+    policies.require_manager(operator)
+    given = call.body(PolicyDefinition)
+    wanted = Policy(name, given.pattern, given.apply_to, given.priority, given.definition, operator)
+    return stored(await policies.put(wanted).wait())
 
 
 async def delete(call: Call, vhost: str, name: str, *, operator: bool) -> None:
@@ -44,13 +41,14 @@ async def delete(call: Call, vhost: str, name: str, *, operator: bool) -> None:
         raise not_found()
 
 
-async def parameters(call: Call, component: str = OPERATOR_COMPONENT, vhost: str | None = None) -> list[Json]:
-    """Operator policies are the only runtime parameters."""
-    found = await find_all(call, vhost, True) if component == OPERATOR_COMPONENT else []
-    return [
-        {"vhost": each.pop("vhost"), "component": component, "name": each.pop("name"), "value": each}
-        for each in found
+async def parameters(call: Call, component: str | None = None, vhost: str | None = None) -> list[Json]:
+    """Operator policies and the limits of virtual hosts are the only runtime parameters."""
+    found = [
+        {"vhost": each.pop("vhost"), "component": OPERATOR_POLICY, "name": each.pop("name"), "value": each}
+        for each in await find_all(call, vhost, True)
     ]
+    found += [each | {"component": VHOST_LIMITS, "name": "limits"} for each in await vhosts.limits(call, vhost)]
+    return [each for each in found if component in (None, each["component"])]
 
 
 def _row(scope: Scope, policy: Policy) -> Json:

@@ -10,15 +10,14 @@ import trio
 
 from gateways.amqp import methods
 from gateways.amqp.management import connections
-from gateways.amqp.management.call import ROOT, Call, Json, Status, not_found, stored
+from gateways.amqp.management.call import Call, Json, Status, not_found, stored
 from gateways.amqp.management.listing import lazy_listing, selector
 from gateways.amqp.management.rates import Counts, Figures
 from gateways.amqp.queues import delete_queue, find_or_create, purge_queue
-from gateways.amqp.scope import Scope
 from node.broker import TopicView
 from node.monitoring.totals import in_slices
 from plait.rabbitmq_definitions import Resource
-from plait.wire.errors import BadRequest, PlaitError
+from plait.wire.errors import PlaitError
 from plait.wire.queue_arguments import given_arguments
 
 CURRENT_S = 1.0
@@ -46,7 +45,7 @@ async def find_all(call: Call, vhost: str | None) -> list[Queue]:
         async for view in in_slices(call.env.clock, session.topology.topics(kind)):
             key = session.names.qualify(view.name)
             namespace, name = session.names.owner(key) if vhost is None else (vhost, view.name)
-            found.append(Queue(namespace or ROOT, name, key, view))
+            found.append(Queue(vhost or call.vhost_of(namespace), name, key, view))
     return sorted(found, key=lambda each: each[:2])
 
 
@@ -88,17 +87,13 @@ async def describe(call: Call, vhost: str, name: str) -> Json:
 
 
 async def put(call: Call, vhost: str, name: str) -> Status:
+    scope = await call.scope(vhost)
+    if scope.broker.topology.topic(name) is None:
+        scope.broker.topology.check_settings("queue", name, {}, is_new=True)  # the rights come before the body
     queue = call.body(Declared, name=name)
-    return stored(await declare(await call.scope(vhost), queue))
-
-
-async def declare(scope: Scope, queue: Resource) -> bool:
-    """Return whether the queue is new."""
-    if not queue.name:
-        raise BadRequest("a queue needs a name")
     arguments = ({"x-queue-type": queue.type} if queue.type else {}) | queue.arguments
     method = methods.QueueDeclare(queue.name, False, queue.durable, False, queue.auto_delete, False, arguments)
-    return await find_or_create(scope, queue.name, method) is None
+    return stored(await find_or_create(scope, queue.name, method) is None)
 
 
 async def delete(call: Call, vhost: str, name: str) -> None:

@@ -106,12 +106,13 @@ ROUTES: dict[str, Methods] = {
     "aliveness-test/*": {"GET": health.aliveness},
     "healthchecks/node": {"GET": health.ready},
     **{f"health/checks/{path}": {"GET": check} for path, check in health.CHECKS.items()},
-    **_lists("vhost-limits", _none),
+    **_lists("vhost-limits", vhosts.limits),
+    "vhost-limits/*/*": {"PUT": vhosts.set_limit, "DELETE": vhosts.set_limit},
+    "vhosts/*/deletion/protection": {"POST": vhosts.protect, "DELETE": vhosts.protect},
+    "feature-flags": {"GET": cluster.feature_flags},
+    "feature-flags/*/enable": {"PUT": cluster.enable_feature_flag},
     **_lists("user-limits", _none),
-    **{
-        name: {"GET": _none}
-        for name in ("global-parameters", "feature-flags", "deprecated-features", "extensions")
-    },
+    **{name: {"GET": _none} for name in ("global-parameters", "deprecated-features", "extensions")},
     "deprecated-features/used": {"GET": _none},
     **{f"{owner}topic-permissions": {"GET": _none} for owner in ("", "users/*/", "vhosts/*/")},
 }
@@ -123,7 +124,6 @@ UNSUPPORTED = {
     "stomp": "STOMP",
     "amqp10": "AMQP 1.0",
     "topic-permissions": "topic permissions",
-    "vhost-limits": "limits per virtual host",
     "user-limits": "limits per user",
     "global-parameters": "global parameters",
 }

@@ -8,8 +8,9 @@ from msgspec import Struct
 
 from cluster.auth.accounts import ADMINISTRATOR
 from cluster.auth.patterns import expression_of
-from gateways.amqp.management.call import ROOT, Call, Json, Status, not_found, one, stored
+from gateways.amqp.management.call import Call, Json, Status, not_found, one, stored
 from gateways.amqp.management.listing import listing
+from gateways.common.rabbitmq import accounts
 from node.broker import Grant
 from node.broker.auth.permissions import UserPermissions
 from plait.rabbitmq_definitions import Permission, User
@@ -20,6 +21,10 @@ class Expressions(Struct):
     configure: str
     write: str
     read: str
+
+
+class Tags(Struct):
+    tags: object = None
 
 
 class Names(Struct):
@@ -53,19 +58,9 @@ async def describe(call: Call, name: str) -> Json:
 
 async def put(call: Call, name: str) -> Status:
     call.require_administrator()
-    if call.body(Json).get("tags") is None:
+    if call.body(Tags).tags is None:
         raise BadRequest("tags_not_present")
-    return stored(await store(call, call.body(User, name=name)))
-
-
-async def store(call: Call, user: User) -> bool:
-    """Return whether the user is new. Without a password or a hash, an existing password is kept."""
-    is_hashed = user.password_hash is not None and not user.password
-    hashed = (user.hashing_algorithm or "", user.password_hash or "") if is_hashed else None
-    password = None if is_hashed else user.password
-    return await call.cluster.users.put(
-        user.name, password=password, rabbitmq_hash=hashed, tags=user.tag_list
-    ).wait()
+    return stored(await accounts.put_user(call.cluster, call.body(User, name=name)))
 
 
 async def delete(call: Call, name: str) -> None:
@@ -96,52 +91,49 @@ def _is_unchecked(call: Call, user: str) -> bool:
 # Permissions
 
 
-def permission_rows(users: list[UserPermissions], vhost: str | None = None) -> list[Json]:
+def permission_rows(call: Call, users: list[UserPermissions], vhost: str | None = None) -> list[Json]:
+    host = None if vhost is None else call.cluster.hosts.named(vhost)
     return [
-        {"user": user.name, "vhost": vhost or grant.namespace or ROOT}
+        {"user": user.name, "vhost": vhost or call.vhost_of(grant.namespace)}
         | {right: expression_of(getattr(grant, right)) for right in Expressions.__struct_fields__}
         for user in users
         for grant in user.permissions
-        if vhost is None or grant.namespace == vhost.removeprefix(ROOT)
+        if vhost is None or (host and grant.namespace == host.namespace)
     ]
 
 
 async def search_permissions(call: Call, vhost: str | None = None) -> object:
     found = await find_all(call)
-    if vhost is not None and not await call.vhost_exists(vhost):
+    if vhost is not None and not await call.find_host(vhost):
         raise not_found()
-    return await listing(call, permission_rows(found, vhost))
+    return await listing(call, permission_rows(call, found, vhost))
 
 
 async def permissions_of_user(call: Call, name: str) -> object:
-    return await listing(call, permission_rows([await _find(call, name)]))
+    return await listing(call, permission_rows(call, [await _find(call, name)]))
 
 
 async def describe_permission(call: Call, vhost: str, user: str) -> Json:
-    if _is_unchecked(call, user) and await call.vhost_exists(vhost):
+    if _is_unchecked(call, user) and await call.find_host(vhost):
         return {"user": user, "vhost": vhost} | dict.fromkeys(Expressions.__struct_fields__, ".*")
-    return one(permission_rows([await _find(call, user)], vhost))
+    return one(permission_rows(call, [await _find(call, user)], vhost))
 
 
 async def put_permission(call: Call, vhost: str, user: str) -> Status:
     call.require_administrator()
     call.body(Expressions)  # all three are required
-    if _is_unchecked(call, user) and await call.vhost_exists(vhost):
+    if _is_unchecked(call, user) and await call.find_host(vhost):
         return stored(False)
-    return stored(await grant(call, vhost, call.body(Permission, user=user)))
-
-
-async def grant(call: Call, vhost: str, permission: Permission) -> bool:
-    """Replace a user's permissions in a virtual host, and return whether it had none."""
-    wanted = Grant(vhost.removeprefix(ROOT), **permission.patterns())
-    try:
-        return await call.cluster.permissions.replace(permission.user, wanted).wait()
-    except NotFound:
-        raise BadRequest("vhost_or_user_not_found") from None
+    with suppress(NotFound):
+        await call.cluster.topology.refresh().wait()
+        if host := call.cluster.hosts.named(vhost):
+            wanted = accounts.grant_of(call.cluster, host.namespace, call.body(Permission, user=user))
+            return stored(await call.cluster.permissions.replace(user, wanted).wait())
+    raise BadRequest("vhost_or_user_not_found")
 
 
 async def delete_permission(call: Call, vhost: str, user: str) -> None:
     await describe_permission(call, vhost, user)
     if _is_unchecked(call, user):
         raise BadRequest("authentication is off, so every client may do everything; turn it on to revoke rights")
-    await call.cluster.permissions.revoke(user, Grant(vhost.removeprefix(ROOT), (), (), ()), True).wait()
+    await call.cluster.permissions.revoke(user, Grant((await call.host(vhost)).namespace, (), (), ()), True).wait()

@@ -1,18 +1,21 @@
-"""Virtual hosts, which are namespaces."""
+"""Virtual hosts and their limits."""
 
 from __future__ import annotations
 
 from collections import defaultdict
 
-from gateways.amqp.management import connections, queues
-from gateways.amqp.management.call import ROOT, Call, Json, Status, not_found, stored
+from msgspec import Struct
+
+from gateways.amqp.management import queues
+from gateways.amqp.management.call import ApiError, Call, Json, Status, stored
 from gateways.amqp.management.listing import listing, selector
 from gateways.amqp.management.rates import Figures
 from plait.rabbitmq_definitions import VirtualHost
 from plait.wire.errors import BadRequest
-from replication.runtime.promise import all_of
 
-DELETED_TOGETHER = 100
+
+class Limit(Struct):
+    value: int
 
 
 async def search(call: Call) -> object:
@@ -20,43 +23,58 @@ async def search(call: Call) -> object:
 
 
 async def describe(call: Call, name: str) -> Json:
-    await _require(call, name)
+    await call.host(name)
     return selector(call)((await _rows(call, [name], name))[0])
 
 
 async def put(call: Call, name: str) -> Status:
     call.require_administrator()
-    if queue_type := call.body(VirtualHost, name=name).queue_type:
-        raise BadRequest(f"the default queue type is always classic; declare x-queue-type={queue_type} instead")
-    return stored(await create(call, name))
-
-
-async def create(call: Call, name: str) -> bool:
-    """Return whether the virtual host is new."""
-    if await call.vhost_exists(name):
-        return False
-    await call.cluster.permissions.create_namespace(name.removeprefix(ROOT), False).wait()
-    return True
+    return stored(await call.cluster.hosts.put(name, call.body(VirtualHost, name=name).fields(), True).wait())
 
 
 async def delete(call: Call, name: str) -> None:
     """Delete a virtual host with everything in it, and close its AMQP connections."""
-    await _require(call, name)
-    if name == ROOT:
-        raise BadRequest(f"the default virtual host {ROOT} cannot be deleted")
-    declared = (await call.scope(name)).broker.declared
-    await connections.close_all(call, await connections.find_all(call, name), f"vhost '{name}' was deleted")
-    found = await queues.find_all(call, name)
-    for start in range(0, len(found), DELETED_TOGETHER):
-        some = found[start : start + DELETED_TOGETHER]
-        await all_of([declared.delete(each.name, each.view.topic_id, False) for each in some]).wait()
-    await call.cluster.permissions.delete_namespace(name.removeprefix(ROOT)).wait()
+    host = await call.host(name)
+    if host.vhost != name:
+        raise BadRequest(f"{name} is another spelling of the virtual host {host.vhost}; delete it by that name")
+    if host.protected_from_deletion:
+        reason = f"Refusing to delete virtual host '{name}' because it is protected from deletion"
+        raise ApiError(412, "precondition_failed", reason)
+    await call.cluster.permissions.delete_namespace(host.namespace, force=True).wait()
 
 
-async def _require(call: Call, name: str) -> None:
-    call.require_administrator()
-    if not await call.vhost_exists(name):
-        raise not_found()
+async def protect(call: Call, name: str) -> None:
+    await call.host(name)
+    await call.cluster.hosts.put(name, {"protected_from_deletion": call.http.method == b"POST"}).wait()
+
+
+async def limits(call: Call, vhost: str | None = None) -> list[Json]:
+    hosts, scopes = call.cluster.hosts, await call.scopes(vhost)
+    found = {each.virtual_host: hosts.limits(hosts.of(each.broker.names.name)) for each in scopes}
+    return [{"vhost": name, "value": value} for name, value in found.items() if value]
+
+
+async def set_limit(call: Call, vhost: str, name: str) -> None:
+    host = await call.host(vhost)
+    await call.cluster.hosts.set_limits(
+        host, {name: call.body(Limit).value if call.http.method == b"PUT" else None}
+    )
+
+
+def declaration(call: Call, name: str) -> Json:
+    host = call.cluster.hosts.named(name) or call.cluster.hosts.of(name)
+    fields: Json = {
+        "description": host.description,
+        "tags": host.tags,
+        "default_queue_type": host.default_queue_type,
+    }
+    protection = {"protected_from_deletion": host.protected_from_deletion}
+    return {
+        "name": name,
+        **fields,
+        **protection,
+        "metadata": fields | (protection if host.protected_from_deletion else {}),
+    }
 
 
 async def _rows(call: Call, names: list[str], only: str | None) -> list[Json]:
@@ -67,6 +85,5 @@ async def _rows(call: Call, names: list[str], only: str | None) -> list[Json]:
     rows = []
     for name in names:
         messages, stats = queues.totals(by_host[name])
-        fixed = {"description": "", "tags": [], "default_queue_type": "classic", "tracing": False}
-        rows.append({"name": name, **fixed, **messages, "message_stats": stats})
+        rows.append(declaration(call, name) | {"tracing": False, **messages, "message_stats": stats})
     return rows

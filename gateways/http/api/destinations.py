@@ -16,6 +16,7 @@ from gateways.http.api.settings_schema import (
 )
 from gateways.sqs.queue import FIFO_SUFFIX
 from node.broker import TopicView
+from node.broker.admin.previews import Preview
 from node.broker.results import SubscriptionInfo, TopicInfo
 from plait.wire.errors import SettingInvalid
 
@@ -67,12 +68,7 @@ async def create(call: Call, *, kind: str) -> Configured:
 
 async def change(call: Call, name: str, *, kind: str) -> Configured:
     """`partitions` and `replicas` are changed last, in a step of their own."""
-    settings = _offered((call.body(ChangeQueue) if kind == "queue" else call.body(ChangeTopic)).settings)
-    size: Json = {each: settings.pop(each) for each in ("partitions", "replicas") if each in settings}
-    found = await call.find(kind, name)
-    call.broker.topology.check_settings(found.kind, name, size)
-    if found.partitions == 1 and (size.get("partitions") or 1) > 1:
-        _check_divisible(found)
+    settings, size = await _checked_change(call, name, kind)
     admin, steps = call.broker.admin, []
     if settings:
         steps.append(await admin.change(name, settings).wait())
@@ -81,6 +77,27 @@ async def change(call: Call, name: str, *, kind: str) -> Configured:
         replicas = call.broker.topology.default_replicas() if replicas is None else replicas
         steps.append(await admin.resize(name, size.get("partitions", 0), replicas).wait())
     return _configured(*steps or [await admin.describe(name, local=True).wait()])
+
+
+async def preview(call: Call, name: str, *, kind: str) -> Preview:
+    settings, _ = await _checked_change(call, name, kind)
+    return await call.broker.previews.of_settings(name, settings)
+
+
+async def _checked_change(call: Call, name: str, kind: str) -> tuple[Json, Json]:
+    """Return the other settings, and `partitions` and `replicas`."""
+    found = await call.find(kind, name)
+    call.broker.topology.check_settings(found.kind, name, {})
+    settings = _offered((call.body(ChangeQueue) if kind == "queue" else call.body(ChangeTopic)).settings)
+    size: Json = {each: settings.pop(each) for each in ("partitions", "replicas") if each in settings}
+    call.broker.topology.check_settings(found.kind, name, size)
+    if size.get("partitions", found.partitions) < found.partitions:
+        raise SettingInvalid(
+            f"{name} has {found.partitions} partitions, and cannot have fewer; nothing was changed"
+        )
+    if found.partitions == 1 and size.get("partitions", 1) > 1:
+        _check_divisible(found)
+    return settings, size
 
 
 async def delete(call: Call, name: str, *, kind: str) -> Json:

@@ -23,6 +23,7 @@ from gateways.http.api.call import Endpoint, Params, Routes
 from gateways.http.api.destinations import Configured
 from gateways.http.api.listing import ListQuery
 from gateways.http.api.responses import Empty, Paused, Points, Purged, page
+from node.broker.admin.previews import Preview
 from node.broker.exchanges.admin import ExchangeInfo
 from node.broker.overview.results import ConnectionInfo
 from node.broker.quotas.admin import QuotaInfo
@@ -56,6 +57,8 @@ _TABLE: list[tuple[Any, ...]] = [
             ("GET", path, partial(resources.destination, kind=kind), f"Describe a {kind}",
              responses.DestinationDetail),
             ("PATCH", path, partial(destinations.change, kind=kind), "Change settings", Configured, changed),
+            ("POST", f"{path}/preview", partial(destinations.preview, kind=kind),
+             "Show what a change of settings would remove", Preview, changed),
             ("DELETE", path, partial(destinations.delete, kind=kind), f"Delete a {kind} and its messages", Empty),
             ("GET", f"{path}/history", partial(charts.destination, kind=kind), _HISTORY, Points),
             ("GET", f"{path}/bindings", partial(routing.bindings_to, kind=kind),
@@ -120,6 +123,10 @@ _TABLE: list[tuple[Any, ...]] = [
     ("GET", "policies", routing.policies, "List policies", page(Policy), ListQuery),
     ("POST", "policies", routing.set_policy, "Create or replace a policy", Empty, routing.SetPolicy),
     ("DELETE", "policies/{policy}", routing.delete_policy, "Delete a policy", Empty, routing.PolicyKind),
+    ("POST", "policy-preview", routing.preview_policy, "Show what a policy would change and remove", Preview,
+     routing.SetPolicy),
+    ("GET", "policies/{policy}/deletion-preview", routing.preview_deletion,
+     "Show what deleting a policy would change and remove", Preview, routing.PolicyKind),
     ("GET", "users", accounts.users, "List users", page(responses.User), ListQuery),
     ("POST", "users", accounts.create_user, "Create a user", Empty, accounts.CreateUser),
     ("GET", "users/{user}", accounts.user, "Describe a user", responses.User),

@@ -12,6 +12,7 @@ from gateways.http.api.call import Call, Json, Params, fields_of, to_json
 from gateways.http.api.destinations import Name
 from gateways.http.api.listing import page_of
 from gateways.http.api.settings_schema import PolicyDefinition
+from node.broker.admin.previews import Preview
 from node.broker.exchanges.admin import BindingInfo, ExchangeInfo
 from plait.wire.errors import NotFound
 
@@ -87,6 +88,7 @@ async def policies(call: Call) -> Json:
 
 
 async def set_policy(call: Call) -> Json:
+    call.broker.policies.require_manager(False)
     await call.broker.policies.put(Policy(**fields_of(call.body(SetPolicy)))).wait()
     return {}
 
@@ -96,3 +98,14 @@ async def delete_policy(call: Call, name: str) -> Json:
     if not await call.broker.policies.delete(name, operator).wait():
         raise NotFound(f"there is no {'operator policy' if operator else 'policy'} {name!r:.300}")
     return {}
+
+
+async def preview_policy(call: Call) -> Preview:
+    call.broker.policies.require_manager(False)
+    changes = await call.broker.policies.changes(Policy(**fields_of(call.body(SetPolicy))))
+    return await call.broker.previews.of_changes(changes)
+
+
+async def preview_deletion(call: Call, name: str) -> Preview:
+    changes = await call.broker.policies.changes(deleted=(name, call.query(PolicyKind).operator))
+    return await call.broker.previews.of_changes(changes)

@@ -18,7 +18,7 @@ from msgspec import Meta
 from cluster.model import subscription_settings
 from cluster.model.subscription_settings import SubscriptionSettings
 from cluster.model.topic_settings import SUBSCRIPTION_ONLY, IntegerCheck, QueueSettings, TopicSettings
-from cluster.policies.policy import IGNORED_KEYS, KEYS
+from cluster.policies.policy import IGNORED_KEYS, IMPORTED_KEYS, KEYS
 from gateways.http.api.call import Json
 from plait.wire.quotas import QUOTAS
 
@@ -67,8 +67,18 @@ SubscriptionValues = Annotated[dict[str, Any], _object(_SUBSCRIPTION)]
 SubscriptionChanges = Annotated[
     dict[str, Any], _object({name: _SUBSCRIPTION[name] for name in subscription_settings.CHANGEABLE})
 ]
-PolicyDefinition = Annotated[
-    dict[str, Any],
-    _object({name: key.values.schema | {"deprecated": name in IGNORED_KEYS} for name, key in KEYS.items()}),
-]
+_SETTINGS = _properties(TopicSettings) | _properties(QueueSettings)
+
+
+def _policy_key(name: str) -> Json:
+    """A key has no default, because leaving it out differs from every value."""
+    schema = {
+        key: value
+        for key, value in (KEYS[name].values.schema or _SETTINGS.get(name, {})).items()
+        if key != "default"
+    }
+    return schema | {"deprecated": name in IGNORED_KEYS or name in IMPORTED_KEYS}
+
+
+PolicyDefinition = Annotated[dict[str, Any], _object({name: _policy_key(name) for name in KEYS})]
 QuotaLimits = Annotated[dict[str, Any], _object({name: _quota(name) for name in QUOTAS})]

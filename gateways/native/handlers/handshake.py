@@ -18,6 +18,7 @@ from plait.wire.native import responses
 from plait.wire.native.features import (
     FEATURE_ATTEMPT,
     FEATURE_AVAILABLE,
+    FEATURE_DEFINITIONS,
     FEATURE_END_POLL,
     FEATURE_FLOW,
     FEATURE_ID,
@@ -112,6 +113,7 @@ def _welcome(session: Session, request: core.Hello) -> None:
             FEATURE_END_POLL,
             FEATURE_RECEIVE,
             FEATURE_AVAILABLE,
+            FEATURE_DEFINITIONS,
             FEATURE_ATTEMPT,
         ],
     }

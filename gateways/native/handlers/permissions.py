@@ -66,4 +66,6 @@ def list_namespaces(session: Session, request: ListNamespaces, _: memoryview) ->
 
 @handles(DeleteNamespace)
 def delete_namespace(session: Session, request: DeleteNamespace, _: memoryview) -> None:
-    session.reply_empty(request.correlation, session.broker.permissions.delete_namespace(request.name))
+    session.reply_empty(
+        request.correlation, session.broker.permissions.delete_namespace(request.name, request.force)
+    )

@@ -4,6 +4,7 @@ from gateways.native.handlers import (  # noqa: F401 - importing a module regist
     backup,
     browse,
     core,
+    definitions,
     exchanges,
     handshake,
     partition_transfer,

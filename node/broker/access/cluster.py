@@ -7,8 +7,10 @@ from typing import Any
 
 from msgspec import to_builtins
 
+from cluster.auth.users import User
 from node.broker.access.guard import GuardedService
-from node.broker.auth.permissions import Grant, NamespaceInfo, UserPermissions
+from node.broker.admin.virtual_hosts import NamespaceInfo
+from node.broker.auth.permissions import Grant, UserPermissions
 from node.broker.auth.users import AccessKeyInfo, UserInfo
 from node.broker.results import ClusterStatus, SettingInfo
 from plait.wire.passwords import import_hash
@@ -24,6 +26,9 @@ class SessionCluster(GuardedService):
     def change_node(self, node_id: int, state: str) -> Promise[None]:
         self._guard.administer("change a node", node_id, state=state)
         return self._broker.cluster.change_node(node_id, state)
+
+    def check_may_import(self) -> None:
+        self._guard.require_administrator("import definitions")
 
     def settings(self) -> Promise[list[SettingInfo]]:
         self._guard.require_administrator("see cluster settings")
@@ -80,6 +85,11 @@ class SessionUsers(GuardedService):
 
         return self._broker.users.names().map(with_grants)
 
+    def stored(self, name: str) -> User | None:
+        """Return a user with its password hashes, from this node's catalogue."""
+        self._guard.require_administrator("export users")
+        return self._guard.catalogue.definitions.users.get(name)
+
     def set_password(self, name: str, password_hash: str) -> Promise[None]:
         """Change a password. Every user may change their own."""
         self._require_self_or_administrator(name, "change another user's password")
@@ -128,6 +138,11 @@ class SessionPermissions(GuardedService):
         self._guard.administer("grant permissions", user, **to_builtins(grant))
         return self._broker.permissions.grant(user, grant)
 
+    def of(self, user: str, namespace: str) -> Grant | None:
+        """Return a user's permissions in a namespace, from this node's catalogue."""
+        self._guard.require_administrator("list permissions")
+        return self._broker.permissions.grant_in(user, self._guard.catalogue.definitions.hosts.name_of(namespace))
+
     def replace(self, user: str, grant: Grant) -> Promise[bool]:
         self._guard.administer("set permissions", user, **to_builtins(grant))
         return self._broker.permissions.replace(user, grant)
@@ -142,12 +157,12 @@ class SessionPermissions(GuardedService):
 
     def namespaces(self) -> Promise[list[NamespaceInfo]]:
         self._guard.require_administrator("list namespaces")
-        return self._broker.permissions.namespaces()
+        return self._broker.hosts.namespaces()
 
     def create_namespace(self, name: str, adopt: bool) -> Promise[list[str]]:
         self._guard.administer("create a namespace", name, adopt=adopt)
-        return self._broker.permissions.create_namespace(name, adopt)
+        return self._broker.hosts.create_namespace(name, adopt)
 
-    def delete_namespace(self, name: str) -> Promise[None]:
+    def delete_namespace(self, name: str, force: bool = False) -> Promise[None]:
         self._guard.administer("delete a namespace", name)
-        return self._broker.permissions.delete_namespace(name)
+        return self._broker.hosts.delete(name, force)

@@ -59,6 +59,12 @@ class SessionExchanges(MeteredService):
         binding = self._authorized("unbind", binding)
         return self._broker.exchanges.unbind(self._namespace, binding, client)
 
+    def is_bound(self, binding: BindingInfo) -> bool:
+        """Return whether this node's catalogue has a binding. Raises NameInvalid or BadRequest."""
+        self.require("read", binding.source)
+        key = self._guard.names.qualify(binding.destination) if binding.to == "queue" else binding.destination
+        return self._broker.exchanges.is_bound(self._namespace, replace(binding, destination=key))
+
     def describe(self, name: str, *, local: bool = False) -> Promise[ExchangeInfo]:
         if not self.may_list(name):
             self._guard.refuse(f"read, write or configure permission on exchange {name!r:.300}")

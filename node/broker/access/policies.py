@@ -2,16 +2,29 @@
 
 from __future__ import annotations
 
-from cluster.policies.policy import NO_POLICIES, AppliedPolicies, Policy, check_policy
+from collections.abc import Sequence
+
+from cluster.policies.policy import (
+    IMPORTED_KEYS,
+    NO_POLICIES,
+    AppliedPolicies,
+    Policy,
+    check_policy,
+    native_settings,
+)
+from cluster.policies.settings import may_discard
 from node.broker.access.exchanges import SessionExchanges
-from node.broker.access.guard import Guard, GuardedService
+from node.broker.access.guard import GRANT_ADVICE, Guard, GuardedService
+from node.broker.admin.previews import Change
 from node.broker.auth.access_control import ANY_RIGHT
 from node.broker.facade import Broker
-from replication.runtime.promise import Promise, resolved
+from node.monitoring.totals import in_slices
+from plait.wire.errors import SettingInvalid
+from replication.runtime.promise import Promise, resolved, spawn
 
 POLICYMAKER = "policymaker"
 """The tag of users who may manage ordinary policies in the namespaces where they have a permission."""
-ROUTING_KEYS = ("dead-letter-exchange", "dead-letter-routing-key", "alternate-exchange")
+ROUTING_KEYS = ("dead-letter", "dead-letter-exchange", "dead-letter-routing-key", "alternate-exchange")
 
 
 class SessionPolicies(GuardedService):
@@ -30,20 +43,65 @@ class SessionPolicies(GuardedService):
         self._require_member()
         return self._definitions.policies.all(self._host)
 
-    def put(self, policy: Policy) -> Promise[bool]:
+    def put(self, *policies: Policy, imported: bool = False) -> Promise[bool]:
         """Raises PermissionDenied, and NameInvalid, SettingInvalid or BadRequest for an invalid policy."""
-        self._require_manager(policy.operator)
-        check_policy(policy)
-        self._require_routing(policy)
         guard = self._guard
-        fields = {"operator": policy.operator, "pattern": policy.pattern, "definition": policy.definition}
-        guard.log("set policy", policy.name, namespace=guard.names.name, **fields)
-        return self._broker.policies.put(guard.names.name, policy)
+        self._check(policies, imported)
+
+        async def put() -> bool:
+            if not guard.may_all("configure"):
+                await self.changes(*policies)
+            for each in policies:
+                fields = {"operator": each.operator, "pattern": each.pattern, "definition": each.definition}
+                guard.log("set policy", each.name, namespace=guard.names.name, **fields)
+            return await self._broker.policies.put(guard.names.name, policies)
+
+        return spawn(self._broker.tasks, "broker/put policy", put())
 
     def delete(self, name: str, operator: bool = False) -> Promise[bool]:
-        self._require_manager(operator)
-        self._guard.log("delete policy", name, namespace=self._guard.names.name, operator=operator)
-        return self._broker.policies.delete(self._guard.names.name, name, operator)
+        self.require_manager(operator)
+
+        async def delete() -> bool:
+            if not self._guard.may_all("configure"):  # a stricter policy may take its place
+                await self.changes(deleted=(name, operator))
+            self._guard.log("delete policy", name, namespace=self._guard.names.name, operator=operator)
+            return await self._broker.policies.delete(self._guard.names.name, name, operator).wait()
+
+        return spawn(self._broker.tasks, "broker/delete policy", delete())
+
+    async def changes(
+        self, *put: Policy, deleted: tuple[str, bool] | None = None, imported: bool = False
+    ) -> Sequence[Change]:
+        """Return what `put`, or deleting a (name, operator), would change. Raises what that would.
+
+        A policymaker needs no rights to use RabbitMQ's keys on AMQP queues and streams, as in RabbitMQ.
+        """
+        guard, broker = self._guard, self._broker
+        self.require_manager(deleted is not None and deleted[1])
+        self._check(put, imported)
+        found = await broker.previews.of_policies(await broker.policies.tried(guard.names.name, put, deleted))
+        is_native = any(native_settings(each.definition) for each in put)
+        async for topic, old, new in in_slices(broker.overview.clock, found):
+            needs_right = is_native or (not old.rules.by_amqp and may_discard(old, new or old))
+            if needs_right and not guard.may(topic.name, "configure"):
+                name = repr(topic.name) if guard.may_list(topic.name) else f"a {topic.kind} that it cannot list"
+                guard.refuse(
+                    f"configure permission on {name}, which this change of policies would affect",
+                    f"narrow the pattern or apply-to, or {GRANT_ADVICE}",
+                )
+        return found
+
+    def _check(self, policies: Sequence[Policy], imported: bool) -> None:
+        for policy in policies:
+            self.require_manager(policy.operator)
+            check_policy(policy)
+            self._require_routing(policy)
+            old = self._definitions.policies.get(self._host, policy.name, policy.operator)
+            for key in () if imported else policy.definition:
+                if key in IMPORTED_KEYS and not (old and key in old.definition):
+                    raise SettingInvalid(
+                        f"{key!r} is not a recognised policy setting since RabbitMQ 4; leave it out"
+                    )
 
     def of_queue(self, name: str) -> AppliedPolicies:
         """Return what applies to a queue or topic. Nothing does if it is missing or hidden from the user."""
@@ -67,7 +125,7 @@ class SessionPolicies(GuardedService):
         if not guard.unrestricted and not any(guard.rules_here(right) for right in ANY_RIGHT):
             guard.refuse(f"permission in namespace {guard.names.name!r}")
 
-    def _require_manager(self, operator: bool) -> None:
+    def require_manager(self, operator: bool) -> None:
         user = self._definitions.users.get(self._guard.user)
         if operator or user is None or POLICYMAKER not in user.tags:
             self._guard.require_administrator("change operator policies" if operator else "change policies")
@@ -75,13 +133,15 @@ class SessionPolicies(GuardedService):
 
     def _require_routing(self, policy: Policy) -> None:
         """Routing messages elsewhere needs read on the source, which may be any future name, and write there."""
-        guard, definition = self._guard, policy.definition
-        keys = [key for key in ROUTING_KEYS if key in definition]
-        if keys and not guard.may_all("read"):
-            guard.refuse(f"read permission on every name ('*'), which a policy with {keys[0]} needs")
-        if "dead-letter-routing-key" in definition and not guard.may_all("write"):
-            # It also redirects the queues that name another exchange themselves.
-            guard.refuse("write permission on every name ('*'), which a policy with dead-letter-routing-key needs")
-        for key in ("dead-letter-exchange", "alternate-exchange"):
-            if key in definition:
-                self._exchanges.require("write", definition[key])
+        guard = self._guard
+        for name, target in policy.definition.items():
+            if (key := name.replace("_", "-")) not in ROUTING_KEYS or target is None:
+                continue
+            if not guard.may_all("read"):
+                guard.refuse(f"read permission on every name ('*'), which a policy with {name} needs")
+            if key == "dead-letter":
+                guard.key("write", target)
+            elif key != "dead-letter-routing-key":
+                self._exchanges.require("write", target)
+            elif not guard.may_all("write"):  # it also redirects the queues that name another exchange themselves
+                guard.refuse(f"write permission on every name ('*'), which a policy with {name} needs")

@@ -23,6 +23,7 @@ from node.broker.access.messages import SessionConsumerService, SessionPublisher
 from node.broker.access.meter import Meter
 from node.broker.access.overview import SessionOverview
 from node.broker.access.policies import SessionPolicies
+from node.broker.access.previews import SessionPreviews
 from node.broker.access.quotas import SessionQuotas
 from node.broker.access.redis.keys import SessionKeys
 from node.broker.access.redis.pubsub import SessionPubSub
@@ -30,6 +31,7 @@ from node.broker.access.redis.streams import SessionStreamAdmin, SessionStreamGr
 from node.broker.access.topics import SessionAdmin, SessionQueues, SessionSubscriptions
 from node.broker.access.topology import SessionTopology
 from node.broker.access.transactions import SessionTransactions
+from node.broker.access.virtual_hosts import SessionHosts
 from node.broker.facade import Broker
 from node.broker.namespace import Namespace
 from plait.wire.errors import LimitReached
@@ -69,6 +71,8 @@ class BrokerSession:
         self.cluster = SessionCluster(broker, guard)
         self.overview = SessionOverview(broker, guard)
         self.permissions = SessionPermissions(broker, guard)
+        self.hosts = SessionHosts(broker, guard)
+        self.previews = SessionPreviews(broker, guard)
         self.users = SessionUsers(broker, guard)
         self.queues = SessionQueues(broker, guard)
         self.declared = SessionDeclaredQueues(broker, guard)

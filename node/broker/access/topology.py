@@ -67,7 +67,7 @@ class SessionTopology(GuardedService):
         """List the default namespace, and the registered ones in which the user has any right."""
         guard = self._guard
         guard.require_login()
-        found = {host.namespace for host in guard.catalogue.definitions.hosts.all()}
+        found = {host.namespace for host in guard.catalogue.definitions.hosts.all() if host.state != "deleted"}
         if not guard.unrestricted:
             found &= {namespace for namespace, _ in self._broker.access.rules(guard.user)}
         return sorted(found | {""})

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import suppress
 
 import trio
 from msgspec.structs import astuple
 
-from cluster.model.definition_commands import DeletePolicy, PutPolicy
-from cluster.policies.policy import Policy
+from cluster.model.definition_commands import DeletePolicy, PutPolicies, PutPolicy
+from cluster.model.features import LEVEL_8, check_features
+from cluster.policies.policy import Policy, feature_of_policy
+from cluster.policies.table import Policies
 from node.broker.catalogue_visibility import CatalogueVisibility
 from node.broker.service import BrokerContext, BrokerService, spawned
 from node.monitoring.totals import in_slices
@@ -26,20 +29,36 @@ class PolicyAdmin(BrokerService):
         self._definitions = self._catalogue.definitions
         self._visibility = visibility
 
-    @spawned("put policy")
-    async def put(self, namespace: str, policy: Policy) -> bool:
-        """Create or replace a valid policy, and return whether it is new. Fails with NotFound or LimitReached."""
+    async def put(self, namespace: str, policies: Sequence[Policy]) -> bool:
+        """Create or replace valid policies, and return whether one is new. Raises NotFound or LimitReached."""
+        host = await self._host(namespace)
+        pairs = [(each, self._definitions.policies.get(host, each.name, each.operator)) for each in policies]
+        changed = sorted((each for each, old in pairs if each != old), key=lambda each: -each.priority)
+        if self._catalogue.features < LEVEL_8:
+            check_features(max(map(feature_of_policy, changed), default=0), self._catalogue.features)
+            for name, pattern, apply_to, priority, definition, operator in map(astuple, changed):
+                await self._change(PutPolicy(host, name, pattern, apply_to, priority, definition, operator, 0))
+        elif policies:
+            await self._change(_put_all(host, changed))
+        return any(old is None for _, old in pairs)
+
+    async def tried(self, namespace: str, put: Sequence[Policy], deleted: tuple[str, bool] | None) -> Policies:
+        """Return the table as it would be after a change. Raises like `put`."""
+        host, table = await self._host(namespace), self._definitions.policies.copy()
+        table.put(_put_all(host, put))
+        if deleted and table.get(host, *deleted):
+            table.delete(DeletePolicy(host, *deleted, 0))
+        return table
+
+    async def _host(self, namespace: str) -> str:
         await self._metadata.read_barrier()
         host = self._definitions.hosts.of_namespace(namespace)
-        if host is None:
+        if host is None or host.state == "deleted":
             raise NotFound(
                 f"namespace {namespace!r} is not registered, so it cannot have policies; "
                 f"run `plait namespace create {namespace}` first"
             )
-        is_new = self._definitions.policies.get(host.name, policy.name, policy.operator) is None
-        name, pattern, apply_to, priority, definition, operator = astuple(policy)
-        await self._change(PutPolicy(host.name, name, pattern, apply_to, priority, definition, operator, 0))
-        return is_new
+        return host.name
 
     @spawned("delete policy")
     async def delete(self, namespace: str, name: str, operator: bool) -> bool:
@@ -52,7 +71,7 @@ class PolicyAdmin(BrokerService):
                 return True
         return False
 
-    async def _change(self, command: PutPolicy | DeletePolicy) -> None:
+    async def _change(self, command: PutPolicy | PutPolicies | DeletePolicy) -> None:
         """Apply a command. A partition that is unavailable does not fail it."""
         before = {topic.topic_id: topic.settings for topic in self._catalogue.topics()}
         await self._metadata.submit_nowait(command).wait()
@@ -68,3 +87,7 @@ class PolicyAdmin(BrokerService):
                 for pending in [self._rpc.call(group, barrier) for group in window]:
                     with suppress(PlaitError):
                         await pending.wait()
+
+
+def _put_all(host: str, policies: Sequence[Policy]) -> PutPolicies:
+    return PutPolicies(host, [list(astuple(each)) for each in policies], 0)

@@ -13,7 +13,7 @@ from cluster.auth.acls import rules_from_acls
 from cluster.auth.patterns import Rule, compile_rules, split_rules
 from cluster.auth.users import Permissions
 from cluster.catalogue.machine import Catalogue
-from plait.wire.errors import PermissionDenied
+from plait.wire.errors import NotFound, PermissionDenied
 from replication.runtime.environment import Clock
 
 Right = Literal["read", "write", "configure", "view", "create", "group"]
@@ -65,16 +65,19 @@ class AccessControl:
         return bool(namespace) and self.catalogue.definitions.hosts.of_namespace(namespace) is not None
 
     def namespace_of(self, virtual_host: str, user: str) -> str:
-        """Return the namespace of a virtual host that the user may open. Raises PermissionDenied.
+        """Return the namespace of a virtual host that the user may open. Raises PermissionDenied or NotFound.
 
-        For an unknown virtual host, this is the namespace of the same name.
+        Without authentication, an unknown virtual host has the unregistered namespace of the same name.
         """
-        host = self.catalogue.definitions.hosts.get(virtual_host)
+        host = self.catalogue.definitions.hosts.named(virtual_host)
         namespace = virtual_host.removeprefix("/") if host is None else host.namespace
         if not self.is_member(user, namespace):
             self.check_current()
             self.log_refusal(user, f"no permission in virtual host {virtual_host!r}")
             raise PermissionDenied(f"user {user!r} has no permission in virtual host {virtual_host!r}")
+        is_missing = host is None and namespace and (self.enforced() or self.is_registered(namespace))
+        if is_missing or (host is not None and host.state != "open"):
+            raise NotFound(f"vhost {virtual_host} not found")
         return namespace
 
     def is_member(self, user: str, namespace: str) -> bool:

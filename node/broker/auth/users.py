@@ -67,7 +67,7 @@ class UserAdmin(BrokerService):
         if is_new := not self._catalogue.accounts.exists(name):
             await self._check_name(name)
         if password is not None:
-            password_hash = password and await self._hash(name, password)
+            password_hash = password and await self.hash_for(name, password)
         elif password_hash:
             (check_hash if is_imported(password_hash) else check_new_hash)(password_hash)
         await self._submit(
@@ -142,7 +142,7 @@ class UserAdmin(BrokerService):
         await self._check_name(command.name)
         await self._submit(command)
 
-    async def _hash(self, name: str, password: str) -> str:
+    async def hash_for(self, name: str, password: str) -> str:
         """Return the stored hash if the password is the same, so that the user's connections stay open."""
         accounts = self._catalogue.accounts
         stored = accounts.password_hash(name)

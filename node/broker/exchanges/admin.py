@@ -88,6 +88,10 @@ class ExchangeAdmin(BrokerService):
 
         return self._spawn("bind", self._change(namespace, command))
 
+    def is_bound(self, namespace: str, binding: BindingInfo) -> bool:
+        host = self._definitions.hosts.name_of(namespace)
+        return self._definitions.exchanges.bindings.has(Binding(host, *_checked_fields(binding)))
+
     def unbind(self, namespace: str, binding: BindingInfo, client: str) -> Promise[None]:
         """Remove a binding if it exists. Fails with NameInvalid, BadRequest or InUse."""
         fields = _checked_fields(binding)

@@ -84,9 +84,9 @@ def trim_commands(topic: Topic, state: PartitionState, log_time_ms: int) -> list
 
     Pending dead letters delay trimming until the topic holds DEAD_LETTER_RETENTION_FACTOR times its limit.
     """
-    start_offset = _retention_point(state, topic.settings, log_time_ms, 1)
+    start_offset = retention_point(state, topic.settings, log_time_ms, 1)
     commands: list[list[Any]] = [retention.trim(offset) for offset in trim_steps(state, start_offset)]
-    lost = _retention_point(state, topic.settings, log_time_ms, DEAD_LETTER_RETENTION_FACTOR)
+    lost = retention_point(state, topic.settings, log_time_ms, DEAD_LETTER_RETENTION_FACTOR)
     for name, subscribed in state.topic_subscriptions.items() if commands else ():
         first = subscribed.outbox.first_offset(lost)
         if first < lost:
@@ -98,7 +98,7 @@ def trim_commands(topic: Topic, state: PartitionState, log_time_ms: int) -> list
     return commands
 
 
-def _retention_point(state: PartitionState, settings: Settings, log_time_ms: int, factor: int) -> int:
+def retention_point(state: PartitionState, settings: Settings, log_time_ms: int, factor: int) -> int:
     if (rules := settings.rules.segments) is not None and isinstance(settings, TopicSettings):
         return KafkaSegments(state, rules).retention_point(settings, log_time_ms, factor)
     return state.retention_point(settings, log_time_ms, factor)

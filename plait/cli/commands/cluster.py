@@ -8,10 +8,12 @@ from typing import Any
 from cyclopts import App
 
 from plait import Client, SettingInvalid
+from plait.cli.common.dry_run import DryRun, preview
 from plait.cli.common.options import DEFAULT_OPTIONS, Options
 from plait.cli.common.output import print_json, print_line, print_table
 from plait.cli.common.session import connected, usage_error, with_client
 from plait.config.values import format_size, is_none, parse_seconds, parse_size
+from plait.wire.native.requests.core import ChangeClusterSettings
 
 app = App(name="cluster", help="Show cluster status, and view or change cluster-wide settings.")
 
@@ -66,7 +68,7 @@ async def settings_(client: Client, *, options: Options = DEFAULT_OPTIONS) -> No
 
 
 @app.command(name="set")
-def set_(setting: str, /, *more: str, options: Options = DEFAULT_OPTIONS) -> int:
+def set_(setting: str, /, *more: str, dry_run: DryRun = False, options: Options = DEFAULT_OPTIONS) -> int:
     """Change cluster-wide settings atomically, without a restart.
 
     Parameters
@@ -84,6 +86,9 @@ def set_(setting: str, /, *more: str, options: Options = DEFAULT_OPTIONS) -> int
 
     async def work(client: Client) -> None:
         values, reset = parse_settings(texts, await client.cluster_settings())
+        if dry_run:
+            await preview(client, options, ChangeClusterSettings(0, values, reset))
+            return
         _show_settings(await client.change_cluster_settings(values, reset=reset), options, texts)
 
     return with_client(options, work)

@@ -3,22 +3,21 @@
 from __future__ import annotations
 
 import sys
-from dataclasses import replace
+import zlib
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any
 
 from cyclopts import App, Parameter
-from msgspec.structs import asdict
 
 from plait import Client
-from plait.cli.common.options import DEFAULT_OPTIONS, Options
+from plait.cli.common.dry_run import DryRun, long_request, print_preview
+from plait.cli.common.options import DEFAULT_OPTIONS, Flag, Options
 from plait.cli.common.output import print_json, print_table
-from plait.cli.common.server import choose_server
-from plait.cli.common.session import open_client, usage_error, with_client
-from plait.cli.rabbitmq.importer import Importer
+from plait.cli.common.session import usage_error, with_client
 from plait.config import exit_codes
 from plait.config.paths import expand_home
 from plait.rabbitmq_definitions import parse_definitions
+from plait.wire.native.requests.definitions import ImportDefinitions
 from plait.wire.plural import plural
 
 app = App(name="import", help="Import another broker's definitions.")
@@ -26,45 +25,55 @@ app = App(name="import", help="Import another broker's definitions.")
 
 @app.command
 def rabbitmq(
-    file: Annotated[str, Parameter(allow_leading_hyphen=True)], /, *, options: Options = DEFAULT_OPTIONS
+    file: Annotated[str, Parameter(allow_leading_hyphen=True)],
+    /,
+    *,
+    dry_run: DryRun = False,
+    keep_existing: Flag = False,
+    options: Options = DEFAULT_OPTIONS,
 ) -> int:
     """Create the vhosts, policies, exchanges, queues, bindings, users and permissions of a RabbitMQ export.
 
-    Lists what it could not map, and exits with 1 if one of these objects could not be created. It changes and
-    deletes nothing, so it can be repeated. The export of a single vhost goes to --namespace.
+    Lists what it could not map, and exits with 1 if one of these objects could not be created. As in RabbitMQ, it
+    keeps existing queues and exchanges, updates the rest and deletes nothing, so it can be repeated.
+    The export of a single vhost goes to --namespace.
 
     Parameters
     ----------
     file
         Output of `rabbitmqctl export_definitions`, or - for standard input.
+    keep_existing
+        Do not update existing vhosts, policies, users and permissions.
     """
     try:
-        definitions = parse_definitions(
-            sys.stdin.buffer.read() if file == "-" else Path(expand_home(file)).read_bytes()
-        )
+        data = sys.stdin.buffer.read() if file == "-" else Path(expand_home(file)).read_bytes()
+        parse_definitions(data)
     except (OSError, ValueError) as error:
         return usage_error(f"cannot import {file}: {error}")
 
-    server = choose_server(options)
-    importer = Importer(
-        definitions, server.namespace or "/", lambda name: open_client(replace(server, namespace=name))
-    )
+    unmapped: list[dict[str, Any]] = []
 
     async def work(client: Client) -> None:
-        await importer.run(client)
+        report = await long_request(client, ImportDefinitions(0, dry_run, keep_existing), zlib.compress(data))
+        unmapped.extend(report["unmapped"])
         if options.json:
-            print_json({"created": importer.created, "existing": importer.existing, "unmapped": importer.unmapped})
+            print_json(report)
             return
-        print(f"created {_listing(importer.created) or 'nothing'}")
-        if existing := _listing(importer.existing):
+        print("would create" if dry_run else "created", _listing(report["created"]) or "nothing")
+        if existing := _listing(report["existing"]):
             print(f"already there: {existing}")
+        if updated := _listing(report["updated"]):
+            print(f"of these, {'would update' if dry_run else 'updated'} {updated}")
         for failed, title in ((False, "Not mapped:"), (True, "Not created:")):
-            if rows := [asdict(each) for each in importer.unmapped if each.failed == failed]:
+            if rows := [each for each in unmapped if each["failed"] == failed]:
                 print()
                 print_table(rows, ("kind", "vhost", "name", "reason"), title)
+        if dry_run:
+            print()
+            print_preview(report["preview"])
 
     code = with_client(options, work)
-    return code or (exit_codes.FAILED if any(each.failed for each in importer.unmapped) else exit_codes.DONE)
+    return code or (exit_codes.FAILED if any(each["failed"] for each in unmapped) else exit_codes.DONE)
 
 
 def _listing(counts: dict[str, int]) -> str:

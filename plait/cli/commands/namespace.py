@@ -5,10 +5,12 @@ from __future__ import annotations
 from cyclopts import App
 
 from plait import Client
+from plait.cli.common.dry_run import DryRun, preview
 from plait.cli.common.options import DEFAULT_OPTIONS, Flag, Options
 from plait.cli.common.output import emit, print_json, print_table
 from plait.cli.common.session import connected
 from plait.config.escaping import escape
+from plait.wire.native.requests.permissions import DeleteNamespace
 
 app = App(name="namespace", help="Manage the namespaces in which users get permissions.")
 
@@ -42,20 +44,33 @@ async def list_(client: Client, *, options: Options = DEFAULT_OPTIONS) -> None:
     if options.json:
         print_json(found)
     elif found:
-        print_table(found, ("name", "queues", "topics"))
+        print_table([{"vhost": each["name"]} | each for each in found], ("name", "queues", "topics", "vhost"))
     else:
         print("no namespaces are registered; add one with: plait namespace create NAME")
 
 
 @app.command
 @connected
-async def delete(client: Client, name: str, /, *, options: Options = DEFAULT_OPTIONS) -> None:
-    """Delete an empty namespace and all permissions in it.
+async def delete(
+    client: Client,
+    name: str,
+    /,
+    *,
+    force: Flag = False,
+    dry_run: DryRun = False,
+    options: Options = DEFAULT_OPTIONS,
+) -> None:
+    """Delete a namespace with its exchanges, policies, quotas and permissions.
 
     Parameters
     ----------
     name
         Name of the namespace.
+    force
+        Also delete its queues and topics, with their messages. Otherwise it must have none.
     """
-    await client.delete_namespace(name)
+    if dry_run:
+        await preview(client, options, DeleteNamespace(0, name))
+        return
+    await client.delete_namespace(name, force=force)
     emit(options, {"deleted": name}, f"deleted namespace {name}")

@@ -8,10 +8,13 @@ from typing import Annotated, Any, Literal
 from cyclopts import App, Parameter
 
 from plait import Client
+from plait.cli.commands.resource import parse_setting
+from plait.cli.common.dry_run import DryRun, preview
 from plait.cli.common.options import DEFAULT_OPTIONS, Flag, Options
 from plait.cli.common.output import emit, print_json, print_table
 from plait.cli.common.session import connected, usage_error, with_client
 from plait.wire.errors import NotFound
+from plait.wire.native.requests.policies import DeletePolicy, SetPolicy
 
 app = App(name="policy", help="Manage settings by name pattern.")
 
@@ -28,6 +31,7 @@ def set_(
     apply_to: ApplyTo = "all",
     priority: Annotated[int, Parameter(allow_leading_hyphen=True)] = 0,
     operator: Flag = False,
+    dry_run: DryRun = False,
     options: Options = DEFAULT_OPTIONS,
 ) -> int:
     """Create or replace a policy, for example: plait policy set short '^jobs' message-ttl=60000.
@@ -39,7 +43,7 @@ def set_(
     pattern
         Regular expression to search for in names.
     definition
-        KEY=VALUE pairs with RabbitMQ's keys, or one JSON object.
+        KEY=VALUE pairs with RabbitMQ's keys or the settings that `describe` shows, or one JSON object.
     apply_to
         What the policy matches. Topics count as streams.
     priority
@@ -53,6 +57,9 @@ def set_(
         return usage_error(f"invalid definition: {error}")
 
     async def work(client: Client) -> None:
+        if dry_run:
+            await preview(client, options, SetPolicy(0, name, pattern, apply_to, priority, values, operator))
+            return
         is_new = await client.set_policy(
             name, pattern, values, apply_to=apply_to, priority=priority, operator=operator
         )
@@ -82,7 +89,13 @@ async def list_(client: Client, *, options: Options = DEFAULT_OPTIONS) -> None:
 @app.command
 @connected
 async def delete(
-    client: Client, name: str, /, *, operator: Flag = False, options: Options = DEFAULT_OPTIONS
+    client: Client,
+    name: str,
+    /,
+    *,
+    operator: Flag = False,
+    dry_run: DryRun = False,
+    options: Options = DEFAULT_OPTIONS,
 ) -> None:
     """Delete a policy. What it matched returns to its own settings, or to the next policy's.
 
@@ -93,6 +106,9 @@ async def delete(
     operator
         Delete the operator policy of that name.
     """
+    if dry_run:
+        await preview(client, options, DeletePolicy(0, name, operator))
+        return
     if not await client.delete_policy(name, operator=operator):
         raise NotFound(f"there is no {_kind(operator)} {name!r}; see `plait policy list`")
     emit(options, {"deleted": name}, f"deleted {_kind(operator)} {name}")
@@ -110,7 +126,10 @@ def _parse_definition(texts: tuple[str, ...]) -> dict[str, Any]:
         key, equals, value = text.partition("=")
         if not equals:
             raise ValueError(f"{text!r} is not KEY=VALUE")
-        values[key] = int(value) if value.removeprefix("-").isdecimal() and key not in _NAME_KEYS else value
+        if "-" not in key and key not in ("expires", "overflow"):
+            values.update([parse_setting(text)])
+        else:
+            values[key] = int(value) if value.removeprefix("-").isdecimal() and key not in _NAME_KEYS else value
     if not values:
         raise ValueError("pass at least one KEY=VALUE, such as max-length=1000")
     return values

@@ -13,6 +13,7 @@ from cyclopts import App
 from plait import Client, Description, NotFound, Queue, Topic, WrongKind
 from plait.cli.common import warnings
 from plait.cli.common.completers import TargetName
+from plait.cli.common.dry_run import DryRun, preview
 from plait.cli.common.options import DEFAULT_OPTIONS, NOT_GIVEN, Options
 from plait.cli.common.output import emit, print_json, print_line, print_table
 from plait.cli.common.session import connected, usage_error, with_client
@@ -20,6 +21,7 @@ from plait.cli.common.stuck import print_stuck, require_quorum
 from plait.client.settings import broker_logger, dead_letter_logger
 from plait.config.exit_codes import print_error
 from plait.config.values import BOOLEANS, format_duration, format_size, is_none, parse_duration_ms, parse_size
+from plait.wire.native.requests.core import Change
 from plait.wire.plural import plural
 
 dead_letter_logger.addHandler(logging.NullHandler())  # the CLI prints its own warning
@@ -320,6 +322,7 @@ def add_commands(app: App, kind: Kind, *, listed: str, shown: str, example: str)
         name: TargetName,
         /,
         *settings: str,
+        dry_run: DryRun = False,
         options: Options = DEFAULT_OPTIONS,
     ) -> int:
         """Change the settings of a queue or topic.
@@ -331,7 +334,7 @@ def add_commands(app: App, kind: Kind, *, listed: str, shown: str, example: str)
         settings
             NAME=VALUE pairs, named as in `describe` or like the flags of `create`. Values may have units.
         """
-        return change(options, kind, name, settings)
+        return change(options, kind, name, settings, dry_run)
 
     @app.command(name="delete", help=f"Delete a {kind} and all its messages.")
     def delete_(name: TargetName, /, *, options: Options = DEFAULT_OPTIONS) -> int:
@@ -345,7 +348,7 @@ def add_commands(app: App, kind: Kind, *, listed: str, shown: str, example: str)
         return delete(options, kind, name)
 
 
-def change(options: Options, kind: Kind, name: str, texts: Sequence[str]) -> int:
+def change(options: Options, kind: Kind, name: str, texts: Sequence[str], dry_run: bool) -> int:
     """Apply NAME=VALUE settings and print the new values."""
     try:
         settings = dict(parse_setting(text) for text in texts)
@@ -356,6 +359,9 @@ def change(options: Options, kind: Kind, name: str, texts: Sequence[str]) -> int
 
     async def work(client: Client) -> None:
         await open_existing(client, kind, name)
+        if dry_run:
+            await preview(client, options, Change(0, name, settings))
+            return
         found = await client.change(name, **settings)
         if options.json:
             print_json(found.details)

@@ -69,6 +69,8 @@ PINGS_PER_TIMEOUT = 4
 DRAIN_S = 0.25
 """Time allowed for in-flight requests before following a redirect."""
 
+LONG_REQUEST_S = 3_600
+"""How long a request that may visit every queue waits for its response."""
 R = TypeVar("R")
 Reply = Ok | PlaitError
 Callback = Callable[[Reply], None]
@@ -253,15 +255,17 @@ class Connection:
         *,
         idempotent: bool = True,
         payload: Sequence[Buffer] = (),
+        response_s: float = 0.0,
     ) -> R:
         """Send a request and return its result, retrying transient errors until the deadline.
 
         A request whose response was lost is retried only if `idempotent`. Raises PlaitError. A final transient
-        error becomes OutcomeUnknown if an earlier attempt may have taken effect.
+        error becomes OutcomeUnknown if an earlier attempt may have taken effect. An attempt waits at least
+        `response_s` for its response.
         """
         ambiguous: list[PlaitError] = []
         try:
-            return await self._request(build_request, result, idempotent, ambiguous, payload)
+            return await self._request(build_request, result, idempotent, ambiguous, payload, response_s)
         except PlaitError as error:
             ended = isinstance(error, Closed) or error is self.fatal
             if ambiguous and not error.unknown and (error.retriable or ended):
@@ -278,6 +282,7 @@ class Connection:
         idempotent: bool,
         ambiguous: list[PlaitError],
         payload: Sequence[Buffer],
+        response_s: float,
     ) -> R:
         """Run the retry loop, appending the errors of attempts with an unknown outcome to `ambiguous`."""
         deadline_s = self.deadline_at_s
@@ -289,7 +294,7 @@ class Connection:
             request = build_request()
             self.post(request, partial(_complete, future), payload)
             try:
-                with anyio.fail_after(max(0.0, deadline_s - anyio.current_time())):
+                with anyio.fail_after(max(response_s, deadline_s - anyio.current_time())):
                     return read_result(result, await future.wait())  # type: ignore[type-var]  # R is a result class
             except TimeoutError:
                 raise _timeout_error(self.deadline_s, idempotent and request.READ_ONLY, cause) from None

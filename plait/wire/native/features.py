@@ -31,6 +31,8 @@ FEATURE_ATTEMPT = "attempt"
 """Broker feature: BEGIN_TRANSACTION can carry an `attempt`, so that a delayed copy fences nothing."""
 FEATURE_AVAILABLE = "available"
 """Broker feature: DESCRIBE_AVAILABLE and SUBSCRIPTIONS_AVAILABLE leave out partitions that have no leader."""
+FEATURE_DEFINITIONS = "definitions"
+"""Broker feature: IMPORT_DEFINITIONS, PREVIEW, and DELETE_NAMESPACE with `force`."""
 FEATURE_ID = "id"
 """Broker feature: DELETE and PURGE can check a `topic_id`, and DESCRIBE can use local statistics (`known`)."""
 

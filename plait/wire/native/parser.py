@@ -13,6 +13,7 @@ from plait.wire.native.requests import (  # noqa: F401 - importing a module regi
     backup,
     browse,
     core,
+    definitions,
     exchanges,
     permissions,
     policies,

@@ -14,7 +14,7 @@ from contextlib import closing, contextmanager
 from dataclasses import dataclass, replace
 from hashlib import sha256
 from http.client import HTTPConnection
-from urllib.parse import quote
+from urllib.parse import quote, unquote
 
 import pika
 import pytest
@@ -92,7 +92,7 @@ class Api:
 
     def connect(self, **options):
         login = pika.PlainCredentials(*self.login.split(":"))
-        vhost = self.vhost.replace("%2F", "/")
+        vhost = unquote(self.vhost)
         with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
             return pika.BlockingConnection(
                 pika.ConnectionParameters("127.0.0.1", self.amqp_port, vhost, login, **options)
@@ -530,3 +530,11 @@ def overview_nodes_and_health(api):
     for check in ("port-listener/1", "protocol-listener/mqtt"):
         api(503, f"GET health/checks/{check}", None, {"status": "failed", "reason": "No active listener"})
     api(400, "GET health/checks/certificate-expiration/1/x")
+
+
+@scenario
+def startup_checks_of_frameworks(api):
+    api(200, "GET overview", None, {"disable_stats": False})
+    flags = {each["name"]: each["state"] for each in api(200, "GET feature-flags")}
+    assert (flags["stream_queue"], flags["quorum_queue"]) == ("enabled", "enabled")
+    api(204, "PUT feature-flags/stream_queue/enable", {})

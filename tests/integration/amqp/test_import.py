@@ -29,7 +29,7 @@ def test_an_export_is_imported_twice_and_its_clients_can_redeclare(broker, cli):
         assert list(report[counted].values()) == [1 + root, 3, 2, 3, 4, 2, 1], report
         assert list(report[empty].values()) == [1 - root, 0, 0, 0, 0, 0, 0], report
         assert (code, [each["name"] for each in report["unmapped"] if each["failed"]]) == (1, ["shards"])
-    for text in ("ha-mode", "x-queue-mode", "shovel", "topic permission", "default queue type"):
+    for text in ("ha-mode", "shovel", "topic permission"):
         assert text in output
     imported = replace(broker, virtual_host="imported")
     with imported.connect() as connection, imported.native() as client:
@@ -38,8 +38,9 @@ def test_an_export_is_imported_twice_and_its_clients_can_redeclare(broker, cli):
         channel.queue_declare("orders", durable=True, arguments={"x-queue-type": "quorum", "x-message-ttl": 60000})
         settings = client.describe("orders").settings
         names = ("message_ttl_ms", "max_backlog_records", "dead_letter_exchange")
-        assert [settings[name] for name in names] == [60_000, 500, "unrouted"]
-        channel.queue_declare("orders.later", durable=True)
+        assert [settings[name] for name in names] == [60_000, 500, None]  # `retry` has ha-mode
+        channel.queue_declare("orders.later", durable=True, arguments={"x-queue-type": "classic"})
+        assert client.describe("orders.later").settings["dead_letter_exchange"] == "unrouted"
         assert client.describe("orders.later").setting_sources["message_ttl_ms"] == "policy retry"
         assert [client.exchange("amq.topic").publish(b"m", key) for key in ("order.new", "other")] == [2, 1]
         user = next(each for each in client.users() if each["name"] == "checkout")
@@ -75,7 +76,7 @@ def test_a_name_that_starts_with_another_vhost_stays_in_the_default_one(broker, 
         assert wait_until(lambda: channel.basic_get(dead, auto_ack=True)[2]) == b"m"
 
 
-@pytest.mark.parametrize("name", ["app.staging", "plait", "x" * 2_000])
+@pytest.mark.parametrize("name", ["", "x" * 2_000], ids=len)
 def test_an_invalid_vhost_is_listed_and_the_rest_is_imported(cli, tmp_path, name):
     (tmp_path / "export.json").write_text(json.dumps({"vhosts": [{"name": name}], "queues": [{"name": "q"}]}))
     code, output = cli("import", "rabbitmq", tmp_path / "export.json", "--json")

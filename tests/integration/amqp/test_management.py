@@ -107,8 +107,8 @@ def test_properties_that_amqp_cannot_carry_are_refused(api, properties):
 def test_unsupported_features_say_so(api):
     assert "federation" in api(400, "PUT parameters/federation-upstream/$/u", {})["reason"]
     assert "topic permissions" in api(400, "PUT topic-permissions/$/admin", {})["reason"]
-    assert "limits" in api(400, "PUT vhost-limits/$/max-queues", {"value": 1})["reason"]
-    assert "x-queue-type" in api(400, "PUT vhosts/$", {"default_queue_type": "quorum"})["reason"]
+    assert "limits" in api(400, "PUT user-limits/admin/max-channels", {"value": 1})["reason"]
+    assert "default_queue_type" in api(400, "PUT vhosts/$", {"default_queue_type": "mqtt"})["reason"]
     assert "AMQP 1.0" in api(404, "GET connections/x/sessions")["reason"]
 
 

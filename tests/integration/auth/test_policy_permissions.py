@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from cluster.model.definition_commands import PutUser
+from plait.wire.queue_arguments import parse_declaration
 from tests.integration.auth.permissions_helpers import denied
 from tests.integration.virtual_logins import secured
 
@@ -44,3 +45,23 @@ async def test_a_policy_that_routes_messages_needs_the_rights_to_copy_them(site)
         assert await maker.set_policy(key, "^a", {key: "own"})
     with denied(match="write permission on every name"):
         await maker.set_policy("key", "^a", {"dead-letter-routing-key": "k"})
+
+
+@secured
+async def test_a_policymaker_needs_rights_to_trim_what_amqp_did_not_declare(site):
+    maker = await policymaker(site, configure="own")
+    await site.admin.topic("shop.own")
+    await site.admin.topic("shop.events")
+    await site.admin.queue(
+        "shop.amqp", **parse_declaration("", "", {}, durable=True, auto_delete=False).settings()
+    )
+    with denied(match="configure permission on a topic"):
+        await maker.set_policy("p", ".*", {"max-length-bytes": 1})
+    with denied(match="configure permission on a queue"):
+        await maker.set_policy("p", "amqp", {"paused": True})
+    assert await maker.policies() == []
+    assert await maker.set_policy("p", "own|amqp", {"max-length-bytes": 1})
+    assert await maker.set_policy("longer", "events", {"max-age": "1Y"}, priority=1)
+    assert await maker.set_policy("hidden", "events", {"max-age": "1s"})
+    with denied(match="configure permission on a topic"):
+        await maker.delete_policy("longer")

@@ -7,8 +7,9 @@ from contextlib import suppress
 import trio
 
 from cluster.auth.principal import Principal
-from plait.wire.native.frames import encode_frame
+from plait.wire.native.frames import encode_frame, encode_plain
 from plait.wire.native.parser import REQUESTS
+from plait.wire.native.requests.definitions import PreviewRequest
 from tests.integration.virtual_logins import secured
 from tests.unit.gateways.native.scripted import Talk
 
@@ -26,12 +27,13 @@ ALLOWED_BY = {
     "POLICIES",
     ("all",): "REDRIVE TAKE_IN_TRANSACTION COMMIT_IN_TRANSACTION BIND UNBIND",
     ("admin",): "STATUS NODE SETTINGS CHANGE_SETTINGS CREATE_USER LIST_USERS SET_PASSWORD DELETE_USER "
-    "EXPORT_PAGE IMPORT_PAGE SET_POLICY DELETE_POLICY SET_QUOTA "
+    "EXPORT_PAGE IMPORT_PAGE SET_POLICY DELETE_POLICY SET_QUOTA IMPORT_DEFINITIONS "
     "BACKUP_DEFINITIONS BACKUP_OFFSETS BACKUP_STRINGS RESTORE_ENTRY "
     "PUT_USER SET_ADMINISTRATOR GRANT REVOKE CREATE_NAMESPACE NAMESPACES DELETE_NAMESPACE "
     "CHANGE_RIGHTS SET_DEFAULT_NAMESPACE CREATE_ACCESS_KEY LIST_ACCESS_KEYS DELETE_ACCESS_KEY",
 }
 """Request types by the users who may send them. The users "all" and "admin" also have the single rights."""
+PREVIEWED = {"CHANGE", "CHANGE_SETTINGS", "DELETE_NAMESPACE", "SET_POLICY", "DELETE_POLICY"}
 FILTERED = {"LIST", "GROUPS", "EXCHANGES", "TRANSACTIONS", "QUOTAS", "OVERVIEW"}
 NO_RESOURCE = {"HELLO", "AUTHENTICATE", "PING", "SETTLE", "FLOW", "CANCEL", "CLAIM", "END_POLL"}
 """These concern only the connection, or a consumer that CONSUME has attached."""
@@ -62,7 +64,7 @@ def sample(check):
     raise AssertionError("add a valid value to SAMPLES")
 
 
-async def respond(site, user, layout):
+async def respond(site, user, layout, is_preview=False):
     talk = Talk(site.broker, hello=False)
     talk.session.login.principal = Principal(user)
     talk.session.establish("")
@@ -73,7 +75,8 @@ async def respond(site, user, layout):
         head[-1] = {"headers": [["a", b"x"]]}
     if layout.word == "CREATE":
         head[-2:] = "new", {}
-    talk.session.receive(b"".join(encode_frame(head, [])))
+    frame = encode_frame([PreviewRequest.KIND, 1], [encode_plain(head)]) if is_preview else encode_frame(head, [])
+    talk.session.receive(b"".join(frame))
     while not (responses := talk.heard()):  # noqa: ASYNC110 - in virtual time
         await trio.sleep(0.01)
     talk.session.close()
@@ -85,7 +88,9 @@ async def respond(site, user, layout):
 async def test_every_request_type_is_guarded(site):
     allowed = {word: users for users, words in ALLOWED_BY.items() for word in words.split()}
     layouts = {layout.word: layout for layout in REQUESTS.values()}
-    assert layouts.keys() == allowed.keys() | FILTERED | NO_RESOURCE, "classify each new request type here"
+    assert layouts.keys() == allowed.keys() | FILTERED | NO_RESOURCE | {"PREVIEW"}, (
+        "classify each new request type here"
+    )
     everything = dict.fromkeys(RIGHTS, "*")
     await site.user("all", **everything)
     await site.user("tenant", "shop", **everything)
@@ -99,6 +104,9 @@ async def test_every_request_type_is_guarded(site):
             is_allowed = user in users or (user == "all" and "admin" not in users)
             is_allowed |= (word, user) == ("PRODUCER", "tenant")
             assert (getattr(response, "code", "") != "permission_denied") == is_allowed, (word, user, response)
+            if word in PREVIEWED:
+                response = await respond(site, user, layouts[word], is_preview=True)
+                assert (getattr(response, "code", "") != "permission_denied") == is_allowed, (word, user, response)
     for word in FILTERED:
         assert (await respond(site, "", layouts[word])).code == "permission_denied"
         assert "secret" not in repr(await respond(site, "tenant", layouts[word]))

@@ -238,3 +238,24 @@ def test_editing_one_field_keeps_the_others(broker, client, page):
     expect(dialog).to_be_hidden()
     (rights,) = Api(broker.address("http")).as_user("admin", PASSWORD).get("users/edited")["permissions"]
     assert (rights["read"], rights["write"]) == (["kept"], [" spaced ", "new"])
+
+
+def test_a_change_that_removes_messages_is_previewed_first(page, broker, client):
+    client.queue("<full>", overflow="drop-oldest").publish_many([b"m"] * 9)
+    log_in(page, broker, "policies")
+    for action, fields in (
+        ("Create policy", {"name": "cap", "pattern": "full", "definition.max_backlog_records": "2"}),
+        ("Edit", {"settings.max_backlog_records": "2"}),
+    ):
+        button(page, action).click()
+        dialog = fill(page, fields)
+        dialog.locator("button.primary").click()
+        expect(dialog).to_contain_text("remove 7 stored messages")
+        expect(dialog.get_by_role("table")).to_contain_text("<full>")
+        assert client.describe("<full>").settings["max_backlog_records"] is None
+        if action != "Edit":
+            button(dialog, "Cancel").click()
+            page.goto(f"http://{broker.address('http')}/#/queues/%3Cfull%3E")
+    dialog.locator("button.primary").click()
+    dialog.wait_for(state="detached")
+    assert client.describe("<full>").settings["max_backlog_records"] == 2

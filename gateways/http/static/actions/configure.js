@@ -1,7 +1,7 @@
 // Create an object, and change the settings of a queue, topic or subscription.
 import { Link } from "../components/basics.js";
 import { SchemaDialog } from "../components/form.js";
-import { act, actAndAwaitFigures } from "../lib/api.js";
+import { act, actAndAwaitFigures, apiUrl, request } from "../lib/api.js";
 import { html } from "../lib/preact.js";
 
 function report(onDone, text, { warnings = [] }) {
@@ -35,6 +35,7 @@ export function editing(type, settingsOf = (target) => target.settings) {
         type=${type}
         values=${{ settings }}
         onlyChanges
+        preview=${settings?.partitions && ((body) => request("POST", apiUrl([...path, "preview"]), body))}
         action=${send}
         onClose=${onClose}
       >

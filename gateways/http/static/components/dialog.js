@@ -1,7 +1,8 @@
 // Modal dialogs. The browser traps the focus, closes them on Escape and restores the focus afterwards.
-import { html, useLayoutEffect, useRef } from "../lib/preact.js";
+import { html, useLayoutEffect, useRef, useState } from "../lib/preact.js";
 import { useSubmit } from "../lib/requests.js";
 import { Failure } from "./failure.js";
+import { isHarmful, Preview } from "./preview.js";
 
 export function Dialog({ title, wide, onClose, children }) {
   const element = useRef();
@@ -24,21 +25,33 @@ export function Dialog({ title, wide, onClose, children }) {
   `;
 }
 
-/** A form that passes its fields to `action`. It closes on success, and shows the error otherwise. */
-export function FormDialog({ title, verb, wide, destructive, action, onClose, children }) {
-  const { submit, busy, error } = useSubmit(async (fields) => {
+/**
+ * A form that passes its fields to `action`. It closes on success, and shows the error otherwise. If `preview`
+ * finds that messages would go, the form shows that, and acts only when it is submitted again.
+ */
+export function FormDialog({ title, verb, wide, destructive, action, preview, onClose, children }) {
+  const [shown, setShown] = useState(null);
+  const { submit, busy, error } = useSubmit(async (fields, button) => {
+    const text = JSON.stringify(fields);
+    if (preview && (button === "preview" || shown?.text !== text)) {
+      const found = await preview(fields);
+      if (button === "preview" || isHarmful(found)) return setShown({ found, text });
+    }
     await action(fields);
     onClose();
   });
+  const isBad = destructive || (shown && isHarmful(shown.found));
   return html`
-    <${Dialog} title=${title} wide=${wide} onClose=${onClose}>
-      <form class="stack" onSubmit=${submit}>
+    <${Dialog} title=${title} wide=${wide || shown} onClose=${onClose}>
+      <form class="stack" onSubmit=${submit} onInput=${() => shown && setShown(null)}>
         ${children}
         <footer class="stack">
+          ${shown && html`<${Preview} found=${shown.found} />`}
           <${Failure} error=${error} />
           <div class="row end">
             <button type="button" onClick=${onClose}>Cancel</button>
-            <button class="primary ${destructive ? "bad" : ""}" disabled=${busy}>${verb}</button>
+            <button class="primary ${isBad ? "bad" : ""}" disabled=${busy}>${verb}</button>
+            ${preview && html`<button name="preview" disabled=${busy}>Preview</button>`}
           </div>
         </footer>
       </form>

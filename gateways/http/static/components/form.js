@@ -67,6 +67,7 @@ export function SchemaDialog({ type, values: current, fixed = {}, onlyChanges, a
   const schema = resource.data.components.schemas[type];
   const fields = fieldsOf(schema).filter(({ name }) => !(name in fixed));
   const plain = fields.filter((field) => !field.fields);
+  const bodyOf = (texts) => ({ ...toBody(fields, texts, values, onlyChanges), ...fixed });
   function group(field) {
     const inputs = html`<${Fields} fields=${field.fields} values=${values?.[field.name]} isSetting />`;
     if (!plain.length) return inputs;
@@ -79,7 +80,8 @@ export function SchemaDialog({ type, values: current, fixed = {}, onlyChanges, a
     <${FormDialog}
       ...${dialog}
       wide=${fields.flatMap((field) => field.fields ?? field).length > WIDE_FIELDS}
-      action=${(texts) => action({ ...toBody(fields, texts, values, onlyChanges), ...fixed })}
+      action=${(texts) => action(bodyOf(texts))}
+      preview=${dialog.preview && ((texts) => dialog.preview(bodyOf(texts)))}
     >
       ${children} ${schema.description && html`<p class="muted">${schema.description}</p>`}
       ${plain.length > 0 && html`<${Fields} fields=${plain} values=${values} />`}

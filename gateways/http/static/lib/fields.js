@@ -19,7 +19,7 @@ const quotesEmpty = (field) => !field.isRequired && field.default !== "";
 export function toText(field, value) {
   if (field.type === "boolean") return value ? "on" : "";
   if (value === undefined) return "";
-  if (value === null) return field.default == null ? "" : "none";
+  if (value === null) return field.default === null ? "" : "none";
   if (value === "" && quotesEmpty(field)) return '""';
   if (Array.isArray(value)) return value.join("\n");
   if (typeof value === "object") return Object.keys(value).length ? JSON.stringify(value) : "";

@@ -51,7 +51,7 @@ export function useSubmit(action) {
     const fields = Object.fromEntries(new FormData(event.target));
     setState({ busy: true });
     try {
-      await action(fields);
+      await action(fields, event.submitter?.name);
       setState({});
     } catch (error) {
       setState({ error });

@@ -4,7 +4,7 @@ import { FormDialog } from "../components/dialog.js";
 import { SchemaDialog } from "../components/form.js";
 import { ListPage } from "../components/list.js";
 import { numberColumn } from "../components/table.js";
-import { act, apiUrl } from "../lib/api.js";
+import { act, apiUrl, request } from "../lib/api.js";
 import { label } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 
@@ -30,6 +30,7 @@ function Save({ path, target, onDone, onClose }) {
       type="SetPolicy"
       values=${target}
       fixed=${name && { name, operator }}
+      preview=${(body) => request("POST", apiUrl(["policy-preview"]), body)}
       action=${send}
       onClose=${onClose}
     >
@@ -44,8 +45,9 @@ function Save({ path, target, onDone, onClose }) {
 function Delete({ path, target: { name, operator, definition }, onDone, onClose }) {
   const send = () =>
     act(apiUrl([...path, name], { operator }), undefined, "DELETE").then(() => onDone(`Deleted the policy ${name}.`));
+  const preview = () => request("GET", apiUrl([...path, name, "deletion-preview"], { operator }));
   return html`
-    <${FormDialog} title="Delete ${name}?" verb="Delete" destructive action=${send} onClose=${onClose}>
+    <${FormDialog} title="Delete ${name}?" verb="Delete" destructive preview=${preview} action=${send} onClose=${onClose}>
       <p>
         This removes ${Object.keys(definition).join(", ")} from the queues, topics and exchanges that it applies to.
       </p>

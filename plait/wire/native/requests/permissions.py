@@ -64,6 +64,8 @@ class ListNamespaces(Request):
     """List the registered namespaces."""
 
 
-@request(99, "DELETE_NAMESPACE")
+@request(99, "DELETE_NAMESPACE", last_optional=True)
 class DeleteNamespace(Request):
     name: str
+    force: bool = False
+    """Whether to delete its queues and topics too."""

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from cluster.policies.policy import Policy
+from plait.wire.errors import PlaitError
+from plait.wire.queue_arguments import DECLARED_IN
 from tests.sim.cluster.gateways.publishing import amqp_settings
 from tests.sim.cluster.gateways.workload import ACKNOWLEDGED, Client, Workload, outcome, surely, until
 
@@ -13,17 +16,19 @@ if TYPE_CHECKING:
 
 NAMES = (("a", False), ("b", False), ("a", True))
 """Each policy's name, and whether it is an operator policy."""
+VHOSTS = ("shop", "/shop", "spared")
 DECLARED_LIMIT = 30
 FINAL_LIMIT = 2
 
 
 class Policies(Workload):
-    """Each node has a publisher, and a client that sets and deletes policies that match one of two queues."""
+    """Each node has a publisher, and a client that sets and deletes virtual hosts, and policies for one queue."""
 
     def __init__(self, world: GatewayWorld) -> None:
         super().__init__(world)
         self.declare("limited", amqp_settings({"x-max-length": DECLARED_LIMIT}))
         self.declare("spared", amqp_settings({}))
+        self.declare("spared.too", amqp_settings({}) | {"attributes": {DECLARED_IN: ""}})
 
     async def run(self, client: Client) -> None:
         random, policies = client.random, client.broker.policies
@@ -39,9 +44,31 @@ class Policies(Workload):
                 if random.random() < 0.5:  # the leader then measures the stored messages
                     definition["max-length-bytes"] = random.choice((50, 10**6))
                 policy = Policy(name, "^(?!spared)", "queues", random.randrange(2), definition, operator)
-                await outcome(policies.put("", policy))
+                if random.random() < 0.3:
+                    definition["max_age_ms"] = 10**12
+                with suppress(PlaitError):
+                    await policies.put("", [policy])
             self._check_settings(client)
+            await self._change_hosts(client)
             await client.think()
+
+    async def _change_hosts(self, client: Client) -> None:
+        """Create and delete hosts with similar names. Each must have its own fields and queue, and no other."""
+        broker, vhost = client.broker, client.random.choice(VHOSTS)
+        table = broker.access.catalogue.definitions.hosts
+        with suppress(PlaitError):
+            if not client.number and (host := table.named(vhost)):
+                await broker.admin.create("queue", f"{host.namespace}.q", {}).wait()
+                await broker.hosts.delete(host.namespace, force=True).wait()
+            elif not client.number:
+                await broker.hosts.put(vhost, {"description": vhost}, True).wait()
+        found = {name: host for name in VHOSTS if (host := table.named(name))}
+        if (
+            len(table.all()) != 1 + len(found)
+            or table.of_namespace("spared")
+            or any(host.description != name for name, host in found.items())
+        ):
+            self.broken(f"{client.name} has the virtual hosts {table.all()}")
 
     def _check_settings(self, client: Client) -> None:
         """A node must derive the limit from its own policies, also after a restart or a snapshot."""
@@ -59,7 +86,7 @@ class Policies(Workload):
         async def settle() -> None:
             for name, operator in NAMES:
                 await client.broker.policies.delete("", name, operator).wait()
-            await client.broker.policies.put("", Policy("c", "^l", definition={"max-length": FINAL_LIMIT})).wait()
+            await client.broker.policies.put("", [Policy("c", "^l", definition={"max-length": FINAL_LIMIT})])
 
         async def publish() -> None:
             await client.route(list(self.logs), client.next_value(), (), ACKNOWLEDGED).wait()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from contextlib import suppress
 from itertools import product
 
 import pytest
@@ -13,7 +14,7 @@ from cluster.model.commands import ChangeTopic, CreateTopic, ResizeTopic
 from cluster.model.definition_commands import CreateVirtualHost, DeletePolicy, PutPolicy
 from cluster.model.topic_settings import settings_from, settings_to_mapping
 from cluster.policies.patterns import PatternSet, check_pattern
-from cluster.policies.policy import KEYS, AppliedPolicies
+from cluster.policies.policy import KEYS, AppliedPolicies, Policy, check_fields, feature_of_policy
 from cluster.policies.settings import overlay
 from cluster.policies.table import HOST_POLICIES_MAX
 from plait.wire.errors import LimitReached, SettingInvalid, Unavailable
@@ -117,8 +118,16 @@ def _amqp(arguments):
 
 
 _VALUES = (-1, 0, 1, 2, 16, 2**63 - 1, "", "x", "99999999999Y", "lazy", "random", "at-least-once", "drop-head")
+_VALUES += (None, True, "dead-letter", "soft", "compact", "append")
+
+
+def _is_valid(name, value):
+    with suppress(SettingInvalid):
+        return check_fields(Policy("p", "", definition={name: value})) is None
+
+
 _DEFINITIONS = st.fixed_dictionaries(
-    {}, optional={name: st.sampled_from(list(filter(key.values.has, _VALUES))) for name, key in KEYS.items()}
+    {}, optional={name: st.sampled_from([each for each in _VALUES if _is_valid(name, each)]) for name in KEYS}
 )
 _DECLARATIONS = [
     ("topic", {}),
@@ -132,5 +141,31 @@ _DECLARATIONS = [
 
 @given(_DEFINITIONS, st.sampled_from(_DECLARATIONS))
 def test_every_valid_definition_gives_valid_settings(definition, declaration):
-    effective = overlay(settings_from(*declaration), AppliedPolicies("p", None, definition)).effective
+    policies = AppliedPolicies("p", None, definition)
+    effective = overlay(settings_from(*declaration), policies, definition.get("dead_letter")).effective
     assert settings_from(declaration[0], settings_to_mapping(effective)) == effective
+
+
+def test_a_native_setting_fills_a_default_and_lowers_a_limit():
+    harness = modern()
+    harness.value(CreateVirtualHost("shop", "shop", 5))
+    for name, own in (
+        ("plain", {}),
+        ("own", {"lease_ms": 70, "max_age_ms": 90, "max_deliveries": 2}),
+        ("dead", {}),
+    ):
+        harness.value(CreateTopic("queue", f"shop.{name}", own, 5))
+    definition = {"lease_ms": 50, "max_age_ms": 80, "max_deliveries": 3, "dead_letter": "dead"}
+    harness.value(put("p", "", definition | {"expired": "dead-letter"}, "shop"))
+    for catalogue in (harness.catalogue, harness.restored()):
+        found = [[getattr(each.settings, name) for name in definition] for each in catalogue.topics("queue")]
+        assert found == [[50, 80, 3, "shop.dead"], [70, 80, 2, "shop.dead"], [50, 80, 3, None]]
+        assert len(catalogue.dead_letter_sources("shop.dead")) == 2
+
+
+def test_a_policy_needs_level_8_only_if_older_nodes_would_read_it_differently():
+    def level(pattern, key="expires"):
+        return feature_of_policy(Policy("p", pattern, definition={key: 10}))
+
+    assert {*map(level, (r"^(?!amq\.).*", r"^a\.(?!b)", ".*(?<!dlq)$", "^((?!ab).)*$", "a|b"))} == {7}
+    assert {*map(level, PATTERNS[:5]), level("a", "lease_ms"), level("a", "ha-mode")} == {8}

@@ -1,0 +1,1 @@
+"""RabbitMQ's definitions, for its management API and for `plait import rabbitmq`."""

@@ -1,0 +1,339 @@
+"""Imports RabbitMQ's definitions. As there, existing queues and exchanges are kept, and the rest is updated."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager
+from typing import Any, Literal, TypeVar
+
+import msgspec
+import trio
+from msgspec import Struct
+
+from cluster.auth.principal import Principal
+from cluster.auth.users import User as StoredUser
+from cluster.exchanges.table import RESERVED_PREFIX, TYPES
+from cluster.exchanges.virtual_hosts import VirtualHost
+from cluster.model.features import LEVEL_8
+from cluster.model.topic_settings import settings_to_mapping
+from cluster.policies.policy import IMPORTED_KEYS, check_policy
+from gateways.common.rabbitmq import accounts
+from node.broker import BindingInfo, Broker, BrokerSession, ExchangeInfo, Grant, Policy
+from node.broker.access.virtual_hosts import LIMITS, quotas_of
+from node.broker.admin.previews import Change, Preview
+from plait import rabbitmq_definitions as file
+from plait.wire.errors import AlreadyExists, BadRequest, LimitReached, NotFound, PlaitError, SettingInvalid
+from plait.wire.passwords import import_hash
+from plait.wire.queue_arguments import parse_declaration
+from replication.runtime.promise import Promise
+
+H = TypeVar("H", bound=file.InHost)
+Outcome = Literal["created", "updated", "existing"]
+KINDS = ("vhost", "policy", "exchange", "queue", "binding", "user", "permission")
+TASKS = 32
+"""Queues that an import declares at a time."""
+_INFORMATIONAL = ("cluster_name", "internal_cluster_id", "cluster_tags", "imported_definition_hash_value")
+_EMPTY_NAMESPACE = "-dry-run-"
+"""Stands in for the virtual hosts that a dry run would create."""
+
+
+class Unmapped(Struct):
+    kind: str
+    vhost: str | None
+    name: str
+    reason: str
+    failed: bool = False
+    """Whether an object of KINDS is missing, and not only a detail or a feature that Plait lacks."""
+
+
+class Report(Struct, omit_defaults=True):
+    created: dict[str, int]
+    updated: dict[str, int]
+    """The part of `existing` that differed."""
+    existing: dict[str, int]
+    unmapped: list[Unmapped]
+    preview: Preview | None = None
+
+
+class Importer:
+    """One import by an administrator, whose session is `admin`. With `keep`, nothing that exists is updated."""
+
+    def __init__(
+        self,
+        broker: Broker,
+        principal: Principal,
+        admin: BrokerSession,
+        *,
+        dry_run: bool = False,
+        keep: bool = False,
+    ) -> None:
+        self._broker, self._principal, self._admin = broker, principal, admin
+        self._dry_run, self._keep = dry_run, keep
+        zeros = dict.fromkeys(KINDS, 0)
+        self._report = Report({**zeros}, {**zeros}, {**zeros}, [])
+        self._sessions: dict[str, BrokerSession] = {}
+        self._changes: list[Change] = []
+
+    async def run(self, found: file.Definitions) -> Report:
+        """Import all that can be imported. Raises only a temporary failure, after which it can be repeated."""
+        await self._admin.topology.refresh().wait()
+        listed = {each.name: each for each in found.vhosts}
+        with ExitStack() as sessions:
+            names = dict.fromkeys([*listed, *(each.vhost for each in found.in_hosts())])
+            for vhost in sorted(
+                names, key=lambda name: name.startswith("/")
+            ):  # `a` gets its namespace before `/a`
+                with self._attempt("vhost", None, vhost):
+                    namespace = await self._vhost(vhost, listed.get(vhost))
+                    session = BrokerSession(self._broker, self._principal, namespace)
+                    self._sessions[vhost] = sessions.enter_context(closing(session))
+            for vhost, session in self._sessions.items():
+                await self._policies(session, vhost, found)
+            await self._each(
+                "vhost", [each for each in found.parameters if each.component == file.VHOST_LIMITS], self._limits
+            )
+            await self._each("exchange", found.exchanges, self._exchange)
+            await self._each("queue", found.queues, self._queue, TASKS)
+            await self._each("binding", found.bindings, self._binding)
+            for user in found.users:
+                with self._attempt("user", None, user.name):
+                    self._count("user", await self._user(user))
+            await self._each("permission", found.permissions, self._permission)
+        self._note_unsupported(found)
+        if self._dry_run:
+            self._report.preview = await self._admin.previews.of_changes(self._changes)
+        return self._report
+
+    async def _vhost(self, vhost: str, given: file.VirtualHost | None) -> str:
+        """Return its namespace."""
+        hosts, fields = self._admin.hosts, given.fields() if given else {}
+        old = hosts.named(vhost)
+        if old is None and given is None and vhost != self._admin.names.name:
+            raise NotFound("it does not exist; create it first, or list it under `vhosts`")
+        if old is not None and old.vhost in self._sessions:
+            raise AlreadyExists(f"on this cluster it is another spelling of {old.vhost!r}; rename it in the file")
+        new = (old or VirtualHost(vhost, "")).changed(fields)
+        self._count("vhost", await self._store(old, new, lambda: hosts.put(vhost, fields, create=True)))
+        return host.namespace if (host := hosts.named(vhost)) else _EMPTY_NAMESPACE
+
+    async def _limits(self, session: BrokerSession, given: file.Parameter) -> None:
+        host, limits = session.hosts.of(session.names.name), msgspec.convert(given.value or {}, dict[str, int])
+        quotas_of(limits)
+        if not self._dry_run and self._outcome(session.hosts.limits(host) or None, limits or None) != "existing":
+            await session.hosts.set_limits(host, dict.fromkeys(LIMITS) | limits)
+
+    async def _policies(self, session: BrokerSession, vhost: str, found: file.Definitions) -> None:
+        """Set a host's policies at once, and none below one that failed: it would apply in that one's place."""
+        given = [(each, False) for each in found.policies if each.vhost == vhost]
+        for parameter in found.parameters:
+            if (parameter.component, parameter.vhost) == (file.OPERATOR_POLICY, vhost):
+                with self._attempt("policy", vhost, parameter.name):
+                    given.append((parameter.as_policy(), True))
+        stored = {(each.name, each.operator): each for each in session.policies.list()}
+        failed: dict[bool, file.Policy] = {}
+        valid: list[tuple[Policy, Outcome]] = []
+        for each, operator in sorted(given, key=lambda pair: -pair[0].priority):
+            with self._attempt("policy", vhost, each.name):
+                if (higher := failed.setdefault(operator, each)).priority > each.priority:
+                    raise SettingInvalid(f"it could apply in place of {higher.name!r}, which failed")
+                policy = Policy(
+                    each.name, each.pattern, each.apply_to, each.priority, self._definition(each), operator
+                )
+                check_policy(policy)
+                valid.append((policy, self._outcome(stored.get((each.name, operator)), policy)))
+                if higher is each:
+                    del failed[operator]
+        changed = [policy for policy, outcome in valid if outcome != "existing"]
+        with self._attempt("policy", vhost, "all of this vhost"):
+            if changed and not self._dry_run:
+                await session.topology.through_election(
+                    lambda: session.policies.put(*changed, imported=True).wait()
+                )
+            elif changed and session.names.name != _EMPTY_NAMESPACE:
+                self._changes += await session.policies.changes(*changed, imported=True)
+            for _, outcome in valid:
+                self._count("policy", outcome)
+
+    def _definition(self, policy: file.Policy) -> file.Table:
+        if unused := [key for key in policy.definition if key in IMPORTED_KEYS]:
+            self._note("policy", policy.vhost, policy.name, f"these keys have no effect: {', '.join(unused)}")
+        if not unused or self._admin.topology.features >= LEVEL_8:
+            return policy.definition
+        # Older nodes refuse them. This key has no effect either, and matches the same queue types.
+        stand_in: file.Table = (
+            {"queue-master-locator": "balanced"} if "ha-mode" in unused else {"queue-version": 2}
+        )
+        return stand_in | {key: value for key, value in policy.definition.items() if key not in unused}
+
+    async def _exchange(self, session: BrokerSession, given: file.Resource) -> Outcome | None:
+        if not given.name or given.name.startswith(RESERVED_PREFIX):
+            return None
+        new = ExchangeInfo(
+            given.name, given.type or "direct", given.durable, given.auto_delete, given.internal, given.arguments
+        )
+        if new.type not in TYPES:
+            raise BadRequest(f"unknown exchange type '{new.type:.60}'; use one of {', '.join(TYPES)}")
+        if not session.exchanges.is_known(new.name):
+            return await self._store(None, new, lambda: session.exchanges.declare(new))
+        if await session.exchanges.describe(new.name, local=True).wait() != new:
+            self._note("exchange", given.vhost, new.name, "it exists with other settings, and was kept")
+        return "existing"
+
+    async def _queue(self, session: BrokerSession, given: file.Resource) -> Outcome | None:
+        if (name := given.name).startswith(RESERVED_PREFIX):
+            return None
+        old = session.topology.listed(name)
+        try:
+            new = parse_declaration(
+                name,
+                given.vhost,
+                ({"x-queue-type": given.type} if given.type else {}) | given.arguments,
+                durable=given.durable,
+                auto_delete=given.auto_delete,
+                default_type=session.hosts.of(session.names.name).default_queue_type,
+            )
+            if old is None:
+                settings = new.settings(session.names.ambiguous_owner(name))
+                session.topology.check_settings("topic" if new.kind == "topic" else "queue", name, settings)
+                return await self._store(None, new, lambda: session.admin.create(new.kind, name, settings))
+            new.check_equivalent(old.kind, settings_to_mapping(old.declared or old.settings))
+        except SettingInvalid as error:
+            if old is None:
+                raise
+            self._note("queue", given.vhost, name, f"it exists with other settings, and was kept: {error.message}")
+        return "existing"
+
+    async def _binding(self, session: BrokerSession, given: file.Binding) -> Outcome | None:
+        new = BindingInfo(
+            given.source, given.destination, given.destination_type, given.routing_key, given.arguments
+        )
+        if not new.source or (new.to == "queue" and new.destination.startswith(RESERVED_PREFIX)):
+            return None
+        return await self._store(
+            new if session.exchanges.is_bound(new) else None, new, lambda: session.exchanges.bind(new)
+        )
+
+    async def _user(self, user: file.User) -> Outcome:
+        name, users = user.name, self._admin.users
+        old = users.stored(name)
+        if user.limits:
+            self._note("user", None, name, "its limits were left out; see `plait quota set`")
+        if old is not None and (
+            self._keep or name == self._principal.user
+        ):  # a file must not lock out its importer
+            return "existing"
+        try:
+            if user.hashing_algorithm != accounts.SCRAM and not user.password:
+                import_hash(user.hashing_algorithm or "", user.password_hash or "")
+            problem = "" if old or user.password or user.password_hash else "it has no password"
+        except BadRequest as error:
+            problem, user = error.message, msgspec.structs.replace(user, password_hash=None)
+        if problem:  # an empty hash is deliberate
+            kind = "user" if user.password_hash == "" else "login"
+            self._note(kind, None, name, f"{problem}; set a password with `plait user passwd`")
+        if old is None and user.not_exported:
+            self._note(
+                "login", None, name, f"an export cannot restore its {', '.join(user.not_exported)}; a backup can"
+            )
+        if old is None and name == "guest":
+            self._note(
+                "user",
+                None,
+                name,
+                "unlike RabbitMQ, Plait lets it log in from any host; delete it unless you need it",
+            )
+        if not self._dry_run:
+            await self._admin.topology.through_election(lambda: accounts.put_user(self._admin, user))
+            return self._outcome(old, users.stored(name))
+        is_same = old is not None and [*old.tags] == user.tag_list and await self._has_password(old, user)
+        return "created" if old is None else "existing" if is_same else "updated"
+
+    async def _has_password(self, old: StoredUser, user: file.User) -> bool:
+        if user.password:
+            return await self._broker.users.hash_for(old.name, user.password) == old.password
+        if user.password_hash is None or user.hashing_algorithm == accounts.SCRAM:
+            return user.password_hash in (None, accounts.exported_login(old)["password_hash"])
+        return self._broker.access.catalogue.accounts.has_hash(old.name, import_hash("", user.password_hash))
+
+    async def _permission(self, session: BrokerSession, given: file.Permission) -> Outcome:
+        old, new = (
+            session.permissions.of(given.user, session.names.name),
+            accounts.grant_of(session, session.names.name, given),
+        )
+        held = old and Grant(old.namespace, old.read, old.write, old.configure)
+        return await self._store(held, new, lambda: session.permissions.replace(given.user, new))
+
+    def _note_unsupported(self, found: file.Definitions) -> None:
+        for each in found.topic_permissions:
+            reason = f"the routing keys on exchange {each.get('exchange')} are not restricted"
+            self._note("topic permission", str(each.get("vhost")), str(each.get("user")), reason)
+        for parameter in found.parameters:
+            if parameter.component not in (file.OPERATOR_POLICY, file.VHOST_LIMITS):
+                self._note(
+                    "parameter",
+                    parameter.vhost,
+                    parameter.name,
+                    f"{parameter.component} parameters are not supported",
+                )
+        for parameter in found.global_parameters:
+            if parameter.name not in _INFORMATIONAL:
+                self._note("global parameter", None, parameter.name, "global parameters are not supported")
+
+    async def _each(
+        self,
+        kind: str,
+        items: Sequence[H],
+        store: Callable[[BrokerSession, H], Awaitable[Outcome | None]],
+        tasks: int = 1,
+    ) -> None:
+        remaining, interrupted = iter(items), list[PlaitError]()
+
+        async def work() -> None:
+            try:
+                while not interrupted and (item := next(remaining, None)) is not None:
+                    await trio.lowlevel.checkpoint()
+                    with self._attempt(kind, item.vhost, _name(item)):
+                        if item.vhost not in self._sessions:
+                            raise NotFound("its vhost was not imported")
+                        self._count(kind, await store(self._sessions[item.vhost], item))
+            except PlaitError as error:
+                interrupted.append(error)
+
+        async with trio.open_nursery() as nursery:
+            for _ in range(tasks):
+                nursery.start_soon(work)
+        if interrupted:
+            raise interrupted[0]
+
+    def _outcome(self, old: object, new: object) -> Outcome:
+        return "existing" if old == new or (self._keep and old) else "updated" if old else "created"
+
+    async def _store(self, old: object, new: object, store: Callable[[], Promise[Any]]) -> Outcome:
+        if (outcome := self._outcome(old, new)) != "existing" and not self._dry_run:
+            await self._admin.topology.through_election(lambda: store().wait())
+        return outcome
+
+    def _count(self, kind: str, outcome: Outcome | None) -> None:
+        if outcome:
+            getattr(self._report, outcome)[kind] += 1
+            self._report.existing[kind] += outcome == "updated"
+
+    def _note(self, kind: str, vhost: str | None, name: str, reason: str, failed: bool = False) -> None:
+        self._report.unmapped.append(Unmapped(kind, vhost, name, reason, failed))
+
+    @contextmanager
+    def _attempt(self, kind: str, vhost: str | None, name: str) -> Iterator[None]:
+        try:
+            yield
+        except msgspec.ValidationError as error:
+            self._note(kind, vhost, name, f"it is invalid: {error}", failed=True)
+        except PlaitError as error:
+            if error.retriable and not isinstance(error, LimitReached):
+                raise
+            self._note(kind, vhost, name, error.message, failed=True)
+
+
+def _name(item: file.InHost) -> str:
+    if isinstance(item, file.Binding):
+        return f"{item.source} -> {item.destination}"
+    return item.user if isinstance(item, file.Permission) else getattr(item, "name", "")

@@ -1,0 +1,67 @@
+"""Handlers for imports and dry runs."""
+
+from __future__ import annotations
+
+import zlib
+
+from gateways.native.handlers.declaration import handles
+from gateways.native.session import Session
+from node.broker import BrokerSession, Policy
+from node.broker.admin.previews import Preview
+from plait.wire.errors import BadRequest
+from plait.wire.native.declaration import Request
+from plait.wire.native.frames import HEAD_BYTES_MAX, decode_plain
+from plait.wire.native.parser import parse_request
+from plait.wire.native.requests.core import Change, ChangeClusterSettings
+from plait.wire.native.requests.definitions import ImportDefinitions, PreviewRequest
+from plait.wire.native.requests.permissions import DeleteNamespace
+from plait.wire.native.requests.policies import DeletePolicy, SetPolicy
+from replication.runtime.promise import spawn
+
+
+@handles(ImportDefinitions)
+def import_definitions(session: Session, request: ImportDefinitions, payload: memoryview) -> None:
+    session.broker.cluster.check_may_import()
+    session.reply(
+        request.correlation, spawn(session.node.tasks, "import", _import(session, request, bytes(payload)))
+    )
+
+
+async def _import(session: Session, request: ImportDefinitions, compressed: bytes) -> object:
+    from gateways.common.rabbitmq.importer import Importer  # not at startup
+    from plait.rabbitmq_definitions import FILE_BYTES_MAX, parse_definitions
+
+    node, admin, decompress = session.node, session.broker, zlib.decompressobj().decompress
+    vhost = admin.hosts.of(admin.names.name).vhost
+    try:
+        found = await node.tasks.offload(
+            "definitions", lambda: parse_definitions(decompress(compressed, FILE_BYTES_MAX + 1), vhost)
+        )
+    except (ValueError, zlib.error) as error:
+        raise BadRequest(f"the file cannot be imported: {error}") from None
+    importer = Importer(node, session.login.principal, admin, dry_run=request.dry_run, keep=request.keep_existing)
+    return await importer.run(found)
+
+
+@handles(PreviewRequest)
+def preview(session: Session, request: PreviewRequest, payload: memoryview) -> None:
+    head = decode_plain(bytes(payload)) if len(payload) <= HEAD_BYTES_MAX else None
+    tried = parse_request(head if isinstance(head, list) else [])
+    session.reply(request.correlation, spawn(session.node.tasks, "preview", _preview(session.broker, tried)))
+
+
+async def _preview(broker: BrokerSession, request: Request) -> Preview:
+    previews = broker.previews
+    match request:
+        case Change(_, name, settings):
+            return await previews.of_settings(name, settings)
+        case ChangeClusterSettings(_, values, reset):
+            return await previews.of_cluster_settings(values, reset)
+        case DeleteNamespace(_, name):
+            return await previews.of_deleting(name)
+        case SetPolicy(_, name, pattern, apply_to, priority, definition, operator):
+            policy = Policy(name, pattern, apply_to, priority, definition, operator)
+            return await previews.of_changes(await broker.policies.changes(policy))
+        case DeletePolicy(_, name, operator):
+            return await previews.of_changes(await broker.policies.changes(deleted=(name, operator)))
+    raise BadRequest(f"a request of kind {request.KIND} has no dry run")

@@ -1,0 +1,49 @@
+"""A session's virtual hosts, by the names that AMQP clients use. Reads use this node's catalogue."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from cluster.catalogue.quotas import Holder, check_quotas
+from cluster.exchanges.virtual_hosts import VirtualHost
+from node.broker.access.guard import GuardedService
+from plait.wire.errors import SettingInvalid
+from plait.wire.quotas import CONNECTIONS, NAMESPACE, QUEUES
+from replication.runtime.promise import Promise
+
+LIMITS = {"max-connections": CONNECTIONS, "max-queues": QUEUES}
+"""The quota behind each limit of a virtual host."""
+
+
+class SessionHosts(GuardedService):
+    def named(self, vhost: str) -> VirtualHost | None:
+        return self._guard.catalogue.definitions.hosts.named(vhost)
+
+    def of(self, namespace: str) -> VirtualHost:
+        """An unregistered namespace has the defaults."""
+        return self._guard.catalogue.definitions.hosts.of_namespace(namespace) or VirtualHost(namespace, namespace)
+
+    def put(self, vhost: str, fields: Mapping[str, Any], create: bool = False) -> Promise[bool]:
+        self._guard.administer("create or update a virtual host", vhost, **fields)
+        return self._broker.hosts.put(vhost, fields, create)
+
+    def limits(self, host: VirtualHost) -> dict[str, int]:
+        quotas = self._guard.catalogue.definitions.quotas.limits_of(Holder(NAMESPACE, host.namespace))
+        return host.unlimited | {name: quotas[quota] for name, quota in LIMITS.items() if quota in quotas}
+
+    async def set_limits(self, host: VirtualHost, limits: Mapping[str, int | None]) -> None:
+        """None removes a limit, and a negative one is only stored. Raises SettingInvalid."""
+        self._guard.administer("limit a virtual host", host.vhost, limits=limits)
+        quotas = quotas_of(limits)
+        unlimited = {name: value for name, value in {**host.unlimited, **limits}.items() if value and value < 0}
+        await self._broker.hosts.put(host.vhost, {"unlimited": unlimited}, False).wait()
+        await self._broker.quotas.change(NAMESPACE, host.namespace, quotas).wait()
+
+
+def quotas_of(limits: Mapping[str, int | None]) -> dict[str, int | None]:
+    """Raises SettingInvalid."""
+    for name in sorted(limits.keys() - LIMITS):
+        raise SettingInvalid(f"there is no limit {name!r:.60}; use {' or '.join(LIMITS)}")
+    check_quotas(NAMESPACE, "", {LIMITS[name]: value and abs(value) for name, value in limits.items()})
+    return {LIMITS[name]: None if value and value < 0 else value for name, value in limits.items()}

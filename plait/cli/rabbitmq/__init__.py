@@ -1,1 +1,0 @@
-"""The import of a RabbitMQ definitions export."""
