@@ -160,7 +160,7 @@ def normalize(name: str, text: str) -> str:
     if len(text) > TEXT_CHARACTERS_MAX:
         raise invalid_value(name, f"it has {len(text):,} characters, and at most {TEXT_CHARACTERS_MAX:,} fit")
     if not text and name in _OPTIONAL:
-        return ""
+        return _KMS_REUSE_DEFAULT if name == _KMS_REUSE else ""
     if name in _RANGES:
         low, high = _RANGES[name]
         if not (text.isascii() and text.isdigit() and len(text) < 10 and low <= int(text) <= high):

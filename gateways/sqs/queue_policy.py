@@ -46,7 +46,9 @@ async def _add(request: Request, params: AddPermission) -> Result:
 
     def change(queue: SqsQueue) -> dict[str, Any]:
         policy, labelled, others = _split(queue, params.label)
-        if labelled not in ([], [statement]):  # a retry succeeds
+        if labelled == [statement]:  # a repeat changes nothing, but still needs the permission
+            return queue.with_attributes({})
+        if labelled:
             raise _invalid("Label", params.label, "Already exists.")
         policy = policy or {"Version": "2008-10-17", "Id": f"{arn}/SQSDefaultPolicy"}
         return _with_statements(queue, policy, [*others, statement])

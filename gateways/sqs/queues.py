@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from contextlib import suppress
 from dataclasses import replace
+from typing import Any
 
 from msgspec import field
 
@@ -193,8 +194,15 @@ async def _counts(request: Request, queue: SqsQueue) -> tuple[int, int, int]:
 async def _set_attributes(request: Request, params: SetQueueAttributes) -> Result:
     queue = await find_queue(request.broker, request.queue_name(params.queue_url), current=True)
     attributes = await parse_attributes(request, queue, params.attributes)
-    attributes.values[MODIFIED] = str(request.env.clock.wall_ms() // 1_000)
-    await update_queue(request.broker, queue.name, attributes.settings)
+
+    def change(before: SqsQueue) -> dict[str, Any]:
+        settings = attributes.settings(before)
+        after = replace(before, settings=replace(before.settings, **settings))
+        if describe(request, after) != describe(request, before):
+            settings |= after.with_attributes({MODIFIED: str(request.env.clock.wall_ms() // 1_000)})
+        return settings
+
+    await update_queue(request.broker, queue.name, change)
     return {}
 
 

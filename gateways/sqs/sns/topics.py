@@ -96,10 +96,10 @@ async def create_topic(request: Request, params: CreateTopic) -> Result:
         await request.broker.fanouts.configure(name, attributes | tags, create=True).wait()
     except LimitReached as error:
         raise AwsError("TopicLimitExceeded", error.message) from None
-    current = _attributes(request, name)
-    if not all(is_same(current.get(key), value) for key, value in attributes.items()):
+    current, stored = _attributes(request, name), request.broker.fanouts.attributes(name)
+    if not all(is_same(current.get(key), text) if text else key not in stored for key, text in attributes.items()):
         raise invalid("Attributes Reason: Topic already exists with different attributes")
-    if not tags.items() <= request.broker.fanouts.attributes(name).items():
+    if not tags.items() <= stored.items():
         raise invalid("Tags Reason: Topic already exists with different tags")
     return {"TopicArn": request.arn(SNS, name)}
 
@@ -143,13 +143,13 @@ async def add_permission(request: Request, params: AddPermission) -> Result:
     document, labelled, others = _split_policy(request, name, params.label)
     if labelled not in ([], [statement]):  # a retry succeeds
         raise invalid("Statement already exists")
-    return await _set_policy(request, name, document | {"Statement": [*others, statement]})
+    return await _set_policy(request, name, None if labelled else document | {"Statement": [*others, statement]})
 
 
 async def remove_permission(request: Request, params: RemovePermission) -> Result:
     name, _ = await find_topic(request, params.topic_arn)
-    document, _, others = _split_policy(request, name, params.label)
-    return await _set_policy(request, name, document | {"Statement": others})
+    document, labelled, others = _split_policy(request, name, params.label)
+    return await _set_policy(request, name, document | {"Statement": others} if labelled else None)
 
 
 def _split_policy(request: Request, name: str, label: str) -> tuple[dict[str, Any], list[Any], list[Any]]:
@@ -157,8 +157,10 @@ def _split_policy(request: Request, name: str, label: str) -> tuple[dict[str, An
     return document, *split_statements(document, label)
 
 
-async def _set_policy(request: Request, name: str, document: dict[str, Any]) -> Result:
-    await request.broker.fanouts.configure(name, {"Policy": msgspec.json.encode(document).decode()}).wait()
+async def _set_policy(request: Request, name: str, document: dict[str, Any] | None) -> Result:
+    """With None, keep the policy and only check the user's permission."""
+    changes = {} if document is None else {"Policy": msgspec.json.encode(document).decode()}
+    await request.broker.fanouts.configure(name, changes).wait()
     return {}
 
 
