@@ -18,7 +18,7 @@ from gateways.kafka.schemas.configs import (
 )
 from gateways.kafka.session import Handlers, Request, Response
 from gateways.kafka.topic_configs import CONFIGS, INTERNAL_CONFIG, TopicConfigs, Type
-from gateways.kafka.topics import Topics
+from gateways.kafka.topics import Topics, check_new_name
 from node.broker import TopicView
 from plait.wire.errors import InUse
 
@@ -65,7 +65,12 @@ async def describe_configs(request: Request) -> Response:
         wanted = set(resource.configuration_keys or ())
         return {"configs": [each for each in entries if not wanted or each["name"] in wanted]}
 
-    return {"results": await AdminRequest(request).each(request.body.resources, _identify, describe)}
+    # Repeats get one result, because they could make a small request's response huge.
+    unique = {
+        (each.resource_type, each.resource_name, *(each.configuration_keys or ())): each
+        for each in request.body.resources
+    }
+    return {"results": await AdminRequest(request).each(list(unique.values()), _identify, describe)}
 
 
 def _topic_entries(request: Request, topic: TopicView) -> list[Response]:
@@ -108,13 +113,20 @@ async def _alter(request: Request, changes_of: Callable[[TopicConfigs, Sequence[
     admin, broker = AdminRequest(request), request.broker
 
     async def alter(resource: Any) -> None:
-        if len({each.name for each in resource.configs}) < len(resource.configs):
-            raise KafkaError(Code.INVALID_REQUEST, "the request names a config more than once")
+        _check_form(resource)
         if resource.resource_type == GROUP:
             return await group_configs.alter(request, admin, resource)
         if resource.resource_type == BROKER:
             changes = _broker_changes(request, resource.configs)
             return await broker_configs.alter(request, admin, resource.resource_name, changes)
+        if resource.resource_type == TOPIC and broker.topology.topic(resource.resource_name) is None:
+            # Kafka reports invalid configs and names before a missing topic.
+            new = TopicConfigs(None, broker.limits.max_record_bytes)
+            changes = changes_of(new, resource.configs)
+            if not resource.resource_name:
+                raise KafkaError(Code.INVALID_REQUEST, "the topic name is empty; name a topic")
+            check_new_name(resource.resource_name)
+            new.to_settings(changes)
         while True:
             try:
                 return await change(_find_topic(request, resource), resource.configs)
@@ -132,6 +144,14 @@ async def _alter(request: Request, changes_of: Callable[[TopicConfigs, Sequence[
             await admin.call(lambda: broker.admin.change(topic.name, settings, expected))
 
     return {"responses": await admin.each(request.body.resources, _identify, alter)}
+
+
+def _check_form(resource: Any) -> None:
+    if len({each.name for each in resource.configs}) < len(resource.configs):
+        raise KafkaError(Code.INVALID_REQUEST, "the request names a config more than once")
+    for each in resource.configs:
+        if each.value is None and getattr(each, "config_operation", SET) != DELETE:
+            raise KafkaError(Code.INVALID_REQUEST, f"config {each.name!r:.100} has no value; give one or omit it")
 
 
 def _broker_changes(request: Request, given: Sequence[Any]) -> Changes:
@@ -156,7 +176,8 @@ def _apply_operations(configs: TopicConfigs, operations: Sequence[Any]) -> Chang
     for each in operations:
         name, operation = each.name, each.config_operation
         if operation == DELETE:
-            changes[name] = None
+            if name in CONFIGS:  # tools also delete the configs of other Kafka versions
+                changes[name] = None
         elif operation in (APPEND, SUBTRACT):
             current = configs.overrides().get(name, configs.default(name))
             if CONFIGS[name].kind is not Type.LIST:
@@ -173,7 +194,10 @@ def _find_topic(request: Request, resource: Any) -> TopicView:
     if resource.resource_type != TOPIC:
         unknown = f"only topics, groups and brokers have configs, not resource type {resource.resource_type}"
         raise KafkaError(Code.INVALID_REQUEST, _UNSUPPORTED.get(resource.resource_type, unknown))
-    return request.session.state(Topics).find(resource.resource_name)
+    topics = request.session.state(Topics)
+    if topics.get(resource.resource_name) is None:
+        check_new_name(resource.resource_name)
+    return topics.find(resource.resource_name)
 
 
 def _identify(resource: Any) -> dict[str, Hashable]:

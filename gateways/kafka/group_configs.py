@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Any
 
 from cluster.catalogue.group_configs import CONFIGS
@@ -10,7 +11,7 @@ from gateways.kafka.admin_requests import AdminRequest
 from gateways.kafka.errors import Code, KafkaError
 from gateways.kafka.schemas.configs import ALTER_CONFIGS
 from gateways.kafka.session import Request
-from gateways.kafka.topic_configs import Type
+from gateways.kafka.topic_configs import Type, described, integer
 from plait.wire.errors import NameInvalid, PermissionDenied
 
 GROUP_SOURCE, DEFAULT_SOURCE = 8, 5
@@ -19,17 +20,15 @@ SET, DELETE = 0, 1
 
 def describe(request: Request, group: str) -> Iterator[tuple[str, Type, list[tuple[str, int]]]]:
     """Yield each config's name, type, and (value, source) pairs in order of precedence."""
+    _check_name(group)
     try:
         overrides = request.broker.share_groups.configs(group).overrides
     except PermissionDenied as error:
         raise KafkaError(Code.GROUP_AUTHORIZATION_FAILED, request.message(error)) from None
     for name, (default, _, _) in sorted(CONFIGS.items()):
-        kind = Type.INT if default.isdigit() else Type.BOOLEAN if default == "true" else Type.STRING
-        yield (
-            name,
-            kind,
-            [*([(overrides[name], GROUP_SOURCE)] if name in overrides else []), (default, DEFAULT_SOURCE)],
-        )
+        # Earlier releases stored leading zeros.
+        own = [(_canonical(name, overrides[name]), GROUP_SOURCE)] if name in overrides else []
+        yield name, _kind(name), [*own, (default, DEFAULT_SOURCE)]
 
 
 async def alter(request: Request, admin: AdminRequest, resource: Any) -> None:
@@ -37,9 +36,13 @@ async def alter(request: Request, admin: AdminRequest, resource: Any) -> None:
     values: dict[str, str | None] = dict.fromkeys(CONFIGS) if request.api is ALTER_CONFIGS else {}
     for each in resource.configs:
         operation = getattr(each, "config_operation", SET)
-        if operation != DELETE and (operation != SET or each.value is None):
+        if operation not in (SET, DELETE):
             raise KafkaError(Code.INVALID_CONFIG, f"config {each.name!r:.100} can only be set or deleted")
-        values[each.name] = None if operation == DELETE else each.value.strip()
+        if operation == SET:
+            values[each.name] = _canonical(each.name, each.value)
+        elif each.name in CONFIGS:
+            values[each.name] = None
+    _check_name(group)
     try:
         groups.check_configs(group, values)
         if not request.body.validate_only:
@@ -48,3 +51,20 @@ async def alter(request: Request, admin: AdminRequest, resource: Any) -> None:
         raise KafkaError(Code.GROUP_AUTHORIZATION_FAILED, request.message(error)) from None
     except NameInvalid as error:
         raise KafkaError(Code.INVALID_GROUP_ID, request.message(error)) from None
+
+
+def _check_name(group: str) -> None:
+    if not group:
+        raise KafkaError(Code.INVALID_REQUEST, "the group name is empty; name a group")
+
+
+def _kind(name: str) -> Type:
+    default = CONFIGS[name].default
+    return Type.INT if default.isdigit() else Type.BOOLEAN if default == "true" else Type.STRING
+
+
+def _canonical(name: str, text: str) -> str:
+    """Spell a value as Kafka describes it. An invalid name or value is left for the catalogue to refuse."""
+    with suppress(KeyError, ValueError):
+        return str(integer(0)(text.strip())) if _kind(name) is Type.INT else described(_kind(name), text)
+    return text

@@ -41,7 +41,8 @@ async def offset_commit(request: Request) -> Response:
         code = _commit_error_code(request, error)
         for results in rows:
             for result in results:
-                result["error_code"] = result["error_code"] or code
+                if result["error_code"] in (Code.NONE, Code.OFFSET_METADATA_TOO_LARGE):
+                    result["error_code"] = code
     return {"topics": [_topic(request, *each) for each in zip(body.topics, rows, strict=True)]}
 
 

@@ -132,7 +132,7 @@ class _Produce:
         request = self._request
         try:
             topic = self._topics.find(key)
-            if partition < 0 or self._needs_leader(batch):
+            if not 0 <= partition < len(topic.groups) or self._needs_leader(batch):
                 self._topics.check_leader(topic, partition)
             wait_ms = max(request.body.timeout_ms, 0) if request.body.acks else -1
             flow = FlowControl(self._producer.on_wait, unacknowledged=not request.body.acks)

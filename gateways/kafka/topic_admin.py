@@ -37,7 +37,7 @@ async def create_topics(request: Request) -> Response:
         check_not_internal(name)
         given, defaults = values_of(topic.configs), topic_defaults(request)
         sources = dict.fromkeys(defaults, CLUSTER_SOURCE) | dict.fromkeys(given, TOPIC_SOURCE)
-        settings = _layout(request, topic) | new_topic_settings(request, given)
+        settings = new_topic_settings(request, given) | _layout(request, topic)
         broker.topology.check_settings("topic", name, settings, is_new=True)
         result = {
             "num_partitions": settings["partitions"],
@@ -45,7 +45,7 @@ async def create_topics(request: Request) -> Response:
             "configs": [
                 {
                     "name": key,
-                    "value": given.get(key) or defaults.get(key) or configs.default(key),
+                    "value": given.get(key, defaults.get(key, configs.default(key))),
                     "config_source": sources.get(key, DEFAULT_SOURCE),
                 }
                 for key in sorted(CONFIGS)

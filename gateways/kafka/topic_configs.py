@@ -126,16 +126,18 @@ def _replicas(text: str) -> None:
         raise ValueError("* or a list of PARTITION:BROKER")
 
 
-def _described(config: Config, text: str) -> str:
+def described(kind: Type, text: str) -> str:
     """Return a valid value in the form in which Kafka describes it."""
     text = text.strip()
-    if config.kind in (Type.INT, Type.LONG):
+    if kind in (Type.INT, Type.LONG):
         return str(int(text))
-    if config.kind is Type.LIST:
-        return ",".join(dict.fromkeys(each.strip() for each in text.split(",")))
-    if config.kind is Type.DOUBLE:
+    if kind is Type.LIST:
+        items = [each.strip() for each in text.split(",")]
+        is_policy = set(items) <= {"compact", "delete"}  # Kafka keeps the repeats in a list of replicas
+        return ",".join(dict.fromkeys(items) if is_policy else items)
+    if kind is Type.DOUBLE:
         return _show_ratio(_ratio(text))
-    return text.lower() if config.kind is Type.BOOLEAN else text
+    return text.lower() if kind is Type.BOOLEAN else text
 
 
 CONFIGS = {
@@ -229,7 +231,7 @@ class TopicConfigs:
                 value = getattr(_DEFAULTS, setting, None)
             else:
                 value = self._parse(name, text)
-                attributes[ATTRIBUTE_PREFIX + name] = _described(CONFIGS[name], text)
+                attributes[ATTRIBUTE_PREFIX + name] = described(CONFIGS[name].kind, text)
             if setting:
                 settings[setting] = value
         if settings.get("cleanup") == "":
