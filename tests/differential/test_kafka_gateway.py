@@ -18,6 +18,8 @@ from gateways.kafka.topic_configs import CONFIGS, INTERNAL_CONFIG
 from tests.compare.processes import Processes
 from tests.conformance import kafka as servers
 from tests.differential.histories import HISTORIES
+from tests.differential.kafka_admin_histories import AdminHistory
+from tests.differential.kafka_admin_program import AdminProgram
 from tests.differential.kafka_histories import client_history, removal_history
 from tests.differential.kafka_program import Program, alter, outcome, overrides, result, wait_for
 from tests.differential.servers import free_ports
@@ -27,6 +29,7 @@ pytestmark = pytest.mark.verify
 AT_ONCE = 10
 """Histories per test. They run concurrently, because they mostly wait."""
 FIRST_SEEDS = range(0, HISTORIES or 20, AT_ONCE)
+ADMIN_AT_ONCE = 25
 QUERIES = {"read", "lookup", "committed"}
 AGREE_S = 15
 """How long a query is repeated. Kafka writes transaction markers after it has responded."""
@@ -134,6 +137,9 @@ def played(brokers, name, steps):
 
 
 def difference(kafka, plait) -> str:
+    if isinstance(kafka, dict) and isinstance(plait, dict):
+        pairs = {key: (kafka.get(key, "absent"), plait.get(key, "absent")) for key in kafka | plait}
+        return "\n".join(f"{key!r:.60} {difference(*pair)}" for key, pair in pairs.items() if pair[0] != pair[1])
     at = 0
     if isinstance(kafka, list) and isinstance(plait, list):
         while kafka[at : at + 1] == plait[at : at + 1]:
@@ -142,9 +148,9 @@ def difference(kafka, plait) -> str:
     return f"from item {at}\nKafka: {kafka!r:.300}\nPlait: {plait!r:.300}"
 
 
-def concurrently(play, first_seed):
-    with ThreadPoolExecutor(AT_ONCE) as pool:
-        futures = [pool.submit(play, seed) for seed in range(first_seed, first_seed + AT_ONCE)]
+def concurrently(play, first_seed, count=AT_ONCE):
+    with ThreadPoolExecutor(count) as pool:
+        futures = [pool.submit(play, seed) for seed in range(first_seed, first_seed + count)]
     if failures := [f"{type(error).__name__}: {error}" for each in futures if (error := each.exception())]:
         pytest.fail("\n\n".join(failures), pytrace=False)
     return [each.result() for each in futures]
@@ -174,6 +180,41 @@ def test_plait_removes_only_what_kafka_removes(brokers, first_seed):
             return len(plait.offsets[0]) - len(kept)
 
     print("records removed:", concurrently(play, first_seed))
+
+
+@pytest.mark.parametrize("first_seed", range(0, HISTORIES or ADMIN_AT_ONCE, ADMIN_AT_ONCE))
+def test_admin_requests_have_the_same_effects(brokers, first_seed):
+    addresses = [address for _, address in brokers]
+    concurrently(
+        lambda seed: play_admin(addresses, AdminHistory(seed, f"admin-{seed}")), first_seed, ADMIN_AT_ONCE
+    )
+
+
+def play_admin(addresses, history):
+    """After each step, compare its result, whether the clients work, and the configs, records and offsets."""
+    done = [history.topics[0]]
+
+    def check(what, expected, actual):
+        if expected != actual:
+            raise AssertionError(f"{what}: {difference(expected, actual)}")
+
+    with ExitStack() as stack:
+        kafka, plait = (
+            stack.enter_context(closing(AdminProgram(each, history.topics, history.groups))) for each in addresses
+        )
+        try:
+            for method, *arguments in [("start",), *history.steps()]:
+                done.append(f"{method}{tuple(arguments)!r:.1500}")
+                check("result", *(getattr(each, method)(*arguments) for each in (kafka, plait)))
+                kafka.wait_until_applied()
+                check("clients", kafka.round_trip(), plait.round_trip())
+                # Kafka removes a deleted topic's offsets in the background.
+                actual, deadline_s = plait.state(), time.monotonic() + (AGREE_S if method == "delete" else 0)
+                while (expected := kafka.state()) != actual and time.monotonic() < deadline_s:
+                    time.sleep(0.2)
+                check("state", expected, actual)
+        except AssertionError as error:
+            raise AssertionError("\n".join([*done, str(error)])) from error
 
 
 @pytest.mark.filterwarnings("ignore:alter_configs has been deprecated")

@@ -2,15 +2,26 @@
 
 import socket
 import struct
+from functools import cache
 
 from gateways.kafka.codec import compile_decoder, compile_encoder
 from gateways.kafka.frames import API_VERSIONS_KEY
 
 
+@cache
+def _encoder(api, version):
+    return compile_encoder(api.request, version, version in api.flexible)
+
+
+@cache
+def _decoder(api, version):
+    return compile_decoder(api.response, version, version in api.flexible)
+
+
 def encode_request(api, version, body, correlation_id=0):
     flexible = version in api.flexible
     header = bytearray(struct.pack(">hhih3s", api.key, version, correlation_id, 3, b"raw") + bytes(flexible))
-    frame = b"".join(compile_encoder(api.request, version, flexible)(body, header))
+    frame = b"".join(_encoder(api, version)(body, header))
     return struct.pack(">i", len(frame)) + frame
 
 
@@ -44,9 +55,7 @@ class RawClient:
         frame = self.receive_frame()
         flexible = version in api.flexible
         start = 4 + (flexible and api.key != API_VERSIONS_KEY)
-        return (
-            None if frame is None else compile_decoder(api.response, version, flexible)(memoryview(frame), start)
-        )
+        return None if frame is None else _decoder(api, version)(memoryview(frame), start)
 
     def receive_frame(self):
         size = self._input.read(4)
