@@ -109,7 +109,7 @@ def test_a_new_group_starts_where_its_config_says(group, reset, first):
     "configs",
     [
         {"share_auto_offset_reset": "by_duration:P"},
-        {"share_delivery_count_limit": "\N{ARABIC-INDIC DIGIT FIVE}"},
+        {"share_delivery_count_limit": "\N{SUPERSCRIPT FIVE}"},
         {"share_heartbeat_interval_ms": 50_000},
         {"streams_num_standby_replicas": 1},
     ],
