@@ -74,15 +74,25 @@ async def describe_configs(request: Request) -> Response:
 
 
 def _topic_entries(request: Request, topic: TopicView) -> list[Response]:
-    configs = TopicConfigs(topic, request.broker.limits.max_record_bytes)
+    """A topic's own value comes first even if a policy overrides it, because tools compare and export it."""
+    configs = _declared(request, topic)
     overrides, defaults, entries = configs.overrides(), broker_configs.topic_defaults(request), []
+    declared = topic.declared or topic.settings
     for name, config in sorted(CONFIGS.items()):
         values = [(overrides[name], TOPIC_SOURCE)] if name in overrides else []
         if config.setting in topic.inherited:
             values = [(defaults[name], broker_configs.CLUSTER_SOURCE)]
+        elif (value := getattr(topic.settings, config.setting, None)) != getattr(declared, config.setting, None):
+            values.append((config.show(value), broker_configs.CLUSTER_SOURCE))
         if values or name != INTERNAL_CONFIG:
             entries.append(_entry(request, name, config.kind, [*values, (configs.default(name), DEFAULT_SOURCE)]))
     return entries
+
+
+def _declared(request: Request, topic: TopicView) -> TopicConfigs:
+    """Return a topic's configs without the values of policies and cluster defaults."""
+    declared = replace(topic, settings=topic.declared or topic.settings)
+    return TopicConfigs(declared, request.broker.limits.max_record_bytes)
 
 
 def _broker_entries(request: Request, name: str) -> list[Response]:
@@ -135,8 +145,7 @@ async def _alter(request: Request, changes_of: Callable[[TopicConfigs, Sequence[
                 await admin.call(broker.topology.refresh)
 
     async def change(topic: TopicView, given: Sequence[Any]) -> None:
-        declared = replace(topic, settings=topic.declared or topic.settings)  # so that no policy's value is stored
-        configs = TopicConfigs(declared, broker.limits.max_record_bytes)
+        configs = _declared(request, topic)
         settings = configs.to_settings(changes_of(configs, given))
         broker.topology.check_settings(topic.kind, topic.name, settings)
         expected = topic.topic_id, dict(topic.settings.attributes or {})

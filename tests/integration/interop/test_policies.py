@@ -15,7 +15,7 @@ def broker(tmp_path_factory):
         yield running
 
 
-def test_kafka_reads_the_retention_in_effect_and_alters_the_declared_one(broker):
+def test_kafka_reads_and_alters_the_declared_retention(broker):
     admin = AdminClient({"bootstrap.servers": broker.ready["kafka"]})
 
     def retention_ms():
@@ -28,7 +28,8 @@ def test_kafka_reads_the_retention_in_effect_and_alters_the_declared_one(broker)
         entry = ConfigEntry("retention.ms", "6000", incremental_operation=AlterConfigOpType.SET)
         resource = ConfigResource("topic", "events", incremental_configs=[entry])
         admin.incremental_alter_configs([resource])[resource].result()
-        assert retention_ms() == "3600000"
+        assert retention_ms() == "6000"
+        assert client.describe("events").settings["retention_ms"] == 3_600_000
         client.delete_policy("hour")
         assert retention_ms() == "6000"
 

@@ -2,6 +2,7 @@
 
 import pytest
 
+from gateways.kafka.broker_configs import CLUSTER_SOURCE
 from gateways.kafka.configs import DELETE, GROUP, SET, SUBTRACT, TOPIC, TOPIC_SOURCE
 from gateways.kafka.errors import Code
 from gateways.kafka.group_configs import GROUP_SOURCE
@@ -90,3 +91,15 @@ def test_subtract_ignores_spaces_and_repeats_unlike_kafka(raw, name, policy):
     create(raw, name, {"cleanup.policy": policy})
     assert alter(raw, TOPIC, name, (SUBTRACT, "cleanup.policy", "delete")) == Code.NONE
     assert own(describe(raw, TOPIC, name)) == {"cleanup.policy": "compact"}
+
+
+def test_the_values_of_a_policy_are_not_exported_as_the_topics_own(broker, raw, name):
+    create(raw, name, given := {"retention.ms": "-1"})
+    with broker.native() as client:
+        client.set_policy(name, f"^{name}$", {"max-age": "1h", "max-length-bytes": 900})
+        found = describe(raw, TOPIC, name)
+        client.delete_policy(name)
+    assert own(found) == given
+    values = {entry.name: [(each.value, each.source) for each in entry.synonyms] for entry in found.configs}
+    assert values["retention.ms"][1] == ("3600000", CLUSTER_SOURCE)
+    assert values["retention.bytes"][0] == ("900", CLUSTER_SOURCE)
