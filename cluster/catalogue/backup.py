@@ -108,7 +108,7 @@ def _is_exclusive(topic: Topic) -> bool:
 def _topic_entry(topic: Topic, owner: str) -> TopicEntry:
     kind = QueueEntry if topic.kind == "queue" else TopicEntry
     entry = kind(topic.name, settings_to_mapping(topic.declared), topic.topic_id, owner or UNSET)
-    names = ("dead_letter_exchange", "dead_letter_routing_key")
+    names = ("dead_letter", "dead_letter_exchange", "dead_letter_routing_key")
     if isinstance(entry, QueueEntry) and topic.overlay and topic.overlay.sources.keys() & names:
         entry.policy_dead_letter = {name: getattr(topic.settings, name) for name in names}
     return entry

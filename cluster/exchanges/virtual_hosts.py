@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, Literal
 
-from msgspec import Struct, ValidationError, convert, to_builtins
-from msgspec.structs import replace
+from msgspec import Struct, ValidationError, convert
+from msgspec.structs import asdict, replace
 
 from cluster.model.definition_commands import CreateVirtualHost, PutVirtualHost
 from cluster.model.field_tables import check_short_text
@@ -25,7 +25,7 @@ VHOST_BYTES_MAX = 1_024
 FIELDS_CHARACTERS_MAX = 8_192
 
 
-class VirtualHost(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
+class VirtualHost(Struct, frozen=True, forbid_unknown_fields=True):
     name: str
     """The host's key in the catalogue's other tables: its namespace, or ROOT."""
     namespace: str
@@ -48,7 +48,8 @@ class VirtualHost(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields
 
     def fields(self) -> dict[str, Any]:
         """Return the fields from level 8 that differ from their defaults."""
-        return {name: value for name, value in to_builtins(self).items() if name not in ("name", "namespace")}
+        plain = VirtualHost(self.name, self.namespace)
+        return {name: value for name, value in asdict(self).items() if value != getattr(plain, name)}
 
     def changed(self, fields: Mapping[str, Any]) -> VirtualHost:
         """Raises NameInvalid or SettingInvalid."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from functools import lru_cache
 
-from cluster.patterns.structure import Structure
+from cluster.patterns.structure import Part, Structure
 from plait.wire.names import QUALIFIED_NAME_BYTES_MAX
 
 SIZE_MAX = 30_000
@@ -34,8 +34,16 @@ class Pattern:
             raise ValueError(getattr(error, "msg", error)) from None
         self._whole, self._run = whole, compiled.fullmatch if whole else compiled.search
         self._safe_length = length = QUALIFIED_NAME_BYTES_MAX
-        while length >= 0 and structure.root.ways(length + 1) * size * (1 if whole else length + 1) > WORK_MAX:
+        while length >= 0 and size * sum(self._ways(each, length + 1) for each in structure.root.parts) > WORK_MAX:
             self._safe_length = length = length * 2 // 3 - 1
+
+    def _ways(self, branch: Part, positions: int) -> float:
+        """A search begins at every position unless it is anchored, and never returns from a final `.*`."""
+        if self._whole or not (parts := branch.parts):
+            return branch.ways(positions)
+        is_open = not parts[-1].low and parts[-1].parts[0].kind == "atom"
+        starts = 1 if parts[0].text == "^" else positions
+        return starts * Part("sequence", "", parts[:-1] if is_open else parts).ways(positions)
 
     @property
     def is_deterministic(self) -> bool:

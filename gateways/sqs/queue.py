@@ -39,6 +39,8 @@ class SqsQueue:
     """Set if the name stands for a topic or one of its subscriptions (topics.py)."""
     subscription: str = ""
     subscription_id: int = 0
+    policy_lease_ms: int = 0
+    """The lease in effect under a policy. `settings` are those that were declared."""
 
     @cached_property
     def fifo(self) -> bool:
@@ -56,7 +58,7 @@ class SqsQueue:
     @cached_property
     def visibility_ms(self) -> int:
         """The default visibility timeout. A lease cannot be empty, so the shortest one stands for 0."""
-        lease_ms = self.settings.lease_ms
+        lease_ms = self.policy_lease_ms or self.settings.lease_ms
         return lease_ms if lease_ms > LEASE_MS_MIN else 0
 
     @cached_property
@@ -141,4 +143,7 @@ def _queue(session: BrokerSession, view: TopicView) -> SqsQueue:
     assert isinstance(settings, QueueSettings)
     if settings.dead_letter and (name := session.names.unqualify(settings.dead_letter)) != settings.dead_letter:
         settings = replace(settings, dead_letter=name)
-    return SqsQueue(view.name, view.topic_id, len(view.groups), settings, view.created_ms)
+    lease_ms = view.settings.lease_ms if view.declared else 0
+    return SqsQueue(
+        view.name, view.topic_id, len(view.groups), settings, view.created_ms, policy_lease_ms=lease_ms
+    )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any
 
 import msgspec
@@ -125,7 +126,7 @@ def _stored(queue: SqsQueue) -> dict[str, str]:
         "MaximumMessageSize": str(queue.max_message_bytes),
         "MessageRetentionPeriod": _seconds(settings.max_age_ms or RETENTION_S_MAX * 1_000),
         "ReceiveMessageWaitTimeSeconds": str(queue.wait_s),
-        "VisibilityTimeout": _seconds(queue.visibility_ms),
+        "VisibilityTimeout": _seconds(replace(queue, policy_lease_ms=0).visibility_ms),
         _SSE: queue.attribute(_SSE) or ("false" if queue.attribute(_KMS_KEY) else "true"),
         _KMS_REUSE: _KMS_REUSE_DEFAULT,
     }

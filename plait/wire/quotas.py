@@ -20,3 +20,25 @@ def quota_reason(kind: str, quota: str) -> str:
 def quota_of(error: Exception | None) -> str:
     """Return the quota that refused a request, or an empty string."""
     return error.reason.partition("_quota_")[2] if isinstance(error, LimitReached) else ""
+
+
+_LASTING_LIMITS = frozenset(
+    {
+        "topics",
+        "partitions",
+        "subscriptions",
+        "exchanges",
+        "bindings",
+        "virtual_hosts",
+        "users",
+        "access_keys",
+        "permissions",
+        "quotas",
+        "policies",
+    }
+)
+
+
+def is_lasting_limit(error: Exception) -> bool:
+    """Return whether a limit holds until a resource is deleted, so that a retry cannot succeed."""
+    return isinstance(error, LimitReached) and (error.reason in _LASTING_LIMITS or bool(quota_of(error)))

@@ -22,6 +22,7 @@ from gateways.amqp.management import (
 from gateways.amqp.management.call import ApiError, Call, not_authorised, not_found
 from plait.wire import errors
 from plait.wire.errors import PlaitError
+from plait.wire.quotas import is_lasting_limit
 
 Handler = Callable[..., Awaitable[object]]
 """Gets the `Call`, then the path segment for each `*` of its route."""
@@ -169,6 +170,7 @@ def translate(error: AmqpError | PlaitError) -> ApiError:
     if isinstance(error, errors.InternalError | errors.StorageDamaged):
         return ApiError(500, "internal_server_error", error.message)
     is_temporary = error.retriable or isinstance(error, errors.OutcomeUnknown | errors.StorageFull)
+    is_temporary &= not is_lasting_limit(error)
     return (
         ApiError(503, error.code, error.message) if is_temporary else ApiError(400, "bad_request", error.message)
     )

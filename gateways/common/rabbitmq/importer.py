@@ -22,9 +22,10 @@ from node.broker import BindingInfo, Broker, BrokerSession, ExchangeInfo, Grant,
 from node.broker.access.virtual_hosts import LIMITS, quotas_of
 from node.broker.admin.previews import Change, Preview
 from plait import rabbitmq_definitions as file
-from plait.wire.errors import AlreadyExists, BadRequest, LimitReached, NotFound, PlaitError, SettingInvalid
+from plait.wire.errors import AlreadyExists, BadRequest, NotFound, PlaitError, SettingInvalid
 from plait.wire.passwords import import_hash
 from plait.wire.queue_arguments import parse_declaration
+from plait.wire.quotas import is_lasting_limit
 from replication.runtime.promise import Promise
 
 H = TypeVar("H", bound=file.InHost)
@@ -328,7 +329,7 @@ class Importer:
         except msgspec.ValidationError as error:
             self._note(kind, vhost, name, f"it is invalid: {error}", failed=True)
         except PlaitError as error:
-            if error.retriable and not isinstance(error, LimitReached):
+            if error.retriable and not is_lasting_limit(error):
                 raise
             self._note(kind, vhost, name, error.message, failed=True)
 

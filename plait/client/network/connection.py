@@ -44,7 +44,7 @@ from plait.wire.native.declaration import Request
 from plait.wire.native.features import FEATURE_END_POLL
 from plait.wire.native.requests.core import EndPoll, Ping
 from plait.wire.native.responses import ConsumerGone, Deliver, Ok, Welcome, read_result
-from plait.wire.quotas import quota_of
+from plait.wire.quotas import is_lasting_limit
 
 FINAL_WRITE_S = 0.5
 """Maximum time that a cancelled client spends sending its last requests, such as leaving consumer groups."""
@@ -301,7 +301,7 @@ class Connection:
             except PlaitError as error:
                 if error.unknown and not request.READ_ONLY:
                     ambiguous.append(error)
-                if not error.retriable or (error.unknown and not idempotent) or _is_lasting_limit(error):
+                if not error.retriable or (error.unknown and not idempotent) or is_lasting_limit(error):
                     raise
                 wait_s = max(error.retry_after_s, backoff.next_s())
                 if anyio.current_time() + wait_s >= deadline_s:
@@ -612,24 +612,3 @@ def _timeout_error(waited_s: float, read_only: bool, cause: str) -> PlaitError:
 
 def ignore_reply(reply: Reply) -> None:
     """Discard a response."""
-
-
-_LASTING_LIMITS = frozenset(
-    {
-        "topics",
-        "partitions",
-        "subscriptions",
-        "exchanges",
-        "bindings",
-        "virtual_hosts",
-        "users",
-        "access_keys",
-        "permissions",
-        "quotas",
-    }
-)
-
-
-def _is_lasting_limit(error: PlaitError) -> bool:
-    """Return whether a limit holds until a resource is deleted, so that a retry cannot succeed."""
-    return isinstance(error, LimitReached) and (error.reason in _LASTING_LIMITS or bool(quota_of(error)))
