@@ -46,6 +46,15 @@ def test_sqs_creates_a_queue_again_and_tags_it_under_a_policy(broker):
         sqs.tag_queue(QueueUrl=url, Tags={"team": "a"})
         assert sqs.list_queue_tags(QueueUrl=url)["Tags"] == {"team": "a"}
         assert client.describe("jobs").settings["max_deliveries"] == 2
+        client.set_policy("lease", "^brief$", {"lease_ms": 50})
+        url = sqs.create_queue(QueueName="brief")["QueueUrl"]
+        sqs.send_message(QueueUrl=url, MessageBody="m")
+        for _ in range(2):
+            assert len(sqs.receive_message(QueueUrl=url, WaitTimeSeconds=20)["Messages"]) == 1
+        assert (
+            sqs.get_queue_attributes(QueueUrl=url, AttributeNames=["All"])["Attributes"]["VisibilityTimeout"]
+            == "30"
+        )
 
 
 def test_policies_and_declared_settings_survive_a_restart_and_a_backup(tmp_path):
