@@ -28,19 +28,22 @@ class VirtualHost(Struct):
     description: str | None = None
     tags: list[str] | str | None = None
     default_queue_type: str | None = None
+    defaultqueuetype: str | None = None
+    tracing: bool | None = None
     protected_from_deletion: bool | None = None
     metadata: Table | None = None
 
     def fields(self) -> Table:
-        """Return what a request sets. As in RabbitMQ, only the protection is kept if it is left out."""
+        """Return what a request sets. As in RabbitMQ, only tracing and the protection are kept if left out."""
         own = {name: value for name, value in msgspec.structs.asdict(self).items() if value is not None}
         get = ((self.metadata or {}) | own).get
-        tags, queue_type = get("tags") or [], get("default_queue_type")
+        tags, queue_type = get("tags") or [], get("default_queue_type") or get("defaultqueuetype")
         return {
             "state": "open",
             "description": get("description") or "",
             "tags": [each.strip() for each in tags.split(",") if each.strip()] if isinstance(tags, str) else tags,
             "default_queue_type": "classic" if queue_type in (None, "", "undefined") else queue_type,
+            **({} if self.tracing is None else {"tracing": self.tracing}),
             **({"protected_from_deletion": True} if get("protected_from_deletion") else {}),
         }
 
@@ -74,6 +77,8 @@ class Resource(InHost, kw_only=True):
     durable: bool = True
     auto_delete: bool = False
     internal: bool = False
+    other_protocol: bool = False
+    """Set in Plait's exports for a queue or topic that AMQP did not declare."""
     arguments: Table = {}
 
 

@@ -118,8 +118,9 @@ def _account_entries(catalogue: Catalogue) -> Iterator[Entry]:
     if catalogue.accounts.enabled:
         yield AuthenticationEntry()
     for host in catalogue.definitions.hosts.all():
-        if host.name != ROOT or host.fields():
-            yield NamespaceEntry(host.namespace, host.name, host.fields() or UNSET)
+        fields = (host.changed({"state": "open"}) if host.state == "closed" else host).fields()  # for its queues
+        if host.name != ROOT or fields:
+            yield NamespaceEntry(host.namespace, host.name, fields or UNSET)
     users, permissions = catalogue.definitions.users.to_snapshot()
     yield from (UserEntry(*row) for row in users)
     yield from (PermissionEntry(*row) for row in permissions)

@@ -65,7 +65,7 @@ from cluster.placement.assignment import Assignment, Placement, initial_assignme
 from cluster.placement.assignment_table import Assignments
 from cluster.placement.placer import metadata_voters, place
 from cluster.placement.shards import Hosts
-from plait.wire.errors import AlreadyExists, BadRequest, NotFound, PlaitError, Unavailable
+from plait.wire.errors import AlreadyExists, BadRequest, InUse, NotFound, PlaitError, Unavailable
 from plait.wire.plural import plural
 from replication.machine.interface import NewerVersion
 from replication.runtime.environment import Buffer
@@ -443,6 +443,9 @@ class Catalogue:
         if isinstance(wanted, Topic):
             return wanted
         quotas, owner = self.definitions.quotas, command.owner if isinstance(command, CreateOwnedTopic) else ""
+        host = self.definitions.hosts.of_namespace(quotas.namespace_of(command.name).name)
+        if host is not None and host.state == "closed":
+            raise InUse(f"virtual host {host.vhost!r} is being deleted; {command.name} was not created")
         quotas.check_create(command.name, owner)
         quotas.topic_created(command.name, owner)
         self.features_used = max(self.features_used, needed)

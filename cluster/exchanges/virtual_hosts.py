@@ -36,6 +36,8 @@ class VirtualHost(Struct, frozen=True, forbid_unknown_fields=True):
     tags: list[str] = []
     default_queue_type: Literal["classic", "quorum", "stream"] = "classic"
     protected_from_deletion: bool = False
+    tracing: bool = False
+    """Only stored."""
     unlimited: dict[str, int] = {}
     """The limits that were given as negative numbers. The others are the namespace's quotas."""
     state: Literal["open", "closed", "deleted"] = "open"

@@ -9,7 +9,7 @@ from cluster.patterns.structure import Part, Structure
 from plait.wire.names import QUALIFIED_NAME_BYTES_MAX
 
 SIZE_MAX = 30_000
-"""Maximum atoms after unrolling. Compiling takes about a microsecond for each."""
+"""Maximum atoms after unrolling. Compiling takes about two microseconds for each."""
 WORK_MAX = 1_000_000
 """The library matches a name if it cannot need more steps than this."""
 TIMEOUT_S = 0.05

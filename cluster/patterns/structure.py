@@ -11,11 +11,12 @@ from typing import Literal
 
 from msgspec import Struct
 
-DEPTH_MAX = 100
+DEPTH_MAX = 50
 
 _ESCAPE = r"\\(?:[pPxN]\{[^}]*\}|[pP].|x..|u.{4}|U.{8}|0[0-7]{0,2}|[1-7][0-7]{2}|[1-9][0-9]?|.)"
 _TOKEN = re.compile(
-    r"(?P<quote>\\Q.*?(?:\\E|\Z))|(?P<comment>\(\?#[^)]*\))|(?P<reference>\(\?P=\w+\)|\\[1-9](?![0-7]{2})[0-9]?)"
+    r"(?P<quote>\\Q.*?(?:\\E|\Z))|(?P<comment>\(\?#[^)]*\))|"
+    r"(?P<reference>\(\?P=\w+\)|\\k<\w+>|\\[1-9](?![0-7]{2})[0-9]?)"
     r"|\(\?(?P<flags>[aimsuxU]*(?:-[imsxU]+)?)[:)]|(?P<group>\((?![?*])|\(\?(?:P?<\w+>|<?[=!]|>|\(\w+\)))"
     r"|(?P<repeat>[*+?]|\{(?:[0-9]{1,9}|[0-9]{0,9},[0-9]{0,9})\})[?+]?"
     rf"|{_ESCAPE}|\[\^?+\]?+(?:\[:\^?\w+:\]|\\.|[^]\\])*+\]|.",
@@ -36,8 +37,9 @@ class Part(Struct, eq=False):
 
     @property
     def size(self) -> int:
-        """The number of atoms once the library has unrolled the repetitions."""
-        return max(1, self.low) * max(1, sum(each.size for each in self.parts))
+        """The number of atoms and groups as the library compiles them: it writes `a{2}` or `a{2,}` three times."""
+        inner = sum(each.size for each in self.parts)
+        return (self.low + 1) * inner if self.kind == "repeat" else max(1, inner + bool(self.text))
 
     def ways(self, length: int) -> float:
         """Return an upper bound on the ways in which it can match at one position of a name."""
@@ -113,6 +115,7 @@ class Structure:
             raise ValueError(f"{self._pattern[self._at - len(token) :][:4]!r} is not supported")
         text = re.sub(r"\\x\{(\w+)\}|\\.", lambda each: rf"\U{each[1]:0>8}" if each[1] else each[0], token)
         text = r"\Z" if token == "$" and not self._is_python and "m" not in flags else _RESPELLED.get(text, text)
+        text = f"(?P={token[3:-1]})" if token.startswith(r"\k") else text
         is_ascii = "[:" in text[1:] or (not self._is_python and re.search(r"(?i)\\[bdsw]", text))
         flags = flags.replace("x", "") + ("a" if is_ascii and r"\p" not in text.lower() else "")
         text = f"(?{flags}:{text})" if flags else text

@@ -25,7 +25,7 @@ def check_pattern(pattern: str) -> Pattern:
     if len(pattern) > PATTERN_CHARACTERS_MAX:
         raise SettingInvalid(f"a policy's pattern has at most {PATTERN_CHARACTERS_MAX:,} characters")
     try:
-        compiled = compile_pattern(pattern)
+        compiled = Pattern(pattern)  # not cached, because searches and refused patterns come here too
     except ValueError as error:
         raise SettingInvalid(f"pattern {pattern!r:.100} is not a supported regular expression: {error}") from None
     if compiled.structure.root.size > SIZE_MAX or not compiled.is_deterministic:
@@ -39,9 +39,9 @@ class PatternSet:
     def __init__(self, patterns: Sequence[str]) -> None:
         self._by_text: dict[str, list[tuple[int, Pattern]]] = {}
         for index, pattern in enumerate(patterns):
-            with suppress(SettingInvalid):
-                compiled = check_pattern(pattern)
-                self._by_text.setdefault(compiled.required_text, []).append((index, compiled))
+            with suppress(ValueError):
+                if (compiled := compile_pattern(pattern)).is_deterministic:
+                    self._by_text.setdefault(compiled.required_text, []).append((index, compiled))
 
     def matching(self, name: str) -> frozenset[int]:
         """Return the indexes of the patterns that are found in `name`."""

@@ -197,13 +197,13 @@ class LengthLimiter:
     def _head_bytes(self, records: int, end: int) -> int:
         """Return the size of the next `records` ready records."""
         size_bytes = 0
-        for first, last in self._in_delivery_order(end) if records else ():
+        for first, last in self.in_delivery_order(end) if records else ():
             size_bytes += self._bytes_of(first, min(last, first + records - 1))
             if (records := records - (last - first + 1)) <= 0:
                 break
         return size_bytes
 
-    def _in_delivery_order(self, end: int) -> Iterator[Range]:
+    def in_delivery_order(self, end: int) -> Iterator[Range]:
         window = self._shared.window
         yield from window.ready
         if window.end < end:

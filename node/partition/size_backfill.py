@@ -62,14 +62,14 @@ async def backfill_sizes(
         if len(sizes.runs) >= SIZE_RUNS_MAX:
             runs = [[*each, round(sizes.total_bytes / sizes.records)] for each in wanted]
         else:
-            runs = await _measure(source, wanted)
+            runs = await measure_bodies(source, wanted)
         if runs:
             await commit(runs)
         await trio.lowlevel.checkpoint()
         first = last + 1
 
 
-async def _measure(source: RecordCache, ranges: list[Range]) -> list[list[int]]:
+async def measure_bodies(source: RecordCache, ranges: list[Range]) -> list[list[int]]:
     """Return [first, last, body size] runs. Empty and unreadable records get none."""
     runs: list[list[int]] = []
     for first, last in ranges:

@@ -7,13 +7,14 @@ from typing import Any, NamedTuple
 from cluster.model.topic_settings import settings_from
 from node.delivery.record_state import DELAYED
 from node.partition.actor import Partition
-from node.partition.retention.forecast import removed_records
 from node.rpc.base import (
     PartitionRead,
+    PartitionRpc,
     rpc,
 )
 from node.rpc.encodings import HEADER
 from node.state.machine import QUEUE_SUBSCRIPTION
+from replication.runtime.promise import Promise
 
 
 class QueueCounts(NamedTuple):
@@ -46,15 +47,19 @@ class QueueCountsRpc(PartitionRead[QueueCounts]):
 
 
 @rpc(380, HEADER, since=8, read_only=True)
-class ForecastRpc(PartitionRead[tuple[int, int]]):
+class ForecastRpc(PartitionRpc[dict[str, int]]):
     """Return how many messages a partition holds, and how many of them `settings` would remove."""
 
     settings: dict[str, Any]
 
-    def read(self, partition: Partition) -> tuple[int, int]:
-        now_ms = partition.log_time_ms(partition.host.clock.monotonic_ns())
-        removed = removed_records(partition.state, settings_from(partition.topic.kind, self.settings), now_ms)
-        return partition.state.backlog_records(), removed
+    def serve(self, partition: Partition, promise: Promise[dict[str, int]]) -> None:
+        def start(_: int) -> Promise[dict[str, int]]:
+            counted: Promise[dict[str, int]] = Promise()
+            settings = settings_from(partition.topic.kind, self.settings)
+            partition.browser.forecast(settings, partition.host.clock, counted)
+            return counted
+
+        partition.read_index().and_then(start).then(promise.complete_from)
 
 
 Originals = dict[str, tuple[int, str]]

@@ -67,7 +67,12 @@ from plait.wire.native.requests.core import (
     Resize,
 )
 from plait.wire.native.requests.exchanges import DeclareExchange, DescribeExchange, ListExchanges
-from plait.wire.native.requests.permissions import CreateNamespace, DeleteNamespace, ListNamespaces
+from plait.wire.native.requests.permissions import (
+    CreateNamespace,
+    DeleteNamespace,
+    ForceDeleteNamespace,
+    ListNamespaces,
+)
 from plait.wire.native.requests.policies import DeletePolicy, ListPolicies, SetPolicy
 from plait.wire.native.requests.queue_admin import Diagnose
 from plait.wire.native.requests.quotas import ListQuotas, SetQuota
@@ -391,9 +396,8 @@ class Client:
 
         With `force`, its queues and topics are deleted too, with their messages.
         """
-        await self._connection.request(
-            lambda: DeleteNamespace(0, name, force), Empty, idempotent=False, response_s=LONG_REQUEST_S * force
-        )
+        request = (ForceDeleteNamespace if force else DeleteNamespace)(0, name)
+        await self._connection.request(lambda: request, Empty, idempotent=False, response_s=LONG_REQUEST_S * force)
 
     async def delete(self, name: str) -> None:
         """Delete a topic or queue and all its messages. Raises NotFound.

@@ -28,7 +28,10 @@ async def export(call: Call, vhost: str | None = None) -> Json:
     """Like RabbitMQ's, this leaves out exclusive queues."""
     call.require_administrator()
     clock = call.env.clock
-    declared = [queues.declaration(each) async for each in in_slices(clock, await queues.find_all(call, vhost))]
+    declared = [
+        queues.declaration(each) | ({} if each.view.settings.rules.by_amqp else {"other_protocol": True})
+        async for each in in_slices(clock, await queues.find_all(call, vhost))
+    ]
     exclusive = {(each["vhost"], each["name"]) for each in declared if each.pop("exclusive")}
     own = [each for each in await exchanges.find_all(call, vhost) if each[1].name not in PREDECLARED]
     sections = {

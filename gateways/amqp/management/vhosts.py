@@ -71,6 +71,7 @@ def declaration(call: Call, name: str) -> Json:
     protection = {"protected_from_deletion": host.protected_from_deletion}
     return {
         "name": name,
+        "tracing": host.tracing,
         **fields,
         **protection,
         "metadata": fields | (protection if host.protected_from_deletion else {}),
@@ -85,5 +86,5 @@ async def _rows(call: Call, names: list[str], only: str | None) -> list[Json]:
     rows = []
     for name in names:
         messages, stats = queues.totals(by_host[name])
-        rows.append(declaration(call, name) | {"tracing": False, **messages, "message_stats": stats})
+        rows.append(declaration(call, name) | {**messages, "message_stats": stats})
     return rows

@@ -145,7 +145,7 @@ class Importer:
                 if higher is each:
                     del failed[operator]
         changed = [policy for policy, outcome in valid if outcome != "existing"]
-        with self._attempt("policy", vhost, "all of this vhost"):
+        with self._attempt("policy", vhost, f"all {len(changed):,} new and changed ones"):
             if changed and not self._dry_run:
                 await session.topology.through_election(
                     lambda: session.policies.put(*changed, imported=True).wait()
@@ -195,6 +195,11 @@ class Importer:
             )
             if old is None:
                 settings = new.settings(session.names.ambiguous_owner(name))
+                if given.other_protocol:  # or policymakers would get RabbitMQ's powers over it
+                    del settings["attributes"]
+                    self._note(
+                        "queue", given.vhost, name, "another protocol made it; only a backup has its settings"
+                    )
                 session.topology.check_settings("topic" if new.kind == "topic" else "queue", name, settings)
                 return await self._store(None, new, lambda: session.admin.create(new.kind, name, settings))
             new.check_equivalent(old.kind, settings_to_mapping(old.declared or old.settings))
@@ -219,16 +224,20 @@ class Importer:
         old = users.stored(name)
         if user.limits:
             self._note("user", None, name, "its limits were left out; see `plait quota set`")
-        if old is not None and (
-            self._keep or name == self._principal.user
-        ):  # a file must not lock out its importer
+        if old is not None and self._keep:
             return "existing"
         try:
             if user.hashing_algorithm != accounts.SCRAM and not user.password:
                 import_hash(user.hashing_algorithm or "", user.password_hash or "")
             problem = "" if old or user.password or user.password_hash else "it has no password"
         except BadRequest as error:
+            if old is not None and (old.password or [*old.tags] != user.tag_list):
+                raise
             problem, user = error.message, msgspec.structs.replace(user, password_hash=None)
+        if old is not None and name == self._principal.user:  # a file must not lock out its importer
+            if not await self._is_same(old, user):
+                self._note("user", None, name, "it runs the import, so its password and tags were kept")
+            return "existing"
         if problem:  # an empty hash is deliberate
             kind = "user" if user.password_hash == "" else "login"
             self._note(kind, None, name, f"{problem}; set a password with `plait user passwd`")
@@ -246,10 +255,11 @@ class Importer:
         if not self._dry_run:
             await self._admin.topology.through_election(lambda: accounts.put_user(self._admin, user))
             return self._outcome(old, users.stored(name))
-        is_same = old is not None and [*old.tags] == user.tag_list and await self._has_password(old, user)
-        return "created" if old is None else "existing" if is_same else "updated"
+        return "created" if old is None else "existing" if await self._is_same(old, user) else "updated"
 
-    async def _has_password(self, old: StoredUser, user: file.User) -> bool:
+    async def _is_same(self, old: StoredUser, user: file.User) -> bool:
+        if [*old.tags] != user.tag_list:
+            return False
         if user.password:
             return await self._broker.users.hash_for(old.name, user.password) == old.password
         if user.password_hash is None or user.hashing_algorithm == accounts.SCRAM:

@@ -11,6 +11,7 @@ from plait.wire.native.requests.permissions import (
     ChangeRights,
     CreateNamespace,
     DeleteNamespace,
+    ForceDeleteNamespace,
     GrantPermissions,
     ListNamespaces,
     RevokePermissions,
@@ -64,8 +65,7 @@ def list_namespaces(session: Session, request: ListNamespaces, _: memoryview) ->
     session.reply(request.correlation, session.broker.permissions.namespaces())
 
 
-@handles(DeleteNamespace)
+@handles(DeleteNamespace, ForceDeleteNamespace)
 def delete_namespace(session: Session, request: DeleteNamespace, _: memoryview) -> None:
-    session.reply_empty(
-        request.correlation, session.broker.permissions.delete_namespace(request.name, request.force)
-    )
+    force = isinstance(request, ForceDeleteNamespace)
+    session.reply_empty(request.correlation, session.broker.permissions.delete_namespace(request.name, force))

@@ -38,6 +38,7 @@ class SessionExchanges(MeteredService):
 
     def declare(self, exchange: ExchangeInfo) -> Promise[None]:
         self.require("configure", exchange.name)
+        self._guard.require_host()
         for alternate in map(exchange.arguments.get, ALTERNATE_ARGUMENTS):
             if alternate and isinstance(alternate, str):
                 self.require("read", exchange.name)

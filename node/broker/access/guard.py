@@ -14,7 +14,7 @@ from node.broker.auth.access_control import ANY_RIGHT, AccessControl, Right
 from node.broker.consume.attachment import Attachment
 from node.broker.facade import Broker
 from node.broker.namespace import Namespace
-from plait.wire.errors import AuthenticationFailed, PermissionDenied, PlaitError
+from plait.wire.errors import AuthenticationFailed, InUse, PermissionDenied, PlaitError
 from plait.wire.native.pinning import parse_pinned
 from plait.wire.reply_queues import reply_queue_owner, user_tag
 from replication.runtime.environment import Buffer
@@ -42,6 +42,8 @@ class Guard:
         self._producer_tag = owner_tag(user)
         self._polls: dict[Promise[Any], str] = {}
         self._attachments: dict[Attachment, tuple[str, str]] = {}
+        self._host_is_gone = False
+        self._follow_host()
 
     @property
     def unrestricted(self) -> bool:
@@ -223,12 +225,22 @@ class Guard:
         for allowed in self._allowed.values():
             allowed.clear()
         self._groups.clear()
+        self._follow_host()
         for promise, key in list(self._polls.items()):
             if error := self._read_error(key):
                 promise.abandon(error)
         for attachment, keys in list(self._attachments.items()):
             if not attachment.closed and (error := self._read_error(*keys)):
                 attachment.close(error)
+
+    def require_host(self) -> None:
+        """Refuse a late declaration in a deleted virtual host, which would end up in the default one."""
+        if self._host_is_gone:
+            raise InUse(f"namespace {self.names.name!r} was deleted; nothing was created: create it again first")
+
+    def _follow_host(self) -> None:
+        if self.names.name and (host := self.catalogue.definitions.hosts.of_namespace(self.names.name)):
+            self._host_is_gone = host.state != "open"
 
     def _forget_poll(self, promise: Promise[Any]) -> None:
         self._polls.pop(promise, None)

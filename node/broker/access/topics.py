@@ -31,6 +31,7 @@ class SessionAdmin(GuardedService):
         """Create a topic or queue. Declaring one that exists changes nothing, so any right on it is enough."""
         guard = self._guard
         key, settings = guard.visible_key(name), guard.names.qualify_settings(settings)
+        guard.require_host()
         is_reply_queue = kind == "queue" and settings == REPLY_QUEUE_SETTINGS and reply_queue_owner(key)
         if not (is_reply_queue and guard.may(key, "read")):
             if not (guard.may(key, "configure", "create") and _may_dead_letter(guard, key, settings)):

@@ -29,6 +29,7 @@ from plait.wire.errors import PlaitError
 
 ROWS_MAX = 1_000
 ASKED_TOGETHER = 64
+_DEAD_LETTERED = "dead-lettered, which can evict messages from a target that has a limit"
 
 
 class Change(NamedTuple):
@@ -48,11 +49,14 @@ class Effect(Struct, frozen=True):
     removed: int | None
     """The stored messages that would go."""
     note: str
+    at_risk: int = 0
+    """The other stored messages, if they can all go soon afterwards. `note` says why."""
 
 
 class Preview(Struct, frozen=True):
     affected: int
     removed: int
+    at_risk: int
     unavailable: int
     """The affected queues and topics whose messages could not be counted."""
     queues: list[Effect]
@@ -106,17 +110,27 @@ class Previews(BrokerService):
             check_features(LEVEL_8, self._catalogue.features)
             request = ForecastRpc(settings_to_mapping(new or old))
             counts = await self._ask_available(topic, request, len(topic.groups))
-            stored, removed = map(sum, zip(*counts.values(), strict=True))
+            stored, removed, estimated = (
+                sum(each[name] for each in counts.values()) for name in ("stored", "removed", "estimated")
+            )
+            if new is None:
+                return Effect(topic.name, topic.kind, changes, stored, stored, "deleted")
+            risk = _risk(changes) if may_discard(old, new) else ""
+            is_moved = removed and after.get("overflow") == "dead-letter"
+            notes = risk, _DEAD_LETTERED if is_moved else "", "an estimate" if estimated else ""
+            at_risk = stored - removed if risk else 0
             return Effect(
-                topic.name, topic.kind, changes, stored, removed if new else stored, _note(old, new, changes)
+                topic.name, topic.kind, changes, stored, removed, "; ".join(filter(None, notes)), at_risk
             )
         return Effect(topic.name, topic.kind, changes, None, None, "unavailable, so not counted")
 
 
 def summarize(effects: list[Effect]) -> Preview:
-    rows = sorted(effects, key=lambda each: (-(each.removed or 0), not each.note, each.name))
+    rows = sorted(effects, key=lambda each: (-(each.removed or 0), -each.at_risk, not each.note, each.name))
     counted = [each.removed for each in rows if each.removed is not None]
-    return Preview(len(rows), sum(counted), len(rows) - len(counted), rows[:ROWS_MAX])
+    return Preview(
+        len(rows), sum(counted), sum(each.at_risk for each in rows), len(rows) - len(counted), rows[:ROWS_MAX]
+    )
 
 
 def _with_limits(settings: Settings, shared: SharedSettings) -> Settings:
@@ -134,13 +148,9 @@ def _shown(settings: Settings) -> dict[str, Any]:
     }
 
 
-def _note(old: Settings, new: Settings | None, changes: Mapping[str, tuple[Any, Any]]) -> str:
-    if new is None:
-        return "deleted"
-    if not may_discard(old, new):
-        return ""
+def _risk(changes: Mapping[str, tuple[Any, Any]]) -> str:
     if any(changes[name][1] for name in changes.keys() & {"expires_ms", "auto_delete"}):
         return "deleted with all its messages once it is unused"
     if "cleanup" in changes and "compact" in changes["cleanup"][1]:
         return "compaction will keep only the last record of each key"
-    return "overflow is dead-lettered" if getattr(new, "overflow", "") == "dead-letter" else ""
+    return ""

@@ -139,7 +139,7 @@ class HostAdmin(BrokerService):
         host, has_states = await self.check_delete(namespace), self._catalogue.features >= LEVEL_8
         is_needed = has_states and await self._has_groups(f"{ESCAPE}{namespace}.")
         if force:
-            if has_states:  # or clients that reconnect would declare their queues again
+            if has_states:  # from here on, it gets no new connections or queues
                 await self._submit(PutVirtualHost(host.vhost, "", {"state": "closed"}, 0))
             await self._empty(host)
         if keys := [each.name for each in self.topics(namespace)]:
@@ -153,14 +153,11 @@ class HostAdmin(BrokerService):
         for each in await self._overview.connections().wait():
             if each.namespace == host.namespace and each.protocol == "amqp":
                 await self._overview.close_connection(each, f"vhost '{host.vhost:.100}' was deleted").wait()
-        for _ in range(ATTEMPTS):  # declarations may have been in flight
-            await self._metadata.read_barrier()
-            if not (topics := self.topics(host.namespace)):
-                return
-            for start in range(0, len(topics), DELETED_TOGETHER):
-                some = topics[start : start + DELETED_TOGETHER]
-                for deleting in [self._declared.delete(topic.name, topic.topic_id, False) for topic in some]:
-                    await deleting.wait()
+        topics = self.topics(host.namespace)
+        for start in range(0, len(topics), DELETED_TOGETHER):
+            some = topics[start : start + DELETED_TOGETHER]
+            for deleting in [self._declared.delete(topic.name, topic.topic_id, False) for topic in some]:
+                await deleting.wait()
 
     async def _is_free(self, namespace: str) -> bool:
         """Return whether registering a namespace takes nothing from another host. Raises InUse if unclear."""

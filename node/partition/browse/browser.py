@@ -1,4 +1,4 @@
-"""Read-only browsing of a queue or shared subscription: peek, pending leases and message trace.
+"""Read-only browsing of a queue or shared subscription: peek, pending leases, message trace and forecast.
 
 The leader serves these requests after confirming its leadership. Nothing is leased, counted or changed. A scan
 yields to the event loop between steps, so a page is not a consistent snapshot.
@@ -7,12 +7,14 @@ yields to the event loop between steps, so a page is not a consistent snapshot.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from functools import partial
 from itertools import islice
 from typing import Any, NamedTuple
 
 import structlog
 import trio
 
+from cluster.model.topic_settings import Settings
 from node.delivery import record_state
 from node.delivery.lease_owners import has_deadline
 from node.delivery.record_state import LEASED, RecordState
@@ -30,6 +32,7 @@ from node.partition.browse.cursor import (
     state_name,
 )
 from node.partition.browse.trace import trace_record
+from node.partition.retention.forecast import forecast
 from node.records.cache import RecordCache
 from node.records.entries import read_envelope
 from node.records.filtering import matcher_of
@@ -38,7 +41,7 @@ from plait.wire.batch import RecordRun, iterate_run
 from plait.wire.errors import InternalError, NotFound, Overloaded, PlaitError, StorageDamaged
 from plait.wire.filters import Filter
 from plait.wire.native.requests.browse import PEEK_MESSAGES_MAX, PENDING_RANGES_MAX
-from replication.runtime.environment import Tasks
+from replication.runtime.environment import Clock, Tasks
 from replication.runtime.promise import Promise
 from replication.storage.log import GroupLog
 
@@ -65,7 +68,7 @@ class TraceQuery(NamedTuple):
 
 
 class Browser:
-    """Serves one partition's read-only inspection requests: peek, pending leases and message trace."""
+    """Serves one partition's read-only inspection requests: peek, pending leases, message trace and forecast."""
 
     def __init__(
         self,
@@ -98,6 +101,11 @@ class Browser:
     def trace(self, query: TraceQuery, promise: Promise[dict[str, Any]]) -> None:
         """Resolve `promise` with a message's state and history (see `trace_record`), plus `published_ms`."""
         self._start("trace", self._trace, query, promise)
+
+    def forecast(self, settings: Settings, clock: Clock, promise: Promise[dict[str, Any]]) -> None:
+        """Resolve `promise` with what `settings` would remove."""
+        count = partial(forecast, self._state, RecordCache(self._log, self._tasks), clock, self._log_time_ms())
+        self._start("forecast", count, settings, promise)
 
     def _start(
         self,

@@ -35,7 +35,7 @@ def rabbitmq(
     """Create the vhosts, policies, exchanges, queues, bindings, users and permissions of a RabbitMQ export.
 
     Lists what it could not map, and exits with 1 if one of these objects could not be created. As in RabbitMQ, it
-    keeps existing queues and exchanges, updates the rest and deletes nothing, so it can be repeated.
+    keeps existing queues and exchanges, updates the rest and deletes no object, so it can be repeated.
     The export of a single vhost goes to --namespace.
 
     Parameters

@@ -8,7 +8,7 @@ from typing import Annotated, Any, Literal
 from cyclopts import App, Parameter
 
 from plait import Client
-from plait.cli.commands.resource import parse_setting
+from plait.cli.commands.resource import parse_setting, warn_missing_dead_letter_queue
 from plait.cli.common.dry_run import DryRun, preview
 from plait.cli.common.options import DEFAULT_OPTIONS, Flag, Options
 from plait.cli.common.output import emit, print_json, print_table
@@ -65,6 +65,7 @@ def set_(
         )
         outcome = "created" if is_new else "replaced"
         emit(options, {outcome: name}, f"{outcome} {_kind(operator)} {name}")
+        await warn_missing_dead_letter_queue(client, values.get("dead_letter"))
 
     return with_client(options, work)
 

@@ -45,6 +45,8 @@ def print_preview(found: dict[str, Any]) -> None:
     affected = plural(found["affected"], "queue or topic", "queues and topics")
     unknown = f", not counting {found['unavailable']:,} unavailable" if found["unavailable"] else ""
     print(f"dry run: would affect {affected} and remove {plural(found['removed'], 'stored message')}{unknown}")
+    if found["at_risk"]:
+        print(f"up to {found['at_risk']:,} more can go soon afterwards; see the notes")
 
 
 def _changes(changes: dict[str, Any]) -> str:

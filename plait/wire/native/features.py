@@ -32,7 +32,7 @@ FEATURE_ATTEMPT = "attempt"
 FEATURE_AVAILABLE = "available"
 """Broker feature: DESCRIBE_AVAILABLE and SUBSCRIPTIONS_AVAILABLE leave out partitions that have no leader."""
 FEATURE_DEFINITIONS = "definitions"
-"""Broker feature: IMPORT_DEFINITIONS, PREVIEW, and DELETE_NAMESPACE with `force`."""
+"""Broker feature: IMPORT_DEFINITIONS, PREVIEW and FORCE_DELETE_NAMESPACE."""
 FEATURE_ID = "id"
 """Broker feature: DELETE and PURGE can check a `topic_id`, and DESCRIBE can use local statistics (`known`)."""
 

@@ -2,15 +2,24 @@
 
 from __future__ import annotations
 
+import itertools
 import json
+import os
+import re
+import subprocess
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
+from pathlib import Path
+from threading import Event
 from unittest.mock import ANY
 from urllib.parse import quote
 
 import pika
 import pytest
 
+from plait import InUse, NotFound
 from plait.cli.app import run
+from tests.conformance.sources import venv
 from tests.integration.amqp.broker import running_broker, wait_until
 from tests.integration.amqp.management_scenarios import EVERYTHING, TAKE
 from tests.integration.amqp.test_management import FLAGS, api_of
@@ -71,7 +80,7 @@ def test_arguments_tags_and_permissions_read_back(api):
         "queues/$/q": {"durable": True, "arguments": arguments},
         "users/$": {"tags": ["policymaker", "monitoring"]},
         "permissions/$/$": {"configure": "^$", "write": "^.*$", "read": ""},
-        "vhosts/$.eu": {"description": "d", "tags": ["b", "a"], "default_queue_type": "quorum"},
+        "vhosts/$.eu": {"description": "d", "tags": ["b", "a"], "default_queue_type": "quorum", "tracing": True},
     }.items():
         for status in (201, 204):
             api(status, f"PUT {path}", body)
@@ -236,7 +245,7 @@ def test_dry_runs_of_retention_cluster_limits_and_deleting_a_namespace(api, cli,
     client.topic(f"{api.vhost}.t").publish_many([b"m"] * 4)
     assert cli("cluster set max_backlog_records=20 --dry-run --json")["removed"] == 30
     wait_until(lambda: cli("topic set t retention=1ms --dry-run --json")["removed"] == 4)
-    assert "once it is unused" in cli("policy set p q expires=1 --dry-run --json")["queues"][0]["note"]
+    assert "up to 50 more" in cli("policy set p q expires=1 --dry-run")
     assert "2 queues and topics and remove 54 stored" in cli(f"namespace delete {api.vhost} --dry-run")
     cli(f"namespace delete {api.vhost} --force")
     api(404, "GET vhosts/$")
@@ -264,3 +273,62 @@ def test_rights_are_checked_before_a_body_is_parsed_and_its_tables_are_bounded(a
         reader(401, line, "not JSON")
         assert "at most 524,288" in api(400, line, body)["reason"]
     assert "in parts" in api(400, "POST definitions", f"[{'{},' * 1_600_000}0]")["reason"]
+
+
+@pytest.mark.parametrize(("limit_bytes", "removed"), [(3_050, 0), (3_020, 3), (2_500, 7), (0, 9)])
+def test_a_dry_run_measures_the_bodies_for_a_byte_limit(api, cli, limit_bytes, removed):
+    fill(api, "q", 0)
+    for size in [10] * 5 + [0] + [1_000] * 3:
+        api.publish("q", "x" * size)
+    assert cli(f"policy set p q max-length-bytes={limit_bytes} --dry-run --json")["removed"] == removed
+    cli(f"policy set p q max-length-bytes={limit_bytes}")
+    api.until("queues/$/q", {"messages": 9 - removed})
+
+
+def test_a_host_is_deleted_whole_while_clients_declare_queues(api, client, secured):
+    def declare(prefix):
+        with secured_host.native(**ADMIN) as inside:
+            for number in itertools.count():
+                try:
+                    inside.queue(f"{prefix}{number}")
+                except (InUse, NotFound):
+                    if deleted.is_set():
+                        return
+                assert not deleted.is_set() or not inside.list()
+
+    secured_host, deleted = replace(secured, virtual_host=api.vhost), Event()
+    with ThreadPoolExecutor() as threads:
+        declaring = threads.map(declare, "abc")
+        try:
+            wait_until(lambda: len({each["name"][0] for each in api(200, "GET queues/$?disable_stats=true")}) == 3)
+            api(204, "DELETE vhosts/$")
+        finally:
+            deleted.set()
+        list(declaring)
+    assert not [each for each in client.list() if api.vhost in each.name]
+
+
+def test_a_topic_does_not_become_an_amqp_stream_through_an_export(api, client):
+    client.topic(f"{api.vhost}.t")
+    saved = api(200, "GET definitions/$")
+    api(204, "DELETE queues/$/t")
+    api(204, "POST definitions/$", saved)
+    maker = api.user("u", "policymaker", dict.fromkeys(EVERYTHING, ""))
+    maker(401, "PUT policies/$/p", {"pattern": "t", "definition": {"max-age": "1s"}})
+
+
+def test_a_user_whose_import_fails_is_unchanged(api):
+    api.user("u", "monitoring")
+    api(400, "POST definitions", {"users": [{"name": f"u{api.vhost}", "password_hash": "?"}]})
+    api(200, "GET users/u$", None, {"tags": ["monitoring"]})
+
+
+@pytest.mark.verify
+def test_ansible_changes_nothing_on_its_second_run(api, tmp_path):
+    program = venv(("ansible==12.3.0", "requests")).with_name("ansible-playbook")
+    variables = json.dumps({"api_port": api.port, "api_user": ADMIN["user"], "api_password": ADMIN["password"]})
+    command = [program, "-i", "localhost,", Path(__file__).with_name("playbook.yml"), "-e", variables]
+    environment = {"PATH": os.defpath, "HOME": tmp_path, "LC_ALL": "C.UTF-8"}
+    for changed in (6, 0):
+        done = subprocess.run(command, input="", capture_output=True, text=True, env=environment)
+        assert re.search(rf"ok=6 +changed={changed} +unreachable=0 +failed=0", done.stdout), done

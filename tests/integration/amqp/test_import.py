@@ -46,7 +46,7 @@ def test_an_export_is_imported_twice_and_its_clients_can_redeclare(broker, cli):
         user = next(each for each in client.users() if each["name"] == "checkout")
         assert (user["tags"], user["login"]) == (["monitoring"], "none")  # the file's hash is invalid
         (granted,) = user["permissions"]
-        assert (granted["read"], granted["configure"]) == (["*"], [])
+        assert (granted["read"], granted["configure"]) == (["*"], ["re:.*(?:^$).*"])
 
 
 @pytest.mark.parametrize("registered", ["by the import", "before"])

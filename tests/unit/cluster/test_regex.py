@@ -67,7 +67,9 @@ def test_a_permission_matches_the_same_names_as_in_python(pattern):
     assert_same(pattern, re.compile(pattern), names, is_python=True)
 
 
-@pytest.mark.parametrize("pattern", ["((a{100}){100}){100}", "(?x)(a{999}) (?#){999}", "(" * 400, "(?R)"])
+@pytest.mark.parametrize(
+    "pattern", ["((a{100}){100}){100}", "(?x)(a{999}) (?#){999}", "(" * 400, "(a" * 20 + ")+" * 20, "(?R)"]
+)
 def test_a_pattern_that_would_exhaust_memory_is_refused(pattern):
     with pytest.raises(ValueError, match=r"complex|deeply|not supported"):
         Pattern(pattern)
@@ -86,7 +88,14 @@ def test_a_match_that_reaches_the_bound_is_undecided(pattern):
 
 @pytest.mark.parametrize(
     ("expression", "allowed"),
-    [("^t-[[:digit:]]+$", ["t-7"]), ("^(?![[:upper:]]).*", ["t-7"]), ("(?i)^pay", ["Pay"]), ("^$", []), ("", [])],
+    [
+        ("^t-[[:digit:]]+$", ["t-7"]),
+        ("^(?![[:upper:]]).*", ["t-7"]),
+        ("(?i)^pay", ["Pay"]),
+        ("^$", []),
+        (r"^(?<n>x?)\k<n>P", ["Pay"]),
+        ("", []),
+    ],
 )
 def test_a_permission_of_rabbitmq_keeps_its_text_and_its_meaning(expression, allowed):
     rules = rules_of(expression, True)

@@ -21,6 +21,7 @@ export function Preview({ found }) {
   return html`
     <${Notice} tone=${isHarmful(found) ? "warning" : undefined}>
       This would affect ${affected} and remove ${plural(found.removed, "stored message")}.
+      ${found.at_risk > 0 && ` Up to ${found.at_risk} more can go soon afterwards.`}
       ${found.unavailable > 0 && ` ${found.unavailable} could not be counted.`}
       ${found.affected > rows.length && ` ${found.affected - rows.length} are not listed.`}
     <//>

@@ -35,7 +35,7 @@ function Save({ path, target, onDone, onClose }) {
       onClose=${onClose}
     >
       <p class="muted">
-        ${!name && "This replaces a policy of the same name. "}It applies at once, so a lower limit or TTL can discard
+        ${!name && "This replaces a policy of the same name. "}It applies at once, so a lower limit or age can discard
         stored messages.
       </p>
     <//>

@@ -64,8 +64,11 @@ class ListNamespaces(Request):
     """List the registered namespaces."""
 
 
-@request(99, "DELETE_NAMESPACE", last_optional=True)
+@request(99, "DELETE_NAMESPACE")
 class DeleteNamespace(Request):
     name: str
-    force: bool = False
-    """Whether to delete its queues and topics too."""
+
+
+@request(222, "FORCE_DELETE_NAMESPACE")
+class ForceDeleteNamespace(DeleteNamespace):
+    """Delete its queues and topics too."""

@@ -5,7 +5,8 @@ from __future__ import annotations
 import cbor2
 import pytest
 
-from cluster.auth.users import PATTERN_CHARACTERS_MAX, TAGS_MAX, Permissions, User, check_pattern
+from cluster.auth.patterns import expression_of, rules_of
+from cluster.auth.users import PATTERN_CHARACTERS_MAX, TAGS_MAX, Permissions, User
 from cluster.model.command_table import CommandUnknown
 from cluster.model.commands import decode_command, encode_command
 from cluster.model.definition_commands import (
@@ -106,9 +107,9 @@ def test_user_and_permission_counts_are_limited(harness, monkeypatch):
 
 
 def test_permission_pattern_is_validated_before_proposal():
-    assert check_pattern("^(orders|audit)$") == "^(orders|audit)$"
+    assert expression_of(rules_of("^(orders|audit)$", True)) == "^(orders|audit)$"
     with pytest.raises(errors.BadRequest, match="not a valid regular expression"):
-        check_pattern("(")
+        expression_of(rules_of("(", True))
 
 
 def test_no_hash_is_shown(harness):

@@ -55,6 +55,7 @@ def test_welcome_has_broker_identity_and_limits() -> None:
                     "end_poll",
                     "receive",
                     "available",
+                    "definitions",
                     "attempt",
                 ],
             },
