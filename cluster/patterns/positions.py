@@ -5,6 +5,9 @@ A set of positions is an integer with one bit for each. The work is counted, so 
 
 from __future__ import annotations
 
+import math
+from functools import lru_cache
+
 import regex
 
 from cluster.patterns.structure import Part
@@ -35,6 +38,9 @@ class Positions:
         for each in (part.parts if forward else part.parts[::-1]) * part.low:
             if not (starts := self._after(each, starts, forward)):
                 return 0
+        if forward and part.high == math.inf and part.parts[0].kind == "atom":
+            where, width = self._occurrences(part.parts[0])
+            return starts | ((starts & where) + where) ^ where if width else starts  # a carry crosses each run
         new, count = starts, part.low
         while new and count < part.high:
             new, count = self._after(part.parts[0], new, forward) & ~starts, count + 1
@@ -52,9 +58,17 @@ class Positions:
         key = part.text if part.kind == "atom" else part
         if key not in self._known:
             if part.kind == "atom":
-                found = list(regex.finditer(part.text, self._name, concurrent=False))
-                self._known[key] = sum([1 << each.start() for each in found]), len(found[0][0]) if found else 0
+                where = width = 0
+                for found in _runs_of(part.text).finditer(self._name, concurrent=False):
+                    start, end = found.span()
+                    where, width = where | ((1 << end) - (1 << start) or 1 << start), int(end > start)
+                self._known[key] = where, width
             else:
                 where = self._after_any(part, self._all, "<" in part.text)
                 self._known[key] = self._all & ~where if "!" in part.text else where, 0
         return self._known[key]
+
+
+@lru_cache(maxsize=4_096)
+def _runs_of(atom: str) -> regex.Pattern[str]:
+    return regex.compile(f"(?:{atom})+")

@@ -10,17 +10,20 @@ from msgspec.structs import astuple
 
 from cluster.model.definition_commands import DeletePolicy, PutPolicies, PutPolicy
 from cluster.model.features import LEVEL_8, check_features
+from cluster.policies.patterns import PatternSet
 from cluster.policies.policy import Policy, feature_of_policy
 from cluster.policies.table import Policies
 from node.broker.catalogue_visibility import CatalogueVisibility
 from node.broker.service import BrokerContext, BrokerService, spawned
 from node.monitoring.totals import in_slices
 from node.rpc.partition import SettingsBarrierRpc
-from plait.wire.errors import NotFound, PlaitError
+from plait.wire.errors import NotFound, PlaitError, SettingInvalid
 
 CONFIRM_WAIT_MS = 3_000
 """How long a change waits for the partitions to confirm it. They apply it without being asked, too."""
 CONFIRMATIONS_IN_FLIGHT = 64
+MATCH_NS_MAX, NAME_NS_MAX = 500_000_000, 100_000
+"""The time that new patterns may take for a namespace's queues, and in addition for each of them."""
 
 
 class PolicyAdmin(BrokerService):
@@ -34,6 +37,9 @@ class PolicyAdmin(BrokerService):
         host = await self._host(namespace)
         pairs = [(each, self._definitions.policies.get(host, each.name, each.operator)) for each in policies]
         changed = sorted((each for each, old in pairs if each != old), key=lambda each: -each.priority)
+        await self._check_speed(
+            host, [each.pattern for each, old in pairs if not old or old.pattern != each.pattern]
+        )
         if self._catalogue.features < LEVEL_8:
             check_features(max(map(feature_of_policy, changed), default=0), self._catalogue.features)
             for name, pattern, apply_to, priority, definition, operator in map(astuple, changed):
@@ -49,6 +55,18 @@ class PolicyAdmin(BrokerService):
         if deleted and table.get(host, *deleted):
             table.delete(DeletePolicy(host, *deleted, 0))
         return table
+
+    async def _check_speed(self, host: str, patterns: list[str]) -> None:
+        """Every node will match all names in one step, so first try that here, in slices."""
+        clock, compiled, left_ns = self._clock, PatternSet(patterns), MATCH_NS_MAX
+        async for topic in in_slices(clock, list(self._catalogue.topics()) if patterns else [], 1):
+            (owner, name), began_ns = self._definitions.policies.owner(topic.name), clock.monotonic_ns()
+            if owner == host:
+                compiled.matching(name)
+                if (left_ns := left_ns + NAME_NS_MAX + began_ns - clock.monotonic_ns()) < 0:
+                    raise SettingInvalid(
+                        "a pattern is too slow for this many queues; use fewer nested repetitions"
+                    )
 
     async def _host(self, namespace: str) -> str:
         await self._metadata.read_barrier()

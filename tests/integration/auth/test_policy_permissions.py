@@ -2,7 +2,14 @@
 
 from __future__ import annotations
 
+from unittest.mock import patch
+
+import pytest
+import trio
+
+import plait
 from cluster.model.definition_commands import PutUser
+from cluster.policies.patterns import PatternSet
 from plait.wire.queue_arguments import parse_declaration
 from tests.integration.auth.permissions_helpers import denied
 from tests.integration.virtual_logins import secured
@@ -65,3 +72,13 @@ async def test_a_policymaker_needs_rights_to_trim_what_amqp_did_not_declare(site
     assert await maker.set_policy("hidden", "events", {"max-age": "1s"})
     with denied(match="configure permission on a topic"):
         await maker.delete_policy("longer")
+
+
+@secured
+async def test_a_pattern_that_would_stall_the_nodes_is_refused(site):
+    await site.admin.queue("q")
+    timers = trio.lowlevel.current_clock().timers
+    slow = patch.object(PatternSet, "matching", lambda *_: setattr(timers, "now", timers.now + 0.6))
+    with slow, pytest.raises(plait.SettingInvalid, match="too slow"):
+        await site.admin.set_policy("p", "q", LIMIT)
+    assert await site.admin.policies() == []
