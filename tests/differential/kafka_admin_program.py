@@ -189,14 +189,19 @@ class AdminProgram:
         body = _by_topic("partition_index timestamp", [(*key, EARLIEST) for key, _ in _partitions(metadata)])
         listed = self._raw.call(LIST_OFFSETS, 7, replica_id=-1, topics=body)
         starts = {key: each.offset for key, each in _partitions(listed)}
-        rows = [(*key, start, 1 << 20) for key, start in starts.items()]
-        body, found = _by_topic("partition fetch_offset partition_max_bytes", rows, "topic"), {}
-        for topic in self._raw.call(FETCH, 12, topics=body).responses:
-            for each in topic.partitions:
-                start = starts[key := (topic.topic, each.partition_index)]
-                records = [record for batch in split(each.records or b"") for record in iterate(batch)]
-                kept = [(record.offset, int(record.value)) for record in records if record.offset >= start]
-                found[key] = _error(each) or (start, each.high_watermark, kept)
+        unread, found, kept = dict(starts), {}, defaultdict(list)
+        while unread:  # a fetch may end early, for example at the end of a segment
+            rows = [(*key, offset, 1 << 20) for key, offset in unread.items()]
+            body = _by_topic("partition fetch_offset partition_max_bytes", rows, "topic")
+            for topic in self._raw.call(FETCH, 12, topics=body).responses:
+                for each in topic.partitions:
+                    offset = unread.pop(key := (topic.topic, each.partition_index))
+                    records = [record for batch in split(each.records or b"") for record in iterate(batch)]
+                    new = [(record.offset, int(record.value)) for record in records if record.offset >= offset]
+                    kept[key] += new
+                    found[key] = _error(each) or (starts[key], each.high_watermark, kept[key])
+                    if new and new[-1][0] + 1 < each.high_watermark:
+                        unread[key] = new[-1][0] + 1
         return found
 
     def _offsets(self):
