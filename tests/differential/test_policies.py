@@ -13,12 +13,13 @@ from http.client import HTTPConnection
 import pika
 import pytest
 
-from cluster.policies.policy import KEYS, Policy, check_policy
+from cluster.policies.policy import IMPORTED_KEYS, KEYS, NATIVE, Policy, check_policy
 from plait.wire.errors import SettingInvalid
 from tests.integration.amqp.broker import wait_until
 from tests.integration.amqp.policy_scenarios import SCENARIOS, Host
 
 pytestmark = pytest.mark.verify
+RABBITMQ_KEYS = KEYS.keys() - NATIVE.keys() | {"overflow"}
 VALUES = (-1, 0, 1, 2, 16, 1.5, True, "", "7D", "lazy", "balanced", "drop-head", "at-least-once")
 
 
@@ -69,7 +70,7 @@ def is_valid(policy):
         check_policy(policy)
     except SettingInvalid:
         return False
-    return True
+    return IMPORTED_KEYS.keys().isdisjoint(policy.definition)  # which only an import accepts
 
 
 @pytest.mark.parametrize("scenario", SCENARIOS)
@@ -79,7 +80,7 @@ def test_rabbitmq_gives_the_expected_outcome(host, scenario):
 
 @pytest.mark.parametrize("operator", [False, True])
 def test_the_same_definitions_are_valid(api, operator):
-    definitions = [{key: value} for key in (*KEYS, "ha-mode", "max-priority") for value in VALUES]
+    definitions = [{key: value} for key in (*RABBITMQ_KEYS, "max-priority") for value in VALUES]
     differing = [
         each
         for each in definitions
@@ -105,7 +106,7 @@ def test_a_streams_policy_wins_over_a_lower_argument(host):
 
 def test_each_key_matches_the_same_queue_types(api, host):
     expected = {}
-    for key in KEYS.keys() - {"expires"}:
+    for key in RABBITMQ_KEYS - {"expires", *IMPORTED_KEYS}:
         candidates = (Policy(key, f"^{key}[.]", definition={key: value}) for value in reversed(VALUES))
         policy = next(filter(is_valid, candidates))
         api.set_policy(key, policy.pattern, policy.definition)

@@ -44,7 +44,8 @@ async def list_(client: Client, *, options: Options = DEFAULT_OPTIONS) -> None:
     if options.json:
         print_json(found)
     elif found:
-        print_table([{"vhost": each["name"]} | each for each in found], ("name", "queues", "topics", "vhost"))
+        columns = ("name", "queues", "topics", *["vhost"] * any("vhost" in each for each in found))
+        print_table([{"vhost": each["name"]} | each for each in found], columns)
     else:
         print("no namespaces are registered; add one with: plait namespace create NAME")
 
