@@ -67,9 +67,10 @@ class Importer:
         *,
         dry_run: bool = False,
         keep: bool = False,
+        creates_unlisted_hosts: bool = False,
     ) -> None:
         self._broker, self._principal, self._admin = broker, principal, admin
-        self._dry_run, self._keep = dry_run, keep
+        self._dry_run, self._keep, self._creates_unlisted_hosts = dry_run, keep, creates_unlisted_hosts
         zeros = dict.fromkeys(KINDS, 0)
         self._report = Report({**zeros}, {**zeros}, {**zeros}, [])
         self._sessions: dict[str, BrokerSession] = {}
@@ -109,7 +110,7 @@ class Importer:
         """Return its namespace."""
         hosts, fields = self._admin.hosts, given.fields() if given else {}
         old = hosts.named(vhost)
-        if old is None and given is None and vhost != self._admin.names.name:
+        if old is None and given is None and not self._creates_unlisted_hosts:
             raise NotFound("it does not exist; create it first, or list it under `vhosts`")
         if old is not None and old.vhost in self._sessions:
             raise AlreadyExists(f"on this cluster it is another spelling of {old.vhost!r}; rename it in the file")

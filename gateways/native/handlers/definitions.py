@@ -39,7 +39,14 @@ async def _import(session: Session, request: ImportDefinitions, compressed: byte
         )
     except (ValueError, zlib.error) as error:
         raise BadRequest(f"the file cannot be imported: {error}") from None
-    importer = Importer(node, session.login.principal, admin, dry_run=request.dry_run, keep=request.keep_existing)
+    importer = Importer(
+        node,
+        session.login.principal,
+        admin,
+        dry_run=request.dry_run,
+        keep=request.keep_existing,
+        creates_unlisted_hosts=True,
+    )
     return await importer.run(found)
 
 
