@@ -119,5 +119,6 @@ FIRST_SEEDS: dict[str, int] = {
     "merged duplicate accepted": 31,
     "late end of a transaction accepted": 14,
     "retried end of a transaction refused": 14,
+    "leaders not rebalanced": 4,
 }
 """By name; 0 where a name is not here."""
