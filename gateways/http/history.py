@@ -72,8 +72,7 @@ class History:
         while samples and samples[-1].time_ms >= overview.time_ms:  # a cached overview, or the clock went back
             samples.pop()
         columns = [
-            array("q", [UNKNOWN if each[number] is None else each[number] or 0 for each in figures.values()])
-            for number in range(len(FIGURES))
+            array("q", [_storable(each[number]) for each in figures.values()]) for number in range(len(FIGURES))
         ]
         is_same = samples and samples[-1].rows == rows
         samples.append(Sample(overview.time_ms, samples[-1].rows if is_same else rows, columns))
@@ -103,6 +102,10 @@ class History:
                 points.append(point)
             await self._clock.sleep_ms(0)
         return points
+
+
+def _storable(figure: int | None) -> int:
+    return figure if figure is not None and 0 <= figure < 1 << 63 else UNKNOWN
 
 
 def subscription_key(topic: str, kind: str, name: str) -> Key:

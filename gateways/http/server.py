@@ -50,10 +50,7 @@ class HttpGateway(HttpListener):
         self._tasks = env.tasks
 
     async def run(self) -> None:
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._routes.keep_history, name="http history")
-            await super().run()
-            nursery.cancel_scope.cancel()
+        await self.run_with_sampler(self._routes.keep_history)
 
     def new_session(self, connection: Connection) -> HttpSession:
         client = self.clients.get(connection.number)

@@ -51,10 +51,7 @@ class ManagementGateway(HttpListener):
         self._reads = trio.CapacityLimiter(READS_MAX)
 
     async def run(self) -> None:
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(self.rates.run, name="message rates")
-            await super().run()
-            nursery.cancel_scope.cancel()
+        await self.run_with_sampler(self.rates.run)
 
     def handle(self, request: HttpRequest) -> None:
         scope = trio.CancelScope()

@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 from abc import abstractmethod
+from collections.abc import Awaitable, Callable
+
+import trio
 
 from gateways.common.connection import Connection
 from gateways.common.counters import ListenerCounters
@@ -12,6 +15,8 @@ from gateways.common.limits import ListenerLimits
 from gateways.common.listener import CHECKS_PER_TIMEOUT, Listener
 from plait.wire.errors import PlaitError
 from replication.runtime.environment import Environment
+
+SAMPLER_RESTART_MS = 60_000
 
 
 class HttpListener(Listener):
@@ -30,6 +35,22 @@ class HttpListener(Listener):
 
     @abstractmethod
     def refusal(self, status: int, message: str, headers: Headers) -> HttpResponse: ...
+
+    async def run_with_sampler(self, sampler: Callable[[], Awaitable[None]]) -> None:
+        """Serve, and restart `sampler` if it fails: statistics are no reason to stop the node."""
+
+        async def keep_sampling() -> None:
+            while True:
+                try:
+                    await sampler()
+                except Exception as error:
+                    self._log.error("sampling statistics failed", exc_info=error)
+                await self.clock.sleep_ms(SAMPLER_RESTART_MS)
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(keep_sampling, name=f"{self.protocol} sampler")
+            await super().run()
+            nursery.cancel_scope.cancel()
 
     def new_session(self, connection: Connection) -> HttpSession:
         return HttpSession(self, self.limits, connection)

@@ -51,8 +51,10 @@ def build_destination(
         committed = group.offsets[topic.topic_id]
         lags = [each and _lag(each, committed.get(n, 0), group.members) for n, each in enumerate(reports)]
         kind = "group" if group.members else "stream"
-        acked = [
-            acks.advance((raft_group, "stream", group.name), committed.get(n, 0), floor=each.start)
+        acked = [  # a Kafka client may commit any offset
+            acks.advance(
+                (raft_group, "stream", group.name), min(max(committed.get(n, 0), 0), each.end), floor=each.start
+            )
             for n, raft_group, each in reported
         ]
         reasons = codes + _unattended(group, lags, time_ms)

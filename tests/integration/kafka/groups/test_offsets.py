@@ -6,6 +6,7 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 from gateways.kafka.errors import Code
 from gateways.kafka.schemas.offsets import OFFSET_COMMIT, OFFSET_DELETE
 from gateways.kafka.schemas.topic_admin import CREATE_TOPICS
+from tests.integration.amqp.broker import wait_until
 from tests.integration.kafka.groups.offsets_helpers import commit, fetch
 
 
@@ -85,3 +86,14 @@ def test_require_stable_waits_for_an_open_transaction(broker, raw, name, topic):
     (found,) = consumer.committed([TopicPartition(name, 0)], timeout=30)
     consumer.close()
     assert (found.offset, found.metadata) == (9, "t")
+
+
+def test_offsets_beyond_the_end_do_not_count_as_consumed(broker, raw, name, topic):
+    with broker.native() as client:
+        client.topic(name).publish(b"only", partition=0)
+        assert commit(raw, name, topic, (0, 2**63 - 1, ""), (1, 2**63 - 1, "")) == [0, 0]
+
+        def acked():
+            return sum(each["acked"] or 0 for each in client.overview("topic") if each["name"] == name)
+
+        assert wait_until(acked) == 1

@@ -62,3 +62,9 @@ async def test_large_cluster_is_sampled_less_often_while_nobody_looks():
             kept.note_request()
         await kept.sample_if_due(broker)
     assert times == [0, 300, 400, 430]
+
+
+async def test_figure_beyond_64_bits_is_unknown():
+    kept = History(Clock())
+    await kept.add(overview(1, [1 << 63]))
+    assert await kept.points(BACKLOG) == [{"time_ms": 1, "backlog": None}]

@@ -209,3 +209,17 @@ async def test_client_that_does_not_read_is_disconnected(autojump_clock: MockClo
         await client.stream.send_all(b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n")
         await trio.sleep(15)
         assert len(server.gateway.clients) == 0
+
+
+async def test_failed_sampler_restarts_and_the_server_goes_on(autojump_clock, monkeypatch):
+    failures = []
+
+    async def fail(_):
+        failures.append(trio.current_time())
+        raise OverflowError
+
+    monkeypatch.setattr(HttpRoutes, "keep_history", fail)
+    async with served() as server:
+        await trio.sleep(90)
+        assert (await (await server.connect()).ask("/healthz"))[0] == 200
+    assert len(failures) == 2
