@@ -132,6 +132,7 @@ class NodeSettings:
     shard: Shard = field(default_factory=Shard)
     secret: bytes = field(default=b"", repr=False)
     """Shared secret for peer authentication. An empty secret disables authentication."""
+    previous_secret: bytes = field(default=b"", repr=False)
     authentication: EnableAuthentication | None = None
     """The command that turns client authentication on. With it, this node serves no anonymous client."""
     raft: RaftSettings = field(default_factory=RaftSettings)
@@ -217,7 +218,8 @@ class Node:
         environment.tasks.spawn("host", self.host.run)
         health.stage = CONNECTING
         if settings.secret:
-            self._key = await environment.tasks.offload("secret", partial(ClusterKey, settings.secret))
+            derive = partial(ClusterKey, settings.secret, settings.previous_secret)
+            self._key = await environment.tasks.offload("secret", derive)
         identity = found or await self._create_identity()
         if settings.initial is not None and not identity.founders:
             identity = await self._take_initial_place(identity, settings.initial)

@@ -246,6 +246,7 @@ def node_settings(settings: Settings, plan: StartupPlan) -> NodeSettings:
         native=_with_fixed_port(addresses.native_advertised),
         rack=settings.rack,
         secret=plan.secret,
+        previous_secret=plan.previous_secret,
         authentication=authentication if plan.admin_hash else None,
         peers=PeerSettings(handshakes_max=plan.descriptors.transient),
         controller=ControllerSettings(dead_after_s * 1_000 if dead_after_s is not None else None),

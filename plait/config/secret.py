@@ -23,6 +23,15 @@ def cluster_secret(settings: Settings) -> bytes:
     return b""
 
 
+def previous_cluster_secret(settings: Settings) -> bytes:
+    """Like `cluster_secret`, for the one that a rotation replaces."""
+    if not (path := settings.previous_cluster_secret_file):
+        return b""
+    if not (settings.cluster_secret or settings.cluster_secret_file):
+        raise SettingsError("setting previous_cluster_secret_file: give the new one with --cluster-secret-file")
+    return _validate(_read(path), f"the file {path}")
+
+
 def _read(path: str) -> str:
     try:
         with open(path, encoding="utf-8") as file:

@@ -285,6 +285,9 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True):
     cluster_secret_file: Annotated[
         str, Meta(description="File containing the cluster secret", extra={"shape": "FILE"})
     ] = ""
+    previous_cluster_secret_file: Annotated[
+        str, Meta(description="File with the old cluster secret, valid during a rotation", extra={"shape": "FILE"})
+    ] = ""
     tls_cert: Annotated[
         str,
         Meta(description="PEM certificate chain that turns on TLS for clients and HTTP", extra={"shape": "FILE"}),

@@ -13,7 +13,7 @@ from plait.config.descriptors import (
     descriptor_budget,
 )
 from plait.config.listeners import check_exposure, http_listener, native_listener, peer_listener, resolve_host
-from plait.config.secret import cluster_secret
+from plait.config.secret import cluster_secret, previous_cluster_secret
 from plait.config.settings import (
     Settings,
     SettingsError,
@@ -95,6 +95,7 @@ class StartupPlan:
     admin_hash: str = field(default="", repr=False)
     has_gateway: bool = False
     """Whether the host serves another protocol than Plait's own."""
+    previous_secret: bytes = field(default=b"", repr=False)
 
 
 def plan_startup(settings: Settings) -> StartupPlan:
@@ -120,6 +121,7 @@ def plan_startup(settings: Settings) -> StartupPlan:
         peer,
         admin_password_hash(settings),
         len(addresses.clients) > 1,
+        previous_cluster_secret(settings),
     )
 
 

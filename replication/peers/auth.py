@@ -10,6 +10,9 @@ A proof is valid for one message of one connection, so it cannot be reflected, r
 content. Only the first message can be replayed, so any action that is unsafe to repeat must wait for the third. An
 acceptor sends no proof to an unauthenticated dialer, which denies it material for offline guessing.
 
+During a rotation a node has two keys. Its first message has a proof for each, and the rest of the handshake uses
+one that both sides have.
+
 A handshake message is a list that ends with a map of extras. Each side creates one `Authenticator` per connection
 and passes messages through `sign` and `verify` in order. Later traffic is not authenticated.
 """
@@ -29,6 +32,8 @@ NONCE = "nonce"
 """Name of the handshake field that holds each side's random nonce."""
 PROOF = "proof"
 """Name of the handshake field that holds the HMAC of the messages so far."""
+NEXT_PROOF = "next_proof"
+"""The same for a dialer's second key. PROOF covers it."""
 SECRET = "secret"
 """Refusal code for a wrong, missing or unexpected cluster secret."""
 DIALER = "dialler"
@@ -48,9 +53,10 @@ _FIX_HINT = (
 class ClusterKey:
     """A key derived from the cluster secret. Its repr reveals neither."""
 
-    def __init__(self, secret: bytes) -> None:
+    def __init__(self, secret: bytes, previous: bytes = b"") -> None:
         assert secret, "the cluster secret must not be empty"
         self._key = _derive_key(secret)
+        self.accepted: list[ClusterKey] = [ClusterKey(previous), self] if previous else [self]
 
     def proof(self, role: str, transcript: bytes) -> bytes:
         return hmac.digest(self._key, b"%b\0%b" % (role.encode(), transcript), "sha256")
@@ -71,7 +77,7 @@ class Authenticator:
     """
 
     def __init__(self, key: ClusterKey | None, role: str, random: Random) -> None:
-        self._key = key
+        self._keys = key.accepted if key is not None else []
         self._role = role
         self._nonce = key.nonce(random) if key is not None else b""
         self._nonce_sent = False
@@ -80,12 +86,13 @@ class Authenticator:
 
     def sign(self, message: list[Any]) -> list[Any]:
         """Return the message with an HMAC added. The accepting node signs only after authenticating its peer."""
-        if self._key is None or (self._role == ACCEPTOR and not self._peer_verified):
+        if not self._keys or (self._role == ACCEPTOR and not self._peer_verified):
             return message
         extras = dict(message[-1])
         if not self._nonce_sent:
             self._nonce_sent, extras[NONCE] = True, self._nonce
-        extras[PROOF] = self._key.proof(self._role, self._transcript + encode_plain([*message[:-1], extras]))
+        for name, key in reversed(list(zip((PROOF, NEXT_PROOF), self._keys, strict=False))):
+            extras[name] = key.proof(self._role, self._transcript + encode_plain([*message[:-1], extras]))
         signed = [*message[:-1], extras]
         self._transcript += encode_plain(signed)
         return signed
@@ -102,18 +109,19 @@ class Authenticator:
 
     def _verification_error(self, message: list[Any]) -> str:
         extras = message[-1] if message and type(message[-1]) is dict else {}
-        proof = extras.get(PROOF)
-        if self._key is None:
+        if not self._keys:
             return f"you have a cluster secret, and I have none: {_FIX_HINT}" if PROOF in extras else ""
         if PROOF not in extras:
             return f"I have a cluster secret, and you showed none: {_FIX_HINT}"
-        unsigned = {name: value for name, value in extras.items() if name != PROOF}
-        other = DIALER if self._role == ACCEPTOR else ACCEPTOR
-        if not self._key.verify(other, self._transcript + encode_plain([*message[:-1], unsigned]), proof):
-            return f"your cluster secret differs from mine: {_FIX_HINT}"
-        self._transcript += encode_plain(message)
-        self._peer_verified = True
-        return ""
+        unsigned, other = dict(extras), DIALER if self._role == ACCEPTOR else ACCEPTOR
+        for name in (PROOF, NEXT_PROOF):
+            proof = unsigned.pop(name, None)
+            for key in self._keys:
+                if key.verify(other, self._transcript + encode_plain([*message[:-1], unsigned]), proof):
+                    self._transcript += encode_plain(message)
+                    self._keys, self._peer_verified = [key], True
+                    return ""
+        return f"your cluster secret differs from mine: {_FIX_HINT}"
 
 
 @lru_cache(maxsize=8)

@@ -11,6 +11,7 @@ import pytest
 import plait
 from plait.child_process import kill_and_reap
 from tests.integration.brokers import NODES, READY_LIMIT_S, Brokers
+from tests.integration.kafka.broker import running_cluster
 
 SECRET = "correct horse battery staple"
 OTHER = "incorrect horse battery staple"
@@ -54,3 +55,21 @@ async def test_node_with_wrong_or_missing_secret_is_rejected(
         assert (await queue.backlog()).records == 3
     for node in NODES:
         assert "horse" not in brokers.log(node)
+
+
+def test_secret_rotates_in_a_rolling_restart(tmp_path):
+    current, previous = tmp_path / "current", tmp_path / "previous"
+    current.write_text(SECRET)
+    previous.write_text(SECRET)
+    flags = "--cluster-secret-file", str(current), "--previous-cluster-secret-file", str(previous)
+    with running_cluster(tmp_path, *flags) as cluster:
+        for file, nodes in ((current, cluster.nodes), (previous, cluster.nodes[:1])):
+            file.write_text(OTHER)
+            for node in nodes:
+                node.stop()
+                node.start()
+                with node.native() as client:
+                    client.queue("orders").publish(b"order")
+        with cluster.native() as client:
+            assert client.queue("orders").backlog().records == 4
+        assert not any("secret differs" in node.log.read_text() for node in cluster.nodes)

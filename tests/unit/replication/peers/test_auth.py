@@ -229,3 +229,16 @@ def test_any_handshake_message_can_be_authenticated() -> None:
     assert told[:2] == [8, 4]
     with pytest.raises(Refusal):
         acceptor(seed=11).verify(ask)
+
+
+@pytest.mark.parametrize("secrets", [(SECRET,), (b"new",), (b"new", SECRET), (SECRET, b"new"), (b"newer", b"new")])
+def test_one_shared_secret_is_enough_during_a_rotation(secrets):
+    keys = [ClusterKey(b"new", SECRET), ClusterKey(*secrets)]
+    for first, second in (keys, keys[::-1]):
+        assert list(handshake(dialler(key=first), acceptor(key=second))[2][-1]) == [PROOF]
+
+
+def test_rotation_admits_no_other_secret_or_changed_message():
+    hello = dialler(key=ClusterKey(b"new", SECRET)).sign(HELLO.to_header())
+    assert not acceptor(key=OTHER).is_authentic(hello)
+    assert not acceptor(key=ClusterKey(b"new")).is_authentic(changed(hello, nonce=bytes(32)))
