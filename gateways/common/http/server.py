@@ -37,13 +37,13 @@ class HttpListener(Listener):
     def refusal(self, status: int, message: str, headers: Headers) -> HttpResponse: ...
 
     async def run_with_sampler(self, sampler: Callable[[], Awaitable[None]]) -> None:
-        """Serve, and restart `sampler` if it fails: statistics are no reason to stop the node."""
+        """Serve, and restart `sampler` if it fails."""
 
         async def keep_sampling() -> None:
             while True:
                 try:
                     await sampler()
-                except Exception as error:
+                except Exception as error:  # statistics are no reason to stop the node
                     self._log.error("sampling statistics failed", exc_info=error)
                 await self.clock.sleep_ms(SAMPLER_RESTART_MS)
 

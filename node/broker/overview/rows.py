@@ -51,12 +51,8 @@ def build_destination(
         committed = group.offsets[topic.topic_id]
         lags = [each and _lag(each, committed.get(n, 0), group.members) for n, each in enumerate(reports)]
         kind = "group" if group.members else "stream"
-        acked = [  # a Kafka client may commit any offset
-            acks.advance(
-                (raft_group, "stream", group.name), min(max(committed.get(n, 0), 0), each.end), floor=each.start
-            )
-            for n, raft_group, each in reported
-        ]
+        read = {n: min(max(committed.get(n, 0), 0), each.end) for n, _, each in reported}  # any may be committed
+        acked = [acks.advance((raft, "stream", group.name), read[n], floor=r.start) for n, raft, r in reported]
         reasons = codes + _unattended(group, lags, time_ms)
         rows.append(_subscription(group.name, kind, reports, lags, reasons, acked))
     for key, report in sorted(present[0].redis.items()) if present else ():
