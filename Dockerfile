@@ -33,7 +33,7 @@ COPY cluster cluster
 COPY node node
 COPY gateways gateways
 RUN env "PLAIT_COMPILE=$COMPILE" python3 -m pip wheel --no-deps --wheel-dir /wheels .
-RUN python3 -m pip --python /opt/plait/bin/python3 install --no-compile /wheels/plait-*.whl \
+RUN python3 -m pip --python /opt/plait/bin/python3 install --no-compile "$(echo /wheels/plait-*.whl)[oidc]" \
     && /opt/plait/bin/python3 -m compileall -q /opt/plait/lib
 
 FROM ${PYTHON_IMAGE}

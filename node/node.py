@@ -573,6 +573,7 @@ class Node:
             environment.tasks,
             environment.clock,
             self._settings.limits,
+            environment.download,
         )
         topology = Topology(context, self._announcements, self.groups)
         return Broker(
@@ -693,6 +694,8 @@ class Node:
     def _on_tick(self) -> None:
         self.rewind_if_ahead()
         self.broker.pending_starts.check()
+        self.broker.auth.close_expired()
+        self.broker.issuers.refresh_due()
 
     def rewind_if_ahead(self) -> None:
         """Correct the log times of the internal Raft groups that this node leads. Partitions do so when used."""

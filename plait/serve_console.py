@@ -6,6 +6,8 @@ import os
 from functools import partial
 from typing import TYPE_CHECKING
 
+import structlog
+
 import gateways.http
 from gateways.common.http.policy import ConsolePolicy
 from gateways.http.routes import HttpRoutes
@@ -25,16 +27,13 @@ if TYPE_CHECKING:
 STATIC = os.path.join(os.path.dirname(gateways.http.__file__), "static")
 TOKEN_BYTES = 32
 
+_logger = structlog.get_logger("plait.serve")
+
 
 def http_routes(
     environment: Environment, settings: Settings, host: str, tls: bool, metrics: MetricsCollector
 ) -> HttpRoutes:
-    policy = ConsolePolicy(
-        "on" if settings.testing else settings.console,
-        is_loopback(host, resolve_host),
-        tls or settings.insecure,
-        http_hosts(settings, host),
-    )
+    policy = _console_policy(settings, host, tls)
     # Not Environment.random, whose output clients see in message ids and could predict.
     new_secret = partial(os.urandom, TOKEN_BYTES)
     return HttpRoutes(environment, metrics.health, metrics.scrape, policy, _read_static, new_secret)
@@ -52,11 +51,31 @@ def rabbitmq_api(
     from gateways.amqp.management.call import Surroundings
     from gateways.amqp.management.server import ManagementGateway
 
-    host = address[0]
-    # Its address is checked at startup like that of a client protocol.
-    policy = ConsolePolicy("on", is_loopback(host, resolve_host), True, http_hosts(settings, host))
+    policy = _rabbitmq_api_policy(settings, address[0])
     around = Surroundings(broker, health, others, limits.connections_max, tls.client_expiry_s)
     return ManagementGateway(tls.for_clients("rabbitmq_api"), around, *address, limits, policy)
+
+
+def warn_if_open(settings: Settings, listening: dict[str, str], login_required: bool) -> None:
+    """`listening` has the bound HOST:PORT of each listener."""
+    for name, policy_of in (("http", _console_policy), ("rabbitmq_api", _rabbitmq_api_policy)):
+        host = (address := listening.get(name, "")).rpartition(":")[0].strip("[]")
+        if address and (why := policy_of(settings, host).exposure(login_required)):
+            fix = "give --admin-password-file" + ("" if settings.console == "view" else ", or --console view")
+            _logger.warning("open to everyone", port=name, address=address, why=why, fix=fix)
+
+
+def _console_policy(settings: Settings, host: str, tls: bool = False) -> ConsolePolicy:
+    mode = "on" if settings.testing else settings.console
+    return ConsolePolicy(
+        mode, is_loopback(host, resolve_host), tls or settings.insecure, http_hosts(settings, host)
+    )
+
+
+def _rabbitmq_api_policy(settings: Settings, host: str) -> ConsolePolicy:
+    """Its address is checked at startup like that of a client protocol."""
+    mode = "view" if settings.console == "view" else "on"
+    return ConsolePolicy(mode, is_loopback(host, resolve_host), True, http_hosts(settings, host))
 
 
 def http_hosts(settings: Settings, listen_host: str) -> frozenset[str]:

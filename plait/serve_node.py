@@ -31,7 +31,7 @@ from plait.config import logging
 from plait.config.ready import Ready, print_banner, remove_ready_file, write_ready_file
 from plait.config.settings import Settings
 from plait.config.startup import GATEWAY_RECORD_BYTES, HTTP, Address, StartupPlan, check_authentication
-from plait.serve_console import http_routes
+from plait.serve_console import http_routes, warn_if_open
 from plait.serve_gateways import Gateways
 from plait.serve_tls import BrokerTls
 from plait.wire.addresses import join_address
@@ -71,7 +71,7 @@ async def serve_node(
             if link is not None:
                 nursery.start_soon(link.send_heartbeats)
             metrics = MetricsCollector(environment, health)
-            tls = BrokerTls(environment, plan.client_certificate, plan.peer_certificate)
+            tls = BrokerTls(environment, plan.client_certificate, plan.peer_certificate, settings.tls_client_user)
             await nursery.start(tls.reload_forever)
             metrics.sources.append(tls.put_metrics)
             has_tls = plan.client_certificate is not None
@@ -99,6 +99,7 @@ async def serve_node(
             metrics.cluster_source = partial(put_backlogs, overviews=node.broker.overview)
             metrics.sources.append(partial(put_login_failures, failures=node.broker.auth.failures))
             on_started()
+            warn_if_open(settings, listening | {"http": http}, node.broker.auth.required)
             routes.broker = node.broker
             console = http and routes.console_url("https" if has_tls else "http", http)
             ready = Ready(node.broker.cluster_id, node.node_id, listening | {"http": http}, console)

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import replace
+from typing import Any, NamedTuple
 
 from msgspec.structs import asdict
 
-from cluster.auth.passwords import SHA_512, derived_salt, is_imported, is_scram, parse_hash
+from cluster.auth.issuers import Issuers
+from cluster.auth.passwords import SHA_512, derived_salt, has_two_spellings, is_imported, is_scram, parse_hash
 from cluster.auth.patterns import split_rules
 from cluster.auth.principal import Principal
 from cluster.auth.users import NO_PERMISSIONS, TAGS_MAX, Permissions, User, Users
@@ -21,15 +23,21 @@ from cluster.model.account_commands import (
     CreateAccount,
     DeleteAccessKey,
     DeleteAccount,
+    DeleteIssuer,
     EnableAuthentication,
+    EndLogins,
     PutAccount,
+    PutAccountKeepingLogins,
+    PutIssuer,
+    RotatePassword,
     SetCredential,
     SetDefaultNamespace,
+    SetIssuerKeys,
     UpgradePassword,
 )
 from cluster.model.definition_commands import ClearPermissions, DeleteUser, PutUser
 from plait.wire.errors import AlreadyExists, BadRequest, InUse, NotFound
-from plait.wire.passwords import MECHANISM
+from plait.wire.passwords import ITERATIONS, MECHANISM
 
 ADMIN = "admin"
 """The user that --admin-password-file creates."""
@@ -39,6 +47,15 @@ MONITORING = "monitoring"
 """The tag of users who see names and figures in RabbitMQ's management API without a right on each name."""
 IMPERSONATOR = "impersonator"
 """The tag of users who may publish AMQP messages with any `user_id`."""
+
+
+class OldPassword(NamedTuple):
+    """A password that a rotation has replaced."""
+
+    hashes: dict[str, str]
+    """By SCRAM mechanism."""
+    kept_ms: int
+    until_ms: int
 
 
 class Accounts:
@@ -51,6 +68,12 @@ class Accounts:
         self._find_host = find_host
         self.decoy_key = b""
         """The secret from which the salts of unknown users are derived. Empty while authentication is off."""
+        self.issuers = Issuers()
+        self.old_passwords: dict[str, OldPassword] = {}
+        self.epochs: dict[str, int] = {}
+        """By user: the catalogue version that created it or last ended its logins."""
+        self.next_epoch = 0
+        """The catalogue sets it before each command. It is 0 below feature level 8, where no epochs are kept."""
 
     @property
     def enabled(self) -> bool:
@@ -64,6 +87,19 @@ class Accounts:
         user = self._users.get(name)
         return "" if user is None else user.password_sha512 if mechanism == SHA_512 else user.password
 
+    def valid_hashes(self, name: str, now_ms: int, mechanism: str = MECHANISM) -> list[str]:
+        """Return the hash of the user's password, and then that of an old one which is still valid."""
+        old = self.old_passwords.get(name)
+        kept = old.hashes[mechanism] if old is not None and now_ms < old.until_ms else ""
+        return [each for each in (self.password_hash(name, mechanism), kept) if each]
+
+    def salting(self, name: str) -> tuple[bytes, int]:
+        """Return the salt and iterations with which a rotation must hash the new password. Raises NotFound."""
+        if is_scram(stored := self._find(name).password):
+            verifier = parse_hash(stored)
+            return verifier.salt, verifier.iterations
+        return self.upgrade_salt(stored or name), ITERATIONS
+
     def principal(self, name: str) -> Principal:
         user = self._users.get(name)
         return Principal(name, user.namespace if user is not None else "")
@@ -76,6 +112,7 @@ class Accounts:
         """Return whether a user has this hash, or the verifier that has replaced it."""
         stored = self.password_hash(name)
         is_upgradable = is_imported(given) and is_scram(stored)
+        is_upgradable &= name not in self.old_passwords  # a rotation keeps the salt
         return stored == given or (is_upgradable and parse_hash(stored).salt == self.upgrade_salt(given))
 
     def apply(self, command: AccountCommand) -> bool:
@@ -89,11 +126,24 @@ class Accounts:
                 return self._put(name, password_hash, list(self._find(name).tags))
             case PutAccount():
                 return self._put_account(command)
-            case UpgradePassword(name, imported_hash, password_hash):
-                is_unchanged = is_imported(imported_hash) and self.password_hash(name) == imported_hash
-                return is_unchanged and self._put(name, password_hash, list(self._find(name).tags))
+            case UpgradePassword(name, old_hash, password_hash):
+                is_better = is_imported(old_hash) or has_two_spellings(password_hash)
+                if not is_better or self.password_hash(name) != old_hash:
+                    return False
+                if self.next_epoch:  # keeps the SHA-512 credential
+                    return self._users.store(replace(self._find(name), password=password_hash))
+                return self._put(name, password_hash, list(self._find(name).tags))
+            case RotatePassword():
+                return self._rotate(command)
+            case EndLogins(name):
+                self.epochs[self._find(name).name] = self.next_epoch
+                return True
+            case PutIssuer() | SetIssuerKeys() | DeleteIssuer():
+                return self.issuers.apply(command, self.next_epoch)
             case DeleteAccount(name):
                 self._check_not_last_administrator(name, "deleted")
+                self.epochs.pop(name, None)
+                self.old_passwords.pop(name, None)
                 return self._users.delete(DeleteUser(name, 0))
             case ChangeAdministrator(name, administrator):
                 return self._change_administrator(self._find(name), administrator)
@@ -125,7 +175,8 @@ class Accounts:
         existing = self._users.get(command.name)
         if existing is None:
             return self._put(command.name, command.password_hash, [ADMINISTRATOR] if command.administrator else [])
-        if existing.password == command.password_hash:  # the same random salt: this is a retry
+        is_same_role = command.password_hash or command.administrator == (ADMINISTRATOR in existing.tags)
+        if existing.password == command.password_hash and is_same_role:  # with a random salt, only a retry
             return False
         raise AlreadyExists(
             f"user {command.name!r} already exists; to change its password, use `plait user passwd`"
@@ -137,7 +188,29 @@ class Accounts:
         given, stored = command.password_hash, self.password_hash(command.name)
         # Importing a hash again must not undo its upgrade, which would lock out SCRAM clients.
         is_kept = command.keep_password or self.has_hash(command.name, given)
-        return self._put(command.name, stored if is_kept else given, command.tags)
+        keeps_logins = isinstance(command, PutAccountKeepingLogins)
+        return self._put(command.name, stored if is_kept else given, command.tags, keeps_logins)
+
+    def _rotate(self, command: RotatePassword) -> bool:
+        user, new, old = self._find(command.name), command.password_hash, self.old_passwords.get(command.name)
+        verifier, now_ms = parse_hash(new), command.log_time_ms
+        if (verifier.salt, verifier.iterations) != self.salting(user.name):
+            raise InUse(f"the password of user {user.name!r} changed meanwhile; nothing was done; try again")
+        kept = old if old is not None and now_ms < old.until_ms else None
+        if new == user.password:
+            if kept is None or kept.kept_ms == command.keep_old_ms:
+                return False
+            hashes = kept.hashes
+        elif kept is not None and kept.hashes[MECHANISM] != new:
+            raise InUse(
+                f"user {user.name!r} has two valid passwords for another {(kept.until_ms - now_ms) // 1_000} s; "
+                "nothing was done: wait, or end the older one by setting the current one with --keep-old 0s"
+            )
+        else:
+            hashes = {MECHANISM: user.password, SHA_512: user.password_sha512}
+            self._users.store(replace(user, password=new, password_sha512=kept.hashes[SHA_512] if kept else ""))
+        self.old_passwords[user.name] = OldPassword(hashes, command.keep_old_ms, now_ms + command.keep_old_ms)
+        return True
 
     def _change_administrator(self, user: User, administrator: bool) -> bool:
         if administrator:
@@ -176,10 +249,36 @@ class Accounts:
             return self._users.store(replace(user, password_sha512=password_hash))
         if not password_hash:
             self._check_not_last_administrator(name, "left without a password")
+        if password_hash != user.password:
+            self.old_passwords.pop(name, None)
         return self._users.store(replace(user, password=password_hash))
 
-    def _put(self, name: str, password_hash: str, tags: list[str]) -> bool:
-        return self._users.put(PutUser(name, password_hash, False, tags, 0))
+    def _put(self, name: str, password_hash: str, tags: list[str], keeps_logins: bool = False) -> bool:
+        old = self._users.get(name)
+        changed = self._users.put(PutUser(name, password_hash, False, tags, 0))
+        if old is None or old.password != password_hash:
+            self.old_passwords.pop(name, None)
+            if self.next_epoch and not (old and keeps_logins):
+                self.epochs[name] = self.next_epoch
+        return changed
+
+    def to_sections(self) -> dict[str, object]:
+        """Return the sections of a snapshot that are not empty."""
+        sections = {
+            "authentication": self.decoy_key,
+            "access_keys": self.keys.to_snapshot(),
+            "issuers": self.issuers.to_snapshot(),
+            "login_epochs": dict(self.epochs),
+            "old_passwords": {name: list(each) for name, each in self.old_passwords.items()},
+        }
+        return {name: section for name, section in sections.items() if section}
+
+    def restore(self, sections: dict[str, Any]) -> None:
+        self.decoy_key = sections.get("authentication", b"")
+        self.keys.restore(sections.get("access_keys", []))
+        self.issuers.restore(sections.get("issuers", []))
+        self.epochs = sections.get("login_epochs", {})
+        self.old_passwords = {name: OldPassword(*row) for name, row in sections.get("old_passwords", {}).items()}
 
     def _find(self, name: str) -> User:
         user = self._users.get(name)

@@ -10,6 +10,11 @@ class Principal(Struct, frozen=True):
     """The authenticated user, or "" for a client that did not log in."""
     namespace: str = ""
     """The user's default namespace, for protocols in which a client cannot choose one."""
+    source: str = ""
+    """The client's IP address."""
+    protocol: str = ""
+    is_external: bool = False
+    """Whether a token or certificate vouched for the user."""
 
 
 ANONYMOUS = Principal()

@@ -16,7 +16,13 @@ from cluster.catalogue.quotas import check_quotas
 from cluster.catalogue.topics import Topic
 from cluster.exchanges.binding import Binding
 from cluster.exchanges.virtual_hosts import ROOT
-from cluster.model.account_commands import ChangeRights, CreateAccessKey, SetCredential, SetDefaultNamespace
+from cluster.model.account_commands import (
+    ChangeRights,
+    CreateAccessKey,
+    PutIssuer,
+    SetCredential,
+    SetDefaultNamespace,
+)
 from cluster.model.backup_entries import (
     AccessKeyEntry,
     AuthenticationEntry,
@@ -25,6 +31,7 @@ from cluster.model.backup_entries import (
     Entry,
     ExchangeEntry,
     GroupConfigsEntry,
+    IssuerEntry,
     NamespaceEntry,
     PermissionEntry,
     PolicyEntry,
@@ -126,6 +133,9 @@ def _account_entries(catalogue: Catalogue) -> Iterator[Entry]:
     yield from (PermissionEntry(*row) for row in permissions)
     for key_id, user, secret, created_ms in catalogue.accounts.keys.to_snapshot():
         yield AccessKeyEntry(user, key_id, secret, created_ms)
+    yield from (
+        IssuerEntry(row["name"], row | {"revision": 0}) for row in catalogue.accounts.issuers.to_snapshot()
+    )
 
 
 def _routing_entries(catalogue: Catalogue, queues: set[str]) -> Iterator[Entry]:
@@ -189,6 +199,8 @@ def restore_commands(entry: Entry, catalogue: Catalogue, now_ms: int, avoid: lis
         case AccessKeyEntry(user, key_id, secret, created_ms):
             check_key(key_id, secret)
             return [CreateAccessKey(user, key_id, secret, min(created_ms, now_ms))]
+        case IssuerEntry(name, fields) if name not in catalogue.accounts.issuers.by_name:
+            return [PutIssuer(fields, now_ms)]
         case PolicyEntry(host, name, pattern, apply_to, priority, definition, operator):
             check_policy(Policy(name, pattern, apply_to, priority, definition, operator))
             return [PutPolicy(host, name, pattern, apply_to, priority, definition, operator, now_ms)]

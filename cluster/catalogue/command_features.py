@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from cluster.auth.passwords import is_imported
+from cluster.auth.passwords import has_two_spellings, is_imported
 from cluster.catalogue.cluster_settings import ClusterSettings
 from cluster.exchanges.table import is_consistent_hash
 from cluster.model.commands import ChangeTopic, Command, feature_of
 from cluster.model.definition_commands import ChangeClusterSettings, DeclareExchange, PutUser
-from cluster.model.features import LEVEL_7
+from cluster.model.features import LEVEL_7, LEVEL_8
 from cluster.model.topic_settings import declared_feature
 
 _CHANGED_AT_LEVEL_5 = (
@@ -22,6 +22,10 @@ _CHANGED_AT_LEVEL_5 = (
 def feature_to_propose(command: Command) -> int:
     if isinstance(command, ChangeClusterSettings):
         return max(feature_of(command), declared_feature(ClusterSettings, [*command.values, *command.reset]))
+    if has_two_spellings(
+        command.password if isinstance(command, PutUser) else getattr(command, "password_hash", "")
+    ):
+        return LEVEL_8
     if isinstance(command, PutUser) and is_imported(command.password):
         return LEVEL_7
     if isinstance(command, DeclareExchange) and is_consistent_hash(command):

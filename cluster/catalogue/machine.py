@@ -534,6 +534,7 @@ class Catalogue:
             changed = self.shared_settings.change(command.values, command.reset)
             self._topics.inherit(self.shared_settings.to_snapshot())
         elif isinstance(command, AccountCommand):
+            self.accounts.next_epoch = self.version + 1 if self.features_used >= LEVEL_8 else 0
             changed = self.accounts.apply(command)
         elif isinstance(command, CreateVirtualHost | PutVirtualHost | DeleteVirtualHost):
             before = {each.namespace for each in self.definitions.hosts.all()}
@@ -672,10 +673,7 @@ class Catalogue:
         sections: dict[str, object] = {}
         if self.subscriptions:
             sections["subscriptions"] = self.subscriptions.to_snapshot()
-        if self.accounts.enabled:
-            sections["authentication"] = self.accounts.decoy_key
-        if access_keys := self.accounts.keys.to_snapshot():
-            sections["access_keys"] = access_keys
+        sections |= self.accounts.to_sections()
         if group_configs := self.definitions.group_configs.to_snapshot():
             sections["group_configs"] = group_configs
         if self.keys:
@@ -717,8 +715,7 @@ class Catalogue:
         self.features_used, settings, definitions, *sections = later or (FIRST_FEATURE, {}, EMPTY_DEFINITIONS)
         self.shared_settings.restore(settings)
         self.definitions.restore(*definitions)
-        self.accounts.decoy_key = sections[0].get("authentication", b"") if sections else b""
-        self.accounts.keys.restore(sections[0].get("access_keys", []) if sections else [])
+        self.accounts.restore(sections[0] if sections else {})
         self.definitions.group_configs.restore(sections[0].get("group_configs", []) if sections else [])
         self.subscriptions.restore(sections[0].get("subscriptions", []) if sections else [])
         self.keys.restore(sections[0].get("keys", b"") if sections else b"")

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from msgspec import Struct
 
 from cluster.model.command_table import CATALOGUE, SecretCommand, command
@@ -91,7 +93,7 @@ class PutAccount(SecretCommand, frozen=True):
 
 @command(CATALOGUE, 321, since=7)
 class UpgradePassword(SecretCommand, frozen=True):
-    """Replace a hash from RabbitMQ with a verifier of the same password, if the user still has that hash."""
+    """Replace a hash with one of the same password that more clients can use, if the user still has that hash."""
 
     name: str
     imported_hash: str
@@ -127,6 +129,51 @@ class SetCredential(SecretCommand, frozen=True):
     log_time_ms: int
 
 
+@command(CATALOGUE, 400, since=8)
+class PutAccountKeepingLogins(PutAccount, frozen=True):
+    """As on RabbitMQ, a new password leaves open connections alone."""
+
+
+@command(CATALOGUE, 401, since=8)
+class RotatePassword(SecretCommand, frozen=True):
+    """Set a password, and keep the old one valid for a time. Both have one salt, since a challenge has one."""
+
+    name: str
+    password_hash: str
+    keep_old_ms: int
+    log_time_ms: int
+
+
+@command(CATALOGUE, 402, since=8)
+class EndLogins(Struct, frozen=True):
+    name: str
+    log_time_ms: int
+
+
+@command(CATALOGUE, 403, since=8)
+class PutIssuer(Struct, frozen=True):
+    fields: dict[str, Any]
+    """Those of an `Issuer`."""
+    log_time_ms: int
+
+
+@command(CATALOGUE, 404, since=8)
+class SetIssuerKeys(Struct, frozen=True):
+    """Store fetched keys, unless the issuer has changed since the fetch began."""
+
+    name: str
+    revision: int
+    keys: list[dict[str, str]]
+    log_time_ms: int
+
+
+@command(CATALOGUE, 405, since=8)
+class DeleteIssuer(Struct, frozen=True):
+    name: str
+    log_time_ms: int
+
+
+IssuerCommand = PutIssuer | SetIssuerKeys | DeleteIssuer
 AccountCommand = (
     EnableAuthentication
     | CreateAccount
@@ -141,4 +188,7 @@ AccountCommand = (
     | ChangeRights
     | SetDefaultNamespace
     | SetCredential
+    | RotatePassword
+    | EndLogins
+    | IssuerCommand
 )

@@ -61,6 +61,11 @@ class AccessKeyEntry(_Entry, tag="access_key"):
     created_ms: int
 
 
+class IssuerEntry(_Entry, tag="issuer"):
+    name: str
+    fields: dict[str, Any]
+
+
 class TopicEntry(_Entry, tag="topic"):
     name: str
     settings: dict[str, Any]
@@ -161,6 +166,7 @@ Entry = (
     | UserEntry
     | PermissionEntry
     | AccessKeyEntry
+    | IssuerEntry
     | PolicyEntry
     | QuotaEntry
     | TopicEntry

@@ -25,7 +25,8 @@ FEATURES = 8
 8: Kafka's transaction protocol 2, numbered attempts to begin a transaction, exact priorities for old AMQP
    messages, fenced dead-letter targets, sealing before automatic deletion, AMQP's TTL of 0, leadership offers,
    producers that outlast a jump of the time, virtual hosts with any name, native settings and any lookaround in
-   policies, tags in their given order.
+   policies, tags in their given order, logins that outlast a password, two spellings of a password, token
+   issuers.
 """
 FIRST_FEATURE = 0
 """The level that every version supports."""

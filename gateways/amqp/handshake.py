@@ -38,8 +38,9 @@ def start(session: Session) -> None:
         "product": "Plait",
         "version": __version__,
     }
-    # ANONYMOUS is last, because some clients take the first mechanism.
+    # PLAIN is first, because some clients take the first mechanism.
     mechanisms = b"PLAIN AMQPLAIN" if session.login.required else b"PLAIN AMQPLAIN ANONYMOUS"
+    mechanisms += b" EXTERNAL" if session.certificate_user else b""
     session.send(methods.ConnectionStart(0, 9, properties, mechanisms, b"en_US"))
     session.handshake_step = partial(_advance, methods.ConnectionStartOk)
 
@@ -64,12 +65,15 @@ async def _log_in(session: Session, method: methods.ConnectionStartOk) -> None:
     capabilities = method.client_properties.get("capabilities")
     if isinstance(capabilities, dict):
         session.capabilities = frozenset(name for name in CAPABILITIES if capabilities.get(name) is True)
-    session.user, password = _credentials(method)
+    is_external = method.mechanism == "EXTERNAL" and bool(session.certificate_user)
+    user, password = (session.certificate_user, "") if is_external else _credentials(method)
     try:
-        if password is None:
+        if is_external and session.login.required:
+            await session.login.check_certificate(user)
+        elif password is None:
             session.login.skip()
         else:
-            await session.login.check_password(session.user, password)
+            await session.login.check_password(user, password)
     except AuthenticationFailed:
         if "authentication_failure_close" not in session.capabilities:
             session.disconnect()  # such a client takes the end of the stream to mean a refusal
@@ -79,6 +83,7 @@ async def _log_in(session: Session, method: methods.ConnectionStartOk) -> None:
         raise AmqpError(
             Code.ACCESS_REFUSED, f"Login was refused using authentication mechanism {method.mechanism}. {advice}"
         ) from None
+    session.user = session.login.principal.user or user
     session.send(methods.ConnectionTune(CHANNELS_MAX, FRAME_BYTES_MAX, HEARTBEAT_S))
     session.handshake_step = partial(_advance, methods.ConnectionTuneOk)
 
@@ -119,7 +124,7 @@ def _negotiated(name: str, value: int, lowest: int, highest: int) -> int:
 def _open(session: Session, method: methods.ConnectionOpen) -> None:
     host, principal, access = method.virtual_host, session.login.principal, session.node.access
     try:
-        namespace = access.namespace_of(host, principal.user)
+        namespace = access.namespace_of(host, principal)
         session.broker = BrokerSession(session.node, principal, namespace)
         session.broker.connect(session.slow_down, session.abort)
     except (LimitReached, NotFound) as error:

@@ -88,7 +88,7 @@ class AmqpGateway(Listener):
                 _logger.warning(
                     "protocol is not supported",
                     protocol=protocol,
-                    source=session.login.source,
+                    source=session.login.principal.source,
                     fix="use an AMQP 0-9-1 client",
                 )
         super().on_closed(connection)

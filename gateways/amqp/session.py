@@ -31,7 +31,7 @@ from gateways.common.session import Driver
 from gateways.common.write_buffer import WriteBuffer
 from node.broker import Broker, BrokerSession
 from plait.wire import Buffer
-from plait.wire.errors import PlaitError, TimedOut, Unavailable
+from plait.wire.errors import AuthenticationFailed, PlaitError, TimedOut, Unavailable
 from replication.runtime.environment import Environment
 from replication.runtime.promise import Promise, all_of
 
@@ -87,7 +87,8 @@ class Session:
         self.client = client
         self.limits = limits
         self.refused_protocol = ""
-        self.login = node.auth.new_login(driver.peer_host(), self._on_login_revoked)
+        self.login = node.auth.new_login(driver.peer_host(), self._on_login_revoked, "amqp")
+        self.certificate_user = driver.certificate_user()
         self.handshake_step: Callable[[Session, int, Command], None] | None = None
         """Takes the next command of the handshake, with its channel number. None before the protocol header."""
         self.user = ""
@@ -363,6 +364,7 @@ class Session:
     def _receive_early(self, data: bytes) -> bytes:
         """Check the input of a connection that is not open yet, and return what follows the protocol header."""
         if self.bytes_received > LOGIN_BYTES_MAX:
+            self.login.refuse_size(LOGIN_BYTES_MAX)
             raise AmqpError(Code.FRAME_ERROR, f"more than {LOGIN_BYTES_MAX} bytes came before connection.open")
         if self.handshake_step is not None:
             return data
@@ -386,10 +388,18 @@ class Session:
         elif number:
             self._open_channel(number, command)
         elif isinstance(command, methods.ConnectionUpdateSecret):
-            # Passwords do not expire, so the secret is ignored, as RabbitMQ does for its own users.
-            self.send(methods.ConnectionUpdateSecretOk())
+            self.run_exclusively(Session._update_secret, command)
         elif not isinstance(command, methods.ConnectionBlocked | methods.ConnectionUnblocked):
             raise AmqpError(Code.CHANNEL_ERROR, "unexpected method in connection state running")
+
+    async def _update_secret(self, method: methods.ConnectionUpdateSecret) -> None:
+        """Renew a token. Any other login ignores the secret, as RabbitMQ does for its own users."""
+        try:
+            if self.login.has_token:
+                await self.login.check_token(method.new_secret.decode(errors="replace"))
+        except AuthenticationFailed as error:
+            raise AmqpError(Code.NOT_ALLOWED, f"New secret was refused: {error.message}") from None
+        self.send(methods.ConnectionUpdateSecretOk())
 
     def _open_channel(self, number: int, command: Command) -> None:
         if isinstance(command, methods.ChannelCloseOk):

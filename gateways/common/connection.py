@@ -160,6 +160,9 @@ class Connection:
     def peer_host(self) -> str:
         return self._stream.peer_host()
 
+    def certificate_user(self) -> str:
+        return self._stream.certificate_user()
+
     def output_ready(self) -> None:
         if self._writer_idle:
             self._writer_idle = False

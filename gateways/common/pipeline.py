@@ -35,7 +35,7 @@ S = TypeVar("S")
 class PipelinedSession(ABC, Generic[W, R]):
     """Backpressure, throttling and closing. `W` is a request that waits, and `R` one that has started."""
 
-    LOGGER: ClassVar[str]
+    PROTOCOL: ClassVar[str]
     TASK_NAME: ClassVar[str]
     REQUESTS_MAX: ClassVar[int]
     HELD_BYTES_MAX: ClassVar[int]
@@ -53,6 +53,7 @@ class PipelinedSession(ABC, Generic[W, R]):
         """Identifies the connection to the broker."""
         self.driver = driver
         self.peer_host = driver.peer_host()
+        self.certificate_user = driver.certificate_user()
         self.login = self.new_login()
         self.established = self.closing = self.reading_paused = False
         self.throttle_ms = self.bytes_received = 0
@@ -128,7 +129,9 @@ class PipelinedSession(ABC, Generic[W, R]):
         return cast(S, state)
 
     def new_login(self) -> Login:
-        return self.node.auth.new_login(self.peer_host, lambda reason: self.finish(Unavailable(reason)))
+        return self.node.auth.new_login(
+            self.peer_host, lambda reason: self.finish(Unavailable(reason)), self.PROTOCOL
+        )
 
     def throttle(self, throttle_ms: int) -> None:
         """Stop reading for a while."""
@@ -154,7 +157,7 @@ class PipelinedSession(ABC, Generic[W, R]):
         if not self.closing:
             self._closed_by_broker = True
             if reason:
-                log = structlog.get_logger(self.LOGGER)
+                log = structlog.get_logger(f"plait.gateways.{self.PROTOCOL}")
                 log.info("closing connection", client=self.client, host=self.peer_host, reason=reason)
             self.close()
             self.driver.session_closing()

@@ -15,6 +15,9 @@ class Driver(Protocol):
     def peer_host(self) -> str:
         """Return the client's IP address."""
 
+    def certificate_user(self) -> str:
+        """Return the user that the client's certificate names, or ""."""
+
     def output_ready(self) -> None:
         """Signal that the write buffer is no longer empty."""
 

@@ -103,6 +103,8 @@ class HttpRoutes:
             if reason := self._policy.why_disabled(self._login_required):
                 return await self._index(console=reason)
             return await self._asset(request, "index.html")
+        if path == "/metrics":
+            self._policy.check_scraper(request.headers)
         return await self._handlers[path]()
 
     def _check_console(self, request: HttpRequest) -> None:
@@ -116,7 +118,7 @@ class HttpRoutes:
         if self._api is None:
             from gateways.http.api.router import Api
 
-            self._api = Api(self._env, self.broker, self._history, self._new_secret, self.testing)
+            self._api = Api(self._env, self.broker, self._history, self._policy, self._new_secret, self.testing)
         return self._api
 
     def _not_serving(self) -> Refusal:

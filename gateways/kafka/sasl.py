@@ -1,7 +1,8 @@
-"""Logins with SASL PLAIN, SCRAM-SHA-256 and SCRAM-SHA-512."""
+"""Logins with SASL PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 and OAUTHBEARER. A token is renewed as in KIP-368."""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Awaitable, Callable
 
 from gateways.kafka.errors import Code, KafkaError
@@ -9,9 +10,11 @@ from gateways.kafka.schemas.sasl import SASL_AUTHENTICATE, SASL_HANDSHAKE
 from gateways.kafka.session import Handlers, Request, Response, Session
 from plait.wire.errors import AuthenticationFailed, PlaitError
 
-PLAIN = "PLAIN"
+PLAIN, OAUTHBEARER = "PLAIN", "OAUTHBEARER"
 SCRAM = {1: "SCRAM-SHA-256", 2: "SCRAM-SHA-512"}
 """By Kafka's number for the mechanism."""
+_BEARER = re.compile(r"\x01auth=(?i:bearer) +([^\x01]*)")
+"""The token in the client's message of RFC 7628. The token decides the user, so the other fields are ignored."""
 
 
 class Exchange:
@@ -19,13 +22,16 @@ class Exchange:
 
     def __init__(self, session: Session) -> None:
         self._session = session
-        self.begun = False
-        self._mechanism = PLAIN
+        self._mechanism = ""
         self._step: Callable[[str], Awaitable[str]] | None = None
 
+    def may_begin(self, mechanism: str, version: int) -> bool:
+        is_renewal = self._session.login.has_token and mechanism == self._mechanism and version > 0
+        return is_renewal or not self._mechanism
+
     def begin(self, mechanism: str) -> None:
-        self.begun, self._mechanism = True, mechanism
-        self._step = self._plain if mechanism == PLAIN else self._scram_first
+        self._mechanism = mechanism
+        self._step = {PLAIN: self._plain, OAUTHBEARER: self._bearer}.get(mechanism, self._scram_first)
 
     async def advance(self, token: bytes) -> bytes:
         """Raises KafkaError or PlaitError."""
@@ -46,8 +52,21 @@ class Exchange:
             raise AuthenticationFailed(
                 f"the authorization id {authorization_id!r:.300} must be empty or the user name"
             )
+        if self._session.login.has_token:
+            return await self._token(password)
         await self._session.login.check_password(user, password)
         self._session.open()
+        return ""
+
+    async def _bearer(self, message: str) -> str:
+        found = _BEARER.search(message)
+        return await self._token(found[1] if found else "")
+
+    async def _token(self, token: str) -> str:
+        is_renewal = self._session.login.has_token
+        await self._session.login.check_token(token)
+        if not is_renewal:
+            self._session.open()
         return ""
 
     async def _scram_first(self, token: str) -> str:
@@ -65,9 +84,11 @@ def handshake(request: Request) -> Response:
     exchange = session.state(Exchange)
     # Without authentication, any password passes. SCRAM cannot, because the broker must prove that it knows it.
     mechanisms = [PLAIN, *SCRAM.values()] if session.login.required else [PLAIN]
-    if exchange.begun or mechanism not in mechanisms:
+    if mechanism == OAUTHBEARER or session.node.auth.accounts.issuers.by_name:  # its refusal names the fix
+        mechanisms.append(OAUTHBEARER)
+    if not (may_begin := exchange.may_begin(mechanism, request.version)) or mechanism not in mechanisms:
         session.close_after_responses()
-        code = Code.ILLEGAL_SASL_STATE if exchange.begun else Code.UNSUPPORTED_SASL_MECHANISM
+        code = Code.UNSUPPORTED_SASL_MECHANISM if may_begin else Code.ILLEGAL_SASL_STATE
         return {"error_code": code, "mechanisms": mechanisms}
     exchange.begin(mechanism)
     session.bare_tokens = request.version == 0
@@ -77,7 +98,8 @@ def handshake(request: Request) -> Response:
 async def authenticate(request: Request) -> Response | None:
     session = request.session
     try:
-        return {"auth_bytes": await session.state(Exchange).advance(request.body.auth_bytes)}
+        reply = await session.state(Exchange).advance(request.body.auth_bytes)
+        return {"auth_bytes": reply, "session_lifetime_ms": session.login.token_lifetime_ms}
     except (KafkaError, PlaitError) as error:
         # Clients give up after an error code, but reconnect after a disconnect.
         if session.bare_tokens or (isinstance(error, PlaitError) and error.retriable):

@@ -26,7 +26,7 @@ from gateways.kafka.schema import Api
 from gateways.kafka.schemas.sasl import SASL_AUTHENTICATE, SASL_HANDSHAKE
 from node.broker import Broker, BrokerSession
 from plait.wire import Buffer
-from plait.wire.errors import PlaitError
+from plait.wire.errors import LimitReached, PlaitError
 from plait.wire.quotas import quota_of
 from replication.runtime.environment import NS_PER_MS, Environment
 from replication.runtime.promise import Promise
@@ -111,7 +111,7 @@ class Request:
 class Session(PipelinedSession[memoryview, Request]):
     """Implements `gateways.common.session.Session`."""
 
-    LOGGER = "plait.gateways.kafka"
+    PROTOCOL = "kafka"
     TASK_NAME = "kafka request"
     REQUESTS_MAX = limits.REQUESTS_MAX
     HELD_BYTES_MAX = limits.HELD_BYTES_MAX
@@ -154,6 +154,7 @@ class Session(PipelinedSession[memoryview, Request]):
         frames, waiting = self._waiting, len(self._waiting)
         try:
             if not self.established and self.bytes_received > limits.LOGIN_BYTES_MAX and self.login.required:
+                self.login.refuse_size(limits.LOGIN_BYTES_MAX)
                 raise Malformed(f"more than {limits.LOGIN_BYTES_MAX} bytes came before the login")
             self._splitter.split(bytes(data), frames)
         except Malformed as error:
@@ -207,9 +208,9 @@ class Session(PipelinedSession[memoryview, Request]):
             self.login.close()
             return
         broker = BrokerSession(self.node, self.login.principal, self.login.principal.namespace)
-        broker.connect(self._publish_pause.extend, self.driver.abort, self._read_pause.extend)
         if self.established:
-            self.broker.close()
+            self.broker.close()  # first, or one connection would count twice
+        broker.connect(self._publish_pause.extend, self.driver.abort, self._read_pause.extend)
         self.broker, self.established, self.bare_tokens = broker, True, False
 
     def _release(self) -> None:
@@ -239,11 +240,7 @@ class Session(PipelinedSession[memoryview, Request]):
         if self._running and not (api.pipelined and self._running[-1].api is api):
             return False
         if not self.established:
-            if not self.login.required:
-                self.login.skip()
-                self.open()
-            elif key not in LOGIN_KEYS:
-                raise Malformed(f"{api.name} came before a login; configure SASL PLAIN or SCRAM-SHA-256")
+            self._open_without_sasl(api)
         if api.name in METERED:
             self._awaited_pause = self._publish_pause if api.name == "Produce" else self._read_pause
             if self._awaited_pause.until_ns:
@@ -259,6 +256,22 @@ class Session(PipelinedSession[memoryview, Request]):
             raise Malformed(f"{api.name} version {version} is not supported; use a newer client")
         self._call(handler, request)
         return True
+
+    def _open_without_sasl(self, api: Api) -> None:
+        """Admit an anonymous client or a certificate's user, whom a SASL login may replace. Raises Malformed."""
+        login = self.login
+        if not login.required:
+            login.skip()
+        elif not (self.certificate_user and login.try_certificate(self.certificate_user)):
+            if api.key in LOGIN_KEYS:
+                return
+            if self.certificate_user:
+                login.refuse_certificate(self.certificate_user)
+            raise Malformed(f"{api.name} came before a login; configure SASL PLAIN or SCRAM-SHA-256")
+        try:
+            self.open()
+        except LimitReached as error:
+            raise Malformed(error.message) from None
 
     def _start_token(self, frame: memoryview) -> bool:
         if self._running:

@@ -52,6 +52,7 @@ class Session:
         "accepts_pending",
         "broker",
         "bytes_received",
+        "certificate_user",
         "client",
         "client_name",
         "closed",
@@ -91,7 +92,8 @@ class Session:
         self.limits = limits
         self.counters = counters
         self.max_frame_bytes = broker.limits.max_batch_bytes + FRAME_BYTES_MARGIN
-        self.login = broker.auth.new_login(driver.peer_host(), self._on_login_revoked)
+        self.login = broker.auth.new_login(driver.peer_host(), self._on_login_revoked, "native")
+        self.certificate_user = driver.certificate_user()
         self.hello: Hello | None = None
         """The HELLO to answer once the client has logged in."""
         self.client_name = ""
@@ -155,6 +157,7 @@ class Session:
             return
         self.bytes_received += len(data)
         if not self.established and self.bytes_received > LOGIN_BYTES_MAX and self.login.required:
+            self.login.refuse_size(LOGIN_BYTES_MAX)
             self.end(BadRequest(f"more than {LOGIN_BYTES_MAX} bytes came before the login; the connection ends"))
             return
         self._frames.feed(data)

@@ -65,11 +65,14 @@ async def set_id(request: Request) -> Reply:
         parse = parse_range_start if args[4] in (b"-", b"+") else parse_id
         last_id = None if args[4] == b"$" else parse(args[4])
     await access.run(lambda group: group.set_id(last_id, entries_read))
+    _audit(request, "seek")
     return OK
 
 
 async def destroy(request: Request) -> Reply:
-    return int(await _access(request).run(StreamGroupHandle.destroy))
+    if existed := await _access(request).run(StreamGroupHandle.destroy):
+        _audit(request, "delete group")
+    return int(existed)
 
 
 async def create_consumer(request: Request) -> Reply:
@@ -77,7 +80,13 @@ async def create_consumer(request: Request) -> Reply:
 
 
 async def delete_consumer(request: Request) -> Reply:
-    return await _access(request).run(lambda group: group.delete_consumer(request.args[4]))
+    if pending := await _access(request).run(lambda group: group.delete_consumer(request.args[4])):
+        _audit(request, "delete a consumer with pending entries")
+    return pending
+
+
+def _audit(request: Request, action: str) -> None:
+    request.broker.audit(action, request.broker.names.qualify(text(request.args[2])), group=text(request.args[3]))
 
 
 def _access(request: Request) -> GroupAccess:

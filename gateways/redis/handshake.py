@@ -24,13 +24,14 @@ async def auth(request: Request) -> Reply:
 
 async def _log_in(session: Session, user: bytes, password: bytes) -> None:
     """A failure leaves the connection's current login in place."""
-    if session.subscribed and session.login.required and text(user) != session.login.principal.user:
-        raise RedisError("a subscribed connection cannot change its user; unsubscribe first")
     login = session.new_login()
     try:
         await login.check_password(user.decode(errors="replace"), password.decode(errors="replace"))
     except AuthenticationFailed:
         raise RedisError("invalid username-password pair or user is disabled.", "WRONGPASS") from None
+    if session.subscribed and login.principal.user != session.login.principal.user:
+        login.close()
+        raise RedisError("a subscribed connection cannot change its user; unsubscribe first")
     session.log_in(login)
 
 
@@ -52,6 +53,7 @@ async def hello(request: Request) -> Reply:
     if credentials:
         await _log_in(session, *credentials)
     if not session.logged_in:
+        session.log_unknown_certificate()
         raise RedisError(
             "HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH "
             "<user> <pass> option can be used to authenticate the client and select the RESP protocol version at "

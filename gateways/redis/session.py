@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterator
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, TypeVar, cast
 from weakref import WeakKeyDictionary
@@ -129,7 +130,7 @@ class Transaction:
 class Session(PipelinedSession[Parsed, Request]):
     """Implements `gateways.common.session.Session`."""
 
-    LOGGER = "plait.gateways.redis"
+    PROTOCOL = "redis"
     TASK_NAME = "redis command"
     REQUESTS_MAX = limits.COMMANDS_MAX
     HELD_BYTES_MAX = limits.HELD_BYTES_MAX
@@ -350,7 +351,7 @@ class Session(PipelinedSession[Parsed, Request]):
         if self.closing:  # the client left during its login
             login.close()
             return
-        if not self.established or login.principal != self.login.principal:
+        if not self.established or login.principal.user != self.login.principal.user:
             broker = BrokerSession(self.node, login.principal, login.principal.namespace)
             try:
                 broker.connect(
@@ -368,12 +369,19 @@ class Session(PipelinedSession[Parsed, Request]):
         self.login, self.established, self.logged_in = login, True, True
 
     def log_out(self) -> None:
-        """Require a login, or continue as an anonymous client if authentication is off."""
+        """Require a login, unless authentication is off or the client's certificate names a user."""
         self.logged_in = False
         if not self.login.required:
             login = self.new_login()
             login.skip()
             self.log_in(login)
+        elif self.certificate_user and (login := self.new_login()).try_certificate(self.certificate_user):
+            with suppress(LimitReached):
+                self.log_in(login)
+
+    def log_unknown_certificate(self) -> None:
+        if self.certificate_user and not self.node.auth.accounts.exists(self.certificate_user):
+            self.login.refuse_certificate(self.certificate_user)
 
     def error_reply(self, error: Exception) -> RedisError:
         """Translate and count an error. Logs an unexpected exception."""
@@ -406,6 +414,7 @@ class Session(PipelinedSession[Parsed, Request]):
         parsed: deque[Parsed] = deque()
         try:
             if not self.logged_in and self._parser.pending_bytes > limits.LOGIN_BYTES_MAX:
+                self.login.refuse_size(limits.LOGIN_BYTES_MAX)
                 raise ProtocolError("unauthenticated bulk length")
             self._parser.feed(data, parsed)
         except ProtocolError as error:
@@ -508,6 +517,7 @@ class Session(PipelinedSession[Parsed, Request]):
     def _admit(self, command: Command, request: Request) -> None:
         """Raise RedisError if the connection's state forbids the command. Inside MULTI, queue it."""
         if not self.logged_in and command.name not in BEFORE_LOGIN:
+            self.log_unknown_certificate()
             raise RedisError("Authentication required.", "NOAUTH")
         if self.subscribed and self.protocol == 2 and command.name not in WHILE_SUBSCRIBED:
             raise RedisError(

@@ -11,20 +11,22 @@ from gateways.sqs.request import Context, Request
 from gateways.sqs.sigv4 import Signature, parse_signature
 from node.broker import BrokerSession
 
+SESSIONS_MAX = 4_096
+"""One is kept for each user and address. The oldest is closed first."""
+
 
 class Authenticator:
     def __init__(self, context: Context) -> None:
         self._node = context.node
         self._auth = context.node.auth
         self._clock = context.env.clock
-        self._anonymous = BrokerSession(context.node, ANONYMOUS, "")
-        self._sessions: dict[str, tuple[Principal, BrokerSession]] = {}  # by user
+        self._sessions: dict[tuple[Principal, str], BrokerSession] = {}
 
     def authenticate(self, request: Request) -> Awaitable[None] | None:
         """Set the request's `principal` and `broker`, or return a coroutine that does. Raises AwsError."""
         if not self._auth.required:
             _refuse_web_pages(request)
-            request.principal, request.broker = ANONYMOUS, self._anonymous
+            self._attach(request, ANONYMOUS)
             return None
         http = request.http
         headers = {name.decode("latin-1"): value.decode("latin-1") for name, value in http.headers.items()}
@@ -32,7 +34,7 @@ class Authenticator:
             signature = parse_signature(http.method.decode(), http.target.decode("latin-1"), headers)
         except AwsError as error:
             reason = "anonymous" if error.shape == "MissingAuthenticationToken" else "credentials"
-            self._auth.record_failure(http.peer_host, "", reason)
+            self._auth.record_failure(_client(request), reason)
             raise
         accounts = self._auth.accounts
         key = accounts.keys.get(signature.key_id) if accounts.enabled else None
@@ -44,7 +46,7 @@ class Authenticator:
     async def _admit_after_lookup(self, request: Request, signature: Signature) -> None:
         key = await self._auth.find_access_key(signature.key_id)
         if key is None:  # the id is not logged: it is the secret if the client swapped the two
-            self._auth.record_failure(request.http.peer_host, "", "credentials")
+            self._auth.record_failure(_client(request), "credentials")
             raise AwsError(
                 "InvalidClientTokenId",
                 "The security token included in the request is invalid. Use an access key from "
@@ -56,20 +58,22 @@ class Authenticator:
         try:
             signature.verify(key.secret, request.http.body, self._clock.wall_ms())
         except AwsError:
-            self._auth.record_failure(request.http.peer_host, key.user, "credentials")
+            self._auth.record_failure(_client(request, Principal(key.user)), "credentials")
             raise
-        principal, opened = self._auth.accounts.principal(key.user), self._sessions.get(key.user)
-        request.principal, request.broker = (
-            opened if opened and opened[0] == principal else self._open_session(principal)
-        )
+        self._attach(request, self._auth.accounts.principal(key.user))
         request.http.user = key.user
 
-    def _open_session(self, principal: Principal) -> tuple[Principal, BrokerSession]:
-        user = principal.user
-        for stale in [name for name in self._sessions if name == user or not self._auth.accounts.exists(name)]:
-            self._sessions.pop(stale)[1].close()
-        opened = self._sessions[user] = principal, BrokerSession(self._node, principal, principal.namespace)
-        return opened
+    def _attach(self, request: Request, principal: Principal) -> None:
+        sessions, key = self._sessions, (principal, request.http.peer_host)
+        if key not in sessions:
+            if len(sessions) >= SESSIONS_MAX:
+                sessions.pop(next(iter(sessions))).close()
+            sessions[key] = BrokerSession(self._node, _client(request, principal), principal.namespace)
+        request.principal, request.broker = principal, sessions[key]
+
+
+def _client(request: Request, principal: Principal = ANONYMOUS) -> Principal:
+    return Principal(principal.user, principal.namespace, request.http.peer_host, "sqs")
 
 
 def _refuse_web_pages(request: Request) -> None:

@@ -14,6 +14,7 @@ from node.broker.admin.purge_and_redrive import QueueAdmin
 from node.broker.admin.topics import TopicAdmin
 from node.broker.admin.virtual_hosts import HostAdmin
 from node.broker.auth.access_control import AccessControl
+from node.broker.auth.issuers import IssuerService
 from node.broker.auth.login import Authenticator
 from node.broker.auth.permissions import PermissionAdmin
 from node.broker.auth.users import UserAdmin
@@ -94,7 +95,7 @@ class Broker:
         self.topology = topology
         self.siblings = siblings
         self.subscriptions = TopicSubscriptions(context)
-        self.overview = ClusterOverview(context)
+        self.overview = ClusterOverview(context, self.access.audit)
         self.usage = QuotaUsage(context, self.overview, limits_reached)
         self.usage.reconcile()
         self.new_meter: Callable[..., object] | None = None
@@ -109,7 +110,8 @@ class Broker:
         self.keys = KeyService(context, self.admin, visibility)
         self.strings = StringService(context, self.keys, self.access.is_registered, forwarder.incarnation)
         self.backup = BackupEntries(context, self.keys, self.strings)
-        self.auth = Authenticator(context)
+        self.issuers = IssuerService(context)
+        self.auth = Authenticator(context, self.issuers, self.access.audit)
         self.users = UserAdmin(context)
         self.cluster = ClusterAdmin(context, status)
         self.queues = QueueAdmin(context)

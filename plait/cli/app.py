@@ -32,6 +32,7 @@ COMMANDS = {
     "node": ("plait.cli.commands.node:app", "Drain, reactivate and remove nodes."),
     "subscription": ("plait.cli.commands.subscription:app", "Manage the subscriptions of a topic."),
     "user": ("plait.cli.commands.user:app", "Manage users and their permissions."),
+    "issuer": ("plait.cli.commands.issuer:app", "Trust the tokens of identity providers."),
     "namespace": ("plait.cli.commands.namespace:app", "Manage namespaces."),
     "group": ("plait.cli.commands.group:app", "List and describe consumer groups."),
     "transaction": ("plait.cli.commands.transaction:app", "List, describe and abort transactions."),

@@ -23,6 +23,7 @@ from plait.client.network.login import find_login
 from plait.client.network.metadata import look_up
 from plait.client.network.tasks import BackgroundTasks
 from plait.client.network.tls import FilePath, tls_context, with_tls
+from plait.client.network.tokens import Token
 from plait.client.publishing.accumulator import Accumulator
 from plait.client.publishing.pool import AccumulatorPool
 from plait.client.queues.admin import delete, list_descriptions, read_overview
@@ -77,7 +78,15 @@ from plait.wire.native.requests.policies import DeletePolicy, ListPolicies, SetP
 from plait.wire.native.requests.queue_admin import Diagnose
 from plait.wire.native.requests.quotas import ListQuotas, SetQuota
 from plait.wire.native.requests.transactions import DescribeTransaction, EndTransaction, Transactions
-from plait.wire.native.requests.users import DeleteUser, ListUsers, SetAdministrator
+from plait.wire.native.requests.users import (
+    DeleteIssuer,
+    DeleteUser,
+    DisconnectUser,
+    ListIssuers,
+    ListUsers,
+    PutIssuer,
+    SetAdministrator,
+)
 from plait.wire.native.responses import Described, Empty, Listed
 
 DEADLINE_S = 30.0
@@ -111,7 +120,7 @@ class Client:
     @property
     def user(self) -> str:
         """The user that the client logs in as, or "" if it has no credentials."""
-        return self._connection.login.user if self._connection.login is not None else ""
+        return self._connection.user
 
     async def queue(self, /, name: str, *, create: bool = True, **settings: Any) -> Queue:
         """Return the named queue, creating it with `settings` if it does not exist.
@@ -281,8 +290,8 @@ class Client:
         arguments = plain_settings(values), list(reset)
         return (await self._connection.request(lambda: ChangeClusterSettings(0, *arguments), Listed)).items
 
-    async def create_user(self, name: str, password: str, *, administrator: bool = False) -> None:
-        """Create a user. Only a salted hash of the password is sent. Raises AlreadyExists or NameInvalid."""
+    async def create_user(self, name: str, password: str | None, *, administrator: bool = False) -> None:
+        """Create a user. Only a salted hash of any password is sent. Raises AlreadyExists or NameInvalid."""
         await create_user(self._connection, name, password, administrator)
 
     async def put_user(
@@ -304,12 +313,50 @@ class Client:
         """List the users, each with `name`, `administrator`, `permissions`, `tags` and `login`."""
         return (await self._connection.request(lambda: ListUsers(0), Listed)).items
 
-    async def change_password(self, password: str, *, user: str | None = None) -> None:
+    async def change_password(
+        self, password: str, *, user: str | None = None, keep_old_s: Duration | None = None
+    ) -> None:
         """Change the password of `user`, by default this client's own, and close that user's connections.
 
-        This client reconnects with its new password. Raises NotFound.
+        With `keep_old_s`, the old password and its connections stay valid for that long. This client reconnects
+        with its new password. Raises NotFound, or InUse if the user has two valid passwords already.
         """
-        await set_password(self._connection, user, password)
+        await set_password(self._connection, user, password, None if keep_old_s is None else seconds(keep_old_s))
+
+    async def disconnect_user(self, name: str) -> None:
+        """Close a user's connections and console sessions on all nodes. Raises NotFound."""
+        await self._connection.request(lambda: DisconnectUser(0, name), Empty)
+
+    async def add_issuer(
+        self,
+        name: str,
+        *,
+        url: str,
+        audience: str,
+        keys: str | bytes | None = None,
+        user_claim: str = "sub",
+        users: Mapping[str, str] | None = None,
+        close_on_expiry: bool = True,
+    ) -> None:
+        """Trust the tokens of an OpenID Connect provider, or replace the issuer of this name. Raises BadRequest.
+
+        With `keys`, the text of a JSON Web Key Set, nothing is fetched. `user_claim` names an existing user.
+        With `users`, only those values of the claim log in, each as its user.
+        """
+        if keys is not None and not (keys and isinstance(keys, str | bytes)):
+            raise BadRequest("`keys` must be the text of a JSON Web Key Set; nothing was changed.")
+        fields: dict[str, Any] = {"name": name, "url": url, "audience": audience, "user_claim": user_claim}
+        fields |= {"users": [[*each] for each in (users or {}).items()], "close_on_expiry": close_on_expiry}
+        payload = [keys.encode() if isinstance(keys, str) else keys or b""]
+        await self._connection.request(lambda: PutIssuer(0, fields), Empty, payload=payload, response_s=DEADLINE_S)
+
+    async def issuers(self) -> Sequence[dict[str, Any]]:
+        """List the issuers, each with the arguments of `add_issuer`. `keys` has the ids of its keys."""
+        return (await self._connection.request(lambda: ListIssuers(0), Listed)).items
+
+    async def remove_issuer(self, name: str) -> None:
+        """Stop trusting an issuer, and close the connections that use its tokens. Raises NotFound."""
+        await self._connection.request(lambda: DeleteIssuer(0, name), Empty, idempotent=False)
 
     async def set_administrator(self, name: str, administrator: bool) -> None:
         """Promote or demote a user, who keeps its grants. Raises NotFound, or InUse for the last administrator."""
@@ -576,6 +623,8 @@ class connect:  # noqa: N801 - used like a function: `async with plait.connect(.
       client connects, or else "127.0.0.1:4150".
     - `user`, `password`: the credentials. They default to those in the address, then to PLAIT_USER and
       PLAIT_PASSWORD or PLAIT_PASSWORD_FILE.
+    - `token`: a JSON Web Token in their place, or a plain or async function that returns a current one. The
+      default is PLAIT_TOKEN or PLAIT_TOKEN_FILE, unless the arguments or the address have credentials.
     - `namespace`: an isolated set of topics and queues. "" is the default namespace. If neither this nor
       `address` is given, PLAIT_NAMESPACE applies.
     - `name`: the client name shown in the broker's logs.
@@ -608,6 +657,7 @@ class connect:  # noqa: N801 - used like a function: `async with plait.connect(.
         environment: ClientEnvironment | None = None,
         user: str | None = None,
         password: str | None = None,
+        token: Token | None = None,
         outside: ClientEnvironment | None = None,
     ) -> None:
         if not isinstance(namespace, str | None) or not isinstance(name, str | None):
@@ -618,7 +668,7 @@ class connect:  # noqa: N801 - used like a function: `async with plait.connect(.
 
         def prepare(address: str | Sequence[str], namespace: str) -> Callable[[], Connection]:
             target = parse_target(address)
-            login = find_login(user, password, target.credentials)
+            login = find_login(user, password, target.credentials, token)
             context = tls_context(target.scheme, tls_ca, tls_cert, tls_key, ssl_context)
             network = with_tls(environment or outside or ClientEnvironment(), context)
             return lambda: Connection(target.addresses, name or "", namespace, timeout_s, network, login)

@@ -15,7 +15,9 @@ from typing import Any
 import anyio
 
 from plait.client.network.connection import Connection
+from plait.client.network.login import Login
 from plait.wire.errors import BadRequest
+from plait.wire.native.features import FEATURE_IDENTITY
 from plait.wire.native.requests.permissions import (
     ChangeRights,
     GrantPermissions,
@@ -23,23 +25,26 @@ from plait.wire.native.requests.permissions import (
     SetDefaultNamespace,
 )
 from plait.wire.native.requests.users import (
+    KEEP_OLD_MS_MAX,
     CreateAccessKey,
     CreateUser,
     DeleteAccessKey,
     ListAccessKeys,
+    PasswordSalt,
     PutUser,
+    RotatePassword,
     SetPassword,
 )
-from plait.wire.native.responses import Empty, Listed
-from plait.wire.passwords import SALT_BYTES, hash_password, import_hash
+from plait.wire.native.responses import Described, Empty, Listed
+from plait.wire.passwords import SALT_BYTES, hash_password, import_hash, with_one_spelling
 
 KEY_ID_PREFIX = "PLAK"
 Patterns = str | Sequence[str]
 """One pattern or several."""
 
 
-async def create_user(connection: Connection, name: str, password: str, administrator: bool) -> None:
-    password_hash = await _hash(password)
+async def create_user(connection: Connection, name: str, password: str | None, administrator: bool) -> None:
+    password_hash = "" if password is None else await _hash(connection, password)
     await connection.request(lambda: CreateUser(0, name, password_hash, administrator), Empty)
 
 
@@ -54,27 +59,36 @@ async def put_user(
         raise BadRequest(f"Expected a list of tags, got {tags!r:.100}; nothing was changed.")
     password_hash = import_hash(*rabbitmq_hash) if rabbitmq_hash and password is None else ""
     if password:
-        password_hash = await _hash(password)
+        password_hash = await _hash(connection, password)
     keep_password = password is None and rabbitmq_hash is None
     await connection.request(lambda: PutUser(0, name, password_hash, keep_password, list(tags)), Empty)
-    if password and connection.login is not None and connection.login.user == name:
-        connection.login.password = password  # the broker now closes the connection
+    if password:
+        _adopt(connection, name, password)
 
 
-async def set_password(connection: Connection, name: str | None, password: str) -> None:
-    login = connection.login
-    if name is None:
-        if login is None:
-            raise BadRequest("This client has no user: name the user whose password to change.")
-        name = login.user
-    password_hash = await _hash(password)
-    await connection.request(lambda: SetPassword(0, name, password_hash), Empty)
-    if login is not None and login.user == name:
-        login.password = password  # the broker now closes the connection
+async def set_password(connection: Connection, name: str | None, password: str, keep_old_s: float | None) -> None:
+    if name is None and not (name := connection.user):
+        raise BadRequest("This client has no user: name the user whose password to change.")
+    if keep_old_s is None:
+        password_hash = await _hash(connection, password)
+        await connection.request(lambda: SetPassword(0, name, password_hash), Empty)
+    elif 0 <= keep_old_s * 1_000 <= KEEP_OLD_MS_MAX:
+        old = (await connection.request(lambda: PasswordSalt(0, name), Described)).description
+        password_hash = await anyio.to_thread.run_sync(hash_password, password, old["salt"], old["iterations"])
+        await connection.request(lambda: RotatePassword(0, name, password_hash, round(keep_old_s * 1_000)), Empty)
+    else:
+        raise BadRequest(f"The old password can stay valid for up to 366 days, got {keep_old_s:g} s.")
+    _adopt(connection, name, password)
 
 
-async def _hash(password: str) -> str:
-    return await anyio.to_thread.run_sync(hash_password, password, secrets.token_bytes(SALT_BYTES))
+def _adopt(connection: Connection, name: str, password: str) -> None:
+    if isinstance(connection.login, Login) and connection.login.user == name:
+        connection.login.password = password  # the broker closes the connection when the old one ends
+
+
+async def _hash(connection: Connection, password: str) -> str:
+    hashed = await anyio.to_thread.run_sync(hash_password, password, secrets.token_bytes(SALT_BYTES))
+    return hashed if connection.supports(FEATURE_IDENTITY) else with_one_spelling(hashed)
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,9 +120,9 @@ async def delete_key(connection: Connection, key_id: str, user: str | None) -> N
 def _owner(connection: Connection, user: str | None) -> str:
     if user is not None:
         return user
-    if connection.login is None:
+    if not connection.user:
         raise BadRequest("This client has no user: name the user whose access keys to manage.")
-    return connection.login.user
+    return connection.user
 
 
 class Omitted(Enum):

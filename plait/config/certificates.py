@@ -78,9 +78,10 @@ class Certificate:
 def client_certificate(settings: Settings) -> Certificate | None:
     """Load the certificate of the client and HTTP ports, if there is one. Raises SettingsError."""
     files = [settings.tls_cert, settings.tls_key, settings.tls_client_ca]
-    if not any(files) and settings.tls_client_auth is None:
+    needs_ca = settings.tls_client_auth or settings.tls_client_user
+    if not (any(files) or needs_ca):
         return None
-    _require(settings, "tls_cert", "tls_key", *(["tls_client_ca"] if settings.tls_client_auth else []))
+    _require(settings, "tls_cert", "tls_key", *(["tls_client_ca"] if needs_ca else []))
     return Certificate("client", files, partial(_load_for_clients, settings))
 
 

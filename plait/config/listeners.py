@@ -50,6 +50,7 @@ def http_listener(address: Address, tls: bool = False, console: str = "off") -> 
     actions = {
         "off": "read health and metrics",
         "auto": "read health and metrics, and eavesdrop on console logins",
+        "view": "read the console or eavesdrop on its logins",
         "on": "use the console or eavesdrop on its logins",
     }
     return Listener("http", address, tls, "unauthenticated HTTP clients", _TLS_HINT, actions[console])

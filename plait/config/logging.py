@@ -71,7 +71,7 @@ def configure(log_format: str, level: str, shard: int | None = None) -> None:
     limiter = RateLimiter()
 
     def rate_limit(_: Any, method: str, event: Event) -> Event:
-        if method == "debug":
+        if method == "debug" or (event.get("event") == "administrative request" and "routine" not in event):
             return event
         written, suppressed = limiter.admits(str(event.get("event")), time.monotonic())
         if not written:

@@ -262,8 +262,11 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True):
         ),
     ] = ""
     console: Annotated[
-        Literal["auto", "on", "off"],
-        Meta(description="Serve the web console and HTTP API; auto means on loopback or with authentication"),
+        Literal["auto", "on", "view", "off"],
+        Meta(
+            description="Serve the web console and HTTP API; auto means on loopback or with authentication, "
+            "and view only reads"
+        ),
     ] = "auto"
     http_hosts: Annotated[
         str,
@@ -301,6 +304,13 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True):
         Meta(
             description="Whether a client must have a certificate",
             extra={"default": "required, with --tls-client-ca"},
+        ),
+    ] = None
+    tls_client_user: Annotated[
+        Literal["common-name", "subject", "uri"] | None,
+        Meta(
+            description="The part of a client certificate that names its user, who then needs no password",
+            extra={"default": "none"},
         ),
     ] = None
     peer_tls_cert: Annotated[

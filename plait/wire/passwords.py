@@ -2,6 +2,9 @@
 
 Hashes use PostgreSQL's format, `SCRAM-SHA-256$iterations:salt$StoredKey:ServerKey`. Hashing takes milliseconds and
 the first call imports scramp, so call these functions in a thread. Never log or display a password or hash.
+
+Kafka's clients hash a password's own bytes, and others apply SASLprep first. If that makes a difference, a second
+`$StoredKey:ServerKey` follows, for the password's own bytes.
 """
 
 from __future__ import annotations
@@ -22,6 +25,8 @@ ITERATIONS_MAX = 1_000_000
 SALT_BYTES = 16
 PASSWORD_BYTES_MAX = 1_024
 """Maximum password length in UTF-8."""
+TOKEN_CHARACTERS_MAX = 15_000
+"""Leaves room for the rest of a login within the 16 KiB that gateways read before it."""
 IMPORTED = "RABBITMQ$"
 """The prefix of a hash from RabbitMQ. Base64 of a salt and of the digest of that salt and the password follows."""
 IMPORTED_SALT_BYTES = 4
@@ -36,18 +41,29 @@ class Keys:
     server: bytes
 
 
-def derive_keys(password: str, salt: bytes, iterations: int) -> Keys:
-    """Raises BadRequest if the password is invalid."""
-    salted = pbkdf2_hmac("sha256", _prepare(password), salt, iterations)
+def derive_keys(spelling: bytes, salt: bytes, iterations: int) -> Keys:
+    salted = pbkdf2_hmac("sha256", spelling, salt, iterations)
     client = hmac.digest(salted, b"Client Key", "sha256")
     return Keys(client, sha256(client).digest(), hmac.digest(salted, b"Server Key", "sha256"))
 
 
 def hash_password(password: str, salt: bytes, iterations: int = ITERATIONS) -> str:
-    """Raises BadRequest if the password is invalid."""
-    keys = derive_keys(password, salt, iterations)
-    salt_text, stored, server = (b64encode(each).decode() for each in (salt, keys.stored, keys.server))
-    return f"{MECHANISM}${iterations}:{salt_text}${stored}:{server}"
+    """Hash a new password. Raises BadRequest if it is invalid."""
+    found = spellings(password)
+    if min(password) < " ":
+        raise BadRequest("the password has control characters or line breaks, which SASLprep prohibits")
+    return hash_spellings(found, salt, iterations)
+
+
+def hash_spellings(found: list[bytes], salt: bytes, iterations: int) -> str:
+    keys = (derive_keys(each, salt, iterations) for each in found)
+    pairs = b"$".join(b64encode(each.stored) + b":" + b64encode(each.server) for each in keys)
+    return f"{MECHANISM}${iterations}:{b64encode(salt).decode()}${pairs.decode()}"
+
+
+def with_one_spelling(password_hash: str) -> str:
+    """Return the form that nodes below feature level 8 read."""
+    return "$".join(password_hash.split("$")[:3])
 
 
 def import_hash(algorithm: str, encoded: str) -> str:
@@ -81,11 +97,9 @@ def normalize(text: str) -> str:
     return ""
 
 
-def _prepare(password: str) -> bytes:
-    if not isinstance(password, str) or not 0 < len(password.encode(errors="replace")) <= PASSWORD_BYTES_MAX:
-        raise BadRequest(f"a password must be text of 1 to {PASSWORD_BYTES_MAX:,} bytes in UTF-8")
-    if prepared := normalize(password):
-        return prepared.encode()
-    raise BadRequest(
-        "the password has characters that SASLprep prohibits, such as control characters, line breaks or emoji"
-    )
+def spellings(password: str) -> list[bytes]:
+    """Return the one or two forms in which clients hash a password. Raises BadRequest."""
+    with suppress(UnicodeError):
+        if isinstance(password, str) and 0 < len(password.encode()) <= PASSWORD_BYTES_MAX:
+            return [each.encode() for each in dict.fromkeys((normalize(password), password)) if each]
+    raise BadRequest(f"a password must be text of 1 to {PASSWORD_BYTES_MAX:,} bytes in UTF-8")

@@ -31,6 +31,7 @@ _LASTING_LIMITS = frozenset(
         "bindings",
         "virtual_hosts",
         "users",
+        "issuers",
         "access_keys",
         "permissions",
         "quotas",

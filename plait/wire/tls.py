@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ssl
 from contextlib import suppress
+from typing import Any
 
 from plait.wire import Buffer
 
@@ -41,6 +42,10 @@ class TlsCodec:
         """Whether the other side has announced the end of its data."""
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_host is None, server_host)
+
+    def peer_certificate(self) -> dict[str, Any]:
+        """Return the fields of the other side's verified certificate, or none."""
+        return (self.established and self._tls.getpeercert()) or {}
 
     def decrypt(self, data: Buffer) -> bytes:
         """Advance the handshake, and return the plaintext of all complete records."""

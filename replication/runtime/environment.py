@@ -116,6 +116,10 @@ class Stream(trio.abc.HalfCloseableStream):
         """Return the TCP port of the other end, or 0 if it is unknown."""
         return 0
 
+    def certificate_user(self) -> str:
+        """Return the user that the other end's verified certificate names, if certificates name users."""
+        return ""
+
     @abstractmethod
     async def receive_each(self, on_data: Callable[[bytes], bool]) -> bool:
         """Call `on_data` in a turn for each chunk of input, until it returns False. Return False at end of stream.
@@ -185,6 +189,10 @@ def unknown_memory() -> Memory:
     return Memory(0, 0)
 
 
+async def no_download(url: str) -> bytes:
+    raise OSError("this environment has no web access")
+
+
 @dataclass(frozen=True, slots=True)
 class Environment:
     """All sources of I/O and nondeterminism that a node uses."""
@@ -198,3 +206,5 @@ class Environment:
     memory: Callable[[], Memory] = unknown_memory
     release_memory: Callable[[bool], None] = lambda collect: None
     """Returns freed memory to the operating system. With `collect`, it first collects all garbage."""
+    download: Callable[[str], Awaitable[bytes]] = no_download
+    """Gets a small document over HTTPS. Raises OSError."""

@@ -18,6 +18,7 @@ import trio
 
 from replication.runtime import portable
 from replication.runtime.cgroups import memory_limit_bytes
+from replication.runtime.download import download
 from replication.runtime.environment import TIMER_S_MAX, Buffer, Clock, Environment, Memory, Stream
 from replication.runtime.poller import Poller
 from replication.runtime.sockets import PolledListener, PolledStream
@@ -293,4 +294,5 @@ def real_environment(
         turn=poller.turn,
         memory=real_memory,
         release_memory=portable.release_memory,
+        download=download,
     )

@@ -11,7 +11,7 @@ import ssl
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import NoReturn, cast
+from typing import Any, NoReturn, cast
 
 import structlog
 import trio
@@ -44,11 +44,13 @@ class TlsNetwork:
         dial: Context | None = None,
         *,
         allow_plaintext: bool = False,
+        user_in: Callable[[dict[str, Any]], str] | None = None,
     ) -> None:
         """Listeners are plaintext without `accept`, and outgoing connections without `dial`."""
         self.accept_context = accept
         self.requires_tls = accept is not None and not allow_plaintext
         self.port_name = port_name
+        self.user_in = user_in
         self.failures = 0
         self._inner = inner
         self._dial = dial
@@ -112,6 +114,10 @@ class TlsStream(Stream):
 
     def peer_port(self) -> int:
         return self._inner.peer_port()
+
+    def certificate_user(self) -> str:
+        user_in = self._network.user_in
+        return user_in(self._codec.peer_certificate()) if user_in and self._codec else ""
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes | bytearray:
         await self._start()

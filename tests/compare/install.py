@@ -17,6 +17,7 @@ PYTHON_VERSION = "3.14"
 RABBITMQ_VERSION = "4.2.5"
 KAFKA_VERSION = "4.3.1"
 ELASTICMQ_VERSION = "1.7.1"
+KEYCLOAK_VERSION = "26.7.3"
 MOTO_VERSION = "5.2.7"
 REDIS_VERSION = "8.8.0"
 CLIENTS = ("aio-pika==10.2.1", "confluent-kafka==2.16.2", "pika==1.5.2")
@@ -58,6 +59,19 @@ def kafka(artifacts: tuple[str, ...] = ("kafka_2.13", "kafka-tools"), directory:
 def elasticmq() -> Path:
     """Return the directory of ElasticMQ's jars."""
     return _maven("elasticmq", "org.elasticmq", ("elasticmq-server_2.13",), ELASTICMQ_VERSION)
+
+
+def keycloak() -> Path:
+    """Return Keycloak's start script."""
+    folder = cache() / f"keycloak-{KEYCLOAK_VERSION}"
+    if not (folder / "complete").exists():
+        print(f"installing Keycloak {KEYCLOAK_VERSION}", file=sys.stderr)
+        artifact = f"-Dartifact=org.keycloak:keycloak-quarkus-dist:{KEYCLOAK_VERSION}:tar.gz"
+        with tempfile.TemporaryDirectory() as downloads:
+            run("mvn", "-q", "-B", "dependency:copy", artifact, f"-DoutputDirectory={downloads}")
+            run("tar", "-xf", *Path(downloads).iterdir(), "-C", cache())
+        (folder / "complete").touch()
+    return folder / "bin/kc.sh"
 
 
 def moto() -> Path:

@@ -1,15 +1,17 @@
 """Seeded histories of requests to the management API, on RabbitMQ 4.2 and Plait, beside running clients.
 
 After each step both must agree on the status, the definitions, the clients that still work, and the messages.
-Left out: password hashes, the administrator's own permissions, and new passwords for connected users.
+Left out: password hashes and the administrator's own permissions.
 """
 
 from __future__ import annotations
 
 import json
 import time
+from base64 import b64encode
 from contextlib import closing, suppress
 from dataclasses import replace
+from hashlib import sha256
 from random import Random
 from urllib.parse import quote
 
@@ -144,6 +146,8 @@ def draw(random, number, hosts, queues, state):
     policy = {"pattern": pick(EXPRESSIONS), "priority": priority, "definition": pick(DEFINITIONS)}
     policy["apply-to"] = pick(["all", "queues", "classic_queues"])
     binding = {"routing_key": pick(["", "a b~"]), "arguments": pick([{}, {"x": [1]}])}
+    salt = random.randbytes(4)
+    rehashed = {"password_hash": b64encode(salt + sha256(salt + b"long-enough").digest()).decode()}
     requests = [
         *[("PUT", path("vhosts", vhost), metadata)] * 2,
         ("DELETE", path("vhosts", vhost)),
@@ -169,6 +173,7 @@ def draw(random, number, hosts, queues, state):
             "users/app",
             {"password": "long-enough", "tags": pick(["", "policymaker,monitoring", ["b", "a"]])},
         ),
+        ("PUT", "users/app", pick([{"password": "another"}, {"password_hash": ""}, rehashed]) | {"tags": ""}),
         ("DELETE", "users/app"),
         *[("PUT", path("permissions", vhost, "app"), {right: pick(EXPRESSIONS) for right in EVERYTHING})] * 2,
     ]

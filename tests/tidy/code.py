@@ -9,7 +9,8 @@ from collections.abc import Iterable, Iterator
 from functools import lru_cache
 
 REAL_ENVIRONMENT = tuple(
-    f"replication/runtime/{name}.py" for name in ("real", "portable", "cgroups", "poller", "sockets", "tls")
+    f"replication/runtime/{name}.py"
+    for name in ("real", "portable", "cgroups", "poller", "sockets", "tls", "download")
 )
 """The only server modules that may use the operating system directly."""
 

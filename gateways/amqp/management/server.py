@@ -10,13 +10,12 @@ import trio
 from gateways.amqp.errors import AmqpError
 from gateways.amqp.management.call import ApiError, Call, Status, Surroundings
 from gateways.amqp.management.rates import Rates
-from gateways.common.http.logins import basic_credentials, check_basic
+from gateways.common.http.logins import basic_credentials, check_credentials
 from gateways.common.http.messages import Headers, HttpRequest, HttpResponse, split_target
 from gateways.common.http.policy import ConsolePolicy, check_origin
 from gateways.common.http.responses import Refusal, json_response, response
 from gateways.common.http.server import HttpListener
 from gateways.common.limits import ListenerLimits
-from node.broker import ANONYMOUS
 from plait.wire.errors import AuthenticationFailed, BadRequest, PlaitError
 from replication.runtime.environment import Environment
 
@@ -87,6 +86,8 @@ class ManagementGateway(HttpListener):
 
         self._policy.check(request.headers, self.around.broker.auth.required)
         check_origin(request.headers)
+        if request.method not in (b"GET", b"HEAD"):
+            self._policy.check_may_change()
         path, query = split_target(request.target)
         if not path.startswith(PREFIX):
             raise ApiError(
@@ -108,13 +109,12 @@ class ManagementGateway(HttpListener):
             raise translate(error) from None
 
     async def _log_in(self, request: HttpRequest, parameters: dict[str, str]) -> Call:
-        auth, principal, user = self.around.broker.auth, ANONYMOUS, "guest"
-        if auth.required:
-            if b"authorization" not in request.headers:
-                raise ApiError(401, "not_authorized", "this cluster requires Basic credentials", CHALLENGE)
-            principal = await check_basic(auth, request)
-            user = request.user = principal.user
-        else:
+        auth = self.around.broker.auth
+        if auth.required and b"authorization" not in request.headers:
+            raise ApiError(401, "not_authorized", "this cluster requires Basic credentials", CHALLENGE)
+        principal = await check_credentials(auth, request, self.protocol)
+        request.user, user = principal.user, principal.user or "guest"
+        if not auth.required:
             with suppress(AuthenticationFailed):
                 user = basic_credentials(request)[0]
         return Call(self.env, self.around, self.rates, request, principal, user, parameters)

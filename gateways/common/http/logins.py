@@ -1,4 +1,4 @@
-"""Authentication of API requests, by Basic credentials or by a bearer token from POST /session.
+"""Authentication of API requests, by Basic credentials, an issuer's token or a token from POST /session.
 
 Tokens are not cookies: browsers send a cookie to every port of a host, and with requests that other pages cause.
 """
@@ -8,13 +8,14 @@ from __future__ import annotations
 import base64
 import hashlib
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from cluster.auth.principal import Principal
 from gateways.common.http.messages import HttpRequest
-from node.broker import ANONYMOUS, Broker
+from node.broker import Broker
 from node.broker.auth.login import Authenticator, Login
 from plait.wire.errors import AuthenticationFailed
 from replication.runtime.environment import Clock
@@ -40,26 +41,23 @@ class Logins:
 
     async def authenticate(self, request: HttpRequest) -> Principal:
         """Raises AuthenticationFailed, LimitReached or Unavailable."""
-        if not self._auth.required:
-            return ANONYMOUS
         scheme, credentials = _authorization(request)
-        if scheme == b"bearer":
+        if self._auth.required and scheme == b"bearer" and b"." not in credentials:
             token = self._tokens.get(_digest(credentials))
             if token is None or token.expires_ns <= self._clock.monotonic_ns():
                 raise AuthenticationFailed("the token has expired or is from another node; log in again")
-            return token.login.principal
-        if scheme != b"basic":
-            raise AuthenticationFailed("this cluster requires a login; send Basic credentials or a bearer token")
-        return await check_basic(self._auth, request)
+            return replace(token.login.principal, source=request.peer_host)
+        return await check_credentials(self._auth, request, "http")
 
     async def log_in(self, request: HttpRequest, user: str, password: str) -> tuple[Principal, str]:
         """Check a password and return a new token. Raises like `authenticate`."""
         token = self._new_secret().hex()
         digest = _digest(token.encode())
-        login = self._auth.new_login(request.peer_host, lambda reason: self._revoke(digest))
+        login = self._auth.new_login(request.peer_host, lambda reason: self._revoke(digest), "http")
+        login.ends_with_password = True
         await login.check_password(user, password)
         now_ns = self._clock.monotonic_ns()
-        own = [key for key, each in self._tokens.items() if each.login.principal == login.principal]
+        own = [key for key, each in self._tokens.items() if each.login.principal.user == login.principal.user]
         expired = [key for key, each in self._tokens.items() if each.expires_ns <= now_ns]
         for key in (*expired, *own[: 1 - TOKENS_PER_USER]):
             self._revoke(key)
@@ -74,13 +72,19 @@ class Logins:
             token.login.close()
 
 
-async def check_basic(auth: Authenticator, request: HttpRequest) -> Principal:
-    """Check a request's Basic credentials. Raises like `Logins.authenticate`."""
-    user, password = basic_credentials(request)
-    login = auth.new_login(request.peer_host, lambda reason: None)
-    await login.check_password(user, password)
-    login.close()
-    return login.principal
+async def check_credentials(auth: Authenticator, request: HttpRequest, protocol: str) -> Principal:
+    """Check Basic credentials or an issuer's token. Raises like `Logins.authenticate`."""
+    scheme, credentials = _authorization(request)
+    with closing(auth.new_login(request.peer_host, lambda reason: None, protocol)) as login:
+        if not auth.required:
+            login.skip()
+        elif scheme == b"bearer":
+            await login.check_token(credentials.decode("latin-1"))
+        elif scheme == b"basic":
+            await login.check_password(*basic_credentials(request))
+        else:
+            raise AuthenticationFailed("this cluster requires a login; send Basic credentials or a bearer token")
+        return login.principal
 
 
 def basic_credentials(request: HttpRequest) -> tuple[str, str]:

@@ -11,7 +11,7 @@ from gateways.common.http.responses import Refusal
 
 class ConsolePolicy(Struct, frozen=True):
     mode: str = "auto"
-    """The `console` setting: "auto", "on" or "off"."""
+    """The `console` setting: "auto", "on", "view" or "off"."""
     loopback: bool = False
     """Whether only this machine can reach the listener."""
     passwords_allowed: bool = False
@@ -23,12 +23,13 @@ class ConsolePolicy(Struct, frozen=True):
         """Return why the console and the API are not served, or "" if they are."""
         if self.mode == "off":
             return "the console is turned off by --console off"
-        if self.loopback or (self.mode == "on" and not login_required):
+        if self.loopback or (self.mode in ("on", "view") and not login_required):
             return ""
         if not login_required:
             return (
                 "the console is off because other machines can reach this address and authentication is off; "
-                "give --admin-password-file, or --console on to let anyone who can connect use it"
+                "give --admin-password-file, or --console on to let anyone who can connect use it, or --console "
+                "view to let them read"
             )
         if not self.passwords_allowed:
             return "the console is off because passwords would be sent in clear text; give --tls-cert, --tls-key"
@@ -38,6 +39,30 @@ class ConsolePolicy(Struct, frozen=True):
         """Raise Refusal if the console is disabled, or the Host header may come from DNS rebinding."""
         if reason := self.why_disabled(login_required):
             raise Refusal(403, "console_disabled", reason)
+        self._check_host(headers, login_required)
+
+    def check_scraper(self, headers: Headers) -> None:
+        """Check the Host header of a browser only, because scrapers use names that no setting lists.
+
+        A page cannot remove Accept-Language. Node.js sends it too, but unlike a browser with only Sec-Fetch-Mode.
+        """
+        is_browser = b"accept-language" in headers and b"sec-fetch-mode" not in headers
+        is_browser |= headers.get(b"user-agent", b"").startswith(b"Mozilla/")
+        if is_browser or headers.keys() & (b"origin", b"sec-fetch-site"):
+            self._check_host(headers, login_required=False)
+
+    def check_may_change(self) -> None:
+        if self.mode == "view":
+            raise Refusal(403, "read_only", "this port only reads, because the node runs with --console view")
+
+    def exposure(self, login_required: bool) -> str:
+        """Return what other machines can do without a login, or ""."""
+        if login_required or self.loopback or self.why_disabled(login_required):
+            return ""
+        rights = "may read all messages and settings" if self.mode == "view" else "is an administrator"
+        return f"authentication is off, so anyone who can reach this port {rights}"
+
+    def _check_host(self, headers: Headers, login_required: bool) -> None:
         # A page gains nothing by rebinding to a listener that needs a login and is on the network anyway.
         if (self.loopback or not login_required) and not is_trusted_host(name := host_name(headers), self.hosts):
             message = f"the host name {name!r:.300} is not allowed; use an IP address, or add it to --http-hosts"

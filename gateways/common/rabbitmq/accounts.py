@@ -32,7 +32,8 @@ async def put_user(session: BrokerSession, user: User) -> bool:
     verifiers = _verifiers(user.password_hash or "") if is_hashed and user.hashing_algorithm == SCRAM else {}
     hashed = (user.hashing_algorithm or "", user.password_hash or "") if is_hashed and not verifiers else None
     password = None if is_hashed else user.password
-    is_new = await users.put(user.name, password=password, rabbitmq_hash=hashed, tags=user.tag_list).wait()
+    put = users.put(user.name, password=password, rabbitmq_hash=hashed, tags=user.tag_list, keeps_logins=True)
+    is_new = await put.wait()
     for mechanism, verifier in verifiers.items():
         await users.set_credential(user.name, mechanism, verifier).wait()
     return is_new

@@ -1,4 +1,4 @@
-"""Users, their permissions, and quotas."""
+"""Users, their permissions, quotas, and the audit log."""
 
 from __future__ import annotations
 
@@ -82,6 +82,21 @@ async def change_user(call: Call, name: str) -> Json:
 async def delete_user(call: Call, name: str) -> Json:
     await call.broker.users.delete(name).wait()
     return {}
+
+
+async def disconnect(call: Call, name: str) -> Json:
+    await call.broker.users.disconnect(name).wait()
+    return {}
+
+
+async def audit(call: Call) -> Json:
+    call.parameters.setdefault("sort", "-time_ms")
+    rows, missing = (
+        await call.broker.overview.audit().wait(),
+        (await call.broker.overview.get().wait()).missing_nodes,
+    )
+    searched = "user", "source", "protocol", "action", "target", "details"
+    return page_of(call, rows, call.env.clock.wall_ms(), searched, complete=not missing)
 
 
 async def set_permissions(call: Call, name: str) -> Json:

@@ -24,6 +24,7 @@ from gateways.http.api.destinations import Configured
 from gateways.http.api.listing import ListQuery
 from gateways.http.api.responses import Empty, Paused, Points, Purged, page
 from node.broker.admin.previews import Preview
+from node.broker.auth.audit import AuditEntry
 from node.broker.exchanges.admin import ExchangeInfo
 from node.broker.overview.results import ConnectionInfo
 from node.broker.quotas.admin import QuotaInfo
@@ -132,8 +133,10 @@ _TABLE: list[tuple[Any, ...]] = [
     ("GET", "users/{user}", accounts.user, "Describe a user", responses.User),
     ("PATCH", "users/{user}", accounts.change_user, "Change a user", Empty, accounts.ChangeUser),
     ("DELETE", "users/{user}", accounts.delete_user, "Delete a user and close its connections", Empty),
+    ("POST", "users/{user}/disconnect", accounts.disconnect, "Close a user's connections", Empty),
     ("PUT", "users/{user}/permissions", accounts.set_permissions, "Replace the permissions in one namespace",
      Empty, accounts.SetPermissions),
+    ("GET", "audit", accounts.audit, "List recent changes and refusals", page(AuditEntry), ListQuery),
     ("GET", "quotas", accounts.quotas, "List quotas and their use", page(QuotaInfo), ListQuery),
     ("PATCH", "quotas", accounts.set_quotas, "Set quotas, or remove them with null", Empty, accounts.SetQuotas),
 ]

@@ -56,6 +56,8 @@ class Session(Struct):
     namespaces: list[str] | UnsetType = UNSET
     cluster_id: str | UnsetType = UNSET
     node: int | UnsetType = UNSET
+    read_only: bool | UnsetType = UNSET
+    exposure: str | UnsetType = UNSET
     token: str | UnsetType = UNSET
 
 

@@ -12,6 +12,7 @@ from urllib.parse import parse_qsl, unquote
 from cluster.auth.principal import Principal
 from gateways.common.http.logins import Logins
 from gateways.common.http.messages import HttpRequest, HttpResponse
+from gateways.common.http.policy import ConsolePolicy
 from gateways.common.http.responses import Refusal, json_response, method_not_allowed
 from gateways.http.api.call import PREFIX, Call, Endpoint, Json, Params, Routes, decode_body, to_json
 from gateways.http.api.endpoints import ROUTES
@@ -19,6 +20,7 @@ from gateways.http.api.openapi import describe
 from gateways.http.api.responses import Empty, Session
 from gateways.http.history import History
 from node.broker import Broker, BrokerSession
+from node.broker.admin.previews import Preview
 from plait.version import __version__
 from plait.wire import errors
 from plait.wire.errors import AuthenticationFailed, BadRequest, PlaitError
@@ -53,7 +55,13 @@ class Credentials(Params, frozen=True):
 
 class Api:
     def __init__(
-        self, env: Environment, broker: Broker, history: History, new_secret: Callable[[], bytes], more: Routes
+        self,
+        env: Environment,
+        broker: Broker,
+        history: History,
+        policy: ConsolePolicy,
+        new_secret: Callable[[], bytes],
+        more: Routes,
     ) -> None:
         public = partial(Endpoint, is_public=True)
         own = {
@@ -67,6 +75,7 @@ class Api:
         self._routes = own | ROUTES | more
         self._description: Json = {}
         self._env = env
+        self._policy = policy
         self._broker = broker
         self._history = history
         self._logins = Logins(broker, env.clock, new_secret)
@@ -94,6 +103,8 @@ class Api:
         if endpoint.is_public:
             return await endpoint.handler(request)
         principal = await self._logins.authenticate(request)
+        if request.method not in (b"GET", b"HEAD") and endpoint.response is not Preview:
+            self._policy.check_may_change()
         self._history.note_request()
         namespace = parameters.pop("namespace", "")
         with closing(BrokerSession(self._broker, principal, namespace, qualified_names=True)) as session:
@@ -113,7 +124,7 @@ class Api:
             return await self._session(request)
         credentials = decode_body(request, Credentials)
         principal, token = await self._logins.log_in(request, credentials.user, credentials.password)
-        self._broker.access.log_action(principal.user, "log in over HTTP", source=request.peer_host)
+        self._broker.access.audit.request(principal, "log in over HTTP")
         return self._describe_session(principal) | {"token": token}
 
     async def _log_out(self, request: HttpRequest) -> Json:
@@ -136,6 +147,8 @@ class Api:
                 "namespaces": session.topology.namespaces(),
                 "cluster_id": session.cluster_id,
                 "node": session.topology.node_id,
+                "read_only": self._policy.mode == "view",
+                "exposure": self._policy.exposure(self._broker.auth.required),
             }
 
 

@@ -7,6 +7,7 @@ import { html, render, useErrorBoundary } from "./lib/preact.js";
 import { useResource } from "./lib/requests.js";
 import { address, useRoute } from "./lib/router.js";
 import { currentTheme, setTheme } from "./lib/theme.js";
+import { Audit } from "./pages/audit.js";
 import { Connections } from "./pages/connections.js";
 import { Exchange, Exchanges } from "./pages/exchanges.js";
 import { Group, Groups } from "./pages/groups.js";
@@ -42,6 +43,7 @@ const PAGES = new Map([
   ["users", Users],
   ["users/*", User],
   ["quotas", Quotas],
+  ["audit", Audit],
 ]);
 
 const NoSuchPage = () => html`
@@ -72,9 +74,12 @@ function App() {
   const key = address(route.path, { namespace: route.query.namespace });
   return html`
     <button class="skip" onClick=${() => document.querySelector("main").focus()}>Skip to content</button>
-    <div class="shell">
+    <div class="shell ${session.read_only ? "read-only" : ""}">
       <${Sidebar} session=${session} route=${route} />
-      <main class="stack" tabindex="-1"><${Page} key=${key} route=${route} session=${session} /></main>
+      <main class="stack" tabindex="-1">
+        ${session.exposure && html`<${Notice} tone="warning" title="Open to everyone">On this node, ${session.exposure}.<//>`}
+        <${Page} key=${key} route=${route} session=${session} />
+      </main>
     </div>
   `;
 }

@@ -5,10 +5,13 @@
     AUTHENTICATE, client-final   ──>
                                  <──  OK with server-final, then WELCOME
 
-While authentication is off, WELCOME follows HELLO directly.
+With a token or certificate, or while authentication is off, WELCOME follows HELLO directly.
 """
 
 from __future__ import annotations
+
+from collections.abc import Awaitable
+from typing import Any
 
 from gateways.native.handlers.declaration import handles
 from gateways.native.session import Session
@@ -22,6 +25,7 @@ from plait.wire.native.features import (
     FEATURE_END_POLL,
     FEATURE_FLOW,
     FEATURE_ID,
+    FEATURE_IDENTITY,
     FEATURE_NEAREST,
     FEATURE_PAGES,
     FEATURE_RECEIVE,
@@ -36,7 +40,7 @@ from plait.wire.native.features import (
 )
 from plait.wire.native.pinning import FEATURE_PINNED
 from plait.wire.native.requests import core, users
-from replication.runtime.promise import Promise
+from replication.runtime.promise import Promise, spawn
 
 
 @handles(core.Hello)
@@ -46,6 +50,10 @@ def hello(session: Session, request: core.Hello, _: memoryview) -> None:
     client_first = request.options.get(users.OPTION_SCRAM)
     if session.login.required and client_first and isinstance(client_first, str):
         _challenge(session, request, client_first)
+    elif session.login.required and isinstance(token := request.options.get(users.OPTION_TOKEN), str):
+        _welcome_after(session, request, session.login.check_token(token))
+    elif session.login.required and session.certificate_user:
+        _welcome_after(session, request, session.login.check_certificate(session.certificate_user))
     else:
         _admit_anonymous(session, knows_login=client_first is not None)
         _welcome(session, request)
@@ -57,6 +65,29 @@ def authenticate(session: Session, request: users.Authenticate, _: memoryview) -
     session.write_buffer.append(responses.ok(request.correlation, server_final))
     assert session.hello is not None, "finish_scram raises unless a challenge was sent"
     _welcome(session, session.hello)
+
+
+@handles(users.RenewToken)
+def renew_token(session: Session, request: users.RenewToken, _: memoryview) -> None:
+    if not (login := session.login).has_token:
+        raise BadRequest("this connection did not log in with a token")
+    renewed = spawn(session.node.tasks, "renew token", login.check_token(request.token))
+    session.reply(request.correlation, renewed.map(lambda _: {"token_lifetime_ms": login.token_lifetime_ms}))
+
+
+def _welcome_after(session: Session, request: core.Hello, login: Awaitable[None]) -> None:
+    async def run() -> None:
+        try:
+            await login
+            _welcome(session, request)
+            session.on_replied()
+        except PlaitError as error:
+            session.end(error)
+        except Exception as error:  # a bug must close only this connection
+            session.fail(error)
+
+    session.hello, session.reading_paused = request, True
+    session.node.tasks.spawn("native login", run)
 
 
 def _admit_anonymous(session: Session, knows_login: bool) -> None:
@@ -96,7 +127,7 @@ def _welcome(session: Session, request: core.Hello) -> None:
     session.publishing.leader_hints = request.options.get(OPTION_LEADERS) is True
     session.accepts_pending = request.options.get(OPTION_PENDING) is True
     broker = session.node
-    limits = {
+    limits: dict[str, Any] = {
         "max_frame_bytes": session.max_frame_bytes,
         "max_record_bytes": broker.limits.max_record_bytes,
         "max_batch_bytes": broker.limits.max_batch_bytes,
@@ -115,8 +146,11 @@ def _welcome(session: Session, request: core.Hello) -> None:
             FEATURE_AVAILABLE,
             FEATURE_DEFINITIONS,
             FEATURE_ATTEMPT,
+            FEATURE_IDENTITY,
         ],
     }
+    if (login := session.login).principal.is_external:
+        limits |= {"user": login.principal.user, "token_lifetime_ms": login.token_lifetime_ms}
     if request.options.get(OPTION_HEARTBEAT) is True and session.limits.heartbeat_timeout_s:
         session.heartbeat_timeout_s = session.limits.heartbeat_timeout_s
         limits["heartbeat_timeout_ms"] = round(session.heartbeat_timeout_s * 1_000)

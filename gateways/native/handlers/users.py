@@ -1,4 +1,4 @@
-"""Handlers for users and their access keys."""
+"""Handlers for users, their access keys, and token issuers."""
 
 from __future__ import annotations
 
@@ -56,3 +56,35 @@ def list_access_keys(session: Session, request: users.ListAccessKeys, _: memoryv
 @handles(users.DeleteAccessKey)
 def delete_access_key(session: Session, request: users.DeleteAccessKey, _: memoryview) -> None:
     session.reply_empty(request.correlation, session.broker.users.delete_key(request.user, request.key_id))
+
+
+@handles(users.PasswordSalt)
+def password_salt(session: Session, request: users.PasswordSalt, _: memoryview) -> None:
+    promise = session.broker.users.salting(request.name)
+    session.reply(request.correlation, promise.map(lambda found: {"salt": found[0], "iterations": found[1]}))
+
+
+@handles(users.RotatePassword)
+def rotate_password(session: Session, request: users.RotatePassword, _: memoryview) -> None:
+    promise = session.broker.users.rotate_password(request.name, request.password_hash, request.keep_old_ms)
+    session.reply_empty(request.correlation, promise)
+
+
+@handles(users.DisconnectUser)
+def disconnect_user(session: Session, request: users.DisconnectUser, _: memoryview) -> None:
+    session.reply_empty(request.correlation, session.broker.users.disconnect(request.name))
+
+
+@handles(users.PutIssuer)
+def put_issuer(session: Session, request: users.PutIssuer, payload: memoryview) -> None:
+    session.reply_empty(request.correlation, session.broker.issuers.put(request.fields, bytes(payload)))
+
+
+@handles(users.ListIssuers)
+def list_issuers(session: Session, request: users.ListIssuers, _: memoryview) -> None:
+    session.reply(request.correlation, session.broker.issuers.all())
+
+
+@handles(users.DeleteIssuer)
+def delete_issuer(session: Session, request: users.DeleteIssuer, _: memoryview) -> None:
+    session.reply_empty(request.correlation, session.broker.issuers.delete(request.name))

@@ -35,7 +35,7 @@ class SessionCluster(GuardedService):
         return self._broker.cluster.settings()
 
     def change_settings(self, values: Mapping[str, Any], reset: Sequence[str]) -> Promise[list[SettingInfo]]:
-        self._guard.administer("change cluster settings", [*values, *reset])
+        self._guard.administer("change cluster settings", [*values, *reset], settings=dict(values))
         return self._broker.cluster.change_settings(values, reset)
 
 
@@ -51,18 +51,22 @@ class SessionUsers(GuardedService):
         password: str | None = None,
         rabbitmq_hash: tuple[str, str] | None = None,
         tags: Sequence[str],
+        keeps_logins: bool = False,
     ) -> Promise[bool]:
         """Create or update a user, and return whether it is new. See `UserAdmin.put`.
 
         `rabbitmq_hash` is (hashing_algorithm, password_hash), and counts only without `password`.
         """
-        self._guard.administer("create or update a user", name, tags=list(tags))
+        sets_password = password is not None or rabbitmq_hash is not None
+        self._guard.administer("create or update a user", name, tags=list(tags), sets_password=sets_password)
         password_hash = import_hash(*rabbitmq_hash) if rabbitmq_hash and password is None else None
-        return self._broker.users.put(name, password, password_hash, tags)
+        return self._broker.users.put(name, password, password_hash, tags, keeps_logins)
 
     def put_hashed(self, name: str, password_hash: str | None, tags: Sequence[str]) -> Promise[bool]:
         """Like `put`, with a hash in its stored form."""
-        self._guard.administer("create or update a user", name, tags=list(tags))
+        self._guard.administer(
+            "create or update a user", name, tags=list(tags), sets_password=password_hash is not None
+        )
         return self._broker.users.put(name, None, password_hash, tags)
 
     def names(self) -> Promise[list[UserPermissions]]:
@@ -96,8 +100,21 @@ class SessionUsers(GuardedService):
         self._guard.log("change a password", name)
         return self._broker.users.set_password(name, password_hash)
 
+    def salting(self, name: str) -> Promise[tuple[bytes, int]]:
+        self._require_self_or_administrator(name, "change another user's password")
+        return self._broker.users.salting(name)
+
+    def rotate_password(self, name: str, password_hash: str, keep_old_ms: int) -> Promise[None]:
+        self._require_self_or_administrator(name, "change another user's password")
+        self._guard.log("change a password", name, keep_old_ms=keep_old_ms)
+        return self._broker.users.rotate_password(name, password_hash, keep_old_ms)
+
+    def disconnect(self, name: str) -> Promise[None]:
+        self._guard.administer("close a user's connections", name)
+        return self._broker.users.disconnect(name)
+
     def set_credential(self, name: str, mechanism: str, password_hash: str) -> Promise[None]:
-        self._guard.administer("change a SCRAM credential", name, mechanism=mechanism)
+        self._guard.administer("change a SCRAM credential", name, mechanism=mechanism, deletes=not password_hash)
         return self._broker.users.set_credential(name, mechanism, password_hash)
 
     def credentials(self) -> Promise[dict[str, dict[str, int]]]:
@@ -131,6 +148,22 @@ class SessionUsers(GuardedService):
     def _require_self_or_administrator(self, user: str, action: str) -> None:
         if not user or user != self._guard.user:
             self._guard.require_administrator(action)
+        elif self._guard.who.is_external:  # it could outlast its token or certificate
+            self._guard.require_administrator("manage credentials after a login with a token or certificate")
+
+
+class SessionIssuers(GuardedService):
+    def put(self, fields: dict[str, Any], key_set: bytes) -> Promise[None]:
+        self._guard.administer("trust a token issuer", fields.get("name"), settings=fields)
+        return self._broker.issuers.put(fields, key_set)
+
+    def all(self) -> Promise[list[dict[str, Any]]]:
+        self._guard.require_administrator("list token issuers")
+        return self._broker.issuers.all()
+
+    def delete(self, name: str) -> Promise[None]:
+        self._guard.administer("remove a token issuer", name)
+        return self._broker.issuers.delete(name)
 
 
 class SessionPermissions(GuardedService):

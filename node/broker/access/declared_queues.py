@@ -21,7 +21,7 @@ class SessionDeclaredQueues(GuardedService):
 
     def delete(self, name: str, topic_id: int, if_empty: bool) -> Promise[bool]:
         key = self._guard.key("configure", name)
-        self._guard.log("delete", key)
+        self._guard.log("delete", key, routine=self._guard.is_temporary(key))
         return self._broker.declared.delete(key, topic_id, if_empty)
 
     def register_owner(self, client: str) -> str:

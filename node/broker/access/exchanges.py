@@ -247,7 +247,10 @@ class SessionExchanges(MeteredService):
             binding = replace(binding, destination=self._guard.key("write", binding.destination))
         else:
             self.require("write", binding.destination)
-        self._guard.log(action, binding.source, namespace=self._namespace, destination=binding.destination)
+        is_routine = binding.to == "queue" and self._guard.is_temporary(binding.destination)
+        self._guard.log(
+            action, binding.source, namespace=self._namespace, destination=binding.destination, routine=is_routine
+        )
         return binding
 
     def require(self, right: Right, exchange: str) -> None:

@@ -59,6 +59,9 @@ class SessionFanouts(MeteredService):
         key = queue and self._guard.key("write", queue)
         if dead_letter := attributes.get(DEAD_LETTER):
             attributes = {**attributes, DEAD_LETTER: self._guard.key("write", dead_letter)}
+        self._guard.log(
+            "configure an SNS topic", name, namespace=self._namespace, queue=key, attributes=[*attributes]
+        )
         return self._broker.exchanges.configure_fanout(self._namespace, name, key, create, attributes)
 
     def names(self, rights: Sequence[Right] = ANY_RIGHT) -> list[str]:

@@ -8,6 +8,7 @@ from typing import Any, NoReturn, TypeVar
 
 from cluster.auth.accounts import MONITORING
 from cluster.auth.patterns import EVERY_NAME, Rule
+from cluster.auth.principal import Principal
 from cluster.auth.producer_ids import is_foreign, owner_tag
 from node.broker.access.localize import localize
 from node.broker.auth.access_control import ANY_RIGHT, AccessControl, Right
@@ -31,8 +32,9 @@ _PRODUCER_ID = Struct(">43xq")
 class Guard:
     """Turns a client's names into keys, or raises PermissionDenied. A refusal does not reveal what exists."""
 
-    def __init__(self, control: AccessControl, user: str, names: Namespace, monitoring: bool = False) -> None:
-        self.user = user
+    def __init__(self, control: AccessControl, who: Principal, names: Namespace, monitoring: bool = False) -> None:
+        self.user = user = who.user
+        self.who = who
         self.names = names
         self.catalogue = control.catalogue
         self._control = control
@@ -151,9 +153,13 @@ class Guard:
         self.log(action, target, **fields)
 
     def log(self, action: str, target: object, **fields: object) -> None:
-        """Log an administrative request of a user who has logged in."""
-        if self.user:
-            self._control.log_action(self.user, action, target=target, **fields)
+        self._control.audit.request(self.who, action, target, **fields)
+
+    def is_temporary(self, key: str) -> bool:
+        """Return whether a queue belongs to a connection, so that changes to it are routine."""
+        return (queue := self.catalogue.topic(key)) is not None and bool(
+            getattr(queue.settings, "exclusive", None)
+        )
 
     def may(self, key: str, *rights: Right) -> bool:
         """Return whether the user has one of `rights` on a queue or topic."""
@@ -194,7 +200,7 @@ class Guard:
             reason = f"user {self.user!r} has no {missing}; {advice}"
         else:
             reason = "this cluster requires a login; connect with a user and password"
-        self._control.log_refusal(self.user, f"no {missing}")
+        self._control.audit.denied(self.who, f"no {missing}")
         raise PermissionDenied(reason)
 
     def localized(self, promise: Promise[T]) -> Promise[T]:

@@ -6,6 +6,7 @@ from msgspec.structs import replace
 
 from node.broker.access.guard import GuardedService
 from node.broker.auth.access_control import ANY_RIGHT
+from node.broker.auth.audit import AuditEntry
 from node.broker.overview.results import ConnectionDetails, ConnectionInfo, Destination, Overview
 from node.broker.results import Stuck
 from node.monitoring.totals import in_slices
@@ -23,6 +24,10 @@ class SessionOverview(GuardedService):
 
     def diagnose(self, name: str) -> Promise[list[Stuck]]:
         return self._broker.overview.diagnose(self._guard.visible_key(name))
+
+    def audit(self) -> Promise[list[AuditEntry]]:
+        self._guard.require_administrator("read the audit log")
+        return self._broker.overview.audit()
 
     def connections(self) -> Promise[list[ConnectionInfo]]:
         """List all connections for an administrator, and otherwise the user's own."""

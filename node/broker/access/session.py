@@ -7,7 +7,7 @@ from typing import cast
 
 from cluster.auth.principal import Principal
 from node.broker.access.backup import SessionBackup, SessionTransfers
-from node.broker.access.cluster import SessionCluster, SessionPermissions, SessionUsers
+from node.broker.access.cluster import SessionCluster, SessionIssuers, SessionPermissions, SessionUsers
 from node.broker.access.consumer_groups import SessionGroups, SessionOffsets
 from node.broker.access.declared_queues import SessionDeclaredQueues, SessionReplies
 from node.broker.access.exchanges import SessionExchanges
@@ -62,7 +62,9 @@ class BrokerSession:
         self.limits_reached = broker.access.limits_reached
         self.cluster_id = broker.cluster_id
         self.names = Namespace(namespace, broker.access.is_registered, qualified_names, self.limits_reached)
-        self._guard = guard = Guard(broker.access, principal.user, self.names, monitoring)
+        self._guard = guard = Guard(broker.access, principal, self.names, monitoring)
+        self.audit = guard.log
+        """Records a change that a gateway composes of ordinary operations."""
         self.meter = meter = cast(Meter, (broker.new_meter or Meter)(broker, guard))
         self.quotas = SessionQuotas(broker, guard)
         self.admin = SessionAdmin(broker, guard)
@@ -73,6 +75,7 @@ class BrokerSession:
         self.permissions = SessionPermissions(broker, guard)
         self.hosts = SessionHosts(broker, guard)
         self.previews = SessionPreviews(broker, guard)
+        self.issuers = SessionIssuers(broker, guard)
         self.users = SessionUsers(broker, guard)
         self.queues = SessionQueues(broker, guard)
         self.declared = SessionDeclaredQueues(broker, guard)

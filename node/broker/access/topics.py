@@ -36,7 +36,8 @@ class SessionAdmin(GuardedService):
         if not (is_reply_queue and guard.may(key, "read")):
             if not (guard.may(key, "configure", "create") and _may_dead_letter(guard, key, settings)):
                 return guard.localized(self._broker.when_current(lambda: self._declare(kind, key, settings)))
-            guard.log(f"create {kind}", key)
+            is_routine = guard.catalogue.topic(key) is not None or bool(settings.get("exclusive"))
+            guard.log(f"create {kind}", key, routine=is_routine)
         return guard.localized(self._broker.admin.create(kind, key, settings, guard.user))
 
     def _declare(self, kind: str, key: str, settings: dict[str, Any]) -> Promise[TopicInfo]:
@@ -62,7 +63,7 @@ class SessionAdmin(GuardedService):
         guard = self._guard
         key, settings = guard.key("configure", name), guard.names.qualify_settings(settings)
         _require_dead_letter(guard, key, settings)
-        guard.log("change settings", key)
+        guard.log("change settings", key, settings={name: f"{value!s:.100}" for name, value in settings.items()})
         return guard.localized(self._broker.admin.change(key, settings, expected))
 
     def delete(self, name: str, topic_id: int = 0) -> Promise[None]:

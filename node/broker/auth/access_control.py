@@ -1,18 +1,18 @@
-"""A node's view of who may do what, and its audit log."""
+"""A node's view of who may do what."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from typing import Literal, get_args
 
-import structlog
-
 from cluster.admission.limit_log import LimitLog
 from cluster.auth.accounts import ADMINISTRATOR
 from cluster.auth.acls import rules_from_acls
 from cluster.auth.patterns import Rule, compile_rules, split_rules
+from cluster.auth.principal import Principal
 from cluster.auth.users import Permissions
 from cluster.catalogue.machine import Catalogue
+from node.broker.auth.audit import AuditLog
 from plait.wire.errors import NotFound, PermissionDenied
 from replication.runtime.environment import Clock
 
@@ -22,12 +22,6 @@ ANY_RIGHT: tuple[Right, ...] = (*RIGHTS, "view", "create")
 """The rights with which a user sees a queue, topic or exchange."""
 Rules = dict[tuple[str, Right], list[Rule]]
 """One user's compiled patterns by (namespace, right). No list is empty."""
-
-REFUSALS_LOGGED = 10
-"""Maximum refusals that a node logs per user in REFUSALS_WINDOW_S. The next entry counts the others."""
-REFUSALS_WINDOW_S = 10
-
-_logger = structlog.get_logger("plait.audit")
 
 
 class AccessControl:
@@ -49,10 +43,9 @@ class AccessControl:
         self.listeners: dict[Callable[[], None], None] = {}
         self.limits_reached = limits_reached
         """Where sessions record the refusals of limits that belong to no partition."""
-        self._clock = clock
+        self.audit = AuditLog(clock)
         self._rules: dict[str, Rules] = {}
         self._reserved: dict[str, list[Rule]] = {}  # all users' group patterns, by namespace
-        self._refusals: dict[str, tuple[int, int]] = {}  # by user: (end of the window in ns, refusals in it)
 
     def reconcile(self) -> None:
         """Apply a change of users, permissions or namespaces to all open sessions."""
@@ -64,17 +57,17 @@ class AccessControl:
     def is_registered(self, namespace: str) -> bool:
         return bool(namespace) and self.catalogue.definitions.hosts.of_namespace(namespace) is not None
 
-    def namespace_of(self, virtual_host: str, user: str) -> str:
+    def namespace_of(self, virtual_host: str, who: Principal) -> str:
         """Return the namespace of a virtual host that the user may open. Raises PermissionDenied or NotFound.
 
         Without authentication, an unknown virtual host has the unregistered namespace of the same name.
         """
         host = self.catalogue.definitions.hosts.named(virtual_host)
         namespace = virtual_host.removeprefix("/") if host is None else host.namespace
-        if not self.is_member(user, namespace):
+        if not self.is_member(who.user, namespace):
             self.check_current()
-            self.log_refusal(user, f"no permission in virtual host {virtual_host!r}")
-            raise PermissionDenied(f"user {user!r} has no permission in virtual host {virtual_host!r}")
+            self.audit.denied(who, f"no permission in virtual host {virtual_host!r}")
+            raise PermissionDenied(f"user {who.user!r} has no permission in virtual host {virtual_host!r}")
         is_missing = host is None and namespace and (self.enforced() or self.is_registered(namespace))
         if is_missing or (host is not None and host.state != "open"):
             raise NotFound(f"vhost {virtual_host} not found")
@@ -114,20 +107,6 @@ class AccessControl:
             granted = definitions.users.permissions_in(host.name) if host is not None else []
             rules = self._reserved[namespace] = [rule for each in granted for rule in _compile(each, "group")]
         return any(rule.matches(group) is not False for rule in rules)
-
-    def log_action(self, user: str, action: str, **fields: object) -> None:
-        _logger.info("administrative request", user=user, action=action, **fields)
-
-    def log_refusal(self, user: str, reason: str) -> None:
-        now_ns = self._clock.monotonic_ns()
-        until_ns, count = self._refusals.get(user, (0, 0))
-        suppressed = 0
-        if now_ns >= until_ns:
-            suppressed = max(0, count - REFUSALS_LOGGED)
-            until_ns, count = now_ns + REFUSALS_WINDOW_S * 1_000_000_000, 0
-        self._refusals[user] = until_ns, count + 1
-        if count < REFUSALS_LOGGED:
-            _logger.warning("permission denied", user=user, reason=reason, suppressed=suppressed)
 
 
 def _compile(granted: Permissions, right: Right) -> list[Rule]:

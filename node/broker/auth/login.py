@@ -1,34 +1,42 @@
 """Authentication for all gateways (`Broker.auth`). Each client connection has one `Login`.
 
-SCRAM leaves password hashing to the client. A plain password is hashed in a thread.
+A password, token or certificate selects an existing user. The login then lasts until the user's epoch changes or
+the credential expires.
 """
 
 from __future__ import annotations
 
-import hmac
+import re
 from collections.abc import Callable
-from dataclasses import astuple
+from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 import structlog
 import trio
+from msgspec.structs import replace
 
 from cluster.auth.access_keys import AccessKey
-from cluster.auth.passwords import Verifier, decoy, is_imported, is_scram, matches_imported, parse_hash
-from cluster.auth.principal import ANONYMOUS, Principal
+from cluster.auth.passwords import is_imported
+from cluster.auth.principal import Principal
 from cluster.auth.throttle import LoginThrottle
-from cluster.model.account_commands import EnableAuthentication, UpgradePassword
-from cluster.model.features import LEVEL_6
+from cluster.model.account_commands import EnableAuthentication
+from cluster.model.features import LEVEL_6, LEVEL_8
+from node.broker.auth.audit import AuditLog
+from node.broker.auth.issuers import IssuerService
+from node.broker.auth.plain_passwords import PlainPasswords
+from node.broker.auth.scram import ScramExchange, import_mechanism
 from node.broker.service import BrokerContext, BrokerService
 from plait.wire.errors import AuthenticationFailed, BadRequest, LimitReached, PlaitError, Unavailable
-from plait.wire.passwords import MECHANISM, derive_keys, hash_password
+from plait.wire.passwords import MECHANISM, with_one_spelling
 from replication.runtime.promise import Promise, spawn
 
 _logger = structlog.get_logger("plait.auth")
 
-CLIENT_FIRST_BYTES_MAX = 1_000
-"""Maximum size of SCRAM's first message, which bounds the cost of normalizing the user name."""
+EXPIRY_GRACE_MS = 1_000
+"""Lets a renewal that was sent just in time arrive."""
+TOKEN = re.compile(r"e[wy][\w=-]{10,}\.[\w=-]+\.[\w=-]*", re.ASCII)
+"""The look of a JSON Web Token."""
 USER_CHARACTERS_MAX = 256
 """A longer name, which no user has, is truncated in logs and rate limits."""
 CATCH_UP_S = 0.5
@@ -41,30 +49,39 @@ SCRAM_FIX = (
 
 
 class Authenticator(BrokerService):
-    def __init__(self, context: BrokerContext) -> None:
+    def __init__(self, context: BrokerContext, issuers: IssuerService, audit: AuditLog) -> None:
         super().__init__(context)
         self.failures = {"credentials": 0, "anonymous": 0, "throttled": 0}
         """Refused logins by reason."""
         self.accounts = self._catalogue.accounts
-        self.tasks = context.tasks
+        self.tasks, self.clock, self.issuers = context.tasks, context.clock, issuers
         self.logins: dict[Login, None] = {}
         """The completed logins of open connections."""
+        self.expiring: dict[Login, int] = {}
+        """Those of them that end at a time."""
+        self._audit = audit
         self._throttle = LoginThrottle()
         self._is_enabled_here = False
         self._mechanisms: dict[str, Any] = {}
         self._hashing = trio.Lock()
-        self._verified: dict[str, tuple[bytes, tuple[str, ...]]] = {}
-        """A keyed digest of each user's last correct password and its hashes, which saves hashing it again."""
-        self._upgrading: set[str] = set()
+        self._passwords = PlainPasswords(context)
+        self._queue = trio.Lock()
+        self._arrivals = self._caught_up = 0
+        """How many logins have arrived, and how many of them before the last read barrier began."""
+        self._is_current = False
 
     @property
     def required(self) -> bool:
         """Whether clients must log in: the cluster says so, or this node is about to make it say so."""
         return self._is_enabled_here or self.accounts.enabled
 
-    def new_login(self, source: str, on_revoked: Callable[[str], None]) -> Login:
+    @property
+    def has_epochs(self) -> bool:
+        return self._catalogue.features >= LEVEL_8
+
+    def new_login(self, source: str, on_revoked: Callable[[str], None], protocol: str = "") -> Login:
         """`source` is the client's IP address. `on_revoked` gets a reason and must close the connection."""
-        return Login(self, source, on_revoked)
+        return Login(self, Principal(source=source, protocol=protocol), on_revoked)
 
     async def enable(self, command: EnableAuthentication) -> None:
         """Refuse anonymous clients from now on, and turn authentication on for the cluster as soon as possible."""
@@ -80,8 +97,13 @@ class Authenticator(BrokerService):
 
     def on_users_changed(self) -> None:
         """Close the connections whose login is no longer valid."""
-        self._verified.clear()
+        self._passwords.verified.clear()
         for login in list(self.logins):
+            login.revalidate()
+
+    def close_expired(self) -> None:
+        due_ms = self._clock.wall_ms() - EXPIRY_GRACE_MS
+        for login in [each for each, ends_ms in self.expiring.items() if ends_ms <= due_ms]:
             login.revalidate()
 
     async def find_access_key(self, key_id: str) -> AccessKey | None:
@@ -100,12 +122,15 @@ class Authenticator(BrokerService):
             await self._clock.sleep_ms(ENABLE_RETRY_MS)
 
     async def _submit(self, command: EnableAuthentication) -> bool:
+        if self._catalogue.features_supported < LEVEL_8:
+            command = replace(command, password_hash=with_one_spelling(command.password_hash))
         try:
             await self._metadata.submit(command)
         except PlaitError as error:
             if not error.retriable:
                 raise
             return False
+        self._audit.request(Principal(protocol="serve"), "set the password from --admin-password-file", "admin")
         if command.reset:
             _logger.warning("admin password reset", fix="remove --reset-admin-password before the next start")
         else:
@@ -116,18 +141,23 @@ class Authenticator(BrokerService):
 
     async def mechanism(self, name: str) -> Any:
         if name not in self._mechanisms:
-            self._mechanisms[name] = await self._tasks.offload("auth", partial(_import_mechanism, name))
+            self._mechanisms[name] = await self._tasks.offload("auth", partial(import_mechanism, name))
         return self._mechanisms[name]
 
     async def catch_up(self) -> bool:
-        """Wait for all committed changes to users. Return False if they cannot be confirmed."""
-        with trio.move_on_after(CATCH_UP_S):
-            try:
-                await self._metadata.read_barrier()
-            except PlaitError:
-                return False
-            return True
-        return False
+        """Wait for all committed changes to users. Return False if they cannot be confirmed.
+
+        Logins that arrive together share one barrier. They leave one at a time, so other clients run in between.
+        """
+        number = self._arrivals = self._arrivals + 1
+        async with self._queue:
+            if self._caught_up < number:
+                arrivals, is_current = self._arrivals, False
+                with trio.move_on_after(CATCH_UP_S), suppress(PlaitError):
+                    await self._metadata.read_barrier()
+                    is_current = True
+                self._caught_up, self._is_current = arrivals if is_current else self._arrivals, is_current
+            return self._is_current
 
     def check_enabled(self) -> None:
         if not self.accounts.enabled:
@@ -135,66 +165,51 @@ class Authenticator(BrokerService):
                 "this node refuses clients until authentication is on, for which all nodes must be upgraded"
             )
 
-    async def verify(self, source: str, user: str, password: str) -> tuple[str, ...]:
-        """Return the hashes that stand for `password`, or none if it is wrong. Raises LimitReached.
-
-        These are the user's hash and, if that is from RabbitMQ, the verifier that is about to replace it.
-        """
+    async def verify(self, who: Principal, password: str, **details: str) -> tuple[str, ...]:
+        """Return the hashes that stand for `password`, or none if it is wrong. Raises LimitReached."""
         async with self._hashing:  # one at a time, so that parallel connections get no extra guesses
-            self.check_rate(source, user)
-            stored = self.accounts.password_hash(user)
-            digest = hmac.digest(self.accounts.decoy_key, (stored + password).encode(), "sha256")
-            known, hashes = self._verified.get(user, (b"", ()))
-            if not hmac.compare_digest(digest, known):
-                if is_imported(stored):
-                    check = partial(_check_imported, password, stored, self.accounts.upgrade_salt(stored))
-                else:
-                    verifier = parse_hash(stored) if stored else decoy(self.accounts.decoy_key, user)
-                    check = partial(_check_scram, password, stored, verifier)
-                if not (hashes := await self._tasks.offload("auth", check)):
-                    self.record_failure(source, user, "credentials")
-                    return ()
-                self._verified[user] = digest, hashes
-            if len(hashes) > 1 and user not in self._upgrading:
-                self._upgrading.add(user)
-                command = UpgradePassword(user, stored, hashes[1], self._clock.wall_ms())
-                self._tasks.spawn("upgrade password", self._upgrade, command)
+            self.check_rate(who, **details)
+            if not (hashes := await self._passwords.verify(who.user, password)):
+                self.record_failure(who, "credentials", **details)
             return hashes
 
-    async def _upgrade(self, command: UpgradePassword) -> None:
-        """The login does not wait for this. If it fails, the user's next login repeats it."""
-        try:
-            await self._metadata.submit(command)
-        except PlaitError as error:
-            _logger.info("imported password hash not replaced yet", user=command.name, reason=error.message)
-        else:
-            if self.accounts.password_hash(command.name) == command.password_hash:
-                _logger.info("imported password hash replaced", user=command.name)
-        finally:
-            self._upgrading.discard(command.name)
-
-    def check_rate(self, source: str, user: str) -> None:
-        if wait_ms := self._throttle.wait_ms(source, user[:USER_CHARACTERS_MAX], self._now_ms()):
-            self.failures["throttled"] += 1
+    def check_rate(self, who: Principal, **details: str) -> None:
+        if wait_ms := self._throttle.wait_ms(who.source, who.user[:USER_CHARACTERS_MAX], self._now_ms()):
+            self.log_failure(who, "throttled", **details)
             raise LimitReached(
                 "too many failed logins from this address; check the user name and password, and try again later",
                 reason="failed_logins",
                 retry_after_ms=wait_ms,
             )
 
-    def record_failure(self, source: str, user: str, reason: str, **details: str) -> None:
-        self.failures[reason] += 1
-        user, now_ms = user[:USER_CHARACTERS_MAX], self._now_ms()
-        if not self._throttle.wait_ms(source, user, now_ms):  # which also limits the log's growth
-            self._throttle.failed(source, user, now_ms)
-            _logger.warning("login failed", user=user, source=source, reason=reason, **details)
+    def record_failure(self, who: Principal, reason: str, **details: str) -> None:
+        """Log a failure that may be a guess, and count it toward the rate limits."""
+        user, now_ms = who.user[:USER_CHARACTERS_MAX], self._now_ms()
+        if not self._throttle.wait_ms(who.source, user, now_ms):
+            self._throttle.failed(who.source, user, now_ms)
+        self.log_failure(who, reason, **details)
 
-    def record_success(self, source: str, user: str) -> None:
-        self._throttle.succeeded(source, user)
-        _logger.debug("logged in", user=user, source=source)
+    def log_failure(self, who: Principal, reason: str, **details: str) -> None:
+        self.failures[reason] += 1
+        user = "" if TOKEN.match(who.user) else who.user[:USER_CHARACTERS_MAX].encode(errors="replace").decode()
+        self._audit.refused_login(replace(who, user=user), reason, **details)
+
+    def record_success(self, who: Principal) -> None:
+        self._throttle.succeeded(who.source, who.user)
+        _logger.debug("logged in", user=who.user, source=who.source)
 
     def _now_ms(self) -> int:
         return self._clock.monotonic_ns() // 1_000_000
+
+
+class _Password(NamedTuple):
+    hashes: tuple[str, ...]
+    mechanism: str = MECHANISM
+
+
+class _Token(NamedTuple):
+    issuer: str
+    expires_ms: int
 
 
 class Login:
@@ -202,37 +217,47 @@ class Login:
 
     __slots__ = (
         "_auth",
+        "_credential",
         "_current",
-        "_hashes",
-        "_mechanism",
+        "_epoch",
+        "_is_closed",
         "_on_revoked",
         "_scram",
-        "_user",
+        "ends_with_password",
         "principal",
-        "source",
     )
 
-    def __init__(self, auth: Authenticator, source: str, on_revoked: Callable[[str], None]) -> None:
-        self.principal: Principal = ANONYMOUS
+    def __init__(self, auth: Authenticator, anonymous: Principal, on_revoked: Callable[[str], None]) -> None:
+        self.principal = anonymous
+        self.ends_with_password = False
+        """Whether any change of the password ends the login, as it should a browser's session."""
         self._auth = auth
-        self.source = source
         self._on_revoked = on_revoked
-        self._user = ""
-        self._hashes: tuple[str, ...] = ()
-        """The login is valid while the user has one of these password hashes."""
-        self._mechanism = MECHANISM
-        self._scram: Any = None
+        self._credential: _Password | _Token | None = None
+        self._epoch: int | None = None
+        self._scram: ScramExchange | None = None
+        self._is_closed = False
         self._current = False
-        """Whether the user table was known to be up to date when the challenge was made."""
+        """Whether the user table was known to be up to date when the login began."""
 
     @property
     def required(self) -> bool:
         return self._auth.required
 
+    @property
+    def has_token(self) -> bool:
+        return isinstance(self._credential, _Token)
+
+    @property
+    def token_lifetime_ms(self) -> int:
+        """The time within which the client must renew its token, or 0 if it need not."""
+        ends_ms = self._auth.expiring.get(self) if self.has_token else None
+        return 0 if ends_ms is None else max(1, ends_ms - self._auth.clock.wall_ms())
+
     def skip(self) -> None:
         """Continue as an anonymous client. Raises AuthenticationFailed if authentication is on."""
         if self.required:
-            self._auth.record_failure(self.source, "", "anonymous")
+            self._auth.record_failure(self.principal, "anonymous")
             raise AuthenticationFailed(
                 "this cluster requires a user name and password; put them in the address, as in "
                 "plait://USER:PASSWORD@HOST:PORT, or set PLAIT_USER and PLAIT_PASSWORD"
@@ -241,8 +266,7 @@ class Login:
 
     def start_scram(self, client_first: str, mechanism: str = MECHANISM) -> Promise[str]:
         """Return the challenge (server-first-message). Unknown users get one too."""
-        self._mechanism = mechanism
-        return spawn(self._auth.tasks, "broker/login", self._challenge(client_first))
+        return spawn(self._auth.tasks, "broker/login", self._challenge(client_first, mechanism))
 
     def finish_scram(self, client_final: str) -> str:
         """Verify the client's proof, set `principal` and return the broker's proof (server-final-message).
@@ -252,18 +276,18 @@ class Login:
         auth, scram, self._scram = self._auth, self._scram, None
         if scram is None:
             raise BadRequest("no login is in progress on this connection")
-        auth.check_rate(self.source, self._user)  # here, so that parallel connections get no extra guesses
-        _allow_repeated_nonce(scram, client_final)
-        if not (_accepts(scram.set_client_final, client_final) and self._hash_is_valid()):
+        auth.check_rate(who := self._as(scram.user))  # here, so that parallel connections get no extra guesses
+        stored, server_final = scram.verify(client_final)
+        if not stored:
             # Only the log says so, because the client must not learn that the user exists.
-            details = {"fix": SCRAM_FIX} if is_imported(auth.accounts.password_hash(self._user)) else {}
-            auth.record_failure(self.source, self._user, "credentials", **details)
-            raise self._refusal()
-        self._admit()
-        return str(scram.get_server_final())
+            details = {"fix": SCRAM_FIX} if is_imported(auth.accounts.password_hash(who.user)) else {}
+            auth.record_failure(who, "credentials", **details)
+            raise self._wrong_password(who.user)
+        self._admit(who.user, _Password((stored,), scram.mechanism))
+        return server_final
 
     async def check_password(self, user: str, password: str) -> None:
-        """Log in with a plain password and set `principal`. Any credentials pass while authentication is off.
+        """Log in with a plain password, or a token in its place. Anything passes while authentication is off.
 
         Raises AuthenticationFailed, LimitReached or Unavailable.
         """
@@ -271,106 +295,152 @@ class Login:
             self.skip()
             return
         await self._catch_up()
-        hashes = await self._auth.verify(self.source, user, password)
-        self._user, self._hashes = user, hashes
-        if not self._hash_is_valid():
-            raise self._refusal()
-        self._admit()
+        if not TOKEN.fullmatch(password):
+            if not await self._try_password(user, password):
+                raise self._wrong_password(user)
+        elif why := await self._try_token(password):
+            with suppress(LimitReached):
+                if await self._try_password(user, password, why=why):  # a password may have that look
+                    return
+            raise self._refusal(why)
+
+    async def check_token(self, text: str) -> None:
+        """Log in with a token, or renew one for the same user. Raises AuthenticationFailed or Unavailable."""
+        if not self.required:
+            self.skip()
+            return
+        await self._catch_up()
+        if why := await self._try_token(text):
+            raise self.refuse(why, self.principal.user)
+
+    async def check_certificate(self, user: str) -> None:
+        """Log in as the user that a verified certificate names. Raises AuthenticationFailed or Unavailable."""
+        await self._catch_up()
+        if not self.try_certificate(user):
+            raise self.refuse_certificate(user)
+
+    def try_certificate(self, user: str) -> bool:
+        """Like `check_certificate`, at once and without a refusal, for a client that may still send a password."""
+        if is_known := self._auth.accounts.enabled and self._auth.accounts.exists(user):
+            self._admit(user, None)
+        return is_known
+
+    def refuse_certificate(self, user: str) -> PlaitError:
+        return self.refuse(f"the client certificate names user {user!r:.300}, who does not exist", user)
+
+    def refuse_size(self, bytes_max: int) -> None:
+        self.refuse(f"the client sent more than {bytes_max:,} bytes before its login; a token may be too large")
+
+    def refuse(self, why: str, user: str = "") -> PlaitError:
+        """Log a refusal that is no guess of a password, and return its error."""
+        self._auth.log_failure(self._as(user), "credentials", why=why)
+        return self._refusal(why)
 
     def revalidate(self) -> None:
-        if not self._user and self.required:
-            reason = "authentication was turned on"
-        elif self._user and not self._hash_is_valid():
-            reason = f"user {self._user!r} was deleted or has a new password"
-        elif self._user and self.principal != self._auth.accounts.principal(self._user):
-            reason = f"user {self._user!r} has a new default namespace"
-        else:
+        """Close the connection if the login has ended, and otherwise note when it will."""
+        if self._is_closed:
             return
-        self.close()
-        self._on_revoked(reason)
+        auth, ends_ms = self._auth, self._ends_ms()
+        reason = self._why_revoked()
+        if ends_ms is None:
+            auth.expiring.pop(self, None)
+        elif ends_ms + EXPIRY_GRACE_MS > auth.clock.wall_ms():
+            auth.expiring[self] = ends_ms
+        else:
+            reason = (
+                f"the {'token' if self.has_token else 'old password'} of user {self.principal.user!r} has expired"
+            )
+        if reason:
+            _logger.info("login ended", user=self.principal.user, source=self.principal.source, reason=reason)
+            self.close()
+            self._on_revoked(reason)
 
     def close(self) -> None:
+        self._is_closed = True
         self._auth.logins.pop(self, None)
+        self._auth.expiring.pop(self, None)
 
-    async def _challenge(self, client_first: str) -> str:
+    def _why_revoked(self) -> str:
+        accounts, user, credential = self._auth.accounts, self.principal.user, self._credential
+        if not user:
+            return "authentication was turned on" if self.required else ""
+        follows_hash = self.ends_with_password or not self._auth.has_epochs
+        is_replaced = follows_hash and isinstance(credential, _Password) and not self._is_valid(user, credential)
+        if is_replaced or not accounts.exists(user) or accounts.epochs.get(user) != self._epoch:
+            return f"user {user!r} was deleted or has a new password, or an administrator disconnected it"
+        if self.principal.namespace != accounts.principal(user).namespace:
+            return f"user {user!r} has a new default namespace"
+        if isinstance(credential, _Token) and credential.issuer not in accounts.issuers.by_name:
+            return f"issuer {credential.issuer!r} was removed"
+        return ""
+
+    def _ends_ms(self) -> int | None:
+        accounts, credential = self._auth.accounts, self._credential
+        if isinstance(credential, _Token):
+            issuer = accounts.issuers.by_name.get(credential.issuer)
+            return credential.expires_ms if issuer is not None and issuer.close_on_expiry else None
+        old = accounts.old_passwords.get(self.principal.user)
+        return (
+            old.until_ms if old and credential and old.hashes[credential.mechanism] in credential.hashes else None
+        )
+
+    async def _try_password(self, user: str, password: str, **details: str) -> bool:
+        credential = _Password(await self._auth.verify(self._as(user), password, **details))
+        if is_valid := self._is_valid(user, credential):
+            self._admit(user, credential)
+        return is_valid
+
+    async def _try_token(self, text: str) -> str:
+        """Log in, or return why not."""
+        try:
+            token = await self._auth.issuers.read(text)
+            expires_ms = token.verify(self._auth.clock.wall_ms())
+        except AuthenticationFailed as error:
+            return f"the token is refused: {error.message}"
+        user = token.issuer.user_of(token.claim)
+        if not self._auth.accounts.exists(user):
+            return f"the token's {token.issuer.user_claim} is {token.claim!r:.300}, which selects no existing user"
+        if self.has_token and user != self.principal.user:
+            return f"the token is for user {user!r}, but this connection is logged in as {self.principal.user!r}"
+        self._admit(user, _Token(token.issuer.name, expires_ms))
+        return ""
+
+    async def _challenge(self, client_first: str, mechanism: str) -> str:
         auth = self._auth
-        scram = (await auth.mechanism(self._mechanism)).make_server(self._look_up)
+        scram = ScramExchange(await auth.mechanism(mechanism), auth.accounts, auth.clock.wall_ms)
         await self._catch_up()
-        fits = len(client_first.encode()) <= CLIENT_FIRST_BYTES_MAX
-        if not (fits and _accepts(scram.set_client_first, client_first)):
-            auth.record_failure(self.source, "", "credentials")
-            raise BadRequest(f"expected a {self._mechanism} client-first-message without channel binding")
+        if not (challenge := scram.challenge(client_first)):
+            auth.record_failure(self._as(""), "credentials")
+            raise BadRequest(f"expected a {mechanism} client-first-message without channel binding")
         self._scram = scram
-        return str(scram.get_server_first())
+        return challenge
 
     async def _catch_up(self) -> None:
         self._current = await self._auth.catch_up()
         self._auth.check_enabled()
 
-    def _admit(self) -> None:
-        self._auth.record_success(self.source, self._user)
-        self._auth.logins[self] = None
-        self.principal = self._auth.accounts.principal(self._user)
+    def _admit(self, user: str, credential: _Password | _Token | None) -> None:
+        auth = self._auth
+        if self._is_closed:
+            raise Unavailable("the connection is closing")
+        namespace, is_external = auth.accounts.principal(user).namespace, not isinstance(credential, _Password)
+        self.principal = replace(self.principal, user=user, namespace=namespace, is_external=is_external)
+        self._credential, self._epoch = credential, auth.accounts.epochs.get(user)
+        auth.record_success(self.principal)
+        auth.logins[self] = None
+        self.revalidate()
 
-    def _refusal(self) -> PlaitError:
+    def _as(self, user: str) -> Principal:
+        return replace(self.principal, user=user)
+
+    def _is_valid(self, user: str, password: _Password) -> bool:
+        valid = self._auth.accounts.valid_hashes(user, self._auth.clock.wall_ms(), password.mechanism)
+        return any(each in valid for each in password.hashes)
+
+    def _wrong_password(self, user: str) -> PlaitError:
+        return self._refusal(f"wrong user name or password for user {user!r:.300}")
+
+    def _refusal(self, why: str) -> PlaitError:
         if self._current:
-            return AuthenticationFailed(f"wrong user name or password for user {self._user!r:.300}")
-        return Unavailable(
-            "the user name or password is wrong, or newer than this node's copy, which it cannot update now"
-        )
-
-    def _look_up(self, user: str) -> tuple[Any, ...]:
-        accounts = self._auth.accounts
-        stored = accounts.password_hash(user, self._mechanism)
-        self._user, self._hashes = user, (stored,) if is_scram(stored) else ()
-        fallback = decoy(
-            accounts.decoy_key, user, self._mechanism
-        )  # for every user, so that the timing is similar
-        return astuple(parse_hash(stored, self._mechanism) if self._hashes else fallback)
-
-    def _hash_is_valid(self) -> bool:
-        return self._auth.accounts.password_hash(self._user, self._mechanism) in self._hashes
-
-
-def _check_scram(password: str, stored: str, verifier: Verifier) -> tuple[str, ...]:
-    try:
-        keys = derive_keys(password, verifier.salt, verifier.iterations)
-    except BadRequest:
-        return ()
-    return (stored,) if stored and hmac.compare_digest(keys.stored, verifier.stored_key) else ()
-
-
-def _check_imported(password: str, stored: str, salt: bytes) -> tuple[str, ...]:
-    hashes: tuple[str, ...]
-    try:
-        hashes = stored, hash_password(password, salt)  # also for a wrong one, so that the timing is as usual
-    except BadRequest:  # SCRAM prohibits this password, so the imported hash stays
-        hashes = (stored,)
-    return hashes if matches_imported(password, stored) else ()
-
-
-def _import_mechanism(name: str) -> Any:
-    from scramp import ScramMechanism  # type: ignore[import-untyped]  # no stubs
-
-    return ScramMechanism(name)
-
-
-def _allow_repeated_nonce(scram: Any, client_final: str) -> None:
-    """Expect the client's nonce twice if the message has that form, which old librdkafka sends.
-
-    This allows no replay: the message still has the server's nonce, and the proof covers the whole exchange.
-    """
-    nonce = str(scram.nonce)
-    repeated = nonce.removesuffix(str(scram.s_nonce)) + nonce
-    if f",r={repeated}," in client_final:
-        scram.nonce = type(scram.nonce)(repeated)
-
-
-def _accepts(step: Callable[[str], None], message: str) -> bool:
-    from scramp import ScramException
-
-    try:
-        step(message)
-    except (ScramException, ValueError):
-        return False
-    return True
+            return AuthenticationFailed(why)
+        return Unavailable(f"{why}; or the login is newer than this node's copy, which it cannot update now")

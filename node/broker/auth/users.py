@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from functools import partial
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from cluster.auth.access_keys import check_key
 from cluster.auth.accounts import ADMINISTRATOR
@@ -13,6 +14,7 @@ from cluster.auth.passwords import (
     SHA_512,
     check_hash,
     check_new_hash,
+    completed_hash,
     derived_salt,
     is_imported,
     is_scram,
@@ -26,13 +28,17 @@ from cluster.model.account_commands import (
     CreateAccount,
     DeleteAccessKey,
     DeleteAccount,
+    EndLogins,
     PutAccount,
+    PutAccountKeepingLogins,
+    RotatePassword,
     SetCredential,
 )
+from cluster.model.features import LEVEL_8
 from cluster.model.field_tables import check_short_text
 from node.broker.service import BrokerService, spawned
 from plait.wire.errors import NameInvalid, NotFound
-from plait.wire.passwords import MECHANISM, hash_password, normalize
+from plait.wire.passwords import MECHANISM, hash_password, normalize, with_one_spelling
 from replication.runtime.promise import Promise
 
 
@@ -53,11 +59,20 @@ class AccessKeyInfo(Struct, frozen=True):
 class UserAdmin(BrokerService):
     def create(self, name: str, password_hash: str, administrator: bool) -> Promise[None]:
         """Fails with AlreadyExists, NameInvalid, BadRequest or LimitReached."""
-        command = CreateAccount(name, check_new_hash(password_hash), administrator, self._clock.wall_ms())
+        command = CreateAccount(
+            name, password_hash and check_new_hash(password_hash), administrator, self._clock.wall_ms()
+        )
         return self._spawn("create user", self._create(command))
 
     @spawned("put user")
-    async def put(self, name: str, password: str | None, password_hash: str | None, tags: Sequence[str]) -> bool:
+    async def put(
+        self,
+        name: str,
+        password: str | None,
+        password_hash: str | None,
+        tags: Sequence[str],
+        keeps_logins: bool = False,
+    ) -> bool:
         """Create or update a user, and return whether it is new. Without a password or hash, it keeps its own.
 
         An empty one disables password login. Fails with NameInvalid, BadRequest, LimitReached, or InUse for the
@@ -70,8 +85,9 @@ class UserAdmin(BrokerService):
             password_hash = password and await self.hash_for(name, password)
         elif password_hash:
             (check_hash if is_imported(password_hash) else check_new_hash)(password_hash)
+        kind = PutAccountKeepingLogins if keeps_logins and self._catalogue.features >= LEVEL_8 else PutAccount
         await self._submit(
-            PutAccount(name, password_hash or "", password_hash is None, list(tags), self._clock.wall_ms())
+            kind(name, password_hash or "", password_hash is None, list(tags), self._clock.wall_ms())
         )
         return is_new
 
@@ -89,6 +105,20 @@ class UserAdmin(BrokerService):
         """Change a password, which closes the user's connections. Fails with NotFound or BadRequest."""
         command = ChangePassword(name, check_new_hash(password_hash), self._clock.wall_ms())
         return self._spawn("set password", self._submit(command))
+
+    @spawned("password salt")
+    async def salting(self, name: str) -> tuple[bytes, int]:
+        await self._metadata.read_barrier()
+        return self._catalogue.accounts.salting(name)
+
+    @spawned("rotate password")
+    async def rotate_password(self, name: str, password_hash: str, keep_old_ms: int) -> None:
+        """The hash must be made with `salting`. Fails with NotFound, BadRequest or InUse."""
+        await self._submit(RotatePassword(name, password_hash, keep_old_ms, self._clock.wall_ms()))
+
+    @spawned("disconnect user")
+    async def disconnect(self, name: str) -> None:
+        await self._submit(EndLogins(name, self._clock.wall_ms()))
 
     @spawned("set credential")
     async def set_credential(self, name: str, mechanism: str, password_hash: str) -> None:
@@ -150,8 +180,11 @@ class UserAdmin(BrokerService):
         salt = derived_salt(accounts.decoy_key, unique)
 
         def work() -> str:
-            is_same = is_scram(stored) and hash_password(password, parse_hash(stored).salt) == stored
-            return stored if is_same else hash_password(password, salt)
+            return (
+                stored
+                if is_scram(stored) and completed_hash(password, stored, salt)
+                else hash_password(password, salt)
+            )
 
         return await self._tasks.offload("auth", work)
 
@@ -163,6 +196,8 @@ class UserAdmin(BrokerService):
             raise NameInvalid(f"user name {name!a} is not in SASLprep form; {fix}")
 
     async def _submit(self, command: AccountCommand) -> None:
+        if self._catalogue.features < LEVEL_8 and (given := getattr(command, "password_hash", "")):
+            command = replace(command, password_hash=with_one_spelling(given))
         await self._metadata.submit(command)
 
 

@@ -15,6 +15,7 @@ from msgspec import msgpack
 
 from cluster.catalogue.machine import COORDINATOR_TOPIC
 from cluster.model.features import LEVEL_7
+from node.broker.auth.audit import AuditEntry, AuditLog
 from node.broker.overview.ack_totals import AckTotals
 from node.broker.overview.dead_letter_queues import DeadLetterQueues
 from node.broker.overview.leader_reports import (
@@ -32,7 +33,7 @@ from node.broker.service import BrokerContext, BrokerService, spawned
 from node.monitoring.totals import in_slices
 from plait.wire.errors import BadRequest, NotFound, PlaitError, Unavailable
 from replication.peers.channels import Response
-from replication.runtime.promise import Promise
+from replication.runtime.promise import Promise, resolved
 
 T = TypeVar("T")
 CHANNEL = "overview"
@@ -59,8 +60,9 @@ class Gateway(Protocol):
 class ClusterOverview(BrokerService):
     """`Broker.overview`. Its cost depends on the number of partitions, but not on the number of callers."""
 
-    def __init__(self, context: BrokerContext) -> None:
+    def __init__(self, context: BrokerContext, audit: AuditLog) -> None:
         super().__init__(context)
+        self._audit = audit
         self.gateways: dict[str, Gateway] = {}
         """By protocol."""
         self.clock = context.clock
@@ -104,6 +106,12 @@ class ClusterOverview(BrokerService):
     async def connections(self) -> list[ConnectionInfo]:
         """List the client connections of all nodes that respond."""
         found = await self._ask(self._peers.nodes_up(), "connections", None, list[ConnectionInfo])
+        return [each for node in sorted(found) for each in found[node]]
+
+    @spawned("audit log")
+    async def audit(self) -> list[AuditEntry]:
+        """List the recent entries of all nodes that respond."""
+        found = await self._ask(self._peers.nodes_up(), "audit", None, list[AuditEntry])
         return [each for node in sorted(found) for each in found[node]]
 
     @spawned("connection details")
@@ -241,6 +249,8 @@ class ClusterOverview(BrokerService):
                 return self._local.partitions(argument)
             case "connections":
                 return self._local_connections()
+            case "audit":
+                return resolved(self._audit.recent()).wait()
             case "details":
                 return self._local_details(argument)
             case "close":

@@ -16,7 +16,7 @@ from plait.cli.common.completers import ContextName
 from plait.cli.common.contexts import Context, ContextError, contexts_path, load_contexts, save_contexts
 from plait.cli.common.options import DEFAULT_OPTIONS, Flag, Options
 from plait.cli.common.output import emit, print_json, print_table
-from plait.cli.common.server import choose_server
+from plait.cli.common.server import LOGIN_VARIABLES, choose_server
 from plait.client.network.address import TLS_SCHEME, parse_target, redact
 from plait.client.network.tls import tls_context
 from plait.config.exit_codes import print_error
@@ -39,6 +39,7 @@ def add(
     namespace: Text = "",
     user: Text = "",
     password_file: File = "",
+    token_file: File = "",
     tls_ca: File = "",
     tls_cert: File = "",
     tls_key: File = "",
@@ -59,6 +60,8 @@ def add(
         User to log in as. On a terminal, a prompt asks for the password unless --password-file is given.
     password_file
         File from which each command reads the password, or - to store the password from stdin.
+    token_file
+        File from which each command reads a token, in place of a user and password.
     tls_ca
         PEM file with the CAs to trust. It turns TLS on.
     tls_cert
@@ -79,6 +82,9 @@ def add(
         context = _build(server, namespace, user, password_file, *files)
     except BadRequest as error:
         raise ContextError(error.message) from None
+    if token_file and context.user:
+        raise ContextError("a token names its user; pass either --token-file or a user")
+    context = replace(context, token_file=token_file and os.path.abspath(expand_home(token_file)))
     saved = load_contexts()  # again, because a prompt can take long
     saved.contexts[name] = context
     save_contexts(saved)
@@ -108,7 +114,7 @@ def use(name: ContextName = "", /, *, none: Flag = False, json: Flag = False) ->
     saved.current = name
     save_contexts(saved)
     emit(Options(json=json), {"current": name or None}, line)
-    for variable in ("PLAIT_SERVER", "PLAIT_CONTEXT", "PLAIT_USER"):
+    for variable in ("PLAIT_SERVER", "PLAIT_CONTEXT", *LOGIN_VARIABLES):
         if name and os.environ.get(variable):
             print_error(f"warning: this has no effect while {variable} is set")
             break

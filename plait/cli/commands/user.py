@@ -12,7 +12,7 @@ from cyclopts import App, Parameter
 from plait import BadRequest, Client
 from plait.cli.commands import access_keys
 from plait.cli.commands.permissions import grant, print_users, revoke, set_namespace
-from plait.cli.common.options import DEFAULT_OPTIONS, Flag, Options
+from plait.cli.common.options import DEFAULT_OPTIONS, Duration, Flag, Options
 from plait.cli.common.output import emit, print_json
 from plait.cli.common.session import connected, usage_error, with_client
 from plait.config.exit_codes import print_error
@@ -41,6 +41,7 @@ def create(
     /,
     *,
     password_file: PasswordFile = None,
+    no_password: Flag = False,
     administrator: Flag = False,
     options: Options = DEFAULT_OPTIONS,
 ) -> int:
@@ -50,14 +51,20 @@ def create(
     ----------
     name
         User name.
+    no_password
+        Create a user who logs in only with tokens, certificates or access keys.
     administrator
         Allow everything, including managing users and the cluster.
     """
 
-    async def work(client: Client, password: str) -> None:
+    async def work(client: Client, password: str | None) -> None:
         await client.create_user(name, password, administrator=administrator)
         emit(options, {"created": name}, f"created user {name}")
 
+    if no_password and password_file is not None:
+        return usage_error("pass either --no-password or --password-file")
+    if no_password:
+        return with_client(options, lambda client: work(client, None))
     return _with_new_password(options, password_file, work)
 
 
@@ -76,7 +83,12 @@ async def list_(client: Client, *, options: Options = DEFAULT_OPTIONS) -> None:
 
 @app.command
 def passwd(
-    name: str | None = None, /, *, password_file: PasswordFile = None, options: Options = DEFAULT_OPTIONS
+    name: str | None = None,
+    /,
+    *,
+    password_file: PasswordFile = None,
+    keep_old: Duration = None,
+    options: Options = DEFAULT_OPTIONS,
 ) -> int:
     """Change a password, and close the user's connections.
 
@@ -84,14 +96,32 @@ def passwd(
     ----------
     name
         User name. By default, the user that this command logs in as.
+    keep_old
+        Keep the old password valid, and its connections open, for this long.
     """
 
     async def work(client: Client, password: str) -> None:
-        await client.change_password(password, user=name)
+        await client.change_password(
+            password, user=name, keep_old_s=None if keep_old is None else keep_old / 1_000
+        )
         user = client.user if name is None else name
         emit(options, {"changed": user}, f"changed the password of user {user}")
 
     return _with_new_password(options, password_file, work)
+
+
+@app.command
+@connected
+async def disconnect(client: Client, name: str, /, *, options: Options = DEFAULT_OPTIONS) -> None:
+    """Close a user's connections on all nodes. Clients with a valid credential can connect again.
+
+    Parameters
+    ----------
+    name
+        User name.
+    """
+    await client.disconnect_user(name)
+    emit(options, {"disconnected": name}, f"closed the connections of user {name}")
 
 
 @app.command

@@ -26,6 +26,7 @@ class Context(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
     tls_ca: str = ""
     tls_cert: str = ""
     tls_key: str = ""
+    token_file: str = ""
 
     def __repr__(self) -> str:
         return f"Context({self.server!r})"

@@ -11,7 +11,10 @@ from typing import Any
 
 from plait.cli.common.contexts import Context, ContextError, load_contexts
 from plait.cli.common.options import DEFAULT_SERVER, Options
+from plait.client.network.tokens import token_in_file
 from plait.password_file import read_password_file
+
+LOGIN_VARIABLES = ("PLAIT_USER", "PLAIT_TOKEN", "PLAIT_TOKEN_FILE")
 
 
 @dataclass(frozen=True)
@@ -30,6 +33,8 @@ class Server:
             return {}
         password = read_password_file(context.password_file) if context.password_file else context.password
         tls = {name: getattr(context, name) or None for name in ("tls_ca", "tls_cert", "tls_key")}
+        if context.token_file:
+            return {"token": token_in_file(context.token_file), **tls}
         if context.user and not password:
             is_given = os.environ.get("PLAIT_PASSWORD") or os.environ.get("PLAIT_PASSWORD_FILE")
             if not is_given or os.environ.get("PLAIT_USER", "") not in ("", context.user):
@@ -57,7 +62,7 @@ def choose_server(options: Options) -> Server:
     if name := os.environ.get("PLAIT_CONTEXT"):
         return _from_context(name, namespace, "PLAIT_CONTEXT")
     # A script that brings its own login was written for the default server.
-    if not os.environ.get("PLAIT_USER") and (name := load_contexts().current):
+    if not any(map(os.environ.get, LOGIN_VARIABLES)) and (name := load_contexts().current):
         return _from_context(name, namespace, "plait context use")
     return Server(DEFAULT_SERVER, namespace or "", "default")
 

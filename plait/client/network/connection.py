@@ -23,6 +23,7 @@ from plait.client.network.failover import Address, Failover
 from plait.client.network.login import Exchange, Login
 from plait.client.network.protocol import ConnectionCore, ConnectionEnded, ResponseReceived
 from plait.client.network.sockets import RECEIVE_BYTES_MAX
+from plait.client.network.tokens import TokenLogin
 from plait.client.network.transport import ENDED, Transport, transport_for
 from plait.client.runtime.backoff import Backoff
 from plait.client.runtime.event_loop import Event, EventLoop, new_event
@@ -30,6 +31,7 @@ from plait.client.runtime.future import Future
 from plait.client.runtime.timers import Timers
 from plait.wire import Buffer
 from plait.wire.errors import (
+    AuthenticationFailed,
     BadRequest,
     Closed,
     LimitReached,
@@ -43,7 +45,8 @@ from plait.wire.errors import (
 from plait.wire.native.declaration import Request
 from plait.wire.native.features import FEATURE_END_POLL
 from plait.wire.native.requests.core import EndPoll, Ping
-from plait.wire.native.responses import ConsumerGone, Deliver, Ok, Welcome, read_result
+from plait.wire.native.requests.users import RenewToken
+from plait.wire.native.responses import ConsumerGone, Deliver, Described, Ok, Welcome, read_result
 from plait.wire.quotas import is_lasting_limit
 
 FINAL_WRITE_S = 0.5
@@ -68,6 +71,8 @@ PINGS_PER_TIMEOUT = 4
 """Heartbeats sent within the broker's heartbeat timeout."""
 DRAIN_S = 0.25
 """Time allowed for in-flight requests before following a redirect."""
+RENEW_S_MIN = 0.5
+"""The shortest interval between two renewals of a token."""
 
 LONG_REQUEST_S = 3_600
 """How long a request that may visit every queue waits for its response."""
@@ -114,9 +119,10 @@ class Connection:
         namespace: str,
         deadline_s: float,
         environment: ClientEnvironment,
-        login: Login | None = None,
+        login: Login | TokenLogin | None = None,
     ) -> None:
         self.login = login
+        self._refusals = 0  # of logins, since the last success
         self.deadline_s = deadline_s
         self.environment = environment
         self.loop = EventLoop()
@@ -189,6 +195,13 @@ class Connection:
     def cluster_id(self) -> str:
         """The cluster id in the most recent handshake, or "" before the first."""
         return self.welcome.cluster_id if self.welcome is not None else ""
+
+    @property
+    def user(self) -> str:
+        """The user of the password, or the one that the broker found in the token or certificate."""
+        if isinstance(self.login, Login):
+            return self.login.user
+        return str(self.welcome.limits.get("user", "")) if self.welcome is not None else ""
 
     def check_usable(self) -> None:
         """Raise Closed if the client is closed, or RuntimeError if the caller is not on its event loop."""
@@ -327,7 +340,11 @@ class Connection:
     def unavailable(self, waited_s: float) -> Unavailable:
         """Build the error for when no broker is reachable."""
         where = ", ".join(f"{host}:{port}" for host, port in self._failover.addresses)
-        refusal = self._last_error if isinstance(self._last_error, LimitReached) else self._no_majority
+        refusal = (
+            self._last_error
+            if isinstance(self._last_error, LimitReached | AuthenticationFailed)
+            else self._no_majority
+        )
         if refusal is not None:
             message = f"No broker at {where} accepted the connection within {waited_s:.3g} s: {refusal.message}"
             return Unavailable(message, **(refusal.details if refusal is self._no_majority else {}))
@@ -366,9 +383,11 @@ class Connection:
         stream: Stream | None = None
         try:
             try:
-                exchange = await self.login.begin() if self.login is not None else None
+                login = self.login
+                exchange = await login.begin(self._refusals > 0) if isinstance(login, Login) else None
+                token = await login.get() if isinstance(login, TokenLogin) else ""
                 client_first = exchange.client_first if exchange is not None else ""
-                core: ConnectionCore[Callback] = ConnectionCore(self.name, self.namespace, client_first)
+                core: ConnectionCore[Callback] = ConnectionCore(self.name, self.namespace, client_first, token)
                 with self._connect_timeout() as next_step:
                     stream = await self.environment.connect(*address)
                     forking.track(stream)
@@ -376,18 +395,26 @@ class Connection:
             except (OSError, TimeoutError, anyio.BrokenResourceError, anyio.EndOfStream, PlaitError) as error:
                 self._record_error(error)
                 self.fatal = self._failover.on_failed_attempt(error)
-                if isinstance(error, PlaitError) and not error.retriable and not isinstance(error, TlsFailed):
+                if isinstance(error, AuthenticationFailed) and self._may_log_in_later():
+                    self._refusals += 1
+                elif isinstance(error, PlaitError) and not error.retriable and not isinstance(error, TlsFailed):
                     self.fatal = error  # a retry would get the same response
                 if isinstance(error, Unavailable) and error.missing_nodes is not None:
                     self._no_majority = error
             else:
-                self._no_majority = None
+                self._no_majority, self._refusals = None, 0
                 await self._serve(stream, core)
         finally:
             if stream is not None:  # also on cancellation, or the broker would keep waiting
                 forking.untrack(stream)
                 with anyio.move_on_after(CLOSE_S, shield=True):
                     await stream.aclose()
+
+    def _may_log_in_later(self) -> bool:
+        """Return whether a refused password has another spelling, or a token that worked may be replaced."""
+        if isinstance(self.login, Login):
+            return not (self._refusals or self.login.password.isascii())
+        return self.login is not None and self.login.is_renewable and self.incarnation > 0
 
     @contextmanager
     def _connect_timeout(self) -> Iterator[Callable[[], None]]:
@@ -447,6 +474,8 @@ class Connection:
             async with anyio.create_task_group() as tasks:
                 tasks.start_soon(self._watch, core, tasks.cancel_scope, name="plait client watch")
                 tasks.start_soon(self._send_heartbeats, name="plait client heartbeat")
+                if isinstance(self.login, TokenLogin) and self.login.is_renewable:
+                    tasks.start_soon(self._renew_token, self.login, name="plait client token")
                 tasks.start_soon(self._drain, core, tasks.cancel_scope, name="plait client move")
                 try:
                     await transport.run(partial(self._on_data, core), partial(self._outgoing, core))
@@ -536,6 +565,16 @@ class Connection:
         while isinstance(timeout_ms, int) and timeout_ms > 0:
             await anyio.sleep(timeout_ms / 1_000 / PINGS_PER_TIMEOUT)
             self.post(Ping(0), ignore_reply)
+
+    async def _renew_token(self, login: TokenLogin) -> None:
+        """Renew whenever half of the remaining time has passed. A reconnect would requeue the leases."""
+        lifetime_ms = self.welcome.limits.get("token_lifetime_ms") if self.welcome is not None else None
+        while lifetime_ms:
+            lifetime_ms /= 2
+            await anyio.sleep(max(RENEW_S_MIN, lifetime_ms / 1_000))
+            with suppress(PlaitError):
+                renewed = await self.request(partial(RenewToken, 0, await login.get()), Described)
+                lifetime_ms = renewed.description["token_lifetime_ms"]
 
     def _on_connect(self, core: ConnectionCore[Callback]) -> None:
         assert core.welcome is not None, "connected without a WELCOME"

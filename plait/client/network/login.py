@@ -12,18 +12,27 @@ from typing import Any
 import anyio
 
 from plait.client.network.address import Credentials
+from plait.client.network.tokens import Token, TokenLogin, token_from_environment
 from plait.config.paths import expand_home
 from plait.password_file import read_password_file
 from plait.wire.errors import AuthenticationFailed, BadRequest
-from plait.wire.passwords import ITERATIONS_MAX, MECHANISM, Keys, derive_keys, normalize
+from plait.wire.passwords import ITERATIONS_MAX, MECHANISM, Keys, derive_keys, normalize, spellings
 
 USER_BYTES_MAX = 255
 
 
-def find_login(user: str | None, password: str | None, in_url: Credentials | None) -> Login | None:
+def find_login(
+    user: str | None, password: str | None, in_url: Credentials | None, token: Token | None = None
+) -> Login | TokenLogin | None:
     """Take credentials from the arguments, else the URL, else the environment. Raises BadRequest."""
     if not isinstance(user, str | None) or not isinstance(password, str | None):
         raise BadRequest("`user` and `password` must be strings.")
+    if token is not None and (user or password):
+        raise BadRequest("A token names its user: pass either `token`, or `user` and `password`.")
+    if token is None and user is None and password is None and in_url is None:
+        token = token_from_environment()
+    if token is not None:
+        return TokenLogin(token)
     if user == "" and not password:
         return None
     if in_url is not None and user in (None, in_url.user):
@@ -55,25 +64,25 @@ class Login:
         self.user = user
         self.password = password
         self._imported = False
-        self._cached: tuple[tuple[str, bytes, int], Keys] | None = None
+        self._cached: tuple[tuple[bytes, bytes, int], Keys] | None = None
 
-    async def begin(self) -> Exchange:
-        """Raises AuthenticationFailed if the user name is invalid."""
+    async def begin(self, as_typed: bool = False) -> Exchange:
+        """`as_typed` skips SASLprep, as Kafka's tools do. Raises AuthenticationFailed for invalid credentials."""
         if not self._imported:
             await anyio.to_thread.run_sync(import_module, "scramp")
             self._imported = True
         if len(self.user.encode(errors="replace")) > USER_BYTES_MAX or not normalize(self.user):
             raise AuthenticationFailed(f"{self.user!a:.300} is not a valid user name.")
-        return Exchange(self)
-
-    async def keys(self, salt: bytes, iterations: int) -> Keys:
-        inputs = self.password, salt, iterations
-        if self._cached is not None and self._cached[0] == inputs:
-            return self._cached[1]
         try:
-            keys = await anyio.to_thread.run_sync(derive_keys, *inputs)
+            return Exchange(self, spellings(self.password)[-as_typed])
         except BadRequest as error:
             raise AuthenticationFailed(error.message) from None
+
+    async def keys(self, spelling: bytes, salt: bytes, iterations: int) -> Keys:
+        inputs = spelling, salt, iterations
+        if self._cached is not None and self._cached[0] == inputs:
+            return self._cached[1]
+        keys = await anyio.to_thread.run_sync(derive_keys, *inputs)
         self._cached = inputs, keys
         return keys
 
@@ -81,10 +90,10 @@ class Login:
 class Exchange:
     """One login attempt. scramp cannot reuse derived keys, so the proofs of RFC 5802 are computed here."""
 
-    def __init__(self, login: Login) -> None:
+    def __init__(self, login: Login, spelling: bytes) -> None:
         from scramp import ScramClient  # type: ignore[import-untyped]  # no stubs
 
-        self._login = login
+        self._login, self._spelling = login, spelling
         self._scram = ScramClient([MECHANISM], login.user, "")
         self.client_first: str = self._scram.get_client_first()
         self._server_final = b""
@@ -115,7 +124,7 @@ class Exchange:
             raise _untrusted() from None
         if int(scram.iterations) > ITERATIONS_MAX:
             raise _untrusted()
-        keys = await self._login.keys(bytes(scram.salt), int(scram.iterations))
+        keys = await self._login.keys(self._spelling, bytes(scram.salt), int(scram.iterations))
         without_proof = f"c=biws,r={scram.nonce}"  # "biws" encodes the header "n,,": no channel binding
         signed = f"{scram.client_first_bare},{server_first},{without_proof}".encode()
         signature = hmac.digest(keys.stored, signed, "sha256")

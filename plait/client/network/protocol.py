@@ -15,7 +15,7 @@ from plait.wire.native.declaration import Request
 from plait.wire.native.features import OPTION_HEARTBEAT, OPTION_LEADERS, OPTION_PENDING, VERSION_MAX, VERSION_MIN
 from plait.wire.native.frames import FrameReader, encode_frame
 from plait.wire.native.requests.core import Hello
-from plait.wire.native.requests.users import OPTION_SCRAM, Authenticate
+from plait.wire.native.requests.users import OPTION_SCRAM, OPTION_TOKEN, Authenticate
 from plait.wire.native.responses import ConsumerGone, Deliver, Failed, Ok, Welcome, parse_response
 
 T = TypeVar("T")
@@ -46,7 +46,7 @@ Event = Welcome | Ok | ResponseReceived[T] | Deliver | ConsumerGone | Connection
 class ConnectionCore(Generic[T]):
     """The client's side of the native protocol, version 1."""
 
-    def __init__(self, name: str, namespace: str, client_first: str = "") -> None:
+    def __init__(self, name: str, namespace: str, client_first: str = "", token: str = "") -> None:
         """Queue HELLO as the first outgoing frame. With `client_first`, the login's responses are `Ok` events."""
         self._logs_in = bool(client_first)
         self.welcome: Welcome | None = None
@@ -57,6 +57,7 @@ class ConnectionCore(Generic[T]):
         self._long_polls: dict[int, Request] = {}  # by correlation id
         self._correlation = 1
         options = {OPTION_LEADERS: True, OPTION_HEARTBEAT: True, OPTION_PENDING: True, OPTION_SCRAM: client_first}
+        options |= {OPTION_TOKEN: token} if token else {}
         self._send(Hello(1, client=name, namespace=namespace, options=options), ())
 
     @property

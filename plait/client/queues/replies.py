@@ -142,8 +142,7 @@ class _ReplyQueue:
         self._connection.check_usable()
         if self._ready is None:
             random_bits = self._connection.environment.random.getrandbits(96)
-            login = self._connection.login
-            self.name = self._prefix + reply_queue_name(login.user if login else "", random_bits)
+            self.name = self._prefix + reply_queue_name(self._connection.user, random_bits)
             self._ready = Future()
             self._connection.spawn(self._listen)
         return self._ready

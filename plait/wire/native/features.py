@@ -33,6 +33,8 @@ FEATURE_AVAILABLE = "available"
 """Broker feature: DESCRIBE_AVAILABLE and SUBSCRIPTIONS_AVAILABLE leave out partitions that have no leader."""
 FEATURE_DEFINITIONS = "definitions"
 """Broker feature: IMPORT_DEFINITIONS, PREVIEW and FORCE_DELETE_NAMESPACE."""
+FEATURE_IDENTITY = "identity"
+"""Broker feature: tokens, issuers, password rotation, DISCONNECT_USER, and hashes with two spellings."""
 FEATURE_ID = "id"
 """Broker feature: DELETE and PURGE can check a `topic_id`, and DESCRIBE can use local statistics (`known`)."""
 

@@ -118,10 +118,11 @@ def test_no_password_is_accepted_without_a_usable_hash(broker, password_hash):
             amqp(broker, name, password)
 
 
-def test_a_password_that_scram_prohibits_keeps_working(broker):
+def test_a_password_that_saslprep_prohibits_keeps_working(broker):
     import_user(broker, "emoji", password_hash=salted("🐇"))
     amqp(broker, "emoji", "🐇").close()
-    assert listed(broker, "emoji")["login"] == "imported"
+    wait_until(lambda: listed(broker, "emoji")["login"] == "scram")
+    amqp(broker, "emoji", "🐇").close()
 
 
 def test_an_impersonator_may_publish_with_another_user_id(broker):

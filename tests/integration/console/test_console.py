@@ -260,3 +260,19 @@ def test_redrive_result_is_summed_over_partitions(page, url, client):
     page.goto(f"{url}#/queues/plain")
     act(page, "Redrive")
     expect(notice(page, "Last redrive done")).to_contain_text("Moved 0 messages. 12 stayed (no dead letter).")
+
+
+def test_audit_log_shows_a_change_and_an_open_port_says_so(page, url, client):
+    def exposed(route):
+        route.fulfill(json=route.fetch().json() | {"read_only": True, "exposure": "anyone may read"})
+
+    client.put_user(MARKUP, tags=[])
+    page.route("**/api/v1/session", exposed)
+    page.goto(url)
+    link(page, "Audit log").click()
+    expect(page.get_by_role("row").filter(has_text="create or update a user")).to_contain_text(MARKUP)
+    expect(page.get_by_text("anyone may read")).to_be_visible()
+    link(page, "Users").click()
+    expect(link(page, MARKUP)).to_be_visible()
+    expect(page.locator("button.action")).to_be_hidden()
+    page.unroute_all(behavior="ignoreErrors")

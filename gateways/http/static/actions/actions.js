@@ -19,7 +19,7 @@ export function useActions() {
     }
     return html`
       <button
-        class="${style} ${action.destructive ? "bad" : ""}"
+        class="action ${style} ${action.destructive ? "bad" : ""}"
         disabled=${isDenied}
         onClick=${start}
         title=${isDenied ? `Needs the ${action.right} permission` : null}

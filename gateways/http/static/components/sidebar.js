@@ -18,7 +18,9 @@ const SECTIONS = {
   policies: "Policies",
   users: "Users",
   quotas: "Quotas",
+  audit: "Audit log",
 };
+const FOR_ADMINISTRATORS = ["users", "audit"];
 
 export const Brand = () => html`
   <div class="brand">
@@ -46,7 +48,9 @@ function Namespaces({ names, current, section }) {
 
 export function Sidebar({ session, route: { path, query } }) {
   const section = path[2] ?? path[0] ?? "overview";
-  const sections = Object.entries(SECTIONS).filter(([name]) => name !== "users" || session.administrator);
+  const sections = Object.entries(SECTIONS).filter(
+    ([name]) => session.administrator || !FOR_ADMINISTRATORS.includes(name),
+  );
   const link = ([name, title]) => html`
     <a href=${href([name])} aria-current=${name === section ? "page" : null}>${title}</a>
   `;
@@ -70,7 +74,7 @@ export function Sidebar({ session, route: { path, query } }) {
             </div>
           `
         }
-        <div>Plait ${session.version}, node ${session.node}</div>
+        <div>Plait ${session.version}, node ${session.node}${session.read_only && ", view only"}</div>
         <a href=${OPENAPI_URL}>OpenAPI description</a>
       </footer>
     </aside>

@@ -125,8 +125,18 @@ function Details({ path, user }) {
   `;
 }
 
+function Disconnect({ path, onDone, onClose }) {
+  const send = () => act([...path, "disconnect"]).then(() => onDone("Closed the user's connections."));
+  return html`
+    <${FormDialog} title="Disconnect ${path[1]}?" verb="Disconnect" destructive action=${send} onClose=${onClose}>
+      <p>Messages that its consumers hold are requeued. Clients with a valid credential can connect again.</p>
+    <//>
+  `;
+}
+
 const ACTIONS = [
   { name: "Edit", Form: Edit },
+  { name: "Disconnect", Form: Disconnect },
   deletion(null, () => "This closes the user's connections, and deletes its permissions and access keys."),
 ];
 

@@ -108,5 +108,5 @@ class SessionKeys(GuardedService):
         """Change a topic's deadline."""
         assert command.topic_id, "strings are changed with `run`"
         key = self._guard.key("configure", command.names[0])
-        self._guard.log("change expiry", key)
+        self._guard.log("change expiry", key, routine=True)
         return self._broker.keys.change(replace(command, names=[key]))

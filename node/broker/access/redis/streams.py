@@ -61,11 +61,13 @@ class SessionStreams(MeteredService):
         return self._broker.streams.call(self._guard.key("configure", name), DeleteEntriesRpc(ids))
 
     def trim(self, name: str, trim: Trim) -> Promise[int]:
-        return self._broker.streams.call(self._guard.key("configure", name), TrimStreamRpc(trim))
+        self._guard.log("trim", key := self._guard.key("configure", name), routine=True)
+        return self._broker.streams.call(key, TrimStreamRpc(trim))
 
     def set_id(self, name: str, last_id: int, entries_added: int | None, max_deleted_id: int) -> Promise[str]:
         request = SetStreamIdRpc(last_id, entries_added, max_deleted_id)
-        return self._broker.streams.set_id(self._guard.key("configure", name), request)
+        self._guard.log("set the last id", key := self._guard.key("configure", name))
+        return self._broker.streams.set_id(key, request)
 
     def _key_for(self, name: str, append: Append) -> str:
         if append.trim is not None or may_exhaust_ids(append.id):

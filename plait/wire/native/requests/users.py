@@ -2,13 +2,17 @@
 
 from collections.abc import Sequence
 from dataclasses import field
-from typing import Annotated
+from typing import Annotated, Any
 
 from plait.wire.native.declaration import Request, request
-from plait.wire.native.fields import text, texts
+from plait.wire.native.fields import integer, text, texts
+from plait.wire.passwords import TOKEN_CHARACTERS_MAX
 
 OPTION_SCRAM = "scram"
 """HELLO option: SCRAM's client-first-message, or "" from a client without credentials."""
+OPTION_TOKEN = "token"
+"""HELLO option: a JSON Web Token."""
+KEEP_OLD_MS_MAX = 366 * 86_400_000
 
 
 @request(90, "AUTHENTICATE")
@@ -77,3 +81,46 @@ class ListAccessKeys(Request):
 class DeleteAccessKey(Request):
     user: str
     key_id: str
+
+
+@request(223, "PASSWORD_SALT", read_only=True)
+class PasswordSalt(Request):
+    """Get the `salt` and `iterations` for ROTATE_PASSWORD."""
+
+    name: str
+
+
+@request(224, "ROTATE_PASSWORD")
+class RotatePassword(Request):
+    name: str
+    password_hash: str = field(repr=False)
+    keep_old_ms: Annotated[int, integer(0, KEEP_OLD_MS_MAX)]
+
+
+@request(225, "DISCONNECT_USER")
+class DisconnectUser(Request):
+    name: str
+
+
+@request(226, "RENEW_TOKEN")
+class RenewToken(Request):
+    """The response has the new `token_lifetime_ms`. After a refusal, the old token still counts."""
+
+    token: Annotated[str, text(TOKEN_CHARACTERS_MAX)] = field(repr=False)
+
+
+@request(227, "PUT_ISSUER", has_payload=True)
+class PutIssuer(Request):
+    """The payload is a JSON Web Key Set, or empty if the cluster is to fetch it."""
+
+    fields: dict[str, Any]
+
+
+@request(228, "LIST_ISSUERS", read_only=True)
+class ListIssuers(Request):
+    """List the issuers, with the ids of their keys."""
+
+
+@request(229, "DELETE_ISSUER")
+class DeleteIssuer(Request):
+    name: str

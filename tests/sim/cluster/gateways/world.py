@@ -24,6 +24,7 @@ from tests.sim.cluster.gateways.dead_letter_targets import DeadLetterTargets
 from tests.sim.cluster.gateways.final_answers import FinalAnswers
 from tests.sim.cluster.gateways.kafka_groups import KafkaGroups
 from tests.sim.cluster.gateways.kafka_transactions import KafkaTransactions
+from tests.sim.cluster.gateways.logins import Logins
 from tests.sim.cluster.gateways.passwords import Passwords
 from tests.sim.cluster.gateways.pending_starts import PendingStarts
 from tests.sim.cluster.gateways.policies import Policies
@@ -49,6 +50,7 @@ WORKLOADS = {
     "redis groups": RedisGroups,
     "merged publishes": MergedPublishes,
     "passwords": Passwords,
+    "logins": Logins,
     "policies": Policies,
     "priority upgrade": PriorityUpgrade,
     "quotas": Quotas,

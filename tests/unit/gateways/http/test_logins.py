@@ -12,7 +12,7 @@ from plait.wire.errors import AuthenticationFailed
 
 
 class AnyPassword:
-    def __init__(self, source, on_revoked):
+    def __init__(self, source, on_revoked, protocol):
         self.principal = None
 
     async def check_password(self, user, password):

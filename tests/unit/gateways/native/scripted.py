@@ -115,8 +115,8 @@ class ScriptedBroker:
             raise BadRequest("no login is in progress")
 
         login = SimpleNamespace(required=False, principal=ANONYMOUS, skip=lambda: None, close=lambda: None)
-        login.finish_scram = finish_scram
-        return SimpleNamespace(new_login=lambda source, on_revoked: login)
+        login.finish_scram, login.has_token = finish_scram, False
+        return SimpleNamespace(new_login=lambda source, on_revoked, protocol: login)
 
     @property
     def classic_groups(self) -> ScriptedPart:
@@ -203,6 +203,9 @@ class Talk:
 
     def peer_host(self) -> str:
         return "127.0.0.1"
+
+    def certificate_user(self) -> str:
+        return ""
 
     def output_ready(self) -> None:
         self.events.append("output")

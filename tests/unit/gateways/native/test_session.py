@@ -57,6 +57,7 @@ def test_welcome_has_broker_identity_and_limits() -> None:
                     "available",
                     "definitions",
                     "attempt",
+                    "identity",
                 ],
             },
         )

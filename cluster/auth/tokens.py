@@ -1,0 +1,116 @@
+"""Checks JSON Web Tokens with PyJWT, which is an extra and slow to import. No error contains a token."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from functools import lru_cache
+from typing import Any
+
+import jwt
+import msgspec
+from jwt.algorithms import RSAAlgorithm  # noqa: F401 - fails if `cryptography` is missing
+
+from cluster.auth.issuers import Issuer, Key
+from plait.wire.errors import AuthenticationFailed, BadRequest
+from plait.wire.passwords import TOKEN_CHARACTERS_MAX
+
+ALGORITHMS = {
+    **{
+        f"{family}{bits}": kind
+        for family, kind in (("RS", "RSA"), ("PS", "RSA"), ("ES", "EC"))
+        for bits in (256, 384, 512)
+    },
+    "EdDSA": "OKP",
+}
+"""The key type of each. None is symmetric, because a public key would then do as the secret."""
+KEYS_MAX = 32
+KEY_FIELD_CHARACTERS_MAX = 1_400
+"""Fits an RSA key of 8,192 bits."""
+RSA_BITS_MIN = 2_048
+CLOCK_SKEW_MS = 60_000
+"""By how much a provider's clock may be ahead."""
+_PUBLIC_FIELDS = ("kty", "kid", "alg", "crv", "n", "e", "x", "y")
+_INVALID = (jwt.PyJWTError, ValueError, TypeError, RecursionError)
+
+
+class Token:
+    """A token for a trusted issuer and audience. Only `verify` shows that it is genuine.
+
+    Raises AuthenticationFailed, with one of a few constant texts.
+    """
+
+    def __init__(self, text: str, issuers: Iterable[Issuer]) -> None:
+        if len(text) > TOKEN_CHARACTERS_MAX:
+            raise AuthenticationFailed(f"it has more than {TOKEN_CHARACTERS_MAX:,} characters")
+        try:
+            parts = jwt.decode_complete(text, options={"verify_signature": False})
+        except _INVALID:
+            raise AuthenticationFailed("it is not a JSON Web Token") from None
+        self._text, self._claims, self._algorithm = text, parts["payload"], parts["header"].get("alg")
+        self.key_id: str = parts["header"].get("kid", "")
+        if not isinstance(self._algorithm, str) or self._algorithm not in ALGORITHMS:
+            raise AuthenticationFailed("it is not signed with an RSA, EC or EdDSA key")
+        if not (trusted := [each for each in issuers if each.issues(self._claims.get("iss"))]):
+            raise AuthenticationFailed("its iss is not the URL of a trusted issuer; see `plait issuer list`")
+        audiences = named if isinstance(named := self._claims.get("aud"), list) else [named]
+        if not (trusted := [each for each in trusted if each.audience in audiences]):
+            raise AuthenticationFailed("it is for another audience")
+        self.issuer = trusted[0]
+        self.keys = [each for each in self.issuer.keys if self.key_id in ("", each.get("kid", self.key_id))]
+        self.claim: object = self._claims.get(self.issuer.user_claim)
+
+    def verify(self, now_ms: int) -> int:
+        """Return when the token expires. PyJWT would check the times by this machine's clock."""
+        if not self.keys:
+            raise AuthenticationFailed("its key is not among the issuer's keys")
+        if not any(map(self._is_signed_by, self.keys)):
+            raise AuthenticationFailed("its signature is wrong")
+        begins_s, ends_s = self._claims.get("nbf", 0), self._claims.get("exp")
+        if not all(type(each) in (int, float) and abs(each) < 1e12 for each in (begins_s, ends_s)):
+            raise AuthenticationFailed("its exp or nbf is not a time in seconds")
+        if ends_s * 1_000 <= now_ms:
+            raise AuthenticationFailed("it has expired")
+        if begins_s * 1_000 > now_ms + CLOCK_SKEW_MS:
+            raise AuthenticationFailed("it is not valid yet")
+        return int(ends_s * 1_000)
+
+    def _is_signed_by(self, key: Key) -> bool:
+        if key.get("alg", self._algorithm) != self._algorithm or key.get("kty") != ALGORITHMS[self._algorithm]:
+            return False
+        try:
+            jwt.api_jws.decode(self._text, _load(tuple(key.items())), [self._algorithm])
+        except _INVALID:
+            return False
+        return True
+
+
+def signing_keys(key_set: bytes) -> list[Key]:
+    """Return the public parts of the usable keys in a JSON Web Key Set. Raises BadRequest."""
+    try:
+        given = msgspec.convert(msgspec.json.decode(key_set)["keys"], list[dict[str, Any]])
+    except (*_INVALID, KeyError, msgspec.MsgspecError):
+        raise BadRequest('the keys are not a JSON Web Key Set, which has the form {"keys": [...]}') from None
+    signing = [each for each in given if each.get("use", "sig") == "sig"]
+    if len(signing) > KEYS_MAX:
+        raise BadRequest(f"the key set has {len(signing)} signing keys; at most {KEYS_MAX} are allowed")
+    public = ({name: each[name] for name in _PUBLIC_FIELDS if isinstance(each.get(name), str)} for each in signing)
+    if not (usable := sorted(filter(_is_usable, public), key=str)):
+        raise BadRequest(
+            f"the key set has no signing key of type EC, Ed25519, or RSA with {RSA_BITS_MIN} to 8192 bits"
+        )
+    return usable
+
+
+def _is_usable(key: Key) -> bool:
+    if key.get("kty") not in ALGORITHMS.values() or max(map(len, key.values())) > KEY_FIELD_CHARACTERS_MAX:
+        return False
+    try:
+        loaded = _load(tuple(key.items()))
+    except _INVALID:
+        return False
+    return key["kty"] != "RSA" or bool(loaded.key_size >= RSA_BITS_MIN)
+
+
+@lru_cache(maxsize=256)
+def _load(fields: tuple[tuple[str, str], ...]) -> Any:
+    return jwt.PyJWK(dict(fields)).key

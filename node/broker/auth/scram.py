@@ -1,0 +1,77 @@
+"""The broker's side of a SCRAM exchange, which leaves password hashing to the client."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from copy import copy
+from typing import Any
+
+from cluster.auth.accounts import Accounts
+from cluster.auth.passwords import decoy, is_scram, parse_hash
+
+CLIENT_FIRST_BYTES_MAX = 1_000
+"""Maximum size of SCRAM's first message, which bounds the cost of normalizing the user name."""
+
+
+class ScramExchange:
+    def __init__(self, mechanism: Any, accounts: Accounts, now_ms: Callable[[], int]) -> None:
+        self.user = ""
+        self.mechanism: str = mechanism.name
+        self._accounts, self._now_ms = accounts, now_ms
+        self._server = mechanism.make_server(self._look_up)
+
+    def challenge(self, client_first: str) -> str:
+        """Return the server-first-message, also for an unknown user, or "" if the client's is invalid."""
+        fits = len(client_first.encode()) <= CLIENT_FIRST_BYTES_MAX
+        is_valid = fits and _accepts(self._server.set_client_first, client_first)
+        return str(self._server.get_server_first()) if is_valid else ""
+
+    def verify(self, client_final: str) -> tuple[str, str]:
+        """Return the hash that the client's proof matches and the server-final-message, or two empty strings."""
+        _allow_repeated_nonce(self._server, client_final)
+        for stored in (hashes := self._hashes()):
+            for keys in parse_hash(stored, self.mechanism).keys:
+                server = copy(self._server)
+                server.stored_key, server.server_key = keys
+                if _accepts(server.set_client_final, client_final):
+                    return stored, str(server.get_server_final())
+        if not hashes:  # so that the timing is similar
+            _accepts(self._server.set_client_final, client_final)
+        return "", ""
+
+    def _hashes(self) -> list[str]:
+        return [*filter(is_scram, self._accounts.valid_hashes(self.user, self._now_ms(), self.mechanism))]
+
+    def _look_up(self, user: str) -> tuple[bytes, bytes, bytes, int]:
+        self.user = user
+        verifier = decoy(self._accounts.decoy_key, user, self.mechanism)  # for every user, for the same reason
+        if hashes := self._hashes():
+            verifier = parse_hash(hashes[0], self.mechanism)
+        return verifier.salt, *verifier.keys[0], verifier.iterations
+
+
+def import_mechanism(name: str) -> Any:
+    from scramp import ScramMechanism  # type: ignore[import-untyped]  # no stubs
+
+    return ScramMechanism(name)
+
+
+def _allow_repeated_nonce(scram: Any, client_final: str) -> None:
+    """Expect the client's nonce twice if the message has that form, which old librdkafka sends.
+
+    This allows no replay: the message still has the server's nonce, and the proof covers the whole exchange.
+    """
+    nonce = str(scram.nonce)
+    repeated = nonce.removesuffix(str(scram.s_nonce)) + nonce
+    if f",r={repeated}," in client_final:
+        scram.nonce = type(scram.nonce)(repeated)
+
+
+def _accepts(step: Callable[[str], None], message: str) -> bool:
+    from scramp import ScramException
+
+    try:
+        step(message)
+    except (ScramException, ValueError):
+        return False
+    return True

@@ -1,0 +1,75 @@
+"""The source of a client's tokens."""
+
+from __future__ import annotations
+
+import inspect
+import logging
+import os
+from collections.abc import Awaitable, Callable
+from functools import partial
+
+import anyio
+
+from plait.config.paths import expand_home
+from plait.wire.errors import AuthenticationFailed, BadRequest, Unavailable
+from plait.wire.passwords import TOKEN_CHARACTERS_MAX
+
+Token = str | Callable[[], str | Awaitable[str]]
+CALLBACK_S = 30
+
+_logger = logging.getLogger("plait")
+
+
+def token_from_environment() -> Token | None:
+    token, path = os.environ.get("PLAIT_TOKEN", ""), os.environ.get("PLAIT_TOKEN_FILE", "")
+    if token and path:
+        raise BadRequest("PLAIT_TOKEN and PLAIT_TOKEN_FILE are both set: remove one.")
+    return token_in_file(expand_home(path)) if path else token or None
+
+
+def token_in_file(path: str) -> Token:
+    """Raises BadRequest if the file cannot be read now."""
+    _read(path)
+    return partial(_read, path)
+
+
+def _read(path: str) -> str:
+    try:
+        with open(path, encoding="utf-8-sig", errors="replace") as file:
+            return file.read(2 * TOKEN_CHARACTERS_MAX)
+    except OSError as error:
+        raise BadRequest(f"cannot read a token from {path}: {error.strerror}") from None
+
+
+class TokenLogin:
+    """Shared by a client's connections."""
+
+    def __init__(self, token: Token) -> None:
+        if not (isinstance(token, str) or callable(token)):
+            raise BadRequest("`token` must be a string, or a function that returns one.")
+        self.is_renewable = callable(token)
+        self._token = token
+        self._last = ""
+
+    async def get(self) -> str:
+        """Return a token, or the last one while the function fails. Raises Unavailable or AuthenticationFailed."""
+        token: object = self._token
+        try:
+            with anyio.fail_after(CALLBACK_S):
+                if callable(token):
+                    token = await anyio.to_thread.run_sync(token, abandon_on_cancel=True)
+                if inspect.isawaitable(token):
+                    token = await token
+        except Exception as error:  # the application's function may raise anything
+            if not self._last:
+                raise Unavailable(f"the `token` function failed: {error!r:.300}") from error
+            _logger.warning("The `token` function failed, so the last token is used: %.300r", error)
+            return self._last
+        if not (
+            isinstance(token, str) and 0 < len(token := token.strip()) <= TOKEN_CHARACTERS_MAX and token.isascii()
+        ):
+            raise AuthenticationFailed(
+                f"A token must be a string of 1 to {TOKEN_CHARACTERS_MAX:,} ASCII characters."
+            )
+        self._last = token
+        return token
