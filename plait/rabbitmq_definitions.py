@@ -77,7 +77,7 @@ class Resource(InHost, kw_only=True):
     durable: bool = True
     auto_delete: bool = False
     internal: bool = False
-    other_protocol: bool = False
+    plait_settings: dict[str, Any] | None = None
     """Set in Plait's exports for a queue or topic that AMQP did not declare."""
     arguments: Table = {}
 

@@ -38,14 +38,31 @@ class Positions:
         for each in (part.parts if forward else part.parts[::-1]) * part.low:
             if not (starts := self._after(each, starts, forward)):
                 return 0
-        if forward and part.high == math.inf and part.parts[0].kind == "atom":
-            where, width = self._occurrences(part.parts[0])
-            return starts | ((starts & where) + where) ^ where if width else starts  # a carry crosses each run
+        if part.high == math.inf and self._width(part.parts[0]) == 1:
+            return self._after_run(part.parts[0], starts, forward)
         new, count = starts, part.low
         while new and count < part.high:
             new, count = self._after(part.parts[0], new, forward) & ~starts, count + 1
             starts |= new
         return starts
+
+    def _after_run(self, part: Part, starts: int, forward: bool) -> int:
+        """Repeat a part that takes one character. Each round doubles the length of the runs that it crosses."""
+        ends, length = self._after(part, self._all, forward), 1
+        while ends:
+            starts |= ends & (starts << length if forward else starts >> length)
+            ends, length = ends & (ends << length if forward else ends >> length), 2 * length
+        return starts
+
+    def _width(self, part: Part) -> float:
+        """Return how many characters a part takes in this name, or NaN if that varies."""
+        self._steps += 1
+        if part.kind == "atom" or part.text.endswith(("=", "!")):
+            return self._occurrences(part)[1]
+        widths = [self._width(each) for each in part.parts]
+        if part.kind == "choice":
+            return widths[0] if len({*widths}) == 1 else math.nan
+        return sum(widths) * part.low if part.low == part.high else math.nan
 
     def _after_any(self, choice: Part, starts: int, forward: bool) -> int:
         ends = 0

@@ -6,6 +6,7 @@ from email import message_from_bytes
 
 import structlog
 
+from cluster.model.topic_settings import settings_to_store
 from gateways.amqp.management import cluster, exchanges, policies, queues, users, vhosts
 from gateways.amqp.management.call import Call, Json
 from gateways.common.rabbitmq import accounts
@@ -29,8 +30,7 @@ async def export(call: Call, vhost: str | None = None) -> Json:
     call.require_administrator()
     clock = call.env.clock
     declared = [
-        queues.declaration(each) | ({} if each.view.settings.rules.by_amqp else {"other_protocol": True})
-        async for each in in_slices(clock, await queues.find_all(call, vhost))
+        await _exported_queue(call, each) async for each in in_slices(clock, await queues.find_all(call, vhost))
     ]
     exclusive = {(each["vhost"], each["name"]) for each in declared if each.pop("exclusive")}
     own = [each for each in await exchanges.find_all(call, vhost) if each[1].name not in PREDECLARED]
@@ -65,15 +65,17 @@ async def export(call: Call, vhost: str | None = None) -> Json:
     )
 
 
+async def _exported_queue(call: Call, queue: queues.Queue) -> Json:
+    """RabbitMQ's fields cannot describe what another protocol made, such as a compacted topic."""
+    if (settings := queue.view.declared or queue.view.settings).rules.by_amqp:
+        return queues.declaration(queue)
+    names = (await call.scope(queue.vhost)).broker.names
+    return queues.declaration(queue) | {"plait_settings": names.unqualify_settings(settings_to_store(settings))}
+
+
 def _exported_user(call: Call, user: UserPermissions) -> Json:
     stored = call.cluster.users.stored(user.name)
-    others = {
-        "default namespace": user.default_namespace,
-        "access keys": call.around.broker.access.catalogue.accounts.keys.of(user.name),
-        "Kafka ACLs": any(each.acls for each in user.permissions),
-        "view, group and create rights": any(each.view or each.group or each.create for each in user.permissions),
-    }
-    missing = [name for name, is_set in others.items() if is_set]
+    missing = call.cluster.users.not_exportable(user.name)
     login = accounts.exported_login(stored) if stored else {}
     return users.row(user) | login | ({"not_exported": missing} if missing else {})
 
@@ -99,7 +101,7 @@ async def load(call: Call, vhost: str | None = None) -> None:
         for each in unmapped
         if each.failed or each.kind in NOT_SILENT
     ]:
-        shown = "; ".join(failures[:FAILURES_SHOWN])
+        shown = "; ".join(failures[:FAILURES_SHOWN] + ["the log has the rest"] * (len(failures) > FAILURES_SHOWN))
         raise BadRequest(f"{len(failures):,} of the definitions failed, and all others were imported: {shown}")
 
 

@@ -195,12 +195,7 @@ class Importer:
                 default_type=session.hosts.of(session.names.name).default_queue_type,
             )
             if old is None:
-                settings = new.settings(session.names.ambiguous_owner(name))
-                if given.other_protocol:  # or policymakers would get RabbitMQ's powers over it
-                    del settings["attributes"]
-                    self._note(
-                        "queue", given.vhost, name, "another protocol made it; only a backup has its settings"
-                    )
+                settings = given.plait_settings or new.settings(session.names.ambiguous_owner(name))
                 session.topology.check_settings("topic" if new.kind == "topic" else "queue", name, settings)
                 return await self._store(None, new, lambda: session.admin.create(new.kind, name, settings))
             new.check_equivalent(old.kind, settings_to_mapping(old.declared or old.settings))
@@ -242,10 +237,8 @@ class Importer:
         if problem:  # an empty hash is deliberate
             kind = "user" if user.password_hash == "" else "login"
             self._note(kind, None, name, f"{problem}; set a password with `plait user passwd`")
-        if old is None and user.not_exported:
-            self._note(
-                "login", None, name, f"an export cannot restore its {', '.join(user.not_exported)}; a backup can"
-            )
+        if missing := [each for each in user.not_exported if each not in users.not_exportable(name)]:
+            self._note("login", None, name, f"an export cannot restore its {', '.join(missing)}; a backup can")
         if old is None and name == "guest":
             self._note(
                 "user",

@@ -94,6 +94,17 @@ class SessionUsers(GuardedService):
         self._guard.require_administrator("export users")
         return self._guard.catalogue.definitions.users.get(name)
 
+    def not_exportable(self, name: str) -> list[str]:
+        """Name what a user has that RabbitMQ's definitions cannot hold."""
+        user, grants = self.stored(name), self._broker.permissions.grants_of(name)
+        others = {
+            "default namespace": user and user.namespace,
+            "access keys": self._guard.catalogue.accounts.keys.of(name),
+            "Kafka ACLs": any(each.acls for each in grants),
+            "view, group and create rights": any(each.view or each.group or each.create for each in grants),
+        }
+        return [what for what, is_set in others.items() if is_set]
+
     def set_password(self, name: str, password_hash: str) -> Promise[None]:
         """Change a password. Every user may change their own."""
         self._require_self_or_administrator(name, "change another user's password")

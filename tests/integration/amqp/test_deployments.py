@@ -188,7 +188,8 @@ def test_an_export_restores_a_login_and_names_what_it_cannot(api, client):
     client.grant(name, view="*")
     saved = api(200, "GET definitions")
     api(204, "DELETE users/u$")
-    assert "cannot restore its view" in api(400, "POST definitions", saved)["reason"]
+    for _ in range(2):
+        assert "cannot restore its view" in api(400, "POST definitions", saved)["reason"]
     assert "no password" in api(400, "POST definitions", {"users": [{"name": f"{name}x"}]})["reason"]
 
 
@@ -309,10 +310,14 @@ def test_a_host_is_deleted_whole_while_clients_declare_queues(api, client, secur
 
 
 def test_a_topic_does_not_become_an_amqp_stream_through_an_export(api, client):
-    client.topic(f"{api.vhost}.t")
-    saved = api(200, "GET definitions/$")
-    api(204, "DELETE queues/$/t")
+    names = [f"{api.vhost}.{each}" for each in "tq"]
+    client.topic(names[0], partitions=3, retention_ms=5_000_000)
+    client.queue(names[1], dead_letter=f"{api.vhost}.dead", max_deliveries=2)
+    saved, before = api(200, "GET definitions/$"), [client.describe(each).settings for each in names]
+    for each in names:
+        client.delete(each)
     api(204, "POST definitions/$", saved)
+    assert [client.describe(each).settings for each in names] == before
     maker = api.user("u", "policymaker", dict.fromkeys(EVERYTHING, ""))
     maker(401, "PUT policies/$/p", {"pattern": "t", "definition": {"max-age": "1s"}})
 
