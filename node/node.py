@@ -682,7 +682,7 @@ class Node:
         elif isinstance(result.command, CreateTopic | DeleteTopic) and isinstance(result.value, Topic):
             self.replicas.on_target_changed(result.value.name)
         self.replicas.on_catalogue_change(result)
-        if result is None or isinstance(result.command, AccountCommand):
+        if result is None or isinstance(result.command, AccountCommand | RewindTime):
             self.broker.auth.on_users_changed()
         if result is None or isinstance(result.command, ResizeTopic | DeleteTopic | SubscriptionCommand):
             self._attachments.reconcile()

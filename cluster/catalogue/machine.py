@@ -562,6 +562,9 @@ class Catalogue:
         check_features(feature_to_apply(command), self.features)
         shift, deadlines = TimeShift.rewind(self.log_time_ms, command.log_time_ms), self.keys.deadlines
         deadlines.update({name: shift.of_key_deadline(deadline_ms) for name, deadline_ms in deadlines.items()})
+        for name, old in self.accounts.old_passwords.items():
+            if old.until_ms - old.kept_ms > shift.since_ms:  # it was set by the wrong time
+                self.accounts.old_passwords[name] = old._replace(until_ms=old.until_ms + shift.by_ms)
         self.log_time_ms = shift.of(self._bump_version(0))
 
     def _move_strings(self, command: MoveStrings) -> Topic:

@@ -61,7 +61,7 @@ class Logins(Workload):
             if user.startswith(KEEPING):
                 self.broken(f"the login of {user} ended: {reason}")
 
-        auth, secret = client.broker.auth, "old"
+        auth, secret, ends_ms = client.broker.auth, "old", 0
         if _uses_token(user):
             ends_ms = auth.clock.wall_ms() + (5_000 if user.startswith("expiry") else YEAR_MS)
             secret = jwt.encode({"iss": "url", "aud": user, "sub": user, "exp": ends_ms // 1_000}, KEY, "EdDSA")
@@ -73,11 +73,13 @@ class Logins(Workload):
             return
         self._logins += 1
         if user in self._unchanged:
-            self._open[client, user] = None
+            self._open[client, user] = ends_ms if user.startswith("expiry") else 0
 
     async def finish(self, client) -> None:
         await trio.sleep(10)
-        for holder, user in list(self._open):
+        for (holder, user), ends_ms in list(self._open.items()):
+            if ends_ms > holder.broker.auth.clock.wall_ms() - 3_000:  # all clocks went back
+                continue
             if holder.life in self._lives() and user in self._changed and user.startswith(ENDING):
                 await surely(client, lambda holder=holder: holder.broker.users.names().wait())
                 if (holder, user) in self._open:
