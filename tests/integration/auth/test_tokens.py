@@ -165,3 +165,11 @@ def test_fetched_keys_follow_a_rotation_and_outlast_the_provider(site):
     with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="was removed"):
         connection.sleep(30)
     wait_until(lambda: not site.connected(user))
+
+
+def test_backup_restores_token_logins(site, tmp_path):
+    user = site.user()
+    assert cli(site, "backup", str(tmp_path / "backup"))[0] == 0
+    with running_site(tmp_path) as restored:
+        assert cli(restored, "restore", str(tmp_path / "backup"))[0] == 0
+        assert logged_in_as(restored, token_of(user)) == user

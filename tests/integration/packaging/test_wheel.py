@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 
+import plait.blocking
 from plait.child_process import kill_and_reap
 from tests import workers
 
@@ -187,3 +188,12 @@ def test_a_rabbitmq_export_is_imported_from_the_wheel(installed: Installed, tmp_
     with broker(installed, tmp_path) as address:
         installed.run("plait", "import", "rabbitmq", "-", given=export, PLAIT_SERVER=address)
         assert "shop.orders" in installed.run("plait", "queue", "list", PLAIT_SERVER=address)
+
+
+def test_tokens_without_pyjwt_name_the_extra(installed: Installed, tmp_path: Path) -> None:
+    with (
+        broker(installed, tmp_path) as address,
+        plait.blocking.connect(address) as client,
+        pytest.raises(plait.BadRequest, match=r"plait\[oidc\]"),
+    ):
+        client.add_issuer("main", url="url", audience="plait", keys="{}")
