@@ -10,9 +10,10 @@ from msgspec.structs import asdict
 from cluster.auth.passwords import SHA_512, derived_salt, is_imported, is_scram, parse_hash
 from cluster.auth.patterns import split_rules
 from cluster.auth.principal import Principal
-from cluster.auth.users import NO_PERMISSIONS, TAGS_MAX, Permissions, User, Users
+from cluster.auth.users import EVERYONE, NO_PERMISSIONS, TAGS_MAX, Permissions, User, Users
 from cluster.model.account_commands import (
     AccountCommand,
+    ChangeAcls,
     ChangeAdministrator,
     ChangePassword,
     ChangePermissions,
@@ -28,7 +29,7 @@ from cluster.model.account_commands import (
     UpgradePassword,
 )
 from cluster.model.definition_commands import ClearPermissions, DeleteUser, PutUser
-from plait.wire.errors import AlreadyExists, BadRequest, InUse, NotFound
+from plait.wire.errors import AlreadyExists, BadRequest, InUse, NotFound, PlaitError
 from plait.wire.passwords import MECHANISM
 
 ADMIN = "admin"
@@ -102,6 +103,8 @@ class Accounts:
                 return self._change_rights(ChangeRights(host, user, remove, patterns, 0))
             case ChangeRights():
                 return self._change_rights(command)
+            case ChangeAcls():
+                return self._change_acls(command)
             case SetDefaultNamespace(name, namespace):
                 return self._users.store(replace(self._find(name), namespace=namespace))
             case SetCredential():
@@ -153,9 +156,20 @@ class Accounts:
                 f"user {name!r} is the last administrator and was not {action}; promote another user first"
             )
 
-    def _change_rights(self, command: ChangeRights) -> bool:
+    def _change_acls(self, command: ChangeAcls) -> bool:
+        user = command.user
+        is_new = user != EVERYONE and not self.exists(user) and self._put(user, "", [])
+        try:
+            change = ChangeRights(command.host, user, command.remove, {"acls": command.acls}, 0)
+            return self._change_rights(change, needs_user=False) or is_new
+        except PlaitError:
+            if is_new:
+                self._users.delete(DeleteUser(user, 0))
+            raise
+
+    def _change_rights(self, command: ChangeRights, needs_user: bool = True) -> bool:
         self._find_host(command.host)
-        host, user = command.host, self._find(command.user).name
+        host, user = command.host, self._find(command.user).name if needs_user else command.user
         held = asdict(self._users.permissions(user, host) or NO_PERMISSIONS)
         for right in sorted(command.patterns):
             if right not in held:

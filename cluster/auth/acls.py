@@ -1,13 +1,23 @@
-"""Kafka's allow rules, stored as "RESOURCE OPERATION GLOB" so that they are listed as they were created."""
+"""Kafka's ACLs, stored as "[deny ]RESOURCE OPERATION GLOB" so that they are listed as they were created."""
 
 from __future__ import annotations
 
 import glob
 import re
+from typing import NamedTuple
 
 from cluster.auth.patterns import REGEX_PREFIX
 from plait.wire.errors import BadRequest
 
+RESOURCES = ("topic", "group", "cluster", "transactional_id", "delegation_token", "user")
+OPERATIONS = (
+    *("all", "read", "write", "create", "delete", "alter", "describe", "cluster_action", "describe_configs"),
+    *("alter_configs", "idempotent_write", "create_tokens", "describe_tokens", "two_phase_commit"),
+)
+"""In the order of Kafka's numbers, like RESOURCES."""
+CLUSTER = "kafka-cluster"
+DENY = "deny "
+_IMPLIED = dict.fromkeys(("read", "write", "delete", "alter"), "describe") | {"alter_configs": "describe_configs"}
 ACL_RIGHTS: dict[tuple[str, str], tuple[str, ...]] = {
     ("topic", "read"): ("read",),
     ("topic", "write"): ("write",),
@@ -17,16 +27,29 @@ ACL_RIGHTS: dict[tuple[str, str], tuple[str, ...]] = {
     ("topic", "all"): ("read", "write", "configure"),
     ("group", "read"): ("group",),
     ("group", "all"): ("group",),
-    # The rights on topics decide these.
     ("group", "describe"): (),
     ("transactional_id", "write"): (),
     ("transactional_id", "describe"): (),
     ("transactional_id", "all"): (),
     ("cluster", "idempotent_write"): (),
 }
-"""The rights that each supported (resource, operation) gives."""
+"""The allow rules that feature level 7 knows, and the rights of `plait user grant` that they also give."""
 
 _PLAIN_GLOB = re.compile(r"((?:\[[*?\[r]\]|[^*?\[])*)(\*?)")
+
+
+class StoredAcl(NamedTuple):
+    resource: str
+    operation: str
+    glob: str
+    allows: bool
+
+    def operations(self) -> tuple[str, ...]:
+        """Return the operations that it decides. A deny rule implies no other operation."""
+        if self.operation == "all":
+            return OPERATIONS
+        implied = self.allows and _IMPLIED.get(self.operation)
+        return (self.operation, implied) if implied else (self.operation,)
 
 
 def glob_of(name: str, is_prefix: bool) -> str:
@@ -45,10 +68,17 @@ def resource_of(rule: str) -> tuple[str, bool] | None:
     return (re.sub(r"\[(.)\]", r"\1", parsed[1]), bool(parsed[2])) if parsed[1] else ("*", False)
 
 
-def check_acls(acls: list[str]) -> None:
-    for each in acls:
-        if each.count(" ") < 2 or tuple(each.split(" ")[:2]) not in ACL_RIGHTS:
-            raise BadRequest(f"{each!r:.100} is not an ACL that Plait supports; nothing was changed")
+def parse_acl(text: str) -> StoredAcl:
+    parts = text.removeprefix(DENY).split(" ", 2)
+    if len(parts) < 3 or parts[0] not in RESOURCES or parts[1] not in OPERATIONS:
+        raise BadRequest(f"{text!r:.100} is not an ACL that Plait supports; nothing was changed")
+    return StoredAcl(parts[0], parts[1], parts[2], not text.startswith(DENY))
+
+
+def fits_level_7(acls: list[str]) -> bool:
+    """Return whether nodes of feature level 7 enforce all of them. Raises BadRequest."""
+    parsed = list(map(parse_acl, acls))
+    return all(each.allows and each[:2] in ACL_RIGHTS for each in parsed)
 
 
 def rules_from_acls(acls: list[str], right: str) -> list[str]:

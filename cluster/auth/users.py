@@ -26,6 +26,8 @@ PATTERN_CHARACTERS_MAX = 1_000
 """Maximum length of a permission pattern."""
 ACLS_CHARACTERS_MAX = 20_000
 """Maximum length of a user's Kafka ACLs in one virtual host."""
+EVERYONE = ""
+"""Holds the ACLs of Kafka's `User:*` in the table of permissions. No user can have this name."""
 TAGS_MAX = 16
 """Maximum tags per user."""
 TAG_CHARACTERS_MAX = 64
@@ -142,7 +144,8 @@ class Users:
         return self.store_permissions(command.user, command.host, granted)
 
     def store_permissions(self, user: str, host: str, granted: Permissions) -> bool:
-        self._find(user)
+        if user != EVERYONE or not granted.acls:
+            self._find(user)
         for right, pattern in structs.asdict(granted).items():
             limit = ACLS_CHARACTERS_MAX if right == "acls" else PATTERN_CHARACTERS_MAX
             if len(pattern) > limit:
@@ -162,7 +165,8 @@ class Users:
 
     def clear_permissions(self, command: ClearPermissions) -> bool:
         """Remove a user's permissions in a virtual host. Raises NotFound."""
-        self._find(command.user)
+        if (command.user, command.host) not in self._permissions:
+            self._find(command.user)
         return self._permissions.pop((command.user, command.host), None) is not None
 
     def drop_host(self, host: str) -> None:

@@ -8,15 +8,22 @@ from itertools import chain
 from msgspec import UNSET
 
 from cluster.auth.access_keys import check_key
-from cluster.auth.acls import check_acls
+from cluster.auth.acls import fits_level_7
 from cluster.auth.passwords import SHA_512
 from cluster.auth.patterns import split_rules
+from cluster.auth.users import EVERYONE
 from cluster.catalogue.machine import Catalogue
 from cluster.catalogue.quotas import check_quotas
 from cluster.catalogue.topics import Topic
 from cluster.exchanges.binding import Binding
 from cluster.exchanges.virtual_hosts import ROOT
-from cluster.model.account_commands import ChangeRights, CreateAccessKey, SetCredential, SetDefaultNamespace
+from cluster.model.account_commands import (
+    ChangeAcls,
+    ChangeRights,
+    CreateAccessKey,
+    SetCredential,
+    SetDefaultNamespace,
+)
 from cluster.model.backup_entries import (
     AccessKeyEntry,
     AuthenticationEntry,
@@ -180,12 +187,19 @@ def restore_commands(entry: Entry, catalogue: Catalogue, now_ms: int, avoid: lis
                 commands.append(SetCredential(name, SHA_512, entry.password_sha512, now_ms))
             return commands
         case PermissionEntry(user, host, configure, write, read):
-            check_acls(split_rules(entry.acls))
+            is_old = fits_level_7(split_rules(entry.acls))
+            acls = ChangeAcls(host, user, False, entry.acls, now_ms)  # first, because they may deny
+            if user == EVERYONE:
+                return [acls]
             added = {
                 right: rules for right in ("view", "group", "create", "acls") if (rules := getattr(entry, right))
             }
             changes = [ChangeRights(host, user, False, added, now_ms)] if added else []
-            return [SetPermissions(host, user, configure, write, read, now_ms), *changes]
+            return [
+                *([] if is_old else [acls]),
+                SetPermissions(host, user, configure, write, read, now_ms),
+                *changes,
+            ]
         case AccessKeyEntry(user, key_id, secret, created_ms):
             check_key(key_id, secret)
             return [CreateAccessKey(user, key_id, secret, min(created_ms, now_ms))]

@@ -110,6 +110,17 @@ class ChangeRights(Struct, frozen=True):
     log_time_ms: int
 
 
+@command(CATALOGUE, 390, since=8)
+class ChangeAcls(Struct, frozen=True):
+    """Add or remove ACLs of a user or of EVERYONE. Adding creates a missing user, without a password."""
+
+    host: str
+    user: str
+    remove: bool
+    acls: str
+    log_time_ms: int
+
+
 @command(CATALOGUE, 351, since=7)
 class SetDefaultNamespace(Struct, frozen=True):
     name: str
@@ -139,6 +150,7 @@ AccountCommand = (
     | PutAccount
     | UpgradePassword
     | ChangeRights
+    | ChangeAcls
     | SetDefaultNamespace
     | SetCredential
 )

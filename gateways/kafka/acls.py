@@ -2,34 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from contextlib import suppress
 from typing import Any, NamedTuple
 
-from cluster.auth.acls import ACL_RIGHTS, glob_of, resource_of
+import trio
+
+from cluster.auth import acls as stored
+from cluster.auth.acls import glob_of, resource_of
+from cluster.auth.users import EVERYONE
 from gateways.kafka.errors import Code, KafkaError
 from gateways.kafka.schemas.acls import CREATE_ACLS, DELETE_ACLS, DESCRIBE_ACLS
 from gateways.kafka.session import Handlers, Request, Response
 from node.broker import Grant
-from node.broker.auth.permissions import UserPermissions
-from plait.wire.errors import PlaitError
+from node.broker.auth.permissions import AclEditor
+from plait.wire.errors import NameInvalid, NotFound, PlaitError
 
 ANY, MATCH, LITERAL, PREFIXED = 1, 2, 3, 4
-ALLOW = 3
+DENY, ALLOW = 2, 3
 USER = "User:"
-RESOURCES = {"topic": 2, "group": 3, "cluster": 4, "transactional_id": 5, "delegation_token": 6, "user": 7}
-OPERATIONS = {
-    "all": 2,
-    "read": 3,
-    "write": 4,
-    "create": 5,
-    "delete": 6,
-    "alter": 7,
-    "describe": 8,
-    "cluster_action": 9,
-    "describe_configs": 10,
-    "alter_configs": 11,
-    "idempotent_write": 12,
-}
+RESOURCES = {name: number for number, name in enumerate(stored.RESOURCES, 2)}
+OPERATIONS = {name: number for number, name in enumerate(stored.OPERATIONS, 2)}
 _SHOWN_AS = {
     "read": ("topic", ["read"]),
     "write": ("topic", ["write"]),
@@ -55,15 +48,19 @@ class Source(NamedTuple):
     """The stored rule behind an ACL."""
 
     user: str
-    namespace: str
     right: str
     rule: str
 
 
 async def describe_acls(request: Request) -> Response:
     resources: dict[tuple[int, str, int], list[Response]] = {}
-    for acl in _matching(await _users(request), request.body):
-        entry = {"principal": acl.principal, "host": "*", "operation": acl.operation, "permission_type": ALLOW}
+    for acl in _matching(await _grants(request), request.body):
+        entry = {
+            "principal": acl.principal,
+            "host": "*",
+            "operation": acl.operation,
+            "permission_type": acl.permission_type,
+        }
         resources.setdefault(acl[:3], []).append(entry)
     return {
         "resources": [
@@ -74,100 +71,95 @@ async def describe_acls(request: Request) -> Response:
 
 
 async def create_acls(request: Request) -> Response:
-    results: list[Response] = []
-    namespaces: dict[str, str] = {}
-    for creation in request.body.creations:
-        try:
-            namespaces = namespaces or {each.name: each.default_namespace for each in await _users(request)}
-            rule, user = _rule(creation), creation.principal.removeprefix(USER)
-            if user not in namespaces:
-                raise _refusal(f"there is no user {user!r:.300}; create it before its ACLs")
-            await request.broker.permissions.grant(user, Grant(namespaces[user], (), (), (), acls=[rule])).wait()
-        except (KafkaError, PlaitError) as error:
-            results.append(request.failure(error))
-        else:
-            results.append({})
-    return {"results": results}
+    return {"results": await _change_each(request, request.body.creations, _create)}
 
 
 async def delete_acls(request: Request) -> Response:
-    results: list[Response] = []
-    for each in request.body.filters:
+    return {"filter_results": await _change_each(request, request.body.filters, _delete)}
+
+
+async def _change_each(
+    request: Request, items: list[Any], change: Callable[[AclEditor, dict[str, Grant], Any], Awaitable[Response]]
+) -> list[Response]:
+    try:
+        grants, edit = await _grants(request), request.broker.permissions.acl_editor()
+    except (KafkaError, PlaitError) as error:
+        return [request.failure(error)] * len(items)
+    results = []
+    for item in items:
+        await trio.lowlevel.checkpoint()
         try:
-            results.append({"matching_acls": await _delete(request, each)})
+            results.append(await change(edit, grants, item))
         except (KafkaError, PlaitError) as error:
-            results.append(request.failure(error))
-    return {"filter_results": results}
+            results.append(request.failure(_refusal(error.message) if isinstance(error, NameInvalid) else error))
+    return results
 
 
-async def _delete(request: Request, wanted: Any) -> list[Response]:
-    found = _matching(await _users(request), wanted)
+async def _create(edit: AclEditor, _: dict[str, Grant], creation: Any) -> Response:
+    rule, user = _rule(creation), creation.principal.removeprefix(USER)
+    await edit(EVERYONE if user == "*" else user, "acls", rule, False).wait()
+    return {}
+
+
+async def _delete(edit: AclEditor, grants: dict[str, Grant], wanted: Any) -> Response:
+    found = _matching(grants, wanted)
     sources = dict.fromkeys(source for each in found.values() for source in each)
     if wanted.operation != ANY and any(source.right == "configure" for source in sources):
         raise _refusal(
             "Create, Delete, Alter and AlterConfigs are one configure permission here; remove them without "
             "naming an operation, or use `plait user revoke`"
         )
-    for user, namespace, right, rule in sources:
-        patterns = {"read": [], "write": [], "configure": [], right: [rule]}
-        await request.broker.permissions.revoke(user, Grant(namespace, **patterns), False).wait()
-    return [acl._asdict() for acl in found]
+    for user, right, rule in sources:
+        with suppress(NotFound):  # another filter or request removed it first
+            await edit(user, right, rule, True).wait()
+    return {"matching_acls": [acl._asdict() for acl in found]}
 
 
-async def _users(request: Request) -> list[UserPermissions]:
+async def _grants(request: Request) -> dict[str, Grant]:
     if not request.session.login.required:
         raise KafkaError(Code.SECURITY_DISABLED, "authentication is off; start a node with --admin-password-file")
-    return await request.broker.users.names().wait()
+    return await request.broker.permissions.by_principal(request.api is not DESCRIBE_ACLS).wait()
 
 
 def _rule(creation: Any) -> str:
     """Return the stored form of an ACL. Raises KafkaError if Plait cannot enforce it."""
     resource, operation = _word(RESOURCES, creation.resource_type), _word(OPERATIONS, creation.operation)
     name, is_prefix = creation.resource_name, creation.resource_pattern_type == PREFIXED
-    if creation.permission_type != ALLOW:
-        raise _refusal("Plait has only allow rules; whatever no rule allows is denied")
+    if creation.permission_type not in (ALLOW, DENY) or not resource or not operation:
+        raise _refusal("a rule allows or denies one operation, or All, on one type of resource")
     if creation.host != "*":
         raise _refusal(f"Plait's rules apply to all hosts; use '*' instead of {creation.host!r:.100}")
-    if not creation.principal.startswith(USER) or creation.principal == USER + "*":
-        raise _refusal(f"a rule belongs to one user; use User:NAME instead of {creation.principal!r:.300}")
+    if not creation.principal.startswith(USER) or creation.principal == USER:
+        raise _refusal(f"a rule applies to users; use User:NAME or User:* instead of {creation.principal!r:.300}")
     if not name or creation.resource_pattern_type not in (LITERAL, PREFIXED):
         raise _refusal("a rule needs a literal or prefixed resource name")
-    if resource == "cluster" and (name != "kafka-cluster" or is_prefix):
+    if resource == "cluster" and name != stored.CLUSTER:
         raise _refusal("the name of the cluster resource is kafka-cluster")
-    if (resource, operation) not in ACL_RIGHTS:
-        supported = ", ".join(each for kind, each in ACL_RIGHTS if kind == resource) or "nothing"
-        fix = {"topic": "`plait user grant --configure`", "cluster": "`plait user promote`"}.get(resource)
-        raise _refusal(
-            f"Plait has no separate right for {operation} on a {resource}, only for {supported}"
-            + (f"; see {fix}" if fix else "")
-        )
-    return f"{resource} {operation} {glob_of(name, is_prefix)}"
+    return f"{stored.DENY * (creation.permission_type == DENY)}{resource} {operation} {glob_of(name, is_prefix)}"
 
 
-def _matching(users: list[UserPermissions], wanted: Any) -> dict[Acl, list[Source]]:
+def _matching(grants: dict[str, Grant], wanted: Any) -> dict[Acl, list[Source]]:
     found: dict[Acl, list[Source]] = {}
-    if wanted.host_filter in (None, "*") and wanted.permission_type in (ANY, ALLOW):
-        for user in users:
-            for acl, source in _acls(user) if wanted.principal_filter in (None, USER + user.name) else ():
-                if _matches(acl, wanted):
-                    found.setdefault(acl, []).append(source)
+    for user, grant in grants.items() if wanted.host_filter in (None, "*") else ():
+        for acl, source in _acls(user, grant) if wanted.principal_filter in (None, USER + (user or "*")) else ():
+            if wanted.permission_type in (ANY, acl.permission_type) and _matches(acl, wanted):
+                found.setdefault(acl, []).append(source)
     return found
 
 
-def _acls(user: UserPermissions) -> Iterator[tuple[Acl, Source]]:
+def _acls(user: str, grant: Grant) -> Iterator[tuple[Acl, Source]]:
     """Leaves out the patterns that are neither a name nor a prefix."""
-    grant = next((each for each in user.permissions if each.namespace == user.default_namespace), None)
-    for right in (*_SHOWN_AS, "acls") if grant is not None else ():
+    for right in (*_SHOWN_AS, "acls"):
         for rule in getattr(grant, right):
             if right == "acls":
-                resource, operation, glob = rule.split(" ", 2)
+                resource, operation, glob, allows = stored.parse_acl(rule)
                 operations = [operation]
             else:
-                (resource, operations), glob = _SHOWN_AS[right], rule
+                (resource, operations), glob, allows = _SHOWN_AS[right], rule, True
             if (pattern := resource_of(glob)) is not None:
-                where = RESOURCES[resource], pattern[0], PREFIXED if pattern[1] else LITERAL
-                source = Source(user.name, user.default_namespace, right, rule)
-                yield from ((Acl(*where, USER + user.name, OPERATIONS[each]), source) for each in operations)
+                where = RESOURCES[resource], pattern[0], PREFIXED if pattern[1] else LITERAL, USER + (user or "*")
+                for each in operations:
+                    yield Acl(*where, OPERATIONS[each], "*", ALLOW if allows else DENY), Source(user, right, rule)
 
 
 def _matches(acl: Acl, wanted: Any) -> bool:
@@ -179,8 +171,12 @@ def _matches(acl: Acl, wanted: Any) -> bool:
     return name.startswith(acl.resource_name) if acl.pattern_type == PREFIXED else acl.resource_name in (name, "*")
 
 
+def operation_bits(operations: Iterable[str]) -> int:
+    return sum(1 << OPERATIONS[each] for each in operations)
+
+
 def _word(numbers: dict[str, int], number: int) -> str:
-    return next((word for word, each in numbers.items() if each == number), f"type {number}")
+    return next((word for word, each in numbers.items() if each == number), "")
 
 
 def _refusal(reason: str) -> KafkaError:

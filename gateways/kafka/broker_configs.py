@@ -6,12 +6,12 @@ from collections.abc import Callable, Mapping
 
 from cluster.catalogue.cluster_settings import MOVE_BYTES_PER_S_MIN
 from gateways.kafka.admin_requests import AdminRequest
-from gateways.kafka.errors import Code, KafkaError, Scope
+from gateways.kafka.errors import Code, KafkaError
 from gateways.kafka.options import LISTENERS
 from gateways.kafka.session import Request
 from gateways.kafka.topic_configs import CONFIGS, LONG_MAX, TopicConfigs, Type, integer
 from plait.wire.addresses import join_address
-from plait.wire.errors import PermissionDenied, SettingInvalid
+from plait.wire.errors import SettingInvalid
 from plait.wire.setting_limits import QUANTITY_MAX
 
 CLUSTER_SOURCE, BROKER_SOURCE = 3, 4
@@ -123,8 +123,6 @@ async def alter(request: Request, admin: AdminRequest, broker: str, changes: Map
     reset = [DYNAMIC[name][0] for name in changes if name in DYNAMIC and name not in values and not broker]
     try:
         request.broker.topology.check_cluster_settings(given)
-    except PermissionDenied as error:
-        raise KafkaError(request.code(error, Scope.CLUSTER), request.message(error)) from None
     except SettingInvalid as error:
         raise KafkaError(Code.INVALID_CONFIG, f"{', '.join(values)}: {error.message}") from None
     if (given or reset) and not request.body.validate_only:

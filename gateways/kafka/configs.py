@@ -20,6 +20,7 @@ from gateways.kafka.session import Handlers, Request, Response
 from gateways.kafka.topic_configs import CONFIGS, INTERNAL_CONFIG, TopicConfigs, Type
 from gateways.kafka.topics import Topics, check_new_name
 from node.broker import TopicView
+from node.broker.auth.rights import Right
 from plait.wire.errors import InUse
 
 TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP = 2, 4, 8, 16, 32
@@ -39,9 +40,10 @@ async def list_config_resources(request: Request) -> Response:
     kinds = set(request.body.resource_types or known) if request.version else {CLIENT_METRICS}
     if not kinds <= known:
         raise KafkaError(Code.UNSUPPORTED_VERSION, f"resource type {min(kinds - known)} has no configs")
+    topology.check_cluster("describe_configs", by_default=True)
     await AdminRequest(request).call(topology.refresh)
     names = {
-        TOPIC: [topic.name for topic in topology.topics()],
+        TOPIC: [topic.name for topic in topology.topics(right="describe")],
         GROUP: request.broker.share_groups.configured(),
         BROKER: [str(each.node_id) for each in topology.endpoints(request.session.options.listener)],
     }
@@ -61,7 +63,7 @@ async def describe_configs(request: Request) -> Response:
         elif resource.resource_type == GROUP:
             entries = [_entry(request, *each) for each in group_configs.describe(request, resource.resource_name)]
         else:
-            entries = _topic_entries(request, _find_topic(request, resource))
+            entries = _topic_entries(request, _find_topic(request, resource, "describe_configs"))
         wanted = set(resource.configuration_keys or ())
         return {"configs": [each for each in entries if not wanted or each["name"] in wanted]}
 
@@ -96,6 +98,7 @@ def _declared(request: Request, topic: TopicView) -> TopicConfigs:
 
 
 def _broker_entries(request: Request, name: str) -> list[Response]:
+    request.broker.topology.check_cluster("describe_configs")
     return [
         _entry(request, key, kind, values) | {"read_only": key not in broker_configs.DYNAMIC}
         for key, (kind, values) in sorted(broker_configs.describe(request, name).items())
@@ -127,9 +130,13 @@ async def _alter(request: Request, changes_of: Callable[[TopicConfigs, Sequence[
         if resource.resource_type == GROUP:
             return await group_configs.alter(request, admin, resource)
         if resource.resource_type == BROKER:
+            broker.topology.check_cluster("alter_configs")
             changes = _broker_changes(request, resource.configs)
             return await broker_configs.alter(request, admin, resource.resource_name, changes)
-        if resource.resource_type == TOPIC and broker.topology.topic(resource.resource_name) is None:
+        if (
+            resource.resource_type == TOPIC
+            and broker.topology.topic(resource.resource_name, "alter_configs") is None
+        ):
             # Kafka reports invalid configs and names before a missing topic.
             new = TopicConfigs(None, broker.limits.max_record_bytes)
             changes = changes_of(new, resource.configs)
@@ -139,7 +146,7 @@ async def _alter(request: Request, changes_of: Callable[[TopicConfigs, Sequence[
             new.to_settings(changes)
         while True:
             try:
-                return await change(_find_topic(request, resource), resource.configs)
+                return await change(_find_topic(request, resource, "alter_configs"), resource.configs)
             except InUse:  # another request changed the configs first
                 await admin.pause()
                 await admin.call(broker.topology.refresh)
@@ -147,7 +154,7 @@ async def _alter(request: Request, changes_of: Callable[[TopicConfigs, Sequence[
     async def change(topic: TopicView, given: Sequence[Any]) -> None:
         configs = _declared(request, topic)
         settings = configs.to_settings(changes_of(configs, given))
-        broker.topology.check_settings(topic.kind, topic.name, settings)
+        broker.topology.check_settings(topic.kind, topic.name, settings, "alter_configs")
         expected = topic.topic_id, dict(topic.settings.attributes or {})
         if settings and not request.body.validate_only:
             await admin.call(lambda: broker.admin.change(topic.name, settings, expected))
@@ -199,14 +206,15 @@ def _apply_operations(configs: TopicConfigs, operations: Sequence[Any]) -> Chang
     return changes
 
 
-def _find_topic(request: Request, resource: Any) -> TopicView:
+def _find_topic(request: Request, resource: Any, right: Right) -> TopicView:
     if resource.resource_type != TOPIC:
+        request.broker.topology.check_cluster(right)
         unknown = f"only topics, groups and brokers have configs, not resource type {resource.resource_type}"
         raise KafkaError(Code.INVALID_REQUEST, _UNSUPPORTED.get(resource.resource_type, unknown))
     topics = request.session.state(Topics)
-    if topics.get(resource.resource_name) is None:
+    if topics.get(resource.resource_name, right) is None:
         check_new_name(resource.resource_name)
-    return topics.find(resource.resource_name)
+    return topics.find(resource.resource_name, right)
 
 
 def _identify(resource: Any) -> dict[str, Hashable]:

@@ -9,14 +9,14 @@ from typing import Any
 
 from gateways.kafka.classic_groups import group_error_code
 from gateways.kafka.errors import Code, KafkaError
-from gateways.kafka.group_admin import GROUP_OPERATIONS
+from gateways.kafka.group_admin import authorized_operations
 from gateways.kafka.protocol_switch import should_retry_join
 from gateways.kafka.schemas.consumer_groups import CONSUMER_GROUP_DESCRIBE, CONSUMER_GROUP_HEARTBEAT
 from gateways.kafka.session import Handlers, Request, Response
 from gateways.kafka.topics import Topics
 from node.broker import TopicView
 from node.broker.kafka.consumer_groups import JOIN_EPOCH, Heartbeat, MemberDescription
-from plait.wire.errors import PlaitError
+from plait.wire.errors import PermissionDenied, PlaitError
 
 RECONCILING_INTERVAL_MS = 200
 """The interval for a member that waits for partitions or has some to release."""
@@ -26,7 +26,6 @@ _REASONS = {
     "fenced_epoch": Code.FENCED_MEMBER_EPOCH,
     "inconsistent_protocol": Code.GROUP_ID_NOT_FOUND,
     "regex": Code.INVALID_REGULAR_EXPRESSION,
-    "topic": Code.TOPIC_AUTHORIZATION_FAILED,
     "unreleased_instance": Code.UNRELEASED_INSTANCE_ID,
 }
 
@@ -58,7 +57,9 @@ async def consumer_group_heartbeat(request: Request) -> Response:
         ):
             code = Code.COORDINATOR_LOAD_IN_PROGRESS
         return {"error_code": code, "error_message": request.message(error)}
-    interval_ms = request.broker.share_groups.configs(body.group_id).number("consumer.heartbeat.interval.ms")
+    interval_ms = request.broker.share_groups.member_configs(body.group_id).number(
+        "consumer.heartbeat.interval.ms"
+    )
     response: Response = {
         "member_id": member_id,
         "member_epoch": status.epoch,
@@ -80,7 +81,7 @@ async def _owned(request: Request, owned: list[Any]) -> list[tuple[int, int]]:
 
     def known() -> Iterator[tuple[TopicView, list[int]]]:
         for topic in owned:
-            with suppress(KafkaError):
+            with suppress(KafkaError, PermissionDenied):
                 yield topics.find(topic.topic_id), topic.partitions
 
     found = list(known())
@@ -111,7 +112,7 @@ async def _describe(request: Request, name: str) -> Response:
         "assignment_epoch": epoch,
         "assignor_name": group.assignor,
         "members": [_describe_member(request, member) for member in group.members],
-        **({"authorized_operations": GROUP_OPERATIONS} if request.body.include_authorized_operations else {}),
+        **authorized_operations(request, name),
     }
 
 

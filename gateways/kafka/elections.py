@@ -19,8 +19,9 @@ async def elect_leaders(request: Request) -> Response:
     await AdminRequest(request, body.timeout_ms).call(topology.refresh)
     everything = body.topic_partitions is None
     wanted = [(each.topic, each.partitions) for each in body.topic_partitions or ()]
-    if everything:
-        wanted = [(topic.name, range(topic.partitions)) for topic in topology.topics()]
+    refused = request.refusal("alter").get("error_code", Code.NONE)
+    if everything and not refused:
+        wanted = [(topic.name, range(topic.partitions)) for topic in topology.topics(right="move")]
     results = []
     for name, numbers in wanted:
         partitions = []
@@ -35,14 +36,15 @@ async def elect_leaders(request: Request) -> Response:
                     partitions.append({"partition_id": number, "error_code": Code.ELECTION_NOT_NEEDED})
         if partitions:
             results.append({"topic": name, "partition_result": partitions})
-    return {"replica_election_results": results}
+    return {"error_code": refused, "replica_election_results": results}
 
 
 def _check_elected(request: Request, name: str, number: int) -> None:
     topics, kind = request.session.state(Topics), request.body.election_type
+    request.broker.topology.check_cluster("alter")
     if kind not in (PREFERRED, UNCLEAN):
         raise KafkaError(Code.INVALID_REQUEST, f"election type {kind} is unknown")
-    topic = topics.find(name)
+    topic = topics.find(name, "move")
     if not 0 <= number < topic.partitions:
         raise KafkaError(Code.UNKNOWN_TOPIC_OR_PARTITION, f"{name} has no partition {number}")
     leader, _ = topics.leader(topic, number)

@@ -177,6 +177,12 @@ _SCOPED: dict[Scope, _Codes] = {
     Scope.ADMIN: {errors.LimitReached: Code.POLICY_VIOLATION},
     Scope.CLUSTER: {errors.PermissionDenied: Code.CLUSTER_AUTHORIZATION_FAILED},
 }
+_REFUSED = {
+    "topic": Code.TOPIC_AUTHORIZATION_FAILED,
+    "group": Code.GROUP_AUTHORIZATION_FAILED,
+    "cluster": Code.CLUSTER_AUTHORIZATION_FAILED,
+    "transactional_id": Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
+}
 _TRANSIENT = {
     Scope.TOPIC: Code.NOT_LEADER_OR_FOLLOWER,
     Scope.GROUP: Code.COORDINATOR_NOT_AVAILABLE,
@@ -194,6 +200,8 @@ def code_of(error: Exception, scope: Scope) -> Code:
         return Code.UNKNOWN_SERVER_ERROR
     if isinstance(error, errors.BatchInvalid) and error.timestamp_ms is not None:
         return Code.INVALID_TIMESTAMP
+    if isinstance(error, errors.PermissionDenied) and error.reason in _REFUSED:
+        return _REFUSED[error.reason]
     for kind in type(error).__mro__:
         if code := _SCOPED[scope].get(kind) or _COMMON.get(kind):
             return code

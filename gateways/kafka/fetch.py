@@ -67,7 +67,7 @@ def _resolve(
 ) -> list[PartitionFetch]:
     """Return a topic's fetches, leaving out those that the request repeats."""
     try:
-        topic = topics.find(key)
+        topic = topics.find(key, "read")
     except (KafkaError, PlaitError) as error:
         return [PartitionFetch("", each.partition, 0, 0, error) for each in wanted.partitions]
     fetches = []

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from gateways.kafka.acls import operation_bits
 from gateways.kafka.errors import Code, KafkaError
 from gateways.kafka.schemas.classic_groups import DELETE_GROUPS, DESCRIBE_GROUPS, LIST_GROUPS
 from gateways.kafka.session import Handlers, Request, Response
@@ -9,8 +10,18 @@ from node.broker.kafka.classic_groups import GroupReport
 from plait.wire.errors import NotFound, PlaitError
 
 SHARE = "share"
-GROUP_OPERATIONS = 1 << 3 | 1 << 6 | 1 << 8
-"""The ACL operations read, delete and describe, all of which need the same permission here."""
+GROUP_OPERATIONS = ("read", "delete", "describe", "describe_configs", "alter_configs")
+
+
+def authorized_operations(request: Request, group: str) -> Response:
+    """Report what the ACLs allow, or without any on the group, what a reader of its topics may do."""
+    if not request.body.include_authorized_operations:
+        return {}
+    acls = {each: request.broker.topology.acl("group", each, group) for each in GROUP_OPERATIONS}
+    allowed = [each for each in acls if acls[each]] or [
+        each for each in GROUP_OPERATIONS[:3] if acls[each] is None
+    ]
+    return {"authorized_operations": operation_bits(allowed)}
 
 
 async def describe_groups(request: Request) -> Response:
@@ -45,7 +56,7 @@ def _describe(request: Request, name: str, report: GroupReport | None) -> Respon
             }
             for each in report.members
         ],
-        **({"authorized_operations": GROUP_OPERATIONS} if request.body.include_authorized_operations else {}),
+        **authorized_operations(request, name),
     }
 
 

@@ -83,7 +83,7 @@ async def _each_partition(request: Request, name_field: str, number_field: str, 
         results = [{number_field: getattr(each, number_field)} for each in wanted.partitions]
         responses.append({name_field: name, "partitions": results})
         try:
-            topic = await topics.find_current(name)
+            topic = await topics.find_current(name, "delete" if request.api is DELETE_RECORDS else "describe")
         except (KafkaError, PlaitError) as error:
             for result in results:
                 result["error_code"] = request.code(error)

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from typing import get_args
 
 import trio
 
+from gateways.kafka.acls import operation_bits
 from gateways.kafka.errors import Code, KafkaError, Scope
 from gateways.kafka.schema import NO_UUID
 from gateways.kafka.schemas.metadata import DESCRIBE_CLUSTER, DESCRIBE_TOPIC_PARTITIONS, FIND_COORDINATOR, METADATA
@@ -13,6 +15,7 @@ from gateways.kafka.session import Handlers, Request, Response
 from gateways.kafka.topic_configs import new_topic_settings
 from gateways.kafka.topics import NO_NODE, Topics, check_new_name, check_not_internal, unconfirmed_error
 from node.broker import TopicView
+from node.broker.auth.rights import TopicOperation
 from plait.wire.errors import AlreadyExists, NotFound, PlaitError
 from plait.wire.quotas import quota_of
 
@@ -25,11 +28,7 @@ PAGE_PARTITIONS_MAX = 2_000
 COORDINATOR_SCOPES = {0: Scope.GROUP, 1: Scope.TRANSACTION}
 """The supported key types of FindCoordinator."""
 BROKER_ENDPOINTS, CONTROLLER_ENDPOINTS = 1, 2
-
-# Kafka's ACL operations, as bits
-READ, WRITE, CREATE, DELETE, ALTER, DESCRIBE = (1 << bit for bit in range(3, 9))
-CLUSTER_ACTION, DESCRIBE_CONFIGS, ALTER_CONFIGS, IDEMPOTENT_WRITE = (1 << bit for bit in range(9, 13))
-TOPIC_OPERATIONS = {"read": READ, "write": WRITE, "configure": CREATE | DELETE | ALTER | ALTER_CONFIGS}
+CLUSTER_OPERATIONS = ("create", "alter", "describe", "cluster_action", "describe_configs", "alter_configs")
 
 
 async def metadata(request: Request) -> Response:
@@ -45,7 +44,11 @@ async def metadata(request: Request) -> Response:
     if is_current and body.allow_auto_topic_creation and request.session.options.auto_create_topics:
         failures = await _create_missing(request, [key for key in keys if isinstance(key, str)])
     with_rights = body.include_topic_authorized_operations
-    described = [_describe(request, topic, with_rights) for topic in topology.topics()] if everything else []
+    described = (
+        [_describe(request, topic, with_rights) for topic in topology.topics(right="describe")]
+        if everything
+        else []
+    )
     for key in keys:
         try:
             if topics.get(key) is None:
@@ -69,7 +72,7 @@ async def _create_missing(request: Request, names: list[str]) -> dict[str | byte
     async def create(name: str) -> None:
         try:
             check_not_internal(name)
-            await request.broker.admin.create("topic", name, settings).wait()
+            await request.broker.admin.create("topic", name, settings, "create").wait()
         except KafkaError as error:
             failures[name] = error
         except PlaitError as error:
@@ -93,7 +96,7 @@ async def describe_topic_partitions(request: Request) -> Response:
     """Describe one page of partitions, in order of topic name. A request without names asks for all topics."""
     body, topics = request.body, request.session.state(Topics)
     is_current = await topics.refresh()
-    names = {each.name for each in body.topics or request.broker.topology.topics()}
+    names = {each.name for each in body.topics or request.broker.topology.topics(right="describe")}
     first_name, first = (body.cursor.topic_name, body.cursor.partition_index) if body.cursor else ("", 0)
     if first < 0 or (body.cursor and body.topics and first_name not in names):
         return {"topics": [{"name": name, "error_code": Code.INVALID_REQUEST} for name in sorted(names)]}
@@ -150,8 +153,10 @@ def _describe(request: Request, topic: TopicView, with_rights: bool, page: slice
         )
     described: Response = {"name": topic.name, "topic_id": topics.uuid(topic), "partitions": partitions}
     if with_rights:
-        granted = sum(TOPIC_OPERATIONS[right] for right in topology.rights(topic.name))
-        described["topic_authorized_operations"] = granted | DESCRIBE | DESCRIBE_CONFIGS
+        rights = topology.rights(topic.name, get_args(TopicOperation))
+        if topology.acl("cluster", "create") and not topology.acl("topic", "create", topic.name):
+            rights.remove("create")  # Kafka reports it for the cluster only
+        described["topic_authorized_operations"] = operation_bits(rights)
     return described
 
 
@@ -175,10 +180,8 @@ def _describe_cluster(request: Request, id_field: str) -> Response:
         "controller_id": topology.node_id,
     }
     if request.body.include_cluster_authorized_operations:
-        administration = CREATE | ALTER | ALTER_CONFIGS | CLUSTER_ACTION if topology.is_administrator else 0
-        described["cluster_authorized_operations"] = (
-            DESCRIBE | DESCRIBE_CONFIGS | IDEMPOTENT_WRITE | administration
-        )
+        allowed = [each for each in (*CLUSTER_OPERATIONS, "idempotent_write") if topology.acl("cluster", each)]
+        described["cluster_authorized_operations"] = operation_bits(allowed) if "describe" in allowed else 0
     return described
 
 
@@ -194,6 +197,9 @@ def _coordinator(request: Request, key: str) -> Response:
     try:
         if scope is None:
             raise KafkaError(Code.INVALID_REQUEST, f"key type {request.body.key_type} is not supported")
+        (request.broker.kafka_groups if scope is Scope.GROUP else request.broker.producers).authorize(
+            key, "describe"
+        )
         node_id = topology.coordinator(key, listener)
         for each in topology.endpoints(listener):
             if each.node_id == node_id:

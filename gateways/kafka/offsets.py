@@ -23,6 +23,7 @@ async def offset_commit(request: Request) -> Response:
     body, offsets = request.body, []
     rows = [[_row(each) for each in topic.partitions] for topic in body.topics]
     try:
+        request.broker.kafka_groups.authorize(body.group_id, "read")
         for topic, view, results in zip(body.topics, await _find(request, body.topics), rows, strict=True):
             for each, result in zip(topic.partitions, results, strict=True):
                 number, metadata = each.partition_index, each.committed_metadata or ""
@@ -167,12 +168,13 @@ async def offset_delete(request: Request) -> Response:
 
 async def _find(request: Request, requested: Sequence[Any]) -> list[TopicView | Code]:
     """Return each requested topic, or the reason why the user cannot have offsets in it."""
-    topics = request.session.state(Topics)
+    topics, only_views = request.session.state(Topics), request.api is OFFSET_FETCH
 
     def find(topic: Any) -> TopicView | Code:
         try:
-            view = topics.find(topic.topic_id if request.version >= TOPIC_ID_VERSION else topic.name)
-            request.broker.kafka_groups.require_topic(view.topic_id)
+            key = topic.topic_id if request.version >= TOPIC_ID_VERSION else topic.name
+            view = topics.find(key, "describe" if only_views else "read")
+            request.broker.kafka_groups.require_topic(view.topic_id, only_views)
         except (KafkaError, PlaitError) as error:
             return request.code(error, Scope.TOPIC)
         return view

@@ -106,7 +106,7 @@ class _Produce:
             self._request.body.transactional_id, header.producer_id, header.producer_epoch
         )
         try:
-            topic = self._topics.find(key)
+            topic = self._topics.find(key, "write")
             self._topics.check_leader(topic, partition)
             joined = self._request.broker.producers.join_partition(transaction, topic.name, partition)
         except (KafkaError, PlaitError) as error:
@@ -131,7 +131,7 @@ class _Produce:
     ) -> Promise[Published]:
         request = self._request
         try:
-            topic = self._topics.find(key)
+            topic = self._topics.find(key, "write")
             if not 0 <= partition < len(topic.groups) or self._needs_leader(batch):
                 self._topics.check_leader(topic, partition)
             wait_ms = max(request.body.timeout_ms, 0) if request.body.acks else -1

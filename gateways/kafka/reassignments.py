@@ -16,11 +16,11 @@ from plait.wire.errors import BadRequest
 async def alter_partition_reassignments(request: Request) -> Response:
     body, topology = request.body, request.broker.topology
     admin, may_resize = AdminRequest(request, body.timeout_ms), body.allow_replication_factor_change
-    topology.check_may_move()
 
     async def alter(item: tuple[str, Any]) -> None:
+        topology.check_may_move()
         topic, number, nodes = (
-            request.session.state(Topics).find(item[0]),
+            request.session.state(Topics).find(item[0], "move"),
             item[1].partition_index,
             item[1].replicas,
         )
@@ -42,7 +42,7 @@ async def alter_partition_reassignments(request: Request) -> Response:
     by_topic: dict[str, list[Response]] = {}
     for result in await admin.each(items, _identify, alter):
         by_topic.setdefault(result.pop("name"), []).append(result)
-    return {
+    return request.refusal("alter") | {
         "allow_replication_factor_change": may_resize,
         "responses": [{"name": name, "partitions": results} for name, results in by_topic.items()],
     }
@@ -55,6 +55,7 @@ def _identify(item: tuple[str, Any]) -> dict[str, Hashable]:
 async def list_partition_reassignments(request: Request) -> Response:
     """Any user may list the moves of the topics that it sees, because `kafka-topics --describe` does."""
     body, topology = request.body, request.broker.topology
+    topology.check_cluster("describe", by_default=True)
     await AdminRequest(request, body.timeout_ms).call(topology.refresh)
     wanted = {(each.name, number) for each in body.topics or () for number in each.partition_indexes}
     by_topic: dict[str, list[Response]] = {}

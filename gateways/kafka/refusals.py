@@ -7,6 +7,7 @@ from collections.abc import Callable
 from gateways.kafka.errors import Code
 from gateways.kafka.schemas import refusals as apis
 from gateways.kafka.session import Handlers, Request, Response
+from plait.wire.errors import PlaitError
 
 NO_STREAMS_GROUPS = (
     "Plait has no streams groups; run Kafka Streams with group.protocol=classic, and use kafka-consumer-groups"
@@ -14,7 +15,9 @@ NO_STREAMS_GROUPS = (
 
 
 def _refuse(reason: str) -> Callable[[Request], Response]:
-    return lambda request: {"error_code": Code.INVALID_REQUEST, "error_message": reason}
+    return lambda request: (
+        request.refusal("alter") or {"error_code": Code.INVALID_REQUEST, "error_message": reason}
+    )
 
 
 def refuse_token(request: Request) -> Response:
@@ -24,7 +27,15 @@ def refuse_token(request: Request) -> Response:
 
 def describe_streams_groups(request: Request) -> Response:
     missing = {"error_code": Code.GROUP_ID_NOT_FOUND, "error_message": NO_STREAMS_GROUPS}
-    return {"groups": [{"group_id": name} | missing for name in dict.fromkeys(request.body.group_ids)]}
+
+    def describe(name: str) -> Response:
+        try:
+            request.broker.kafka_groups.authorize(name, "describe")
+        except PlaitError as error:
+            return request.failure(error)
+        return missing
+
+    return {"groups": [{"group_id": name} | describe(name) for name in dict.fromkeys(request.body.group_ids)]}
 
 
 HANDLERS: Handlers = {

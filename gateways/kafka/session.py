@@ -100,6 +100,14 @@ class Request:
         """Return the fields that report an error."""
         return {"error_code": self.code(error, scope), "error_message": self.message(error)}
 
+    def refusal(self, operation: str) -> Response:
+        """Return the fields that refuse an operation on the cluster, or none if the user may do it."""
+        try:
+            self.broker.topology.check_cluster(operation)
+        except PlaitError as error:
+            return self.failure(error)
+        return {}
+
     def encode(self, response: Response | None) -> list[Buffer]:
         if response is None:
             return []

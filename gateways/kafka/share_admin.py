@@ -6,7 +6,7 @@ from collections.abc import Awaitable
 from typing import Any
 
 from gateways.kafka.errors import Code, KafkaError, Scope
-from gateways.kafka.group_admin import GROUP_OPERATIONS
+from gateways.kafka.group_admin import authorized_operations
 from gateways.kafka.schemas.share_groups import (
     ALTER_SHARE_GROUP_OFFSETS,
     DELETE_SHARE_GROUP_OFFSETS,
@@ -17,14 +17,14 @@ from gateways.kafka.session import Handlers, Request, Response
 from gateways.kafka.share_heartbeat import assigned
 from gateways.kafka.topics import Topics
 from node.broker.kafka.share_groups import Position, ShareGroup
-from plait.wire.errors import PlaitError
+from plait.wire.errors import PermissionDenied, PlaitError
 
 NO_POSITION = Position(-1, -1)
 
 
 async def share_group_describe(request: Request) -> Response:
     async def describe(name: str) -> Response:
-        group = _existing(name, await request.broker.share_groups.describe(name))
+        group = _existing(name, await request.broker.share_groups.describe(name, with_members=True))
         members = [
             {
                 "member_id": member.member,
@@ -44,7 +44,7 @@ async def share_group_describe(request: Request) -> Response:
             "assignment_epoch": epoch,
             "assignor_name": "simple",
             "members": members,
-            **({"authorized_operations": GROUP_OPERATIONS} if request.body.include_authorized_operations else {}),
+            **authorized_operations(request, name),
         }
 
     names = dict.fromkeys(request.body.group_ids)
@@ -63,13 +63,17 @@ async def describe_share_group_offsets(request: Request) -> Response:
         return {"topics": [await of_topic(wanted.group_id, *each) for each in asked.items()]}
 
     async def of_topic(group: str, name: str, numbers: list[int] | None) -> Response:
-        view = request.broker.topology.listed(name)
-        found = await groups.positions(group, name).wait() if view else {}
+        try:
+            view, failure = topics.get(name), {}
+            found = await groups.positions(group, name).wait() if view else {}
+        except PermissionDenied as error:
+            view, found, failure = None, {}, request.failure(error, Scope.TOPIC)
         partitions = [
             {
                 "partition_index": number,
                 "leader_epoch": topics.leader(view, number)[1] if view and number in found else -1,
                 **found.get(number, NO_POSITION)._asdict(),
+                **failure,
             }
             for number in (found if numbers is None else numbers)
         ]
@@ -89,7 +93,7 @@ async def alter_share_group_offsets(request: Request) -> Response:
             raise KafkaError(Code.INVALID_REQUEST, "a partition and an offset cannot be negative")
         await groups.seek(group, topic, wanted.partition_index, wanted.start_offset)
 
-    await groups.describe(group, must_be_empty=True)
+    await groups.describe(group, "read")
     responses = []
     for topic in request.body.topics:
         partitions = [
@@ -103,7 +107,7 @@ async def alter_share_group_offsets(request: Request) -> Response:
 
 async def delete_share_group_offsets(request: Request) -> Response:
     groups, group = request.broker.share_groups, request.body.group_id
-    _existing(group, await groups.describe(group, must_be_empty=True))
+    _existing(group, await groups.describe(group, "delete"))
     return {
         "responses": [
             _identify(request, name) | await _outcome(request, groups.delete_offsets(group, name), Scope.ADMIN)
@@ -119,7 +123,7 @@ def _existing(name: str, group: ShareGroup | None) -> ShareGroup:
 
 
 def _identify(request: Request, name: str) -> Response:
-    view = request.broker.topology.listed(name)
+    view = request.broker.topology.listed(name, "describe")
     return {"topic_name": name} | ({"topic_id": request.session.state(Topics).uuid(view)} if view else {})
 
 

@@ -167,7 +167,7 @@ class _Call:
 
     def _partition(self, key: Key) -> SharePartition:
         """Raises KafkaError if the partition does not exist."""
-        topic, partition = self._topics.find(key[0]), self.session.partitions.get(key)
+        topic, partition = self._topics.find(key[0], "read"), self.session.partitions.get(key)
         if partition is None:
             check_partition(topic, key[1])
             partition = SharePartition(self._request.broker, self._request.body.group_id, topic, key[1])

@@ -19,7 +19,7 @@ SURPLUS_MAX = 3
 """How many times its share a member may read before it loses partitions. Clients cannot acknowledge the records
 of a partition that they lose, and each member that joins would otherwise shift the partitions of all the others.
 """
-_REASONS = {"inconsistent_protocol": Code.GROUP_ID_NOT_FOUND, "topic": Code.TOPIC_AUTHORIZATION_FAILED}
+_REASONS = {"inconsistent_protocol": Code.GROUP_ID_NOT_FOUND}
 
 
 class _LastHeartbeat:
@@ -45,7 +45,7 @@ async def share_group_heartbeat(request: Request) -> Response:
         known = None
     try:
         places = await groups.heartbeat(body.group_id, member)
-        interval_ms = groups.configs(body.group_id).number("share.heartbeat.interval.ms")
+        interval_ms = groups.member_configs(body.group_id).number("share.heartbeat.interval.ms")
     except PlaitError as error:
         code = _REASONS.get(error.reason) or group_error_code(request, error)
         return {"error_code": code, "error_message": request.message(error)}
@@ -68,7 +68,7 @@ def assigned(request: Request, places: list[Place]) -> Iterator[Response]:
     """Yield a member's partitions of each topic or queue that exists."""
     uuid = request.session.state(Topics).uuid
     for place in places:
-        if (view := request.broker.topology.listed(place.topic)) is not None:
+        if (view := request.broker.topology.listed(place.topic, "describe")) is not None:
             yield {
                 "topic_id": uuid(view),
                 "topic_name": view.name,

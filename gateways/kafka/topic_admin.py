@@ -31,15 +31,15 @@ async def create_topics(request: Request) -> Response:
         name = topic.name
         # Tools and applications match on Kafka's wording.
         exists = KafkaError(Code.TOPIC_ALREADY_EXISTS, f"Topic '{name}' already exists.")
-        if topics.get(name) is not None:
+        if topics.get(name, "create") is not None:
             raise exists
         check_new_name(name)
         check_not_internal(name)
         given, defaults = values_of(topic.configs), topic_defaults(request)
         sources = dict.fromkeys(defaults, CLUSTER_SOURCE) | dict.fromkeys(given, TOPIC_SOURCE)
         settings = new_topic_settings(request, given) | _layout(request, topic)
-        broker.topology.check_settings("topic", name, settings, is_new=True)
-        result = {
+        broker.topology.check_settings("topic", name, settings, "create")
+        result: Response = {
             "num_partitions": settings["partitions"],
             "replication_factor": settings.get("replicas") or broker.topology.default_replicas(),
             "configs": [
@@ -52,12 +52,14 @@ async def create_topics(request: Request) -> Response:
                 if key != INTERNAL_CONFIG or key in given
             ],
         }
+        if not broker.topology.rights(name, ["describe_configs"]):
+            result = {"topic_config_error_code": Code.TOPIC_AUTHORIZATION_FAILED}
         if not body.validate_only:
             try:
-                await admin.call(lambda: broker.admin.create("topic", name, settings))
+                await admin.call(lambda: broker.admin.create("topic", name, settings, "create"))
             except AlreadyExists:
                 raise exists from None
-            result["topic_id"] = topics.uuid(topics.find(name))
+            result["topic_id"] = topics.uuid(topics.find(name, "create"))
         return result
 
     return {"topics": await admin.each(body.topics, _identify, create)}
@@ -120,7 +122,8 @@ async def delete_topics(request: Request) -> Response:
         name, topic_id = item
         if (name is None) == (topic_id == NO_UUID):
             raise KafkaError(Code.INVALID_REQUEST, "give either a topic name or a topic id")
-        topic = topics.find(topic_id if name is None else name)
+        may_delete_any = request.broker.topology.acl("cluster", "delete")
+        topic = topics.find(topic_id if name is None else name, "delete_any" if may_delete_any else "describe")
         if topic.kind == "queue":  # test cleanups and reset tools must not destroy another application's backlog
             raise KafkaError(Code.INVALID_TOPIC_EXCEPTION, f"{topic.name} is a queue; use `plait queue delete`")
         with suppress(NotFound):  # an attempt whose response was lost, or another client, deleted it
@@ -136,8 +139,8 @@ async def create_partitions(request: Request) -> Response:
     admin = AdminRequest(request, body.timeout_ms)
 
     async def grow(item: Any) -> None:
-        topic = request.session.state(Topics).find(item.name)
-        broker.topology.check_settings(topic.kind, topic.name, {})
+        topic = request.session.state(Topics).find(item.name, "alter")
+        broker.topology.check_settings(topic.kind, topic.name, {}, "alter")
         _check_partitions(item.count, topic.partitions + 1)
         if item.assignments:
             if len(item.assignments) != item.count - topic.partitions:

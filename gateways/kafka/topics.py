@@ -10,6 +10,7 @@ import trio
 from gateways.kafka.errors import Code, KafkaError
 from gateways.kafka.session import Session
 from node.broker import TopicView
+from node.broker.auth.rights import Right
 from plait.wire.errors import PlaitError
 
 NO_NODE = -1
@@ -33,27 +34,27 @@ class Topics:
     def uuid(self, topic: TopicView) -> bytes:
         return topic.topic_id.to_bytes(8) + self._cluster_tag
 
-    def get(self, key: str | bytes) -> TopicView | None:
+    def get(self, key: str | bytes, right: Right = "describe") -> TopicView | None:
         """Look up a name or topic id on this node. Raises PermissionDenied."""
         topology = self._session.broker.topology
         if isinstance(key, str):
-            return topology.topic(key)
-        return topology.topic_by_id(int.from_bytes(key[:8])) if key[8:] == self._cluster_tag else None
+            return topology.topic(key, right)
+        return topology.topic_by_id(int.from_bytes(key[:8]), right) if key[8:] == self._cluster_tag else None
 
-    def find(self, key: str | bytes) -> TopicView:
+    def find(self, key: str | bytes, right: Right = "describe") -> TopicView:
         """Like `get`, but raises KafkaError for an unknown topic."""
-        topic = self.get(key)
+        topic = self.get(key, right)
         if topic is not None:
             return topic
         if isinstance(key, str):
             raise KafkaError(Code.UNKNOWN_TOPIC_OR_PARTITION, f"there is no topic {key!r:.300}; create it first")
         raise KafkaError(Code.UNKNOWN_TOPIC_ID, f"there is no topic with id {key.hex()}; it may have been deleted")
 
-    async def find_current(self, key: str | bytes) -> TopicView:
+    async def find_current(self, key: str | bytes, right: Right = "describe") -> TopicView:
         """Like `find`, but catches up with the cluster if this node does not know the topic."""
-        if self.get(key) is None and not await self.refresh():
+        if self.get(key, right) is None and not await self.refresh():
             raise unconfirmed_error()
-        return self.find(key)
+        return self.find(key, right)
 
     async def refresh(self) -> bool:
         """Try to bring this node's catalogue up to date, and return whether that succeeded."""

@@ -140,6 +140,7 @@ async def _abort(request: Request, marker: Any) -> None:
         (each for each in await transactions.names().wait() if each.producer_id == marker.producer_id), None
     )
     named = {(topic.name, number) for topic in marker.topics for number in topic.partition_indexes}
+    request.broker.topology.check_cluster("alter", by_default=found is not None)
     if (
         found is None
         or found.state != "ongoing"

@@ -15,6 +15,7 @@ from gateways.kafka.schemas.transactions import (
 from gateways.kafka.session import Handlers, Request, Response
 from gateways.kafka.topics import Topics
 from node.broker import ProducerEpoch, TopicView, TransactionKey
+from node.broker.auth.rights import Right
 from node.broker.kafka.consumer_groups import METADATA_BYTES_MAX, GroupOffset
 from node.broker.kafka.transactional_producers import Committer
 from plait.wire import errors
@@ -48,7 +49,7 @@ async def add_partitions_to_txn(request: Request) -> Response:
     )
     codes: dict[tuple[str, int], Code] = {}
     for topic in body.v3_and_below_topics:
-        found = await _find(request, topic.name, "write")
+        found = await _find(request, key.name, topic.name, "write")
         codes.update({(topic.name, number): _partition_code(found, number) for number in topic.partitions})
     if any(codes.values()):
         code = Code.OPERATION_NOT_ATTEMPTED
@@ -89,7 +90,7 @@ async def txn_offset_commit(request: Request) -> Response:
     topics: list[Response] = []
     accepted: list[Response] = []
     for topic in body.topics:
-        found, rows = await _find(request, topic.name, "read"), []
+        found, rows = await _find(request, body.transactional_id, topic.name, "read"), []
         for each in topic.partitions:
             number, metadata = each.partition_index, each.committed_metadata or ""
             code = _partition_code(found, number)
@@ -116,14 +117,15 @@ def _key(body: Any) -> TransactionKey:
     return TransactionKey(body.transactional_id, body.producer_id, body.producer_epoch)
 
 
-async def _find(request: Request, name: str, right: str) -> TopicView | Code:
+async def _find(request: Request, transactional_id: str, name: str, right: Right) -> TopicView | Code:
     try:
-        topic = await request.session.state(Topics).find_current(name)
+        request.broker.producers.authorize(transactional_id)
+        if request.api is TXN_OFFSET_COMMIT:
+            request.broker.kafka_groups.authorize(request.body.group_id, "read")
+        topic = await request.session.state(Topics).find_current(name, right)
     except (errors.PlaitError, KafkaError) as error:
         code = request.code(error, Scope.TOPIC)
         return Code.COORDINATOR_NOT_AVAILABLE if code == Code.LEADER_NOT_AVAILABLE else code
-    if right not in request.broker.topology.rights(name):
-        return Code.TOPIC_AUTHORIZATION_FAILED
     return Code.INVALID_TOPIC_EXCEPTION if right == "read" and topic.kind != "topic" else topic
 
 

@@ -69,6 +69,7 @@ async def set_id(request: Request) -> Reply:
 
 
 async def destroy(request: Request) -> Reply:
+    request.broker.stream_groups.check_may_destroy(request.args[3])
     return int(await _access(request).run(StreamGroupHandle.destroy))
 
 

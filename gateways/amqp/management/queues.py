@@ -89,7 +89,7 @@ async def describe(call: Call, vhost: str, name: str) -> Json:
 async def put(call: Call, vhost: str, name: str) -> Status:
     scope = await call.scope(vhost)
     if scope.broker.topology.topic(name) is None:
-        scope.broker.topology.check_settings("queue", name, {}, is_new=True)  # the rights come before the body
+        scope.broker.topology.check_settings("queue", name, {}, "create")  # the rights come before the body
     queue = call.body(Declared, name=name)
     arguments = ({"x-queue-type": queue.type} if queue.type else {}) | queue.arguments
     method = methods.QueueDeclare(queue.name, False, queue.durable, False, queue.auto_delete, False, arguments)

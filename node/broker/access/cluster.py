@@ -7,14 +7,14 @@ from typing import Any
 
 from msgspec import to_builtins
 
-from cluster.auth.users import User
+from cluster.auth.users import EVERYONE, User
 from node.broker.access.guard import GuardedService
 from node.broker.admin.virtual_hosts import NamespaceInfo
-from node.broker.auth.permissions import Grant, UserPermissions
+from node.broker.auth.permissions import AclEditor, Grant, UserPermissions
 from node.broker.auth.users import AccessKeyInfo, UserInfo
 from node.broker.results import ClusterStatus, SettingInfo
 from plait.wire.passwords import import_hash
-from replication.runtime.promise import Promise
+from replication.runtime.promise import Promise, resolved
 
 
 class SessionCluster(GuardedService):
@@ -150,6 +150,38 @@ class SessionPermissions(GuardedService):
     def revoke(self, user: str, grant: Grant, everything: bool) -> Promise[list[Grant]]:
         self._guard.administer("revoke permissions", user, **to_builtins(grant), everything=everything)
         return self._broker.permissions.revoke(user, grant, everything)
+
+    def by_principal(self, to_change: bool) -> Promise[dict[str, Grant]]:
+        """Return the permissions of each user in its default namespace, and of EVERYONE in the session's."""
+        self._guard.require_administrator("change ACLs" if to_change else "list ACLs")
+
+        def grants() -> Promise[dict[str, Grant]]:
+            definitions, grant_in = self._guard.catalogue.definitions, self._broker.permissions.grant_in
+            homes = {EVERYONE: self._guard.names.name} | {
+                each.name: each.namespace for each in definitions.users.all()
+            }
+            hosts = {user: definitions.hosts.name_of(home) for user, home in homes.items()}
+            return resolved({user: found for user, host in hosts.items() if (found := grant_in(user, host))})
+
+        return self._broker.when_current(grants)
+
+    def acl_editor(self) -> AclEditor:
+        """Return a function that adds an ACL, or removes a rule of any right, for the length of one request.
+
+        The permission is checked once, because the request may remove the user's own.
+        """
+        guard, permissions = self._guard, self._broker.permissions
+        guard.require_administrator("change ACLs")
+
+        def change(user: str, right: str, rule: str, remove: bool) -> Promise[Any]:
+            namespace = guard.catalogue.accounts.principal(user or guard.user).namespace
+            grant = Grant(namespace, **{"read": [], "write": [], "configure": [], right: [rule]})
+            guard.log(f"{'revoke' if remove else 'grant'} permissions", user or "*", **to_builtins(grant))
+            if right == "acls":
+                return permissions.change_acl(user, namespace, rule, remove)
+            return permissions.revoke(user, grant, False)
+
+        return change
 
     def set_default_namespace(self, user: str, namespace: str) -> Promise[None]:
         self._guard.administer("set a default namespace", user, namespace=namespace)

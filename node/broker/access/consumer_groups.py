@@ -18,7 +18,7 @@ class SessionOffsets(GuardedService):
         return self._broker.offsets.commit(subscription, key, positions, seek_epoch)
 
     def committed(self, subscription: str, name: str) -> Promise[list[tuple[int, int]]]:
-        key, subscription = self._guard.viewed_key(name), self._guard.names.qualify(subscription)
+        key, subscription = self._guard.viewed_key(name), self._guard.subscription_key(subscription)
         return self._broker.offsets.committed(subscription, key)
 
 
@@ -64,14 +64,13 @@ class SessionGroups(GuardedService):
         key = self._guard.viewed_group_key(group)
 
         def check(found: GroupInfo) -> GroupInfo:
-            if not self._guard.may_view_group(key, (each.name for each in found.topics)):
-                self._guard.refuse(f"read permission on every topic of group {group!r}")
+            self._guard.require_group_topics(key, (each.name for each in found.topics))
             return found
 
         return self._guard.localized(self._broker.groups.describe(key).map(check))
 
     def _key(self, group: str) -> str:
-        return self._guard.shared_key("read", "group", group)
+        return self._guard.used_group_key(group)
 
     def _checked(self, promise: Promise[GroupAssignment]) -> Promise[GroupAssignment]:
         """Fail a member that is assigned a topic which it may no longer read, so that it gives up the topic."""

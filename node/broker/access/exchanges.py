@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from cluster.exchanges.table import ALTERNATE_ARGUMENTS, DEFAULT_EXCHANGE
 from node.broker.access.guard import Guard
 from node.broker.access.meter import Meter, MeteredService, message_bytes
-from node.broker.auth.access_control import Right
+from node.broker.auth.rights import Right
 from node.broker.exchanges.admin import BindingInfo, ExchangeInfo
 from node.broker.exchanges.publisher import Destinations, Plan
 from node.broker.exchanges.routing import existing, find_destinations, find_exchange
@@ -213,6 +213,8 @@ class SessionExchanges(MeteredService):
             raise NotFound(f"there is no exchange {exchange!r:.300}; nothing was stored: declare it first")
         else:
             return None
+        if self._guard.checks_routes:
+            self._guard.check_routed(found.topics)
         plan = self._broker.exchange_publisher.plan(
             found, exchange, routing_key if exchange or more_keys else None
         )
@@ -238,6 +240,8 @@ class SessionExchanges(MeteredService):
         is_local = guard.names.owner(key)[0] == self._namespace
         if not (is_local and self.may(DEFAULT_EXCHANGE, "write")):
             guard.require("write", key)
+        elif guard.checks_routes:
+            guard.check_acl("topic", "write", key)
         return key
 
     def _authorized(self, action: str, binding: BindingInfo) -> BindingInfo:

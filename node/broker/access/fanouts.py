@@ -13,7 +13,8 @@ from cluster.exchanges.table import Exchange
 from node.broker.access.exchanges import SessionExchanges
 from node.broker.access.guard import Guard
 from node.broker.access.meter import Meter, MeteredService, message_bytes
-from node.broker.auth.access_control import ANY_RIGHT, Right
+from node.broker.auth.access_control import ANY_RIGHT
+from node.broker.auth.rights import Right
 from node.broker.exchanges.routing import existing, find_destinations, find_exchange
 from node.broker.facade import Broker
 from plait.wire.batch.builder import Headers
@@ -115,6 +116,8 @@ class SessionFanouts(MeteredService):
         """Store a value and headers for subscribers or orphans' dead-letter queues. Each has its own result."""
         self._exchanges.require("write", name)
         messages = [(subscriber.topic, value, headers) for subscriber, value, headers in copies]
+        if self._guard.checks_routes:
+            self._guard.check_routed(topic for topic, _, _ in messages)
         publish = self._broker.exchange_publisher.publish_each
         if not self._meter.limits:
             return publish(name, messages, client)

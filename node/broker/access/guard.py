@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterable
 from struct import Struct
 from typing import Any, NoReturn, TypeVar
 
 from cluster.auth.accounts import MONITORING
+from cluster.auth.acls import CLUSTER
 from cluster.auth.patterns import EVERY_NAME, Rule
 from cluster.auth.producer_ids import is_foreign, owner_tag
+from cluster.catalogue.topics import Topic
 from node.broker.access.localize import localize
-from node.broker.auth.access_control import ANY_RIGHT, AccessControl, Right
+from node.broker.auth.access_control import AccessControl
+from node.broker.auth.rights import CONFIGURE, DENIED_BY, Right, decide
 from node.broker.consume.attachment import Attachment
 from node.broker.facade import Broker
 from node.broker.namespace import Namespace
@@ -24,6 +28,14 @@ T = TypeVar("T")
 NAMES_CACHED = 1_024
 """Maximum allowed names that a session caches for each right."""
 GRANT_ADVICE = "ask an administrator to add it with `plait user grant`"
+DENY_ADVICE = "a deny rule forbids it: see `kafka-acls --list`"
+CLUSTER_OPERATIONS = {
+    "describe": ("list ACLs", "list SCRAM credentials", "describe a node's storage", "describe the quorum"),
+    "alter": ("change ACLs", "change a SCRAM credential", "move replicas"),
+    "describe_configs": ("see cluster settings", "list all quotas"),
+    "alter_configs": ("change cluster settings", "change quotas"),
+}
+"""The actions of an administrator that an ACL on the cluster allows."""
 _PRODUCER_ID = Struct(">43xq")
 """Reads the producer id from the header of a batch."""
 
@@ -37,8 +49,11 @@ class Guard:
         self.catalogue = control.catalogue
         self._control = control
         self._monitoring = monitoring
-        self._allowed: dict[Right, dict[str, str]] = {right: {} for right in ANY_RIGHT}  # keys by name
+        self._allowed: dict[Right, dict[str, str]] = defaultdict(dict)  # keys by name
         self._groups: dict[str, str] = {}  # keys by name
+        self._transactions: dict[str, tuple[str, str | None]] = {}
+        self.checks_routes = True
+        """False once the user is known to have no deny rule for writes, which saves publishes a call."""
         self._producer_tag = owner_tag(user)
         self._polls: dict[Promise[Any], str] = {}
         self._attachments: dict[Attachment, tuple[str, str]] = {}
@@ -52,13 +67,14 @@ class Guard:
     @property
     def monitors(self) -> bool:
         """Whether the user may see nodes and all connections."""
-        return self.unrestricted or (self._monitoring and self._control.has_tag(self.user, MONITORING))
+        is_monitor = self._monitoring and self._control.has_tag(self.user, MONITORING)
+        return self.unrestricted or (is_monitor and self.acl("cluster", "describe") is not False)
 
-    def may_list(self, key: str) -> bool:
+    def may_list(self, key: str, right: Right = "any") -> bool:
         """Return whether lists show a name. For a monitor, any permission in its namespace is enough."""
-        if self.is_granted(key, *ANY_RIGHT):
+        if self.is_granted(key, right):
             return True
-        return self.monitors and any(self.may_share(right, key) for right in ANY_RIGHT)
+        return self.monitors and self.may_share(right, key) and not self.is_denied(right, key)
 
     def key(self, right: Right, name: str) -> str:
         """Return the key of a queue or topic on which the user has `right`."""
@@ -75,8 +91,8 @@ class Guard:
     def visible_key(self, name: str) -> str:
         """Return the key of a queue or topic on which the user has any right."""
         key = self.names.qualify(name)
-        if not self.may(key, *ANY_RIGHT):
-            self._refuse_name("read, write or configure", key)
+        if not self.may(key, "any"):
+            self._refuse_name("any", key)
         return key
 
     def group_key(self, name: str) -> str:
@@ -90,19 +106,97 @@ class Guard:
             self._groups[name] = key
         return key
 
-    def viewed_group_key(self, name: str) -> str:
+    def used_group_key(self, name: str, operation: str = "read") -> str:
+        """Return the key of a consumer group that is joined or changed."""
+        key = self.names.qualify(name)
+        return key if self.check_acl("group", operation, key) else self.shared_key("read", "group", name)
+
+    def viewed_group_key(self, name: str, operation: str = "describe") -> str:
         """Return the key of a group that is only described. The caller checks its topics."""
         key = self.names.qualify(name)
-        return key if self.may_view_group(key, ()) else self.shared_key("read", "group", name)
+        return key if self.may_view_group(key, (), operation) else self.used_group_key(name, operation)
 
-    def may_view_group(self, key: str, topics: Iterable[str]) -> bool:
-        is_shared = self.may_share("read", key) or self.may_share("view", key)
-        return is_shared and all(self.may(topic, "read", "view") for topic in topics)
+    def may_view_group(self, key: str, topics: Iterable[str], operation: str = "describe") -> bool:
+        if (allowed := self.acl("group", operation, key)) is None:
+            allowed = self.may_share("read", key) or self.may_share("view", key)
+        return allowed and all(map(self.may_view, topics))
+
+    def may_view(self, key: str) -> bool:
+        """Return whether the user may see the progress of a topic's consumers."""
+        allowed = self.acl("topic", "describe", key)
+        return self.may(key, "read", "view") if allowed is None else allowed
+
+    def subscribing_right(self, group_key: str) -> Right:
+        """With an ACL on its group, a member may subscribe to a topic that it cannot read, as in Kafka."""
+        return "describe" if self.acl("group", "read", group_key) else "read"
+
+    def require_group_topics(self, key: str, topics: Iterable[str]) -> None:
+        """Check that the user may see a description of a group that names these topics."""
+        if not self.may_view_group(key, topics):
+            resource = "topic" if self.acl("group", "describe", key) else "group"
+            self.refuse(f"read permission on every topic of group {self._owner(key)[1]!r}", resource=resource)
+
+    def subscription_key(self, name: str, operation: str = "describe") -> str:
+        """Return the key of a group or subscription. The caller checks its topic, so only deny rules count."""
+        if key := self.names.qualify(name):
+            self.check_acl("group", operation, key)
+        return key
+
+    def hides_group(self, key: str) -> bool:
+        return bool(key) and self.acl("group", "describe", key) is False
+
+    def transaction_key(self, name: str, operation: str = "write") -> str:
+        key = self.names.qualify(name)
+        if self.unrestricted or self.check_acl("transactional_id", operation, key):
+            return key
+        return self.shared_key("write", "transaction", name)
+
+    def transaction_owner(self, name: str) -> tuple[str, str | None]:
+        """Return a transaction's key, and the user who must own it, if any. Each transactional publish asks."""
+        if name not in self._transactions:
+            key = self.transaction_key(name)
+            self._transactions = {name: (key, None if self.may_use_transaction(key, None) else self.user)}
+        return self._transactions[name]
+
+    def may_use_transaction(self, key: str, owner: str | None, operation: str = "write") -> bool:
+        if (allowed := self.acl("transactional_id", operation, key)) is not None:
+            return allowed
+        return (owner == self.user and self.may_share("write", key)) or self.is_granted(key, "write")
+
+    def acl(self, resource: str, operation: str, key: str = "") -> bool | None:
+        """Return whether Kafka's ACLs allow an operation, or None if they leave it to the grants."""
+        if not (acls := self._control.acls(self.user)):
+            return None
+        if resource == "cluster":
+            namespace, name = self.catalogue.accounts.principal(self.user).namespace, CLUSTER
+        else:
+            namespace, name = self._owner(key)
+        return decide(acls.get(namespace, {}), resource, operation, name)
+
+    def check_acl(self, resource: str, operation: str, key: str = "") -> bool:
+        """Refuse what an ACL denies, and return whether one allows it."""
+        if (allowed := self.acl(resource, operation, key)) is False:
+            name = self._owner(key)[1] or CLUSTER
+            self.refuse(f"{operation} permission on {resource} {name!r:.300}", DENY_ADVICE, resource)
+        return bool(allowed)
+
+    def is_denied(self, right: Right, key: str) -> bool:
+        return any(self.acl("topic", each, key) is False for each in DENIED_BY.get(right, (right,)))
+
+    def has_denied_writes(self) -> bool:
+        acls = self._control.acls(self.user).values()
+        return any(not allows for each in acls for allows, _ in each.get(("topic", "write"), ()))
+
+    def check_routed(self, topics: Iterable[Topic]) -> None:
+        """The right to write to an exchange covers its destinations, except those that an ACL denies."""
+        self.checks_routes = self.has_denied_writes()
+        for topic in topics if self.checks_routes else ():
+            self.check_acl("topic", "write", topic.name)
 
     def viewed_key(self, name: str) -> str:
         """Return the key of a topic whose consumers' progress the user may see."""
         key = self.names.qualify(name)
-        return key if self.may(key, "view") else self.key("read", name)
+        return key if self.check_acl("topic", "describe", key) or self.may(key, "view") else self.key("read", name)
 
     def shared_key(self, right: Right, kind: str, name: str) -> str:
         """Return the key of a group or transaction, which needs `right` on some name in its namespace."""
@@ -112,6 +206,7 @@ class Guard:
                 f"{right} permission on any name in {self._describe_namespace(key)}, which {kind} "
                 f"{name!r:.300} belongs to",
                 f"connect with a namespace in which the user may {right}, or {GRANT_ADVICE}",
+                "transactional_id" if kind == "transaction" else kind,
             )
         return key
 
@@ -141,9 +236,11 @@ class Guard:
         return self.key("write", name)
 
     def require_administrator(self, action: str) -> None:
-        if not self.unrestricted:
+        if not self.unrestricted and not any(
+            self.check_acl("cluster", each) for each, actions in CLUSTER_OPERATIONS.items() if action in actions
+        ):
             advice = "ask an administrator to do it, or to run `plait user promote`"
-            self.refuse(f"administrator permission, which is needed to {action}", advice)
+            self.refuse(f"administrator permission, which is needed to {action}", advice, "cluster")
 
     def administer(self, action: str, target: object = "", **fields: object) -> None:
         """Check and log a change to the cluster."""
@@ -162,9 +259,11 @@ class Guard:
         owner = reply_queue_owner(key)
         if owner is None:
             return False
-        if "read" in rights and owner == user_tag(self.user) and self.may_share("write", key):
-            return True
-        return "write" in rights and self.may_share("read", key)
+        implicit = {"write"} if self.may_share("read", key) else set()
+        if owner == user_tag(self.user) and self.may_share("write", key):
+            implicit.add("read")
+        implicit |= {"any", "describe"} if implicit else set()
+        return any(right in implicit and not self.is_denied(right, key) for right in rights)
 
     def is_granted(self, key: str, *rights: Right) -> bool:
         """Like `may`, without the implicit rights on reply queues."""
@@ -185,7 +284,7 @@ class Guard:
         """Return whether the user has `right` on every possible name in the session's namespace."""
         return self.unrestricted or any(rule.text in EVERY_NAME for rule in self.rules_here(right))
 
-    def refuse(self, missing: str, advice: str = GRANT_ADVICE) -> NoReturn:
+    def refuse(self, missing: str, advice: str = GRANT_ADVICE, resource: str = "") -> NoReturn:
         """Raise PermissionDenied, AuthenticationFailed for a deleted user, or Unavailable on a stale node."""
         if self.user and self.catalogue.definitions.users.get(self.user) is None:
             raise AuthenticationFailed(f"user {self.user!r} was deleted; connect as another user")
@@ -195,7 +294,7 @@ class Guard:
         else:
             reason = "this cluster requires a login; connect with a user and password"
         self._control.log_refusal(self.user, f"no {missing}")
-        raise PermissionDenied(reason)
+        raise PermissionDenied(reason, reason=resource) if resource else PermissionDenied(reason)
 
     def localized(self, promise: Promise[T]) -> Promise[T]:
         """Return a promise of the same result with the client's names in place of keys."""
@@ -225,6 +324,8 @@ class Guard:
         for allowed in self._allowed.values():
             allowed.clear()
         self._groups.clear()
+        self._transactions.clear()
+        self.checks_routes = True
         self._follow_host()
         for promise, key in list(self._polls.items()):
             if error := self._read_error(key):
@@ -246,7 +347,8 @@ class Guard:
         self._polls.pop(promise, None)
 
     def _require_group(self, key: str) -> None:
-        if key and not self.is_granted(key, "group") and self._control.is_reserved(*self._owner(key)):
+        is_decided = not key or self.check_acl("group", "read", key)
+        if not is_decided and not self.is_granted(key, "group") and self._control.is_reserved(*self._owner(key)):
             self._refuse_name("group", key)
 
     def _read_error(self, key: str, group: str = "") -> PlaitError | None:
@@ -261,10 +363,16 @@ class Guard:
         pinned = parse_pinned(key)
         return self.names.owner(key if pinned is None else pinned.name)
 
-    def _refuse_name(self, rights: str, key: str) -> NoReturn:
+    def _refuse_name(self, right: Right, key: str) -> NoReturn:
         if reply_queue_owner(key) == user_tag(self.user) and not self.may_share("write", key):
             self.refuse(f"write permission in {self._describe_namespace(key)}, which a request needs")
-        self.refuse(f"{rights} permission on {self._owner(key)[1]!r:.300} in {self._describe_namespace(key)}")
+        rights = "read, write or configure" if right in ("any", *DENIED_BY["any"]) else right
+        self.refuse(
+            f"{'configure' if right in CONFIGURE else rights} permission on {self._owner(key)[1]!r:.300} "
+            f"in {self._describe_namespace(key)}",
+            DENY_ADVICE if self.is_denied(right, key) else GRANT_ADVICE,
+            "group" if right == "group" else "",
+        )
 
     def _describe_namespace(self, key: str) -> str:
         if namespace := self._owner(key)[0]:

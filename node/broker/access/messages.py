@@ -33,7 +33,8 @@ from replication.runtime.promise import Promise, rejected
 
 class SessionPublisher(MeteredService):
     def new_producer(self) -> Promise[tuple[int, int]]:
-        self._guard.require_producer()
+        if not self._guard.acl("cluster", "idempotent_write"):
+            self._guard.require_producer()
         return self._broker.publisher.new_producer(self._guard.user)
 
     def publish(
@@ -96,15 +97,15 @@ class SessionReader(MeteredService):
         return self._broker.reader.locate(self._guard.visible_key(name), partition, at)
 
     def peek(self, name: str, partition: int, query: PeekQuery) -> Promise[PeekPage]:
-        query = query._replace(subscription=self._guard.names.qualify(query.subscription))
+        query = query._replace(subscription=self._guard.subscription_key(query.subscription))
         return self._broker.reader.peek(self._guard.key("read", name), partition, query)
 
     def pending(self, name: str, partition: int, query: PendingQuery) -> Promise[PendingPage]:
-        query = query._replace(subscription=self._guard.names.qualify(query.subscription))
+        query = query._replace(subscription=self._guard.subscription_key(query.subscription))
         return self._broker.reader.pending(self._guard.key("read", name), partition, query)
 
     def trace(self, name: str, partition: int, query: TraceQuery) -> Promise[MessageTrace]:
-        query = query._replace(subscription=self._guard.names.qualify(query.subscription))
+        query = query._replace(subscription=self._guard.subscription_key(query.subscription))
         return self._guard.localized(self._broker.reader.trace(self._guard.key("read", name), partition, query))
 
 

@@ -73,5 +73,6 @@ class SessionOverview(GuardedService):
         subscriptions = [
             each if each.kind == "redis" else replace(each, name=short(each.name))
             for each in destination.subscriptions
+            if not self._guard.hides_group(self._guard.names.prefix * (each.kind == "redis") + each.name)
         ]
         return replace(destination, name=short(destination.name), subscriptions=subscriptions)

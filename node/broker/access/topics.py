@@ -10,8 +10,9 @@ from cluster.catalogue.topics import Expected
 from cluster.model.commands import CreateTopic
 from cluster.model.subscription_settings import check_same
 from node.broker.access.exchanges import DEFAULT_EXCHANGE_ALIAS
-from node.broker.access.guard import Guard, GuardedService
+from node.broker.access.guard import DENY_ADVICE, Guard, GuardedService
 from node.broker.auth.access_control import ANY_RIGHT
+from node.broker.auth.rights import Right
 from node.broker.consume.filtered_fetch import FetchFrom
 from node.broker.consume.subscriptions import describe_subscription
 from node.broker.exchanges.dead_letter_router import exchange_leads_to
@@ -27,14 +28,14 @@ from replication.runtime.promise import Promise, resolved
 
 
 class SessionAdmin(GuardedService):
-    def create(self, kind: str, name: str, settings: dict[str, Any]) -> Promise[TopicInfo]:
+    def create(self, kind: str, name: str, settings: dict[str, Any], right: Right = "any") -> Promise[TopicInfo]:
         """Create a topic or queue. Declaring one that exists changes nothing, so any right on it is enough."""
         guard = self._guard
-        key, settings = guard.visible_key(name), guard.names.qualify_settings(settings)
+        key, settings = guard.key(right, name), guard.names.qualify_settings(settings)
         guard.require_host()
         is_reply_queue = kind == "queue" and settings == REPLY_QUEUE_SETTINGS and reply_queue_owner(key)
         if not (is_reply_queue and guard.may(key, "read")):
-            if not (guard.may(key, "configure", "create") and _may_dead_letter(guard, key, settings)):
+            if not (guard.may(key, "create") and _may_dead_letter(guard, key, settings)):
                 return guard.localized(self._broker.when_current(lambda: self._declare(kind, key, settings)))
             guard.log(f"create {kind}", key)
         return guard.localized(self._broker.admin.create(kind, key, settings, guard.user))
@@ -42,8 +43,7 @@ class SessionAdmin(GuardedService):
     def _declare(self, kind: str, key: str, settings: dict[str, Any]) -> Promise[TopicInfo]:
         guard = self._guard
         if guard.catalogue.topic(key) is None:
-            if not guard.may(key, "create"):
-                guard.require("configure", key)
+            guard.require("create", key)
             _require_dead_letter(guard, key, settings)
             guard.log(f"create {kind}", key)
             return self._broker.admin.create(kind, key, settings, guard.user)
@@ -54,19 +54,19 @@ class SessionAdmin(GuardedService):
         return self._guard.localized(self._broker.admin.describe(self._guard.visible_key(name), local, available))
 
     def resize(self, name: str, partitions: int, replicas: int) -> Promise[TopicInfo]:
-        key = self._guard.key("configure", name)
+        key = self._guard.key("configure" if replicas else "alter", name)
         self._guard.log("resize", key, partitions=partitions, replicas=replicas)
         return self._guard.localized(self._broker.admin.resize(key, partitions, replicas))
 
     def change(self, name: str, settings: dict[str, Any], expected: Expected | None = None) -> Promise[TopicInfo]:
         guard = self._guard
-        key, settings = guard.key("configure", name), guard.names.qualify_settings(settings)
+        key, settings = guard.key("alter_configs", name), guard.names.qualify_settings(settings)
         _require_dead_letter(guard, key, settings)
         guard.log("change settings", key)
         return guard.localized(self._broker.admin.change(key, settings, expected))
 
     def delete(self, name: str, topic_id: int = 0) -> Promise[None]:
-        key = self._guard.key("configure", name)
+        key = self._guard.key("delete_any" if self._guard.acl("cluster", "delete") else "delete", name)
         self._guard.log("delete", key)
         return self._broker.admin.delete(key, topic_id)
 
@@ -82,12 +82,19 @@ class SessionAdmin(GuardedService):
         return guard.localized(listed.map(lambda found: [each for each in found if is_visible(each.name)]))
 
     def subscriptions(self, name: str, available: bool = False) -> Promise[list[SubscriptionInfo]]:
-        return self._guard.localized(self._broker.admin.subscriptions(self._guard.visible_key(name), available))
+        guard = self._guard
+
+        def is_visible(each: SubscriptionInfo) -> bool:
+            return not guard.hides_group(guard.names.qualify(each.subscription))
+
+        listed = guard.localized(self._broker.admin.subscriptions(guard.visible_key(name), available))
+        return listed.map(lambda found: [*filter(is_visible, found)])
 
 
 class SessionQueues(GuardedService):
     def purge(self, name: str, leased: bool, before: dict[int, int] | None, topic_id: int) -> Promise[int]:
         key = self._guard.key("read", name)
+        self._guard.check_acl("topic", "delete", key)
         self._guard.log("purge", key)
         return self._broker.queues.purge(key, leased, before, topic_id)
 
@@ -159,14 +166,14 @@ class SessionSubscriptions(GuardedService):
 
     def change(self, topic: str, name: str, settings: dict[str, Any]) -> Promise[SubscriptionInfo]:
         guard = self._guard
-        key, name = guard.key("configure", topic), guard.names.qualify(name)
+        key, name = guard.key("configure", topic), guard.subscription_key(name, "alter_configs")
         settings = guard.names.qualify_settings(settings)
         _require_dead_letter(guard, key, settings)
         guard.log("change subscription", key, subscription=name)
         return guard.localized(self._broker.subscriptions.change(key, name, settings))
 
     def unsubscribe(self, topic: str, name: str, shared: bool) -> Promise[None]:
-        key, name = self._guard.key("configure", topic), self._guard.names.qualify(name)
+        key, name = self._guard.key("configure", topic), self._guard.subscription_key(name, "delete")
         self._guard.log("delete subscription", key, subscription=name)
         return self._broker.subscriptions.unsubscribe(key, name, shared)
 
@@ -186,7 +193,7 @@ class SessionSubscriptions(GuardedService):
         await self._broker.subscriptions.seek_offsets(key, name, offsets).wait()
 
     def position(self, topic: str, name: str, known: int, wait_ms: int) -> Promise[Position]:
-        key, name = self._guard.key("read", topic), self._guard.names.qualify(name)
+        key, name = self._guard.key("read", topic), self._guard.subscription_key(name)
         return self._guard.watch_poll(key, self._broker.subscriptions.position(key, name, known, wait_ms))
 
     def fetch(
@@ -201,6 +208,8 @@ def _may_dead_letter(guard: Guard, source: str, settings: dict[str, Any]) -> boo
     exchange = _exchange_key(guard, source, settings)
     if exchange is not None and not (guard.may(source, "read") and guard.is_granted(exchange, "write")):
         return False
+    if exchange is not None and guard.has_denied_writes():  # it could come to route to a denied name
+        return False
     target = settings.get("dead_letter")
     return not (isinstance(target, str) and target) or (guard.may(source, "read") and guard.may(target, "write"))
 
@@ -212,6 +221,8 @@ def _require_dead_letter(guard: Guard, source: str, settings: dict[str, Any]) ->
         exchange = _exchange_key(guard, source, settings)
         if exchange is not None and not guard.is_granted(exchange, "write"):
             guard.refuse(f"write permission on exchange {guard.names.owner(exchange)[1]!r:.300}")
+        if exchange is not None and guard.has_denied_writes():
+            guard.refuse("write permission on every name that a dead-letter exchange could reach", DENY_ADVICE)
         guard.require("write", settings["dead_letter"])
 
 

@@ -16,7 +16,8 @@ from cluster.model.rules import Rules
 from cluster.model.topic_settings import REPLICAS_MAX, Kind, Settings, pinned_node, settings_from
 from cluster.placement.leader_lookup import Leader
 from node.broker.access.guard import GuardedService
-from node.broker.auth.access_control import RIGHTS, Right
+from node.broker.auth.access_control import RIGHTS
+from node.broker.auth.rights import Right
 from node.broker.topology import Endpoint
 from node.metadata.quorum import Quorum
 from plait.wire.errors import BadRequest
@@ -79,44 +80,55 @@ class SessionTopology(GuardedService):
         self._guard.require_login()
         return self._broker.topology.refresh()
 
-    def topic(self, name: str) -> TopicView | None:
+    def topic(self, name: str, right: Right = "any") -> TopicView | None:
         """Look up a topic or queue. Raises PermissionDenied, whether or not it exists."""
-        topic = self._guard.catalogue.topic(self._guard.visible_key(name))
+        topic = self._guard.catalogue.topic(self._guard.key(right, name))
         return None if topic is None or topic.internal else _view(name, topic)
 
-    def listed(self, name: str) -> TopicView | None:
+    def listed(self, name: str, right: Right = "any") -> TopicView | None:
         """Look up a topic or queue. One that `topics` omits is reported as missing."""
         topic = self._guard.catalogue.topic(self._guard.names.qualify(name))
-        return None if topic is None else self._if_visible(topic)
+        return None if topic is None else self._if_visible(topic, right)
 
-    def topic_by_id(self, topic_id: int) -> TopicView | None:
-        """Look up a topic or queue. One that the user may not see is reported as missing."""
+    def topic_by_id(self, topic_id: int, right: Right | None = None) -> TopicView | None:
+        """Raises PermissionDenied without `right`. By default, one that the user may not describe is missing."""
         topic = self._guard.catalogue.topic_by_id(topic_id)
-        return None if topic is None else self._if_visible(topic)
+        view = None if topic is None else self._if_visible(topic, right or "describe")
+        if view is None and right and topic and not topic.internal and self._guard.names.has(topic.name):
+            self._guard.refuse(f"{right} permission on the topic with id {topic_id}", resource="topic")
+        return view
 
     def rules(self, name: str) -> Rules | None:
         """Return the current rules of a queue or topic that the caller has already been allowed to use."""
         topic = self._guard.catalogue.topic(self._guard.names.qualify(name))
         return None if topic is None else topic.settings.rules
 
-    def topics(self, kind: Kind = "topic") -> list[TopicView]:
+    def topics(self, kind: Kind = "topic", right: Right = "any") -> list[TopicView]:
         """List the topics, or the queues, on which the user has any right."""
         self._guard.require_login()
-        return [view for topic in self._guard.catalogue.topics(kind) if (view := self._if_visible(topic))]
+        return [view for topic in self._guard.catalogue.topics(kind) if (view := self._if_visible(topic, right))]
 
     def subscription(self, topic: TopicView, name: str) -> Subscription | None:
         """Look up a shared subscription. Its names have their namespace prefix."""
         return self._guard.catalogue.subscriptions.get(topic.topic_id, self._guard.names.qualify(name))
 
-    def rights(self, name: str) -> list[Right]:
+    def rights(self, name: str, among: Sequence[Right] = RIGHTS) -> list[Right]:
         """Return the user's rights on a topic or queue, which need not exist."""
         key = self._guard.names.qualify(name)
-        return [right for right in RIGHTS if self._guard.may(key, right)]
+        return [right for right in among if self._guard.may(key, right)]
 
-    def check_settings(self, kind: Kind, name: str, settings: dict[str, Any], is_new: bool = False) -> None:
+    def acl(self, resource: str, operation: str, name: str = "") -> bool | None:
+        """Return whether an operation is allowed or denied, or None if no ACL decides it."""
+        return self._guard.unrestricted or self._guard.acl(resource, operation, self._guard.names.qualify(name))
+
+    def check_cluster(self, operation: str, by_default: bool = False) -> None:
+        """Raise PermissionDenied unless the user may do one of Kafka's operations on the cluster."""
+        if not (self._guard.check_acl("cluster", operation) or by_default):
+            self._guard.require_administrator(f"do this without an ACL for {operation} on the cluster")
+
+    def check_settings(self, kind: Kind, name: str, settings: dict[str, Any], right: Right = "configure") -> None:
         """Raise PlaitError if the user may not configure a topic or queue, or its name or settings are invalid."""
-        may_create = is_new and self._guard.may(self._guard.names.qualify(name), "create")
-        check_topic_name(self._guard.key("create" if may_create else "configure", name))
+        check_topic_name(self._guard.key(right, name))
         settings_from(kind, settings, self._broker.limits.max_record_bytes)
 
     def changed_settings(self) -> dict[str, int | None]:
@@ -171,7 +183,7 @@ class SessionTopology(GuardedService):
         self._guard.require_login()
         catalogue = self._guard.catalogue
         partitions = filter(None, map(catalogue.partition_of, catalogue.assignments.unsettled))
-        return [(view, number) for topic, number in partitions if (view := self._if_visible(topic))]
+        return [(view, number) for topic, number in partitions if (view := self._if_visible(topic, "describe"))]
 
     def move(self, topic: TopicView, partition: int) -> tuple[list[int], list[int]] | None:
         """Return a partition's nodes before and after the requested move that is in progress, if any."""
@@ -205,7 +217,7 @@ class SessionTopology(GuardedService):
             topic.name: {
                 number: size for number, group in enumerate(topic.groups) if (size := size_of(group)) is not None
             }
-            for topic in self.topics()
+            for topic in self.topics(right="describe")
         }
 
     def coordinator(self, name: str, listener: str) -> int:
@@ -218,11 +230,11 @@ class SessionTopology(GuardedService):
 
     def _require_monitor(self) -> None:
         if not self._guard.monitors:
-            self._guard.require_administrator("see the cluster's status")
+            self._guard.require_administrator("describe the quorum")
 
-    def _if_visible(self, topic: Topic) -> TopicView | None:
+    def _if_visible(self, topic: Topic, right: Right) -> TopicView | None:
         guard = self._guard
-        if topic.internal or not guard.names.has(topic.name) or not guard.may_list(topic.name):
+        if topic.internal or not guard.names.has(topic.name) or not guard.may_list(topic.name, right):
             return None
         return _view(guard.names.unqualify(topic.name), topic)
 

@@ -90,16 +90,21 @@ class SessionTransactions(GuardedService):
         guard.require_login()
 
         def visible(found: list[TransactionInfo]) -> list[TransactionInfo]:
-            return [each for each in found if guard.names.has(each.name) and self._may_use(each)]
+            return [
+                each
+                for each in found
+                if guard.names.has(each.name)
+                and guard.may_use_transaction(each.name, each.user or None, "describe")
+            ]
 
         return guard.localized(self._broker.transactions.names().map(visible))
 
     def describe(self, name: str) -> Promise[TransactionInfo]:
-        described = self._broker.transactions.describe(self._name(name))
-        return self._guard.localized(described.map(self._require))
+        described = self._broker.transactions.describe(self._guard.transaction_key(name, "describe"))
+        return self._guard.localized(described.map(lambda found: self._require(found, "describe")))
 
     def _name(self, name: str) -> str:
-        return self._guard.shared_key("write", "transaction", name)
+        return self._guard.transaction_key(name)
 
     def _in(self, key: TransactionKey, request: Callable[[TransactionKey], Promise[T]]) -> Promise[T]:
         stored = replace(key, name=self._name(key.name))
@@ -123,13 +128,8 @@ class SessionTransactions(GuardedService):
 
         return spawn(self._broker.tasks, "broker/transaction", run())
 
-    def _require(self, found: TransactionInfo) -> TransactionInfo:
-        if not self._may_use(found):
+    def _require(self, found: TransactionInfo, operation: str = "write") -> TransactionInfo:
+        if not self._guard.may_use_transaction(found.name, found.user or None, operation):
             name = self._guard.names.unqualify(found.name)
             self._guard.refuse(f"write permission on {name!r}, the id of another user's transaction")
         return found
-
-    def _may_use(self, found: TransactionInfo) -> bool:
-        guard = self._guard
-        is_own = found.user == guard.user and guard.may_share("write", found.name)
-        return is_own or guard.is_granted(found.name, "write")

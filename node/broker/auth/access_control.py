@@ -2,23 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Literal, get_args
+from collections.abc import Callable, Iterator
 
 import structlog
+from msgspec.structs import replace
 
 from cluster.admission.limit_log import LimitLog
 from cluster.auth.accounts import ADMINISTRATOR
-from cluster.auth.acls import rules_from_acls
-from cluster.auth.patterns import Rule, compile_rules, split_rules
-from cluster.auth.users import Permissions
+from cluster.auth.acls import DENY
+from cluster.auth.patterns import Rule, split_rules
+from cluster.auth.users import EVERYONE, NO_PERMISSIONS, Permissions
 from cluster.catalogue.machine import Catalogue
+from node.broker.auth.rights import Acls, Right, compile_acls, compile_grant, compile_rights
 from plait.wire.errors import NotFound, PermissionDenied
 from replication.runtime.environment import Clock
 
-Right = Literal["read", "write", "configure", "view", "create", "group"]
 RIGHTS: tuple[Right, ...] = ("read", "write", "configure")
-ANY_RIGHT: tuple[Right, ...] = (*RIGHTS, "view", "create")
+ANY_RIGHT: tuple[Right, ...] = ("any",)
 """The rights with which a user sees a queue, topic or exchange."""
 Rules = dict[tuple[str, Right], list[Rule]]
 """One user's compiled patterns by (namespace, right). No list is empty."""
@@ -51,12 +51,14 @@ class AccessControl:
         """Where sessions record the refusals of limits that belong to no partition."""
         self._clock = clock
         self._rules: dict[str, Rules] = {}
+        self._acls: dict[str, dict[str, Acls]] = {}  # by user and namespace; `rules` fills it
         self._reserved: dict[str, list[Rule]] = {}  # all users' group patterns, by namespace
         self._refusals: dict[str, tuple[int, int]] = {}  # by user: (end of the window in ns, refusals in it)
 
     def reconcile(self) -> None:
         """Apply a change of users, permissions or namespaces to all open sessions."""
         self._rules.clear()
+        self._acls.clear()
         self._reserved.clear()
         for listener in list(self.listeners):
             listener()
@@ -96,14 +98,30 @@ class AccessControl:
     def rules(self, user: str) -> Rules:
         rules = self._rules.get(user)
         if rules is None:
-            definitions = self.catalogue.definitions
-            rules = self._rules[user] = {
-                (definitions.hosts.find(host).namespace, right): compiled
-                for host, granted in definitions.users.permissions_of(user).items()
-                for right in get_args(Right)
-                if (compiled := _compile(granted, right))
-            }
+            rules, acls = {}, {}
+            for namespace, granted in self._permissions(user):
+                acls[namespace] = compiled = compile_acls(split_rules(granted.acls))
+                rules |= {(namespace, right): each for right, each in compile_rights(granted, compiled).items()}
+            self._rules[user], self._acls[user] = rules, {name: each for name, each in acls.items() if each}
         return rules
+
+    def acls(self, user: str) -> dict[str, Acls]:
+        """Return the ACLs that apply to a user, by namespace. None apply to an administrator."""
+        if user not in self._acls:
+            self.rules(user)
+        return self._acls[user]
+
+    def _permissions(self, user: str) -> Iterator[tuple[str, Permissions]]:
+        """`User:*` denies every user, but allows only those for whom its namespace is the default."""
+        users, hosts = self.catalogue.definitions.users, self.catalogue.definitions.hosts
+        if (found := users.get(user)) is None or ADMINISTRATOR in found.tags:
+            return
+        home = hosts.of_namespace(found.namespace)
+        for host, granted in (({home.name: NO_PERMISSIONS} if home else {}) | users.permissions_of(user)).items():
+            namespace = hosts.find(host).namespace
+            shared = split_rules((users.permissions(EVERYONE, host) or NO_PERMISSIONS).acls)
+            shared = [each for each in shared if namespace == found.namespace or each.startswith(DENY)]
+            yield namespace, replace(granted, acls="\n".join(split_rules(granted.acls) + shared))
 
     def is_reserved(self, namespace: str, group: str) -> bool:
         """Return whether some user has a group pattern that matches."""
@@ -112,7 +130,7 @@ class AccessControl:
             definitions = self.catalogue.definitions
             host = definitions.hosts.of_namespace(namespace)
             granted = definitions.users.permissions_in(host.name) if host is not None else []
-            rules = self._reserved[namespace] = [rule for each in granted for rule in _compile(each, "group")]
+            rules = self._reserved[namespace] = [rule for each in granted for rule in compile_grant(each, "group")]
         return any(rule.matches(group) is not False for rule in rules)
 
     def log_action(self, user: str, action: str, **fields: object) -> None:
@@ -128,8 +146,3 @@ class AccessControl:
         self._refusals[user] = until_ns, count + 1
         if count < REFUSALS_LOGGED:
             _logger.warning("permission denied", user=user, reason=reason, suppressed=suppressed)
-
-
-def _compile(granted: Permissions, right: Right) -> list[Rule]:
-    rules = split_rules(getattr(granted, right)) + rules_from_acls(split_rules(granted.acls), right)
-    return compile_rules("\n".join(rules))

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from typing import Any
 
 from msgspec import Struct
 
+from cluster.auth.acls import fits_level_7
 from cluster.auth.patterns import join_rules, split_rules
-from cluster.model.account_commands import ChangePermissions, ChangeRights, SetDefaultNamespace
+from cluster.model.account_commands import ChangeAcls, ChangePermissions, ChangeRights, SetDefaultNamespace
 from cluster.model.definition_commands import (
     ClearPermissions,
     SetPermissions,
@@ -15,6 +17,7 @@ from cluster.model.definition_commands import (
 from node.broker.admin.virtual_hosts import HostAdmin
 from node.broker.service import BrokerContext, BrokerService, spawned
 from plait.wire.errors import BadRequest, NotFound
+from replication.runtime.promise import Promise
 
 
 class Grant(Struct, frozen=True, omit_defaults=True):
@@ -35,6 +38,8 @@ class Grant(Struct, frozen=True, omit_defaults=True):
 
 
 GRANTED = Grant.__struct_fields__[1:]
+AclEditor = Callable[[str, str, str, bool], Promise[Any]]
+"""Takes a user or EVERYONE, a right, a rule, and whether to remove it."""
 
 
 class UserPermissions(Struct, frozen=True, omit_defaults=True):
@@ -99,6 +104,15 @@ class PermissionAdmin(BrokerService):
             ClearPermissions(self._hosts.find(grant.namespace).name, user, 0)
         ).wait()
         return self.grants_of(user)
+
+    @spawned("change ACL")
+    async def change_acl(self, user: str, namespace: str, acl: str, remove: bool) -> None:
+        """Add or remove an ACL of EVERYONE or of a user, who is created if needed."""
+        host, rule = self._hosts.find(namespace).name, join_rules([acl])
+        command: ChangeAcls | ChangeRights = ChangeAcls(host, user, remove, rule, 0)
+        if fits_level_7([acl]) and self._catalogue.accounts.exists(user):
+            command = ChangeRights(host, user, remove, {"acls": rule}, 0)
+        await self._metadata.submit_nowait(command).wait()
 
     @spawned("set default namespace")
     async def set_default_namespace(self, user: str, namespace: str) -> None:

@@ -157,6 +157,8 @@ class UserAdmin(BrokerService):
 
     async def _check_name(self, name: str) -> None:
         check_short_text("user name", name, 1)
+        if name == "*" and not self._catalogue.accounts.exists(name):
+            raise NameInvalid("user name '*' means every user in Kafka's ACLs; choose another name")
         normal = await self._tasks.offload("auth", partial(normalize, name))
         if normal != name:  # SCRAM normalizes the name, so this user could never log in
             fix = f"use {normal!r}" if normal else "remove emoji and other characters that it prohibits"

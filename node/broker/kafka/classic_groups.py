@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import TypeVar
 
-from msgspec.structs import replace
-
 from cluster.consumer_groups.kafka.classic_commands import Assignment, MemberProfile
 from cluster.consumer_groups.limits import LIMITS
 from cluster.consumer_groups.membership import SESSION_MS_MAX
@@ -89,9 +87,9 @@ class ClassicGroupService(BrokerService):
         return self._call(group, DeleteGroupRpc(group))
 
     def describe(self, group: str) -> Promise[GroupReport | None]:
-        """Report a group of any type, or None if it does not exist. Its `topics` include those of `topic_ids`."""
+        """Report a group of any type, or None if it does not exist."""
         found = self._call(group, ReportGroupsRpc(group))
-        return found.map(lambda reports: self._with_topic_names(reports[0]) if reports else None)
+        return found.map(lambda reports: reports[0] if reports else None)
 
     @spawned("groups")
     async def coordinated_here(self) -> list[GroupReport]:
@@ -103,14 +101,8 @@ class ClassicGroupService(BrokerService):
             reports = await promise.wait()
             local = self._replicas.coordinator(raft_group)
             if local is not None and local.replica.ready:
-                found += map(self._with_topic_names, reports)
+                found += reports
         return found
-
-    def _with_topic_names(self, report: GroupReport) -> GroupReport:
-        topics = map(self._catalogue.topic_by_id, report.topic_ids)
-        return replace(
-            report, topics=sorted({*report.topics, *(each.name for each in topics if each is not None)})
-        )
 
     def _call(self, group: str, request: Rpc[T]) -> Promise[T]:
         try:

@@ -9,7 +9,6 @@ from msgspec import structs
 from msgspec.structs import replace
 
 from node.broker.access.guard import GuardedService
-from node.broker.auth.access_control import Right
 from node.broker.kafka.classic_groups import Assignment, Caller, GroupReport, Joined, MemberProfile, Synced
 from replication.runtime.promise import Promise
 
@@ -17,7 +16,7 @@ T = TypeVar("T")
 
 
 class SessionClassicGroups(GuardedService):
-    """Joining or deleting a group, or removing its members, needs read permission on all its topics.
+    """Without a right on the group, joining it or removing members needs read permission on its members' topics.
 
     Other requests name a member by its random id, which only those users and viewers can look up.
     """
@@ -26,9 +25,11 @@ class SessionClassicGroups(GuardedService):
         return self._broker.classic_groups.issue_id(self._key(group), member_id)
 
     def join(self, group: str, member_id: str, is_new: bool, profile: MemberProfile) -> Promise[Joined]:
-        key = self._key(group)
-        profile = structs.replace(profile, topics=[self._guard.key("read", name) for name in profile.topics])
-        return self._if_readable(group, lambda: self._broker.classic_groups.join(key, member_id, is_new, profile))
+        guard, key, names = self._guard, self._key(group), profile.topics
+        if guard.is_granted(key, "group"):  # as in Kafka, the member still reads its other topics
+            names = [name for name in names if guard.may(guard.names.qualify(name), "read")]
+        profile = structs.replace(profile, topics=[guard.key("read", name) for name in names])
+        return self._if_readable(key, lambda: self._broker.classic_groups.join(key, member_id, is_new, profile))
 
     def sync(self, group: str, caller: Caller, assignments: dict[str, Assignment]) -> Promise[Synced]:
         qualify = self._guard.names.qualify
@@ -47,19 +48,16 @@ class SessionClassicGroups(GuardedService):
         key = self._key(group)
         if all(member_id for member_id, _ in members):
             return self._broker.classic_groups.leave(key, members)
-        return self._if_readable(group, lambda: self._broker.classic_groups.leave(key, members))
+        return self._if_readable(key, lambda: self._broker.classic_groups.leave(key, members))
 
     def delete(self, group: str) -> Promise[None]:
-        key = self._key(group)
+        key = self._guard.used_group_key(group, "delete")
         self._guard.log("delete group", key)
-        return self._if_readable(group, lambda: self._broker.classic_groups.delete(key))
+        return self._if_readable(key, lambda: self._broker.classic_groups.delete(key), deletes=True)
 
     def describe(self, group: str) -> Promise[GroupReport | None]:
-        return self._describe(group, "read", "view")
-
-    def _describe(self, group: str, *rights: Right) -> Promise[GroupReport | None]:
         def check(report: GroupReport | None) -> GroupReport | None:
-            if report is not None and not all(self._guard.may(topic, *rights) for topic in report.topics):
+            if report is not None and not self._may_view(report):
                 self._guard.refuse(f"read permission on every topic of group {group!r}")
             return report and self._localize(report)
 
@@ -73,24 +71,44 @@ class SessionClassicGroups(GuardedService):
             return [
                 self._localize(each)
                 for each in reports
-                if guard.names.has(each.name) and guard.may_view_group(each.name, each.topics)
+                if guard.names.has(each.name) and (guard.acl("cluster", "describe") or self._may_view(each))
             ]
 
         return self._broker.classic_groups.coordinated_here().map(visible)
 
     def _key(self, group: str) -> str:
-        return self._guard.shared_key("read", "group", group)
+        return self._guard.used_group_key(group)
 
     def _localize(self, report: GroupReport) -> GroupReport:
         unqualify = self._guard.names.unqualify
         return replace(report, name=unqualify(report.name), topics=[unqualify(each) for each in report.topics])
 
-    def _if_readable(self, group: str, request: Callable[[], Promise[T]]) -> Promise[T]:
-        if self._guard.unrestricted:
+    def _may_view(self, report: GroupReport) -> bool:
+        """One topic with offsets is enough, so that a commit in another one does not hide the group."""
+        guard, key = self._guard, report.name
+        if guard.acl("group", "describe", key):
+            return True
+        if report.topics or not (stored := self._stored_topics(report)):
+            return guard.may_view_group(key, report.topics)
+        return any(guard.may_view_group(key, [topic]) for topic in stored)
+
+    def _stored_topics(self, report: GroupReport) -> list[str]:
+        return [topic.name for topic in map(self._guard.catalogue.topic_by_id, report.topic_ids) if topic]
+
+    def _if_readable(self, key: str, request: Callable[[], Promise[T]], deletes: bool = False) -> Promise[T]:
+        guard = self._guard
+        if guard.unrestricted or (
+            guard.acl("group", "delete", key) if deletes else guard.is_granted(key, "group")
+        ):
             return request()
         promise: Promise[T] = Promise()
 
-        def send(described: Promise[GroupReport | None]) -> None:
+        def check(report: GroupReport | None) -> None:
+            topics = report.topics + (self._stored_topics(report) if deletes else []) if report else []
+            if not all(guard.may(topic, "read") for topic in topics):
+                guard.refuse(f"read permission on every topic of group {guard.names.unqualify(key)!r}")
+
+        def send(described: Promise[None]) -> None:
             if described.error is not None:
                 promise.reject(described.error)
                 return
@@ -98,5 +116,5 @@ class SessionClassicGroups(GuardedService):
             pending.then(promise.complete_from)
             promise.when_abandoned(pending.abandon)
 
-        self._describe(group, "read").then(send)
+        self._broker.classic_groups.describe(key).map(check).then(send)
         return promise

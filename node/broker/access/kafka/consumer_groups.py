@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
 from msgspec.structs import replace
 
 from cluster.consumer_groups.kafka.consumer_protocol import Heartbeat, MemberStatus
 from cluster.patterns.pattern import Pattern
 from node.broker.access.guard import Guard, GuardedService
+from node.broker.auth.rights import Right
 from node.broker.facade import Broker
 from node.coordinator.kafka.group_offsets import FetchedOffsets, GroupOffset
 from node.monitoring.totals import in_slices
@@ -24,12 +26,17 @@ class SessionKafkaGroups(GuardedService):
         super().__init__(broker, guard)
         self._last_match: tuple[object, list[tuple[int, int]]] = (None, [])
 
-    def require_topic(self, topic_id: int) -> str:
-        """Return the key of a topic that the user may read. Raises NotFound or PermissionDenied."""
+    def authorize(self, group: str, operation: str) -> None:
+        """Raise PermissionDenied for the group, which Kafka reports before the errors of topics."""
+        (self._guard.viewed_group_key if "describe" in operation else self._guard.used_group_key)(group, operation)
+
+    def require_topic(self, topic_id: int, views: bool = False) -> str:
+        """Return the key of a topic that the user may read, or view. Raises NotFound or PermissionDenied."""
         topic = self._guard.catalogue.topic_by_id(topic_id)
         if topic is None or topic.kind != "topic":
             raise NotFound("offsets belong to topics, and this is a queue or a deleted topic; nothing was done")
-        self._guard.require("read", topic.name)
+        if not (views and self._may_view(topic_id)):
+            self._guard.require("read", topic.name)
         return topic.name
 
     def commit(
@@ -53,37 +60,39 @@ class SessionKafkaGroups(GuardedService):
 
     def delete(self, group: str, partitions: dict[int, list[int]]) -> Promise[list[int]]:
         topics = [(topic_id, self.require_topic(topic_id), numbers) for topic_id, numbers in partitions.items()]
-        return self._broker.kafka_groups.delete(self._key(group), topics)
+        return self._broker.kafka_groups.delete(self._guard.used_group_key(group, "delete"), topics)
 
     def heartbeat(self, heartbeat: Heartbeat) -> Promise[MemberStatus]:
         """Rejects with PermissionDenied and the reason "topic" if the user may not read a subscribed name."""
-        return self._broker.kafka_groups.heartbeat(
-            replace(heartbeat, group=self._key(heartbeat.group)), self._match
-        )
+        key = self._key(heartbeat.group)
+        match = partial(self._match, self._guard.subscribing_right(key))
+        return self._broker.kafka_groups.heartbeat(replace(heartbeat, group=key), match)
 
     def describe(self, group: str) -> Promise[GroupDescription | None]:
         def check(found: GroupDescription | None) -> GroupDescription | None:
             topics = {topic for member in found.members for topic in member.topic_ids} if found else set()
             if not self._guard.unrestricted and not all(map(self._may_view, topics)):
-                self._guard.refuse(f"read permission on every topic of group {group!r}")
+                resource = "topic" if self._guard.acl("group", "describe", key) else "group"
+                self._guard.refuse(f"read permission on every topic of group {group!r}", resource=resource)
             return found
 
-        return self._broker.kafka_groups.describe(self._guard.viewed_group_key(group)).map(check)
+        key = self._guard.viewed_group_key(group)
+        return self._broker.kafka_groups.describe(key).map(check)
 
     def _key(self, group: str) -> str:
-        return self._guard.shared_key("read", "group", group)
+        return self._guard.used_group_key(group)
 
     def _may_view(self, topic_id: int) -> bool:
         topic = self._guard.catalogue.topic_by_id(topic_id)
-        return topic is not None and self._guard.may(topic.name, "read", "view")
+        return topic is not None and self._guard.may_view(topic.name)
 
-    async def _match(self, names: list[str], regex: str) -> list[tuple[int, int]]:
+    async def _match(self, right: Right, names: list[str], regex: str) -> list[tuple[int, int]]:
         """A regex matches only the topics that the user may read."""
         guard, catalogue = self._guard, self._guard.catalogue
-        arguments = (catalogue.version, names, regex)
+        arguments = (catalogue.version, right, names, regex)
         if self._last_match[0] != arguments:
             try:
-                topics = [catalogue.topic(guard.key("read", name)) for name in names]
+                topics = [catalogue.topic(guard.key(right, name)) for name in names]
             except PermissionDenied as error:
                 raise PermissionDenied(error.message, reason="topic") from None
             if regex:

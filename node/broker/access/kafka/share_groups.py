@@ -20,7 +20,7 @@ class SessionShareGroups(GuardedService):
     """Changing a group needs read permission on all its topics. To describe it, view permission is enough."""
 
     def configs(self, group: str) -> GroupConfig:
-        return self._broker.share_groups.configs(self._guard.viewed_group_key(group))
+        return self._broker.share_groups.configs(self._guard.viewed_group_key(group, "describe_configs"))
 
     def member_configs(self, group: str) -> GroupConfig:
         """Like `configs`, for a user who may join the group."""
@@ -38,11 +38,12 @@ class SessionShareGroups(GuardedService):
 
     def check_configs(self, group: str, values: Mapping[str, str | None]) -> None:
         """Raise unless the values are valid, and the user has configure or group permission on the name."""
-        guard, groups, key = self._guard, self._broker.share_groups, self._guard.group_key(group)
-        if not guard.is_granted(key, "group"):
-            guard.require("configure", key)
-        for topic in groups.topics_by_group().get(key, ()):
-            guard.require("read", topic)
+        guard, groups, key = self._guard, self._broker.share_groups, self._guard.names.qualify(group)
+        if not guard.check_acl("group", "alter_configs", key):
+            if not guard.is_granted(guard.group_key(group), "group"):
+                guard.require("configure", key)
+            for topic in groups.topics_by_group().get(key, ()):
+                guard.require("read", topic)
         groups.configs(key).changed(values)
 
     def configure(self, group: str, values: Mapping[str, str | None]) -> Promise[None]:
@@ -55,26 +56,33 @@ class SessionShareGroups(GuardedService):
         """Also subscribes the group to the member's topics. A refused topic has the reason "topic"."""
         guard, key = self._guard, self._key(group)
         if member.topics is not None:
-            member = replace(member, topics=[self._topic_key(name) for name in member.topics])
+            member = replace(member, topics=[self._topic_key(key, name) for name in member.topics])
         places = await self._broker.share_groups.heartbeat(key, member).wait()
         for place in places:
-            topic = guard.catalogue.topic(self._topic_key(guard.names.unqualify(place.topic)))
-            if topic is not None and not topic.internal:
+            topic = guard.catalogue.topic(self._topic_key(key, guard.names.unqualify(place.topic)))
+            if topic is not None and not topic.internal and guard.may(topic.name, "read"):
                 await self._broker.share_groups.subscribe(key, topic)
         return self._localize(places)
 
-    async def describe(self, group: str, *, must_be_empty: bool = False) -> ShareGroup | None:
-        key = self._key(group) if must_be_empty else self._guard.viewed_group_key(group)
+    async def describe(
+        self, group: str, operation: str = "describe", with_members: bool = False
+    ) -> ShareGroup | None:
+        """For any other `operation`, the group must be empty. Leaves out the topics that the user may not view."""
+        guard, must_be_empty = self._guard, operation != "describe"
+        key = guard.used_group_key(group, operation) if must_be_empty else guard.viewed_group_key(group)
         unqualify = self._guard.names.unqualify
         if self._guard.catalogue.features < LEVEL_7:
             return None
         found = await self._broker.share_groups.describe(key, must_be_empty).wait()
         if found is None:
             return None
-        if not self._guard.may_view_group(key, found.topics):
-            self._guard.refuse(f"read permission on every topic of group {group!r}")
-        members = [(member, self._localize(places)) for member, places in found.members]
-        return ShareGroup(group, [unqualify(each) for each in found.topics], found.has_members, members)
+        members = found.members if with_members else []
+        if not guard.acl("group", operation, key):
+            guard.require_group_topics(key, found.topics)
+        elif members:
+            guard.require_group_topics(key, [each.topic for _, places in members for each in places])
+        topics = [unqualify(each) for each in found.topics if guard.may_view(each)]
+        return ShareGroup(group, topics, found.has_members, [(each, self._localize(at)) for each, at in members])
 
     async def coordinated_here(self) -> list[ShareGroup]:
         self._guard.require_login()
@@ -100,36 +108,42 @@ class SessionShareGroups(GuardedService):
 
     async def delete_offsets(self, group: str, topic: str) -> None:
         """Raises NotFound, or WrongKind for a subscription that the group did not create."""
-        key, topic_key, catalogue = self._key(group), self._guard.key("read", topic), self._guard.catalogue
+        await self._unsubscribe(self._guard.used_group_key(group, "delete"), self._guard.key("read", topic))
+
+    async def _unsubscribe(self, key: str, topic_key: str) -> None:
+        catalogue = self._guard.catalogue
         found = catalogue.topic(topic_key)
         subscription = found and catalogue.subscriptions.get(found.topic_id, key)
         if subscription and not subscription.settings.isolation:
-            raise WrongKind(f"a share group did not create {group}; use `plait subscription delete`")
+            raise WrongKind(f"a share group did not create {key}; use `plait subscription delete`")
         self._guard.log("delete subscription", topic_key, subscription=key)
         await self._broker.subscriptions.unsubscribe(topic_key, key, True).wait()
 
     async def delete(self, group: str) -> None:
         """Raises NotFound, or InUse if the group has members."""
-        found = await self.describe(group, must_be_empty=True)
+        found = await self.describe(group, "delete")
         if found is None:
             raise NotFound(f"group {group} does not exist; nothing was deleted")
-        for topic in found.topics:
-            self._guard.key("read", topic)
-        for topic in found.topics:
+        key = self._guard.names.qualify(group)
+        topics = self._broker.share_groups.topics_by_group().get(key, [])
+        for topic in () if self._guard.acl("group", "delete", key) else topics:
+            self._guard.require("read", topic)
+        for topic in topics:
             with suppress(NotFound):
-                await self.delete_offsets(group, topic)
+                await self._unsubscribe(key, topic)
 
     def _key(self, group: str) -> str:
-        return self._guard.shared_key("read", "group", group)
+        return self._guard.used_group_key(group)
 
-    def _topic_key(self, name: str) -> str:
+    def _topic_key(self, group_key: str, name: str) -> str:
         try:
-            return self._guard.key("read", name)
+            return self._guard.key(self._guard.subscribing_right(group_key), name)
         except PermissionDenied as error:
             raise PermissionDenied(error.message, reason="topic") from None
 
     def _is_listed(self, key: str, topics: list[str]) -> bool:
-        return self._guard.names.has(key) and self._guard.may_view_group(key, topics)
+        is_allowed = self._guard.acl("cluster", "describe") or self._guard.acl("group", "describe", key)
+        return self._guard.names.has(key) and (is_allowed or self._guard.may_view_group(key, topics))
 
     def _localize(self, places: list[Place]) -> list[Place]:
         return [replace(each, topic=self._guard.names.unqualify(each.topic)) for each in places]

@@ -29,11 +29,11 @@ class SessionLogs(MeteredService):
                 meter.count_consumed(fetch.name, sum(map(len, fetch.result.batches)))
 
     def locate(self, name: str, partition: int, at: str | int, uncommitted: bool) -> Promise[Located]:
-        key = self._guard.visible_key(name)
+        key = self._guard.key("describe", name)
         return self._broker.logs.locate(key, partition, at, uncommitted)
 
     def delete_records(self, name: str, partition: int, before: int | None) -> Promise[int]:
-        key = self._guard.key("configure", name)
+        key = self._guard.key("delete", name)
         self._guard.log("delete records", key, partition=partition, before=before)
         return self._broker.logs.delete_records(key, partition, before)
 

@@ -19,6 +19,9 @@ from replication.runtime.promise import Promise
 
 
 class SessionProducers(GuardedService):
+    def authorize(self, name: str, operation: str = "write") -> None:
+        self._guard.transaction_key(name, operation)
+
     async def init(self, name: str, timeout_ms: int, held: ProducerEpoch) -> ProducerEpoch:
         return await self._broker.producers.init(self._name(name), timeout_ms, held, self._guard.user)
 
@@ -27,8 +30,7 @@ class SessionProducers(GuardedService):
         await self._broker.producers.add_partitions(self._key(key), added)
 
     async def add_group(self, key: TransactionKey, group: str) -> None:
-        """Needs no right on the group, because `commit` checks each topic."""
-        await self._broker.producers.add_group(self._key(key), self._guard.names.qualify(group))
+        await self._broker.producers.add_group(self._key(key), self._guard.used_group_key(group))
 
     def join_partition(self, key: TransactionKey, name: str, number: int) -> Promise[None] | None:
         topic = self._guard.key("write", name)
@@ -58,10 +60,10 @@ class SessionProducers(GuardedService):
         return await self._broker.producers.end_epoch(self._key(key), committed, self._guard.user)
 
     def describe(self, name: str) -> ProducerStatus | None:
-        found = self._broker.producers.describe(self._guard.shared_key("write", "transaction", name))
+        found = self._broker.producers.describe(self._guard.transaction_key(name, "describe"))
         if found is None:
             return None
-        self._require(found.name, found.user)
+        self._require(found.name, found.user, "describe")
         return self._localize(found)
 
     def led_here(self) -> list[ProducerStatus]:
@@ -69,7 +71,8 @@ class SessionProducers(GuardedService):
         return [
             self._localize(each)
             for each in self._broker.producers.led_here()
-            if self._guard.names.has(each.name) and self._may_use(each.name, each.user)
+            if self._guard.names.has(each.name)
+            and self._guard.may_use_transaction(each.name, each.user, "describe")
         ]
 
     def of_partition(self, name: str, number: int) -> list[PartitionProducer]:
@@ -82,23 +85,19 @@ class SessionProducers(GuardedService):
         """Check a key away from its coordinator, by its producer id. Also return the owner that it must have."""
         guard = self._guard
         guard.require_own_producer(key.producer_id)
-        name = guard.shared_key("write", "transaction", key.name)
-        return replace(key, name=name), None if guard.is_granted(name, "write") else guard.user
+        name, owner = guard.transaction_owner(key.name)
+        return replace(key, name=name), owner
 
     def _name(self, name: str) -> str:
-        key = self._guard.shared_key("write", "transaction", name)
+        key = self._guard.transaction_key(name)
         if not self._guard.unrestricted and (owner := self._broker.producers.owner(key)) is not None:
             self._require(key, owner)
         return key
 
-    def _require(self, key: str, owner: str) -> None:
-        if not self._may_use(key, owner):
+    def _require(self, key: str, owner: str, operation: str = "write") -> None:
+        if not self._guard.may_use_transaction(key, owner, operation):
             name = self._guard.names.unqualify(key)
             self._guard.refuse(f"write permission on {name!r}, the id of another user's transaction")
-
-    def _may_use(self, key: str, owner: str) -> bool:
-        guard = self._guard
-        return (owner == guard.user and guard.may_share("write", key)) or guard.is_granted(key, "write")
 
     def _localize(self, found: ProducerStatus) -> ProducerStatus:
         short = self._guard.names.unqualify

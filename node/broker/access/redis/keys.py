@@ -13,7 +13,8 @@ from msgspec.structs import replace
 from cluster.catalogue.redis_keys import KeyOutcome
 from cluster.model.redis_key_commands import ChangeKeys
 from node.broker.access.guard import GuardedService
-from node.broker.auth.access_control import ANY_RIGHT, Right
+from node.broker.auth.access_control import ANY_RIGHT
+from node.broker.auth.rights import Right
 from node.broker.redis.keys import KeyState
 from node.redis_strings.index import NAMESPACE_MARK, string_prefix
 from node.redis_strings.operations import Operation, Outcomes

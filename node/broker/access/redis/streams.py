@@ -88,7 +88,13 @@ class SessionStreamGroups(MeteredService):
         return self._broker.stream_groups.open(key, group, count)
 
     async def describe(self, name: str) -> GroupsInfo:
-        return await self._broker.stream_groups.describe(self._guard.viewed_key(name))
+        guard = self._guard
+        now_ms, groups = await self._broker.stream_groups.describe(guard.viewed_key(name))
+        keyed = ((guard.names.qualify(each.name.decode(errors="replace")), each) for each in groups)
+        return GroupsInfo(now_ms, [each for key, each in keyed if not guard.hides_group(key)])
+
+    def check_may_destroy(self, group: bytes) -> None:
+        self._guard.subscription_key(group.decode(errors="replace"), "delete")
 
 
 class SessionStreamAdmin(GuardedService):

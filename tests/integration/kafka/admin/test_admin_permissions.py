@@ -1,10 +1,10 @@
 """What a restricted user may see and change."""
 
 from gateways.kafka.errors import Code
-from gateways.kafka.metadata import DESCRIBE, DESCRIBE_CONFIGS, READ
 from gateways.kafka.schemas import configs, log_dirs, metadata, sasl, topic_admin
 from tests.integration.kafka.broker import running_broker
 
+READ, DESCRIBE, DESCRIBE_CONFIGS = 1 << 3, 1 << 8, 1 << 10
 DENIED = Code.TOPIC_AUTHORIZATION_FAILED
 
 
@@ -29,7 +29,7 @@ def test_a_reader_sees_only_its_topics_and_changes_none(tmp_path):
         assert codes(raw.call(metadata.METADATA, 12, topics=names).topics) == [DENIED] * 3
         secret_id = (int.from_bytes(public.topic_id[:8]) + 1).to_bytes(8) + public.topic_id[8:]
         (secret,) = raw.call(metadata.METADATA, 12, topics=[{"topic_id": secret_id}]).topics
-        assert (secret.error_code, secret.name) == (Code.UNKNOWN_TOPIC_ID, None)
+        assert (secret.error_code, secret.name) == (DENIED, None)
 
         storage = raw.call(log_dirs.DESCRIBE_LOG_DIRS, 5, topics=None)
         assert (storage.error_code, storage.results) == (Code.CLUSTER_AUTHORIZATION_FAILED, [])

@@ -167,7 +167,7 @@ def test_reserved_group_refuses_other_readers_and_shows_its_offsets_to_viewers(b
     admin.grant(member, group=name)
     assert commit(member, 1) is None
     assert commit(other, 0).code() == KafkaError.GROUP_AUTHORIZATION_FAILED
-    assert commit(viewer, 0).code() == KafkaError.TOPIC_AUTHORIZATION_FAILED
+    assert commit(viewer, 0).code() == KafkaError.GROUP_AUTHORIZATION_FAILED
     client = kafka.AdminClient(config(broker, viewer))
     (found,) = results(client.list_consumer_group_offsets([ConsumerGroupTopicPartitions(name)]))
     assert [each.offset for each in found.topic_partitions] == [1]
@@ -220,15 +220,14 @@ def test_default_namespace_separates_kafka_and_redis_clients(broker, admin, name
 def test_acls_are_enforced_and_listed_as_created(broker, admin, name):
     user, client = new_user(admin), kafka.AdminClient(config(broker))
 
-    def acl(operation, permission="ALLOW", principal=user):
-        return kafka.AclBinding("TOPIC", name, "PREFIXED", f"User:{principal}", "*", operation, permission)
+    def acl(operation, host="*", kind="User"):
+        return kafka.AclBinding("TOPIC", name, "PREFIXED", f"{kind}:{user}", host, operation, "ALLOW")
 
     created = [acl("WRITE"), acl("CREATE"), acl("DESCRIBE")]
     results(client.create_acls(created))
     for refused, reason in (
-        (acl("READ", "DENY"), "allow"),
-        (acl("DELETE"), "configure"),
-        (acl("READ", principal="x"), "no user"),
+        (acl("READ", host="127.0.0.1"), "all hosts"),
+        (acl("READ", kind="Group"), "User:NAME"),
     ):
         with pytest.raises(KafkaException, match=reason):
             results(client.create_acls([refused]))

@@ -5,7 +5,9 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING
 
+from cluster.auth.users import EVERYONE
 from node.broker import Grant
+from node.broker.auth.rights import decide
 from plait.wire.errors import PlaitError
 from tests.sim.cluster.gateways.workload import Client, Workload, outcome, surely
 
@@ -19,12 +21,13 @@ GROUPS_MAX = 60
 
 
 class Rights(Workload):
-    """Each confirmed grant must reserve its group on every node, also after restarts and snapshots."""
+    """Each confirmed grant and deny rule must hold on every node, also after restarts and snapshots."""
 
     def __init__(self, world: GatewayWorld) -> None:
         super().__init__(world)
         self._attempts = 0
         self._reserved: list[str] = []
+        self._denied: set[tuple[str, str]] = set()
 
     @property
     def acknowledged(self) -> int:
@@ -41,16 +44,22 @@ class Rights(Workload):
             try:
                 await broker.permissions.grant(USER, Grant("", (), (), (), **rights)).wait()
                 self._reserved.append(group)
+                principal = client.random.choice((EVERYONE, f"CN={group}"))
+                await broker.permissions.change_acl(principal, "", f"deny topic read {group}", False).wait()
+                self._denied.add((principal or USER, group))
                 await self._check(client)
             except PlaitError:
                 pass
             await client.think()
 
     async def _check(self, client: Client) -> None:
-        reserved = sorted(set(self._reserved))
+        reserved, denied = sorted(set(self._reserved)), sorted(self._denied)
         credentials = await client.broker.users.credentials().wait()  # a read barrier
         if lost := [group for group in reserved if not client.broker.access.is_reserved("", group)]:
             self.broken(f"{client.name} lets everyone join the reserved groups {lost}")
+        for user, topic in denied:
+            if decide(client.broker.access.acls(user).get("", {}), "topic", "read", topic) is not False:
+                self.broken(f"{client.name} has lost the rule that denies {topic} to {user}")
         if reserved and credentials.get(USER) != {"SCRAM-SHA-512": 4096}:
             self.broken(f"{client.name} has the credentials {credentials}")
 

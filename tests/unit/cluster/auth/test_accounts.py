@@ -2,10 +2,11 @@
 
 import pytest
 
-from cluster.auth.users import Permissions
+from cluster.auth.users import EVERYONE, Permissions
 from cluster.catalogue.backup import encoded_entries, restore_commands
 from cluster.catalogue.machine import Catalogue
 from cluster.model.account_commands import (
+    ChangeAcls,
     ChangePassword,
     ChangeRights,
     CreateAccount,
@@ -87,3 +88,19 @@ def test_rights_namespace_and_credential_survive_snapshot_and_backup():
         users = each.definitions.users
         assert users.all() == catalogue.definitions.users.all()
         assert users.permissions("kim", "/") == Permissions("", "", "", "a*", "g", "", "topic read b")
+
+
+def test_acls_need_level_8_and_survive_snapshot_and_backup():
+    catalogue, copy, restored = cluster(8), Catalogue(), cluster(8)
+    for user, acl in ((EVERYONE, "topic read a"), ("CN=svc,O=y", "deny topic read a")):
+        command = ChangeAcls("/", user, False, acl, 0)
+        assert isinstance(apply(cluster(7), command).error, Unavailable)
+        assert [apply(catalogue, command).changed for _ in range(2)] == [True, False]
+    assert apply(catalogue, ChangeAcls("/", "refused", False, "topic read " + "x" * 20_000, 0)).error
+    assert [(each.name, each.password) for each in catalogue.definitions.users.all()] == [("CN=svc,O=y", "")]
+    copy.restore(catalogue.snapshot())
+    for entry in [*map(decode_entry, encoded_entries(catalogue))] * 2:
+        for command in restore_commands(entry, restored, 0, []):
+            assert apply(restored, command).error is None
+    for each in (copy, restored):
+        assert each.definitions.users.to_snapshot() == catalogue.definitions.users.to_snapshot()
