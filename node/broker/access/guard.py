@@ -225,6 +225,12 @@ class Guard:
         ):
             self.refuse("write permission")
 
+    def require_producer_id(self) -> None:
+        """As in Kafka, a writer needs no IdempotentWrite, even if it is denied."""
+        is_writer = any(right == "write" for _, right in self._control.rules(self.user))
+        if not is_writer and not self.check_acl("cluster", "idempotent_write"):
+            self.require_producer()
+
     def require_own_producer(self, producer_id: int) -> None:
         if is_foreign(producer_id, self._producer_tag) and not self.unrestricted:
             self.refuse(f"right to producer id {producer_id}, which is another user's", "request a new id")

@@ -33,8 +33,7 @@ from replication.runtime.promise import Promise, rejected
 
 class SessionPublisher(MeteredService):
     def new_producer(self) -> Promise[tuple[int, int]]:
-        if not self._guard.acl("cluster", "idempotent_write"):
-            self._guard.require_producer()
+        self._guard.require_producer_id()
         return self._broker.publisher.new_producer(self._guard.user)
 
     def publish(

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Literal
 
-from cluster.auth.acls import CLUSTER, parse_acl, rules_from_acls
+from cluster.auth.acls import CLUSTER, parse_acl, resource_of, rules_from_acls
 from cluster.auth.patterns import Rule, compile_rules, split_rules
 from cluster.auth.users import Permissions
 
@@ -62,12 +62,18 @@ def compile_rights(granted: Permissions, acls: Acls) -> dict[Right, list[Rule]]:
         rules |= {rule.text: rule for allows, rule in acls.get(("topic", right), ()) if allows}
         operations = DENIED_BY.get(right, (right,))
         denied = [rule for each in operations for allows, rule in acls.get(("topic", each), ()) if not allows]
-        if rules:
-            rights[right] = [_without(rule, denied) if denied else rule for rule in rules.values()]
+        if kept := [rule for rule in rules.values() if not (denied and _is_covered(rule, denied))]:
+            rights[right] = [_without(rule, denied) if denied else rule for rule in kept]
     for operation, right in _FROM_CLUSTER.items():
         if decide(acls, "cluster", operation, CLUSTER):
             rights[right] = compile_rules("*")
     return rights
+
+
+def _is_covered(rule: Rule, denied: list[Rule]) -> bool:
+    """Return whether one deny rule removes all of a name or prefix. Only a wildcard matches the added NUL."""
+    pattern = ("", True) if rule.text == "*" else resource_of(rule.text)
+    return pattern is not None and any(each.matches(pattern[0] + "\0" * pattern[1]) for each in denied)
 
 
 def _without(rule: Rule, denied: list[Rule]) -> Rule:
