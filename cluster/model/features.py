@@ -26,7 +26,7 @@ FEATURES = 8
    messages, fenced dead-letter targets, sealing before automatic deletion, AMQP's TTL of 0, leadership offers,
    producers that outlast a jump of the time, virtual hosts with any name, native settings and any lookaround in
    policies, tags in their given order, logins that outlast a password, two spellings of a password, token
-   issuers.
+   issuers, and Kafka ACLs that deny, or are for `User:*`, any operation or a new principal.
 """
 FIRST_FEATURE = 0
 """The level that every version supports."""

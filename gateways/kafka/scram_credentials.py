@@ -20,6 +20,8 @@ SALT_BYTES_MAX = 64
 
 
 async def describe_credentials(request: Request) -> Response:
+    if refusal := request.refusal("describe"):
+        return refusal | {"results": [{"user": each.name} | refusal for each in request.body.users or ()]}
     stored = await request.broker.users.credentials().wait()
     names = Counter(each.name for each in request.body.users or ()) or Counter(filter(stored.get, stored))
     results: list[Response] = []
@@ -52,6 +54,7 @@ async def alter_credentials(request: Request) -> Response:
 
 
 async def _alter(request: Request, name: str, changes: list[Any]) -> None:
+    request.broker.topology.check_cluster("alter")
     users = request.broker.users
     stored = await users.credentials().wait()
     change, *others = changes

@@ -70,6 +70,7 @@ async def set_id(request: Request) -> Reply:
 
 
 async def destroy(request: Request) -> Reply:
+    request.broker.stream_groups.check_may_destroy(request.args[3])
     if existed := await _access(request).run(StreamGroupHandle.destroy):
         _audit(request, "delete group")
     return int(existed)

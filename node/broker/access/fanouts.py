@@ -13,7 +13,7 @@ from cluster.exchanges.table import Exchange
 from node.broker.access.exchanges import SessionExchanges
 from node.broker.access.guard import Guard
 from node.broker.access.meter import Meter, MeteredService, message_bytes
-from node.broker.auth.access_control import ANY_RIGHT, Right
+from node.broker.auth.rights import Right
 from node.broker.exchanges.routing import existing, find_destinations, find_exchange
 from node.broker.facade import Broker
 from plait.wire.batch.builder import Headers
@@ -64,7 +64,7 @@ class SessionFanouts(MeteredService):
         )
         return self._broker.exchanges.configure_fanout(self._namespace, name, key, create, attributes)
 
-    def names(self, rights: Sequence[Right] = ANY_RIGHT) -> list[str]:
+    def names(self, rights: Sequence[Right] = ("any",)) -> list[str]:
         """List the fanout exchanges on which the user has any of `rights`, sorted."""
         self._guard.require_login()
         exchanges = self._definitions.exchanges.all(self._definitions.hosts.name_of(self._namespace))
@@ -118,6 +118,8 @@ class SessionFanouts(MeteredService):
         """Store a value and headers for subscribers or orphans' dead-letter queues. Each has its own result."""
         self._exchanges.require("write", name)
         messages = [(subscriber.topic, value, headers) for subscriber, value, headers in copies]
+        if self._guard.checks_routes:
+            self._guard.check_routed(topic for topic, _, _ in messages)
         publish = self._broker.exchange_publisher.publish_each
         if not self._meter.limits:
             return publish(name, messages, client)
@@ -125,7 +127,7 @@ class SessionFanouts(MeteredService):
         return self._meter.route_each(sizes, lambda kept: publish(name, [messages[at] for at in kept], client))
 
     def _find(self, name: str) -> Exchange:
-        if not self._exchanges.may(name, *ANY_RIGHT):
+        if not self._exchanges.may(name, "any"):
             self._guard.refuse(f"read, write or configure permission on exchange {name!r:.300}")
         found = find_exchange(self._guard.catalogue, self._namespace, name)
         if found is None or not _is_fanout(found):

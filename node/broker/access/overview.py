@@ -5,7 +5,6 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from node.broker.access.guard import GuardedService
-from node.broker.auth.access_control import ANY_RIGHT
 from node.broker.auth.audit import AuditEntry
 from node.broker.overview.results import ConnectionDetails, ConnectionInfo, Destination, Overview
 from node.broker.results import Stuck
@@ -59,7 +58,7 @@ class SessionOverview(GuardedService):
         destinations = [
             self._localize(each)
             async for each in in_slices(clock, found.destinations)
-            if names.has(each.name) and guard.is_granted(each.name, *ANY_RIGHT)
+            if names.has(each.name) and guard.is_granted(each.name, "any")
         ]
         groups = [
             replace(
@@ -78,5 +77,6 @@ class SessionOverview(GuardedService):
         subscriptions = [
             each if each.kind == "redis" else replace(each, name=short(each.name))
             for each in destination.subscriptions
+            if not self._guard.hides_group(self._guard.names.prefix * (each.kind == "redis") + each.name)
         ]
         return replace(destination, name=short(destination.name), subscriptions=subscriptions)

@@ -16,7 +16,6 @@ from cluster.policies.settings import may_discard
 from node.broker.access.exchanges import SessionExchanges
 from node.broker.access.guard import GRANT_ADVICE, Guard, GuardedService
 from node.broker.admin.previews import Change
-from node.broker.auth.access_control import ANY_RIGHT
 from node.broker.facade import Broker
 from node.monitoring.totals import in_slices
 from plait.wire.errors import SettingInvalid
@@ -122,7 +121,7 @@ class SessionPolicies(GuardedService):
 
     def _require_member(self) -> None:
         guard = self._guard
-        if not guard.unrestricted and not any(guard.rules_here(right) for right in ANY_RIGHT):
+        if not guard.unrestricted and not guard.rules_here("any"):
             guard.refuse(f"permission in namespace {guard.names.name!r}")
 
     def require_manager(self, operator: bool) -> None:

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from cluster.catalogue.redis_keys import KeyOutcome
 from cluster.model.redis_key_commands import ChangeKeys
 from node.broker.access.guard import GuardedService
-from node.broker.auth.access_control import ANY_RIGHT, Right
+from node.broker.auth.rights import Right
 from node.broker.redis.keys import KeyState
 from node.redis_strings.index import NAMESPACE_MARK, string_prefix
 from node.redis_strings.operations import Operation, Outcomes
@@ -37,7 +37,7 @@ class SessionKeys(GuardedService):
         guard = self._guard
         guard.require_login()
         for topic in self._broker.keys.topics_from(topic_id):
-            is_visible = guard.names.has(topic.name) and guard.is_granted(topic.name, *ANY_RIGHT)
+            is_visible = guard.names.has(topic.name) and guard.is_granted(topic.name, "any")
             if is_visible and (state := self._broker.keys.peek(topic.name)):
                 yield guard.names.unqualify(topic.name), state
 
@@ -79,7 +79,7 @@ class SessionKeys(GuardedService):
         return cursor, [
             name
             for name in names
-            if not name.startswith(NAMESPACE_MARK) and guard.is_granted(guard.names.qualify(name), *ANY_RIGHT)
+            if not name.startswith(NAMESPACE_MARK) and guard.is_granted(guard.names.qualify(name), "any")
         ]
 
     async def count(self, database: int) -> int:

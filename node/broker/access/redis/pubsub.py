@@ -7,7 +7,6 @@ from collections.abc import Sequence
 
 from node.broker.access.guard import Guard
 from node.broker.access.meter import Meter, MeteredService
-from node.broker.auth.access_control import ANY_RIGHT
 from node.broker.facade import Broker
 from node.broker.redis.glob import compile_glob
 from node.broker.redis.pubsub import Deliver, SubscriptionKind, check_name
@@ -83,7 +82,7 @@ class SessionPubSub(MeteredService):
         """Count subscribers by name, leaving out the names on which the user has no right."""
         self._guard.require_login()
         return self._broker.pubsub.count(self._guard.names.name, kind, names).map(
-            lambda counts: Counter({n: c for n, c in counts.items() if self._guard.may(self._key(n), *ANY_RIGHT)})
+            lambda counts: Counter({n: c for n, c in counts.items() if self._guard.may(self._key(n), "any")})
         )
 
     def _deliver(self, kind: SubscriptionKind, name: bytes, channel: bytes, message: bytes) -> bool:
