@@ -24,7 +24,7 @@ from gateways.http.api.destinations import Configured
 from gateways.http.api.listing import ListQuery
 from gateways.http.api.responses import Empty, Paused, Points, Purged, page
 from node.broker.admin.previews import Preview
-from node.broker.auth.audit import AuditEntry
+from node.broker.audit import AuditEntry
 from node.broker.exchanges.admin import ExchangeInfo
 from node.broker.overview.results import ConnectionInfo
 from node.broker.quotas.admin import QuotaInfo

@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from node.broker.access.guard import GuardedService
-from node.broker.auth.audit import AuditEntry
+from node.broker.audit import AuditEntry
 from node.broker.overview.results import ConnectionDetails, ConnectionInfo, Destination, Overview
 from node.broker.results import Stuck
 from node.monitoring.totals import in_slices

@@ -13,7 +13,7 @@ from cluster.auth.patterns import Rule, split_rules
 from cluster.auth.principal import Principal
 from cluster.auth.users import EVERYONE, NO_PERMISSIONS, Permissions
 from cluster.catalogue.machine import Catalogue
-from node.broker.auth.audit import AuditLog
+from node.broker.audit import AuditLog
 from node.broker.auth.rights import Acls, Right, compile_acls, compile_grant, compile_rights
 from plait.wire.errors import NotFound, PermissionDenied
 from replication.runtime.environment import Clock

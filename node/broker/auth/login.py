@@ -22,7 +22,7 @@ from cluster.auth.principal import Principal
 from cluster.auth.throttle import LoginThrottle
 from cluster.model.account_commands import EnableAuthentication
 from cluster.model.features import LEVEL_6, LEVEL_8
-from node.broker.auth.audit import AuditLog
+from node.broker.audit import AuditLog
 from node.broker.auth.issuers import IssuerService
 from node.broker.auth.plain_passwords import PlainPasswords
 from node.broker.auth.scram import ScramExchange, import_mechanism

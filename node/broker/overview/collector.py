@@ -15,7 +15,7 @@ from msgspec import msgpack
 
 from cluster.catalogue.machine import COORDINATOR_TOPIC
 from cluster.model.features import LEVEL_7
-from node.broker.auth.audit import AuditEntry, AuditLog
+from node.broker.audit import AuditEntry, AuditLog
 from node.broker.overview.ack_totals import AckTotals
 from node.broker.overview.dead_letter_queues import DeadLetterQueues
 from node.broker.overview.leader_reports import (

@@ -11,7 +11,7 @@ import trio
 import plait
 from cluster.auth.principal import Principal
 from node.broker import BrokerSession
-from node.broker.auth.access_control import REFUSALS_LOGGED
+from node.broker.audit import REFUSALS_LOGGED
 from plait.wire.reply_queues import reply_queue_name
 from plait.worker.sources import QueueSource
 from tests.integration.auth.permissions_helpers import denied, names
