@@ -7,6 +7,7 @@ lock out neither another user who has logged in from there before, nor any open 
 from __future__ import annotations
 
 from collections import OrderedDict
+from collections.abc import Callable
 from typing import Generic, TypeVar
 
 K = TypeVar("K")
@@ -19,27 +20,46 @@ USER_INTERVAL_MS = 1_000
 SOURCE_BURST = 100
 """Failures allowed at once for all users from one address."""
 SOURCE_INTERVAL_MS = 100
+CHANGED_BURST, CHANGED_INTERVAL_MS, CHANGED_FOR_MS = 1_000, 10, 3_600_000
+"""The limit for an address that has logged in with a user's previous password. Programs that still retry that one
+must not lock out those with the new one.
+"""
 ENTRIES_MAX = 10_000
 """Size of each table. The least recently updated entry is dropped first."""
 
 
 class LoginThrottle:
-    def __init__(self) -> None:
+    def __init__(self, credential_of: Callable[[str], object] = lambda user: None) -> None:
+        self._credential_of = credential_of
+        self._changed: _Buckets[tuple[str, str]] = _Buckets(CHANGED_BURST, CHANGED_INTERVAL_MS)
         self._users: _Buckets[tuple[str, str]] = _Buckets(USER_BURST, USER_INTERVAL_MS)
         self._sources: _Buckets[str] = _Buckets(SOURCE_BURST, SOURCE_INTERVAL_MS)
-        self._known: OrderedDict[tuple[str, str], None] = OrderedDict()
+        self._known: OrderedDict[tuple[str, str], tuple[object, int]] = OrderedDict()
+        """After a login: the user's credential, and until when it counts as changed."""
 
     def wait_ms(self, source: str, user: str, now_ms: int) -> int:
         """Return the time until an attempt is allowed, or 0."""
+        if self._is_changed(source, user, now_ms):
+            return self._changed.wait_ms((source, user), now_ms)
         source_ms = 0 if (source, user) in self._known else self._sources.wait_ms(source, now_ms)
         return max(source_ms, self._users.wait_ms((source, user), now_ms))
 
     def failed(self, source: str, user: str, now_ms: int) -> None:
+        if self._is_changed(source, user, now_ms):
+            self._changed.take((source, user), now_ms)
+            return
         self._users.take((source, user), now_ms)
         self._sources.take(source, now_ms)
 
     def succeeded(self, source: str, user: str) -> None:
-        _remember(self._known, (source, user), None)
+        _remember(self._known, (source, user), self._known.get((source, user)) or (self._credential_of(user), 0))
+
+    def _is_changed(self, source: str, user: str, now_ms: int) -> bool:
+        if (known := self._known.get((source, user))) is None:
+            return False
+        if known[0] != (credential := self._credential_of(user)):
+            known = self._known[source, user] = credential, now_ms + CHANGED_FOR_MS
+        return now_ms < known[1]
 
 
 class _Buckets(Generic[K]):

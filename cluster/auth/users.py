@@ -149,8 +149,9 @@ class Users:
         for right, pattern in structs.asdict(granted).items():
             limit = ACLS_CHARACTERS_MAX if right == "acls" else PATTERN_CHARACTERS_MAX
             if len(pattern) > limit:
+                what = "a user's ACLs in one namespace total" if right == "acls" else "a pattern of"
                 raise BadRequest(
-                    f"a pattern of {len(pattern):,} characters: at most {limit:,} are allowed; nothing was changed"
+                    f"{what} {len(pattern):,} characters: at most {limit:,} are allowed; nothing was changed"
                 )
         key = user, host
         existing = self._permissions.get(key)

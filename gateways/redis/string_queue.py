@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Awaitable, Callable
-from itertools import islice
+from itertools import islice, takewhile
 from typing import NamedTuple
+
+import trio
 
 from gateways.redis.errors import NOT_AN_INTEGER, RedisError
 from gateways.redis.keys import Keys, wrong_type
@@ -97,15 +99,18 @@ class _StringQueue:
     def _together(self, batch: list[_Waiting]) -> list[_Waiting]:
         """Return the first commands that fit one request, up to one that is refused or must run alone."""
         keys = self._session.broker.keys
-        batch = batch[: len(first_page([each.operation for each in batch]))]
-        for count, each in enumerate(batch):
+
+        def can_share(waiting: _Waiting) -> bool:
+            names = waiting.operation.names
             try:
-                if len(each.operation.names) > NAMES_MAX or any(map(keys.peek, each.operation.names)):
-                    return batch[:count]
-                keys.check(each.operation)
+                keys.check(waiting.operation)
+                return len(names) <= NAMES_MAX and not any(map(keys.peek, names))
             except PlaitError:
-                return batch[:count]
-        return batch
+                return False
+
+        if not can_share(batch[0]):
+            return []
+        return [batch[0], *takewhile(can_share, batch[1 : len(first_page([each.operation for each in batch]))])]
 
     async def _send(self, batch: list[_Waiting]) -> None:
         try:
@@ -135,3 +140,4 @@ class _StringQueue:
 
         self._waiting.popleft()
         await complete(waiting.reply, run())
+        await trio.lowlevel.checkpoint()  # a refusal waits for nothing, so a pipeline of them would block the node

@@ -101,7 +101,7 @@ class SqsQueue:
 
 def lookup(session: BrokerSession, name: str) -> SqsQueue | None:
     """Find a queue in this node's catalogue, which may be stale. Raises PermissionDenied."""
-    view = session.topology.topic(name)
+    view = session.topology.topic(name, "use")
     return _queue(session, view) if view is not None and view.kind == "queue" else None
 
 

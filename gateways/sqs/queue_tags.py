@@ -69,6 +69,7 @@ async def _untag(request: Request, params: UntagQueue) -> Result:
 
 
 async def _list(request: Request, params: QueueParams) -> Result:
+    request.broker.topology.check_visible(request.queue_name(params.queue_url))
     tags = tags_of(await find_queue(request.broker, request.queue_name(params.queue_url), current=True))
     return {"Tags": tags} if tags else {}
 

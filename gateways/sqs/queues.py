@@ -164,6 +164,7 @@ async def _list(request: Request, params: ListQueues) -> Result:
 
 async def _get_attributes(request: Request, params: GetQueueAttributes) -> Result:
     queue = await find_any(request.broker, request.queue_name(params.queue_url), current=True)
+    request.broker.topology.check_visible(queue.topic or queue.name)
     wanted = set(params.attribute_names)
     if unknown := wanted - _READABLE:
         raise unknown_attribute(min(unknown))

@@ -30,7 +30,7 @@ def lookup_any(session: BrokerSession, name: str) -> SqsQueue | None:
         return SqsQueue(name, topic.topic_id, topic.partitions, settings, found.created_ms, *source)
     if queue := lookup(session, name):
         return queue
-    view = session.topology.topic(name)
+    view = session.topology.topic(name, "use")
     if view is None:
         return None
     settings = QueueSettings(lease_ms=_settings(view).lease_ms, max_age_ms=_settings(view).retention_ms)

@@ -62,16 +62,16 @@ class AuditLog:
             **fields,
         )
 
-    def denied(self, who: Principal, reason: str) -> None:
+    def denied(self, who: Principal, reason: str, action: str = "request", target: str = "") -> None:
         if (suppressed := self._count(who.user)) is not None:
-            self._keep(who, "request", "", True, reason)
+            self._keep(who, action, target, True, reason)
             _logger.warning(
                 "permission denied",
                 user=who.user,
                 source=who.source,
                 protocol=who.protocol,
-                action="request",
-                target="",
+                action=action,
+                target=target[:TEXT_CHARACTERS_MAX],
                 reason=reason,
                 suppressed=suppressed,
             )

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from email import message_from_bytes
 
 import structlog
 
-from cluster.model.topic_settings import settings_to_store
+from cluster.model.topic_settings import known_settings, settings_from, settings_to_store
 from gateways.amqp.management import cluster, exchanges, policies, queues, users, vhosts
 from gateways.amqp.management.call import Call, Json
 from gateways.common.rabbitmq import accounts
@@ -16,8 +17,9 @@ from node.monitoring.totals import in_slices
 from plait.rabbitmq_definitions import (
     parse_definitions,
 )
-from plait.wire.errors import BadRequest
+from plait.wire.errors import BadRequest, PlaitError
 from plait.wire.native.requests.exchanges import PREDECLARED
+from plait.wire.queue_arguments import parse_declaration
 
 NOT_SILENT = ("login", "topic permission", "parameter")
 """What Plait lacks that changes who may do what, or where messages go. Only an error reaches the caller."""
@@ -66,11 +68,18 @@ async def export(call: Call, vhost: str | None = None) -> Json:
 
 
 async def _exported_queue(call: Call, queue: queues.Queue) -> Json:
-    """RabbitMQ's fields cannot describe what another protocol made, such as a compacted topic."""
-    if (settings := queue.view.declared or queue.view.settings).rules.by_amqp:
-        return queues.declaration(queue)
-    names = (await call.scope(queue.vhost)).broker.names
-    return queues.declaration(queue) | {"plait_settings": names.unqualify_settings(settings_to_store(settings))}
+    """RabbitMQ's fields cannot describe what another protocol made or changed, such as a compacted topic."""
+    settings, row = queue.view.declared or queue.view.settings, queues.declaration(queue)
+    if settings.rules.by_amqp:
+        with suppress(PlaitError):
+            flags = {name: row[name] for name in ("durable", "auto_delete")}
+            declared = parse_declaration(queue.name, queue.vhost, row["arguments"], **flags).settings(None)
+            rebuilt = settings_from(queue.view.kind, declared)
+            names = set(known_settings(queue.view.kind)) - {"attributes", "dead_letter_namespace"}
+            if all(getattr(rebuilt, name) == getattr(settings, name) for name in names):
+                return row
+    scope = await call.scope(queue.vhost)
+    return row | {"plait_settings": scope.broker.names.unqualify_settings(settings_to_store(settings))}
 
 
 def _exported_user(call: Call, user: UserPermissions) -> Json:

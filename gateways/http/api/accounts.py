@@ -70,6 +70,9 @@ async def create_user(call: Call) -> Json:
 
 async def change_user(call: Call, name: str) -> Json:
     request = call.body(ChangeUser)
+    if request.password and request.tags is UNSET and request.default_namespace is UNSET:
+        await call.broker.users.set_plain_password(name, request.password)
+        return {}
     found = await _find(call, name)
     if request.default_namespace is not UNSET:
         await call.broker.permissions.set_default_namespace(name, request.default_namespace).wait()

@@ -7,6 +7,7 @@ from typing import Any
 
 from msgspec import to_builtins
 
+from cluster.auth.acls import DENY
 from cluster.auth.users import EVERYONE, User
 from node.broker.access.guard import GuardedService
 from node.broker.admin.virtual_hosts import NamespaceInfo
@@ -101,6 +102,9 @@ class SessionUsers(GuardedService):
             "default namespace": user and user.namespace,
             "access keys": self._guard.catalogue.accounts.keys.of(name),
             "Kafka ACLs": any(each.acls for each in grants),
+            "deny rules, without which it may do more": any(
+                acl.startswith(DENY) for each in grants for acl in each.acls
+            ),
             "view, group and create rights": any(each.view or each.group or each.create for each in grants),
         }
         return [what for what, is_set in others.items() if is_set]
@@ -110,6 +114,10 @@ class SessionUsers(GuardedService):
         self._require_self_or_administrator(name, "change another user's password")
         self._guard.log("change a password", name)
         return self._broker.users.set_password(name, password_hash)
+
+    async def set_plain_password(self, name: str, password: str) -> None:
+        self._require_self_or_administrator(name, "change another user's password")
+        await self.set_password(name, await self._broker.users.hash_for(name, password)).wait()
 
     def salting(self, name: str) -> Promise[tuple[bytes, int]]:
         self._require_self_or_administrator(name, "change another user's password")
@@ -179,7 +187,7 @@ class SessionIssuers(GuardedService):
 
 class SessionPermissions(GuardedService):
     def grant(self, user: str, grant: Grant) -> Promise[list[Grant]]:
-        self._guard.administer("grant permissions", user, **to_builtins(grant))
+        self._guard.administer("add ACLs" if grant.acls else "grant permissions", user, **to_builtins(grant))
         return self._broker.permissions.grant(user, grant)
 
     def of(self, user: str, namespace: str) -> Grant | None:

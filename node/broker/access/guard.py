@@ -90,11 +90,11 @@ class Guard:
             allowed[name] = key
         return key
 
-    def visible_key(self, name: str) -> str:
+    def visible_key(self, name: str, right: Right = "any") -> str:
         """Return the key of a queue or topic on which the user has any right."""
         key = self.names.qualify(name)
-        if not self.may(key, "any"):
-            self._refuse_name("any", key)
+        if not self.may(key, right):
+            self._refuse_name(right, key)
         return key
 
     def group_key(self, name: str) -> str:
@@ -179,7 +179,9 @@ class Guard:
         """Refuse what an ACL denies, and return whether one allows it."""
         if (allowed := self.acl(resource, operation, key)) is False:
             name = self._owner(key)[1] or CLUSTER
-            self.refuse(f"{operation} permission on {resource} {name!r:.300}", DENY_ADVICE, resource)
+            self.refuse(
+                f"{operation} permission on {resource} {name!r:.300}", DENY_ADVICE, resource, (operation, key)
+            )
         return bool(allowed)
 
     def is_denied(self, right: Right, key: str) -> bool:
@@ -248,7 +250,7 @@ class Guard:
             self.check_acl("cluster", each) for each, actions in CLUSTER_OPERATIONS.items() if action in actions
         ):
             advice = "ask an administrator to do it, or to run `plait user promote`"
-            self.refuse(f"administrator permission, which is needed to {action}", advice, "cluster")
+            self.refuse(f"administrator permission, which is needed to {action}", advice, "cluster", (action, ""))
 
     def administer(self, action: str, target: object = "", **fields: object) -> None:
         """Check and log a change to the cluster."""
@@ -274,7 +276,7 @@ class Guard:
         implicit = {"write"} if self.may_share("read", key) else set()
         if owner == user_tag(self.user) and self.may_share("write", key):
             implicit.add("read")
-        implicit |= {"any", "describe"} if implicit else set()
+        implicit |= {"any", "use", "describe"} if implicit else set()
         return any(right in implicit and not self.is_denied(right, key) for right in rights)
 
     def is_granted(self, key: str, *rights: Right) -> bool:
@@ -296,7 +298,13 @@ class Guard:
         """Return whether the user has `right` on every possible name in the session's namespace."""
         return self.unrestricted or any(rule.text in EVERY_NAME for rule in self.rules_here(right))
 
-    def refuse(self, missing: str, advice: str = GRANT_ADVICE, resource: str = "") -> NoReturn:
+    def refuse(
+        self,
+        missing: str,
+        advice: str = GRANT_ADVICE,
+        resource: str = "",
+        asked: tuple[str, str] = ("request", ""),
+    ) -> NoReturn:
         """Raise PermissionDenied, AuthenticationFailed for a deleted user, or Unavailable on a stale node."""
         if self.user and self.catalogue.definitions.users.get(self.user) is None:
             raise AuthenticationFailed(f"user {self.user!r} was deleted; connect as another user")
@@ -305,7 +313,7 @@ class Guard:
             reason = f"user {self.user!r} has no {missing}; {advice}"
         else:
             reason = "this cluster requires a login; connect with a user and password"
-        self._control.audit.denied(self.who, f"no {missing}")
+        self._control.audit.denied(self.who, f"no {missing}", *asked)
         raise PermissionDenied(reason, reason=resource) if resource else PermissionDenied(reason)
 
     def localized(self, promise: Promise[T]) -> Promise[T]:
@@ -378,12 +386,15 @@ class Guard:
     def _refuse_name(self, right: Right, key: str) -> NoReturn:
         if reply_queue_owner(key) == user_tag(self.user) and not self.may_share("write", key):
             self.refuse(f"write permission in {self._describe_namespace(key)}, which a request needs")
-        rights = "read, write or configure" if right in ("any", *DENIED_BY["any"]) else right
+        rights = "read, write or configure" if right in ("any", "use", *DENIED_BY["any"]) else right
+        if right == "any" and self.may(key, "use"):
+            rights = "describe"
         self.refuse(
             f"{'configure' if right in CONFIGURE else rights} permission on {self._owner(key)[1]!r:.300} "
             f"in {self._describe_namespace(key)}",
             DENY_ADVICE if self.is_denied(right, key) else GRANT_ADVICE,
             "group" if right == "group" else "",
+            (right, key),
         )
 
     def _describe_namespace(self, key: str) -> str:

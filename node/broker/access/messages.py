@@ -93,7 +93,7 @@ class SessionReader(MeteredService):
         return None if pinned is None else self._broker.reader.partition_count(pinned.topic_id)
 
     def locate(self, name: str, partition: int, at: str | int) -> Promise[Located]:
-        return self._broker.reader.locate(self._guard.visible_key(name), partition, at)
+        return self._broker.reader.locate(self._guard.visible_key(name, "use"), partition, at)
 
     def peek(self, name: str, partition: int, query: PeekQuery) -> Promise[PeekPage]:
         query = query._replace(subscription=self._guard.subscription_key(query.subscription))

@@ -193,7 +193,7 @@ class SessionSubscriptions(GuardedService):
         await self._broker.subscriptions.seek_offsets(key, name, offsets).wait()
 
     def position(self, topic: str, name: str, known: int, wait_ms: int) -> Promise[Position]:
-        key, name = self._guard.key("read", topic), self._guard.subscription_key(name)
+        key, name = self._guard.key("read", topic), self._guard.group_key(name)
         return self._guard.watch_poll(key, self._broker.subscriptions.position(key, name, known, wait_ms))
 
     def fetch(

@@ -121,6 +121,9 @@ class SessionTopology(GuardedService):
         """Return whether an operation is allowed or denied, or None if no ACL decides it."""
         return self._guard.unrestricted or self._guard.acl(resource, operation, self._guard.names.qualify(name))
 
+    def check_visible(self, name: str) -> None:
+        self._guard.visible_key(name)
+
     def check_cluster(self, operation: str, by_default: bool = False) -> None:
         """Raise PermissionDenied unless the user may do one of Kafka's operations on the cluster."""
         if not (self._guard.check_acl("cluster", operation) or by_default):

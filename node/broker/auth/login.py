@@ -17,7 +17,7 @@ import trio
 from msgspec.structs import replace
 
 from cluster.auth.access_keys import AccessKey
-from cluster.auth.passwords import is_imported
+from cluster.auth.passwords import SHA_512, is_imported
 from cluster.auth.principal import Principal
 from cluster.auth.throttle import LoginThrottle
 from cluster.model.account_commands import EnableAuthentication
@@ -60,7 +60,7 @@ class Authenticator(BrokerService):
         self.expiring: dict[Login, int] = {}
         """Those of them that end at a time."""
         self._audit = audit
-        self._throttle = LoginThrottle()
+        self._throttle = LoginThrottle(self._valid_hashes)
         self._is_enabled_here = False
         self._mechanisms: dict[str, Any] = {}
         self._hashing = trio.Lock()
@@ -197,6 +197,9 @@ class Authenticator(BrokerService):
     def record_success(self, who: Principal) -> None:
         self._throttle.succeeded(who.source, who.user)
         _logger.debug("logged in", user=who.user, source=who.source)
+
+    def _valid_hashes(self, user: str) -> list[list[str]]:
+        return [self.accounts.valid_hashes(user, self._clock.wall_ms(), each) for each in (MECHANISM, SHA_512)]
 
     def _now_ms(self) -> int:
         return self._clock.monotonic_ns() // 1_000_000

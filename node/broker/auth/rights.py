@@ -12,8 +12,8 @@ from cluster.auth.users import Permissions
 TopicOperation = Literal[
     "read", "write", "create", "delete", "alter", "describe", "describe_configs", "alter_configs"
 ]
-Right = TopicOperation | Literal["configure", "view", "any", "group", "move", "delete_any"]
-"""With "any", a user sees a queue, topic or exchange."""
+Right = TopicOperation | Literal["configure", "view", "any", "use", "group", "move", "delete_any"]
+"""With "any", a user sees a queue, topic or exchange. With "use", a gateway may look it up for the user."""
 Acls = dict[tuple[str, str], list[tuple[bool, Rule]]]
 """(allows, rule) pairs by (resource, operation), with the deny rules first."""
 
@@ -21,13 +21,14 @@ CONFIGURE: tuple[Right, ...] = ("create", "delete", "alter", "alter_configs")
 _ANY = ("read", "write", "configure", "view", "create")
 _GRANTED_BY: dict[Right, tuple[str, ...]] = {
     **dict.fromkeys(CONFIGURE, ("configure",)),
-    **dict.fromkeys(("any", "describe", "describe_configs"), _ANY),
+    **dict.fromkeys(("any", "use", "describe", "describe_configs"), _ANY),
     "create": ("create", "configure"),
 }
 """The grants that give a right, if not only the one of the same name."""
 DENIED_BY: dict[str, tuple[str, ...]] = {
     "configure": CONFIGURE,
     "view": ("describe",),
+    "use": ("all",),
     "any": ("describe", "describe_configs"),  # outside Kafka's protocol, a description includes the settings
 }
 """The operations whose deny rules remove a right, if not the one of the same name."""

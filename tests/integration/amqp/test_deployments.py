@@ -310,10 +310,14 @@ def test_a_host_is_deleted_whole_while_clients_declare_queues(api, client, secur
 
 
 def test_a_topic_does_not_become_an_amqp_stream_through_an_export(api, client):
-    names = [f"{api.vhost}.{each}" for each in "tq"]
+    names = [f"{api.vhost}.{each}" for each in "tqa"]
+    for each in "a", "plain":
+        api(201, f"PUT queues/$/{each}", {"durable": True, "arguments": {"x-dead-letter-exchange": "x"}})
+    client.change(names[2], lease_ms=61_000)
     client.topic(names[0], partitions=3, retention_ms=5_000_000)
     client.queue(names[1], dead_letter=f"{api.vhost}.dead", max_deliveries=2)
     saved, before = api(200, "GET definitions/$"), [client.describe(each).settings for each in names]
+    assert [each["name"] for each in saved["queues"] if "plait_settings" not in each] == ["plain"]
     for each in names:
         client.delete(each)
     api(204, "POST definitions/$", saved)

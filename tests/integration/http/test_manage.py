@@ -121,10 +121,12 @@ def test_users_permissions_and_quotas(api, broker):
         ("POST", "policies?namespace=shop", {"name": "p", "pattern": "", "definition": {"expires": 1}}),
         ("GET", "users", None),
         ("PATCH", "users/ann", {"tags": ["administrator"]}),
+        ("PATCH", "users/admin", {"password": "stolen password"}),
         ("PUT", "users/ann/permissions", {"read": ["*"]}),
         ("PATCH", "quotas", {"kind": "user", "name": "ann", "limits": {"queues": None}}),
     ]:
         assert ann.request(method, path, body).refusal == DENIED, path
+    ann.patch("users/ann", password=PASSWORD)
 
     api.patch("quotas", kind="user", name="ann", limits={"queues": None, "stored_bytes": None})
     api.put("users/ann/permissions", namespace="shop")

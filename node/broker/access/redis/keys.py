@@ -30,7 +30,7 @@ class SessionKeys(GuardedService):
 
     def peek(self, name: str) -> KeyState | None:
         """Look up a topic or queue on which the user has any right."""
-        return self._broker.keys.peek(self._guard.visible_key(name))
+        return self._broker.keys.peek(self._guard.visible_key(name, "use"))
 
     def topics_from(self, topic_id: int) -> Iterator[tuple[str, KeyState]]:
         """Iterate over the topics on which the user has any right, in id order. The caller may pause."""
@@ -52,9 +52,11 @@ class SessionKeys(GuardedService):
             action in ("get", "add", "add_float") or operation.wants_previous or "equal" in operation.conditions
         )
         for name in () if guard.unrestricted else operation.names:
-            key = guard.visible_key(name) if action == "stat" else guard.names.qualify(name)
+            key = guard.visible_key(name, "use") if action == "stat" else guard.names.qualify(name)
             if action not in ("get", "stat"):
                 guard.require("write", key)
+            if action == "delete":
+                guard.check_acl("topic", "delete", key)
             if reads:
                 guard.require("read", key)
         self._broker.strings.check(self._stored(operation))

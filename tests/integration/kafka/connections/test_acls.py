@@ -4,6 +4,7 @@ import uuid
 from contextlib import closing
 from functools import partial
 
+import boto3
 import pika
 import pytest
 import redis
@@ -24,7 +25,10 @@ denied = partial(pytest.raises, PermissionDenied)
 
 @pytest.fixture(scope="module")
 def broker(tmp_path_factory):
-    folder, ports = tmp_path_factory.mktemp("acls"), {"redis": free_port(), "amqp": free_port()}
+    folder, ports = (
+        tmp_path_factory.mktemp("acls"),
+        {"redis": free_port(), "amqp": free_port(), "sqs": free_port()},
+    )
     flags = [f"--{protocol}=127.0.0.1:{port}" for protocol, port in ports.items()]
     with running_broker(folder, *password_flags(folder), *flags) as broker:
         broker.other_ports = ports
@@ -197,6 +201,40 @@ def test_deny_rule_holds_in_redis(broker, admin, acl, name, resource, operation,
         acl(resource, operation, "DENY")
         with pytest.raises(redis.exceptions.NoPermissionError):
             client.execute_command(*command.format(name).split())
+
+
+@pytest.mark.parametrize("operation", ["DESCRIBE", "DESCRIBE_CONFIGS"])
+def test_denied_description_leaves_reads_and_writes(broker, admin, acl, name, operation):
+    admin.grant(name, **EVERYTHING)
+    admin.queue(queue := f"{name}-q")
+    key = admin.create_access_key(user=name)
+    acl("TOPIC", operation, "DENY", on="*")
+    with redis.Redis("127.0.0.1", broker.other_ports["redis"], username=name, password=PASSWORD) as client:
+        client.xadd(name, {"a": "b"})
+        assert len(client.xrange(name)) == 2
+        client.set(string := f"{name}-s", "x")
+        acl("TOPIC", "DELETE", "DENY", on=string)
+        with pytest.raises(redis.exceptions.NoPermissionError):
+            client.delete(string)
+        assert client.get(string) == b"x"
+    login = {"aws_access_key_id": key.key_id, "aws_secret_access_key": key.secret}
+    endpoint = f"http://127.0.0.1:{broker.other_ports['sqs']}"
+    with closing(boto3.client("sqs", "us-east-1", endpoint_url=endpoint, **login)) as sqs:
+        url = sqs.get_queue_url(QueueName=queue)["QueueUrl"]
+        sqs.send_message(QueueUrl=url, MessageBody="x")
+        assert sqs.receive_message(QueueUrl=url, WaitTimeSeconds=20)["Messages"][0]["Body"] == "x"
+        for describe in (partial(sqs.get_queue_attributes, AttributeNames=["DelaySeconds"]), sqs.list_queue_tags):
+            with pytest.raises(sqs.exceptions.ClientError, match="AccessDenied"):
+                describe(QueueUrl=url)
+
+
+def test_denied_subscription_delivers_nothing(admin, acl, client, name):
+    admin.grant(name, **EVERYTHING)
+    acl("GROUP", "READ", "DENY")
+    received = []
+    with denied(), client.topic(name).subscribe(name, from_="beginning") as reader:
+        received.append(next(iter(reader)))
+    assert not received
 
 
 def test_share_group_description_does_not_reveal_a_denied_topic(acl, raw, name):

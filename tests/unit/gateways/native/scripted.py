@@ -98,7 +98,9 @@ class ScriptedBroker:
         parts = ("backup", "cluster", "exchange_publisher", "exchanges", "permissions", "queues", "receiver")
         for part in (*parts, "transfers", "users"):
             setattr(self, part, ScriptedPart(self, part))
-        self.access = AccessControl(Catalogue(), None, lambda: False, LimitLog(LimitCounts(), lambda: 0))
+        self.access = AccessControl(
+            Catalogue(), SimpleNamespace(wall_ms=lambda: 0), lambda: False, LimitLog(LimitCounts(), lambda: 0)
+        )
         self.new_meter = None
         self.usage = SimpleNamespace(
             clock=None, table=self.access.catalogue.definitions.quotas, connections=Counter()

@@ -179,6 +179,7 @@ def test_defaults_are_those_of_the_server() -> None:
     assert told == {
         "max_record_bytes": f"{format_size(BatchLimits().max_record_bytes)}, or 17MiB with another protocol",
         "tls_client_auth": "required, with --tls-client-ca",
+        "tls_client_user": "none",
         "peer_tls_mode": "require, with --peer-tls-cert",
         "dead_after_s": f"the cluster's dead_after_s ({shared.dead_after_s})",
         "storage.min_free_bytes": f"the cluster's min_free_bytes ({format_size(shared.min_free_bytes)})",
