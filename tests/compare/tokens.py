@@ -28,7 +28,7 @@ def publishes_per_s(site, **login):
         return PUBLISHES / (time.perf_counter() - began_s)
 
 
-def log_in_together(address, mechanism, messages):
+def log_in_together(address, mechanism, messages, logged_in):
     """Every Kafka client sends each step before any reads its response."""
     with ExitStack() as stack:
         clients = [stack.enter_context(RawClient(address)) for _ in messages]
@@ -38,19 +38,22 @@ def log_in_together(address, mechanism, messages):
         for each, message in zip(clients, messages, strict=True):
             each.send(SASL_AUTHENTICATE, 1, auth_bytes=message.encode())
         assert not any(each.receive(SASL_AUTHENTICATE, 1).error_code for each in clients)
+        logged_in.set()
+        time.sleep(0.5)  # the disconnections are not measured
 
 
 def slowest_publish_ms(site, mechanism, messages):
     topic, slowest_s = site.admin.topic("delay"), 0.0
-    crowd = multiprocessing.get_context("spawn").Process(
-        target=log_in_together, args=(site.bootstrap, mechanism, messages)
-    )
+    context = multiprocessing.get_context("spawn")
+    logged_in = context.Event()
+    crowd = context.Process(target=log_in_together, args=(site.bootstrap, mechanism, messages, logged_in))
     crowd.start()
-    while crowd.is_alive():
+    while crowd.is_alive() and not logged_in.is_set():
         began_s = time.perf_counter()
         topic.publish(b"")
         slowest_s = max(slowest_s, time.perf_counter() - began_s)
         time.sleep(0.002)
+    crowd.join()
     assert crowd.exitcode == 0
     return slowest_s * 1_000
 

@@ -8,6 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from node.broker import GroupAssignment, GroupSummary, PendingPage
+from node.broker.results import SubscriptionInfo
 from plait.wire.errors import NotFound, Overloaded
 from plait.wire.native import parser, responses
 from plait.wire.native.declaration import Request
@@ -128,7 +129,7 @@ class RandomBroker(ScriptedBroker):
             "delete": None,
             "names": [queue_info("orders")],
             "new_producer": (1, 0),
-            "subscriptions": [{"subscription": ""}],
+            "subscriptions": [SubscriptionInfo("", "shared")],
             "pending": PendingPage([], None),
             "cluster.status": {"nodes": []},
             "cluster.change_node": None,

@@ -117,24 +117,26 @@ class DeliveryLedger(Book):
         queue = await client.queue(self.name, create=False)
         names = {self.dead_name} | {each.name for each in await client.list("queue")} & {self.revived_name}
         dead = [await client.queue(name) for name in sorted(names)]
+        wait_s = LOOK_S
         while True:
             for each in dead:
                 async with each.consume() as consumer:
-                    await self._read_dead(consumer, each.name)
+                    await self._read_dead(consumer, each.name, wait_s)
             await self.look(queue)
             backlog, unexplained = await queue.backlog(), self.unexplained()
             letters = [(await each.backlog()).records for each in dead]
             if not backlog.records and not unexplained and not any(letters):
                 return
+            wait_s += LOOK_S * any(letters)  # on a busy machine, a delivery can take longer
             waiting = f"{backlog}, {sum(letters)} unread dead letters"
             tell(f"{waiting}, {len(unexplained)} messages unaccounted for, such as {unexplained[:2]}")
 
-    async def _read_dead(self, consumer: Consumer, queue: str) -> None:
+    async def _read_dead(self, consumer: Consumer, queue: str, wait_s: float) -> None:
         """All that there is."""
         message: Leased | None
         while True:
             message = None
-            with trio.move_on_after(LOOK_S):
+            with trio.move_on_after(wait_s):
                 message = await anext(consumer)
             if message is None:
                 return

@@ -152,6 +152,7 @@ def test_deferred_amqp_publishes_outlast_heartbeats(tenant, ending):
     tenant.admin.queue(tenant.name)
     tenant.limit(publish_bytes_per_s=1_000)
     connection = flood(tenant, 20, heartbeat=1)
+    connection.channel()  # waits until the broker has read the publishes, which a reset would discard
     if ending == "exit":
         connection.collect()
     time.sleep(3.5)  # it takes time to see that nothing happens

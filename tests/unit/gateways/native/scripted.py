@@ -96,7 +96,7 @@ class ScriptedBroker:
         self.publisher = self.reader = self.consumers = self.offsets = self
         self.admin = ScriptedPart(self, "")
         parts = ("backup", "cluster", "exchange_publisher", "exchanges", "permissions", "queues", "receiver")
-        for part in (*parts, "transfers", "users"):
+        for part in (*parts, "archive", "hosts", "issuers", "policies", "quotas", "transfers", "users"):
             setattr(self, part, ScriptedPart(self, part))
         self.access = AccessControl(
             Catalogue(), SimpleNamespace(wall_ms=lambda: 0), lambda: False, LimitLog(LimitCounts(), lambda: 0)
