@@ -33,13 +33,13 @@ COPY cluster cluster
 COPY node node
 COPY gateways gateways
 RUN env "PLAIT_COMPILE=$COMPILE" python3 -m pip wheel --no-deps --wheel-dir /wheels .
-RUN python3 -m pip --python /opt/plait/bin/python3 install --no-compile "$(echo /wheels/plait-*.whl)[oidc]" \
+RUN python3 -m pip --python /opt/plait/bin/python3 install --no-compile "$(echo /wheels/plait-*.whl)[archive,oidc]" \
     && /opt/plait/bin/python3 -m compileall -q /opt/plait/lib
 
 FROM ${PYTHON_IMAGE}
 RUN groupadd --gid 10001 plait \
     && useradd --uid 10001 --gid plait --no-create-home --home-dir /data --shell /usr/sbin/nologin plait \
-    && install -d -o plait -g plait -m 0750 /data
+    && install -d -o plait -g plait -m 0750 /data /archive
 COPY --from=build /opt/plait /opt/plait
 ENV PATH=/opt/plait/bin:$PATH PYTHONUNBUFFERED=1 PYTHONDONTWRITEBYTECODE=1 \
     PLAIT_DATA=/data PLAIT_NATIVE=0.0.0.0:4150 PLAIT_LOG__FORMAT=json

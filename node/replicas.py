@@ -23,6 +23,7 @@ from cluster.model.commands import (
     CompleteReassignment,
     CreateTopic,
     DeleteTopic,
+    FinishRestore,
     Reassign,
     RegisterNode,
     RemoveNode,
@@ -81,7 +82,7 @@ class Replicas:
     """Owns the partition and coordinator replicas on this node."""
 
     def __init__(self, groups: GroupRegistry, context: PartitionContext, catalogue: Catalogue) -> None:
-        self._groups = groups
+        self.groups = groups
         self._context = context
         self._catalogue = catalogue
         self.clock_status = context.clock_status
@@ -115,7 +116,7 @@ class Replicas:
         In a single-node cluster, also wait until each replica is serving or has failed.
         """
         await self._reconcile_all()
-        for group_id, _ in self._groups.stored_replicas():
+        for group_id, _ in self.groups.stored_replicas():
             if group_id and self._catalogue.partition_of(group_id) is None:
                 # Never delete data because metadata is missing: the catalogue may be stale.
                 self._logger.warning("group is in no catalogue, its data is kept", group=group_id)
@@ -164,7 +165,7 @@ class Replicas:
             case command if isinstance(command, SubscriptionCommand) and isinstance(value, Topic):
                 if (local := self._topics.get(value.topic_id)) is not None:  # also if only some have a leader
                     self._subscriptions_changed(local.partitions)
-            case PutPolicy() | PutPolicies() | DeletePolicy() | ChangeClusterSettings():
+            case PutPolicy() | PutPolicies() | DeletePolicy() | ChangeClusterSettings() | FinishRestore():
                 await self._policies_changed()
             case CreateVirtualHost() | PutVirtualHost() | DeleteVirtualHost() if (
                 self._catalogue.definitions.policies
@@ -185,9 +186,9 @@ class Replicas:
         for local in list(self._topics.values()):
             if self._catalogue.topic_is_deleted(local.topic.topic_id):
                 self._close(local.topic)
-        for group_id, replica in self._groups.stored_replicas():
+        for group_id, replica in self.groups.stored_replicas():
             if self._is_removed(group_id, replica):
-                self._groups.drop(group_id, replica)
+                self.groups.drop(group_id, replica)
         await self._nodes_changed()
         self._subscriptions_changed(dict(enumerate(self.all_partitions())))
         for group_id in list(self._catalogue.assignments.unsettled):
@@ -339,7 +340,8 @@ class Replicas:
             local, topic = self._topics.get(each), self._catalogue.topic_by_id(each)
             if local is not None and topic is not None:
                 for partition in local.partitions.values():
-                    if (partition.topic.settings, partition.topic.groups) != (topic.settings, topic.groups):
+                    old = partition.topic
+                    if (old.settings, old.groups, old.restore) != (topic.settings, topic.groups, topic.restore):
                         partition.apply_settings(topic)
 
     def on_target_changed(self, name: str | None) -> None:
@@ -353,29 +355,29 @@ class Replicas:
     async def _reconcile_partition(self, local: _LocalTopic, number: int, group_id: int) -> None:
         """Open, replace or close the local replica of one partition to match its assignment."""
         assignment = self._catalogue.assignment(group_id)
-        replica = assignment.replica_on(self._groups.node_id) if assignment is not None else None
+        replica = assignment.replica_on(self.groups.node_id) if assignment is not None else None
         previous = local.partitions.get(number)
         if previous is not None and (replica is None or replica.replica != previous.group.replica):
             self._close_moved(local, number, group_id)
         if assignment is None or replica is None or number in local.partitions:
             return
-        log = self._groups.log_of(group_id, replica.replica)
+        log = self.groups.log_of(group_id, replica.replica)
         topic = self._catalogue.topic_by_id(local.topic.topic_id)  # may have changed while opening
         assert topic is not None, "a group with an assignment must have a topic"
-        log.defers = ends_with_node(topic.settings, self._groups.node_id)
+        log.defers = ends_with_node(topic.settings, self.groups.node_id)
         partition = local.partitions[number] = Partition(self._context, topic, number, log)
         self._by_group[group_id] = partition
-        eager = assignment.preferred == self._groups.node_id
+        eager = assignment.preferred == self.groups.node_id
         members = initial_membership(assignment, replica)
-        await self._groups.open(group_id, replica.replica, partition, members, eager=eager)
+        await self.groups.open(group_id, replica.replica, partition, members, eager=eager)
 
     async def _reconcile_strings(self, group_id: int) -> None:
         assignment, context, previous = self._catalogue.assignment(group_id), self._context, self.string_replica
-        replica = assignment.replica_on(self._groups.node_id) if assignment is not None else None
+        replica = assignment.replica_on(self.groups.node_id) if assignment is not None else None
         if previous and previous.group and (replica is None or replica.replica != previous.group.replica):
             self.string_replica = None
             previous.close()
-            self._groups.unregister(group_id)
+            self.groups.unregister(group_id)
             self._drop_removed(group_id)
         if assignment is None or replica is None or self.string_replica is not None:
             return
@@ -384,12 +386,12 @@ class Replicas:
             if opened.group is not None:
                 context.on_leadership(opened.group, opened.ready)
 
-        log, refusal = self._groups.log_of(group_id, replica.replica), context.leader_hints.refusal
+        log, refusal = self.groups.log_of(group_id, replica.replica), context.leader_hints.refusal
         opened = StringReplica(
             context.host, context.tasks, log, context.pressure, refusal, on_role_change, context.clock_status
         )
-        self.string_replica, eager = opened, assignment.preferred == self._groups.node_id
-        await self._groups.open(
+        self.string_replica, eager = opened, assignment.preferred == self.groups.node_id
+        await self.groups.open(
             group_id, replica.replica, opened, initial_membership(assignment, replica), eager=eager
         )
 
@@ -397,15 +399,15 @@ class Replicas:
         """Return whether the catalogue proves that a replica was removed, so its log can be deleted."""
         assignment = self._catalogue.assignment(group_id)
         if replica == INITIAL_REPLICA and assignment is not None:
-            replica = assignment.initial_replica_on(self._groups.node_id)
+            replica = assignment.initial_replica_on(self.groups.node_id)
             return replica != 0 and self._catalogue.replica_is_gone(group_id, replica)
         return self._catalogue.replica_is_gone(group_id, replica)
 
     def _drop_removed(self, group_id: int) -> None:
         """Delete the local data of a group's removed replicas."""
-        for replica in self._groups.replicas_of(group_id):
+        for replica in self.groups.replicas_of(group_id):
             if self._is_removed(group_id, replica):
-                self._groups.drop(group_id, replica)
+                self.groups.drop(group_id, replica)
 
     def _close_moved(self, local: _LocalTopic, number: int, group_id: int) -> None:
         """Close a local replica that was moved to another node or replaced."""
@@ -416,7 +418,7 @@ class Replicas:
                 f"{local.topic.name}/{number} was moved to another node; nothing was done; try again", leader=0
             )
         )
-        self._groups.unregister(group_id)
+        self.groups.unregister(group_id)
         self._drop_removed(group_id)
 
     async def _wait_ready(self, local: _LocalTopic) -> None:

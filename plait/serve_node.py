@@ -57,7 +57,7 @@ async def serve_node(
     settings: Settings, plan: StartupPlan, link: SupervisorLink | None, on_started: Callable[[], None]
 ) -> None:
     """Serve until a signal arrives or the node is removed. Raises AlreadyExists if it was replaced."""
-    health = Health(is_listening=False)
+    health, archive = Health(is_listening=False), _set_up_archive(settings)
     if link is None:
         remove_ready_file(settings)
     with trio.open_signal_receiver(signal.SIGTERM, *([] if link else [signal.SIGINT])) as signals:
@@ -111,7 +111,7 @@ async def serve_node(
                 print_banner(settings, ready)
             else:
                 _join_host(link, ready, node, metrics, environment)
-            await _run_until_signal(signals, node.removed.wait)
+            await _run_until_signal(signals, node.removed.wait, partial(archive, node))
             nursery.start_soon(_force_exit_on_sigint, signals)
             await _shut_down(settings, node, routes, gateways, link)
             nursery.cancel_scope.cancel()
@@ -133,6 +133,15 @@ async def _shut_down(
     if link is not None:
         await link.wait_for_siblings(is_removed=node.removed.is_set())
     await node.close()
+
+
+def _set_up_archive(settings: Settings) -> Callable[[Node], Awaitable[None]]:
+    if not settings.archive:
+        return lambda node: node.removed.wait()
+    from plait.serve_archive import ArchiverSupervisor, archive_settings
+
+    checked = archive_settings(settings)
+    return lambda node: ArchiverSupervisor(node, checked).run()
 
 
 def _set_up_testing(settings: Settings, environment: Environment, health: Health) -> Testing | None:

@@ -72,9 +72,10 @@ def encoded_entries(catalogue: Catalogue) -> Iterator[bytes]:
     Strings are left out, and so is what belongs to a connection: exclusive queues, their bindings and
     ephemeral subscriptions.
     """
-    topics = [each for each in catalogue.topics() if not each.internal and not _is_exclusive(each)]
+    topics = [each for each in catalogue.topics() if not each.internal and not is_exclusive(each)]
     names = {each.name for each in topics}
-    deadlines, quotas = catalogue.keys.deadlines, catalogue.definitions.quotas
+    paused = {each.name: at_ms for each in topics if each.restore and (at_ms := each.restore.deadline_ms)}
+    deadlines, quotas = paused | catalogue.keys.deadlines, catalogue.definitions.quotas
     subscriptions = [
         (topic.name, each)
         for topic in topics
@@ -110,7 +111,7 @@ def unavailable_partitions(catalogue: Catalogue, down: list[int]) -> list[tuple[
     return found
 
 
-def _is_exclusive(topic: Topic) -> bool:
+def is_exclusive(topic: Topic) -> bool:
     return isinstance(topic.settings, QueueSettings) and topic.settings.exclusive is not None
 
 

@@ -12,12 +12,13 @@ import cbor2
 from msgspec import Struct
 
 from cluster.auth.accounts import Accounts
+from cluster.catalogue.archives import Archives
 from cluster.catalogue.cluster_settings import ClusterSettings, SharedSettings
 from cluster.catalogue.command_features import feature_to_apply
 from cluster.catalogue.definitions import EMPTY_DEFINITIONS, Definitions
 from cluster.catalogue.redis_keys import STRINGS_TOPIC, Keys
 from cluster.catalogue.subscriptions import Subscriptions
-from cluster.catalogue.topics import Topic, Topics
+from cluster.catalogue.topics import Restore, Topic, Topics
 from cluster.model.account_commands import AccountCommand
 from cluster.model.commands import (
     ActivateFeatures,
@@ -32,10 +33,13 @@ from cluster.model.commands import (
     CreateOwnedTopic,
     CreateTopic,
     DeleteTopic,
+    FinishRestore,
     Reassign,
+    RecordArchive,
     RegisterNode,
     RemoveNode,
     ResizeTopic,
+    RestoreTopic,
     SetLiveness,
     SetShards,
     decode_command,
@@ -133,6 +137,7 @@ class Catalogue:
         self.accounts = Accounts(self.definitions.users, self.definitions.hosts.find)
         self.subscriptions = Subscriptions(self._topics)
         self.keys = Keys(self._topics)
+        self.archives = Archives()
         self.features_used = FIRST_FEATURE
         """The feature level in use. A node must support it to join."""
 
@@ -145,6 +150,13 @@ class Catalogue:
     def is_restoring(self) -> bool:
         """Whether the restore of a backup has begun and not finished."""
         return bool(self._topics.restore_markers)
+
+    @property
+    def restore_markers(self) -> list[str]:
+        return sorted(self._topics.restore_markers)
+
+    def count_paused_expiry(self) -> int:
+        return sum(not each.is_loading for each in self.topics() if each.restore)
 
     def check_create(self, command: CreateTopic) -> None:
         """Raise the error with which `command` would fail, without applying it."""
@@ -287,6 +299,15 @@ class Catalogue:
         if not self.cluster_id:
             raise Unavailable("the cluster is not bootstrapped yet; nothing was done; try again")
         match command:
+            case RestoreTopic():
+                return self._restore_topic(command)
+            case FinishRestore():
+                self._finish_restore(command)
+                return None
+            case RecordArchive():  # the version stays, or every checkpoint would copy the definitions
+                check_features(LEVEL_8, self.features)
+                self.archives.record(command)
+                return None
             case CreateTopic():
                 return self._create(command)
             case DeleteTopic():
@@ -452,6 +473,26 @@ class Catalogue:
         return self._add(
             wanted[0], command.name, wanted[1], self._bump_version(command.log_time_ms), command.avoid
         )
+
+    def _restore_topic(self, command: RestoreTopic) -> Topic:
+        if (topic := self._topics.check_restore(command)) is None:
+            topic = self._create(command)
+        elif (settings := settings_from(topic.kind, command.settings)) != topic.declared:
+            self._topics.check_resize(ResizeTopic(topic.name, settings.partitions, 0, 0))
+            self._bump_version(command.log_time_ms)
+            topic = self._topics.update(topic, settings, self._new_groups(topic.groups, settings, command.avoid))
+        if topic.restore != (restore := Restore(command.source, command.deadline_ms)):
+            self._bump_version(command.log_time_ms)
+            topic = self._topics.mark(topic, restore)
+        return topic
+
+    def _finish_restore(self, command: FinishRestore) -> None:
+        for topic in filter(None, map(self._topics.get, command.names)):
+            if topic.restore is not None and topic.is_loading != command.resumes_expiry:
+                self._bump_version(command.log_time_ms)
+                self._topics.mark(topic, None if command.resumes_expiry else topic.restore._replace(source=""))
+                if command.resumes_expiry and topic.restore.deadline_ms:
+                    self.keys.deadlines.setdefault(topic.name, topic.restore.deadline_ms)
 
     def _delete(self, command: DeleteTopic) -> Topic:
         topic = self._topics.check_delete(command)
@@ -685,6 +726,8 @@ class Catalogue:
             sections["policies"] = policies
         if quotas := self.definitions.quotas.to_snapshot():
             sections["quotas"] = quotas
+        if archives := self.archives.to_snapshot():
+            sections["archives"] = archives
         if sections:
             parts[0] = SECTIONS_SNAPSHOT_FORMAT
             parts.append(sections)
@@ -724,6 +767,7 @@ class Catalogue:
         self.keys.restore(sections[0].get("keys", b"") if sections else b"")
         self.definitions.policies.restore(sections[0].get("policies", []) if sections else [])
         self.definitions.quotas.restore(sections[0].get("quotas", []) if sections else [])
+        self.archives = Archives(*sections[0].get("archives", []) if sections else [])
         if self.definitions.policies:
             self._topics.apply_policies()
         self._topics.inherit(settings)

@@ -40,7 +40,7 @@ class Keys:
         self.restore(b"")
 
     def __bool__(self) -> bool:
-        return bool(self._outcomes)  # the latest one is always kept
+        return bool(self._outcomes or self.deadlines)  # the latest outcome is always kept
 
     def is_expired(self, name: str, now_ms: int) -> bool:
         return self.deadlines.get(name, inf) <= now_ms

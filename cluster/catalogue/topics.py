@@ -6,6 +6,7 @@ Topic ids and group ids are never reused, so a recreated topic is distinct from 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from typing import NamedTuple
 
 import cbor2
 from msgspec import Struct
@@ -13,7 +14,7 @@ from msgspec.structs import replace
 
 from cluster.catalogue.dead_letter_index import DeadLetterIndex
 from cluster.catalogue.kafka_defaults import INHERITED, with_defaults
-from cluster.model.commands import ChangeTopic, ChangeTopicIf, CreateTopic, DeleteTopic, ResizeTopic
+from cluster.model.commands import ChangeTopic, ChangeTopicIf, CreateTopic, DeleteTopic, ResizeTopic, RestoreTopic
 from cluster.model.names import check_queue_name, check_topic_name, is_internal
 from cluster.model.topic_settings import (
     Kind,
@@ -38,6 +39,13 @@ Expected = tuple[int, dict[str, str | int | bool]]
 """The id and the `attributes` that a topic or queue must have for a conditional change."""
 
 
+class Restore(NamedTuple):
+    source: str
+    """Identifies what the topic is being loaded from. Empty once it is loaded."""
+    deadline_ms: int
+    """When it expires as a Redis key, once its expiry resumes, or 0."""
+
+
 class Topic(Struct, frozen=True):
     """The metadata of a topic or queue."""
 
@@ -51,6 +59,12 @@ class Topic(Struct, frozen=True):
     created_ms: int
     overlay: Overlay | None = None
     """Set if a policy or a cluster default applies."""
+    restore: Restore | None = None
+    """Set from the start of its restore until its expiry resumes."""
+
+    @property
+    def is_loading(self) -> bool:
+        return self.restore is not None and bool(self.restore.source)
 
     @property
     def declared(self) -> Settings:
@@ -130,6 +144,17 @@ class Topics:
             )
         return kind, settings
 
+    def check_restore(self, command: RestoreTopic) -> Topic | None:
+        """Return the topic that an earlier command has created from the same source, if any."""
+        markers, existing = len(self.restore_markers), self._by_name.get(command.name)
+        if not {"single": markers == 0, "standby": markers == 1}.get(command.scope, markers > 0):
+            raise InUse(f"another command has begun or finished a restore; {command.name} was not restored")
+        if existing is not None and existing.restore and existing.restore.source == command.source:
+            return existing
+        if existing is not None and (command.scope == "single" or existing.is_loading):
+            raise AlreadyExists(f"{existing.kind} {existing.name} exists, and a restore never overwrites one")
+        return None
+
     def check_delete(self, command: DeleteTopic) -> Topic:
         existing = self._by_name.get(command.name)
         if existing is None or command.topic_id not in (0, existing.topic_id):
@@ -197,6 +222,9 @@ class Topics:
         """Replace a topic's declared settings, and add one partition for each Raft group id in `groups`."""
         changed = replace(topic, settings=settings, groups=(*topic.groups, *groups), overlay=None)
         return self._store(self._with_policies(changed))
+
+    def mark(self, topic: Topic, restore: Restore | None) -> Topic:
+        return self._store(replace(topic, restore=restore))
 
     def inherit(self, cluster_settings: Mapping[str, int | None]) -> None:
         """Apply the defaults for Kafka topics among the cluster settings that have been set."""
@@ -269,17 +297,26 @@ class Topics:
         self._dead_letters.clear()
         previous = None
         for each in encoded:
-            topic_id, kind, name, stored, groups, created_ms = cbor2.loads(each)
+            topic_id, kind, name, stored, groups, created_ms, *restore = cbor2.loads(each)
             if (kind, stored) != previous or "attributes" in stored:
                 previous, settings = (kind, stored), settings_from(kind, stored)
                 is_current = settings_to_store(settings) == stored  # or an older version wrote it
             topic = Topic(topic_id, kind, name, settings, tuple(groups), created_ms)
+            topic = replace(topic, restore=Restore(*restore)) if restore else topic
             self._store(topic, each if is_current else b"")
 
 
 def _encode(topic: Topic) -> bytes:
     settings = settings_to_store(topic.declared)
-    row = [topic.topic_id, topic.kind, topic.name, settings, topic.groups, topic.created_ms]
+    row = [
+        topic.topic_id,
+        topic.kind,
+        topic.name,
+        settings,
+        topic.groups,
+        topic.created_ms,
+        *(topic.restore or ()),
+    ]
     return cbor2.dumps(row, canonical=True)
 
 

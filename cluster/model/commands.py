@@ -137,6 +137,37 @@ class CreateOwnedTopic(CreateTopic, frozen=True):
     owner: str = ""
 
 
+@command(CATALOGUE, 410, since=8)
+class RestoreTopic(CreateOwnedTopic, frozen=True):
+    """See `PutTopic` in plait/backup_protocol/operations.py."""
+
+    source: str = ""
+    deadline_ms: int = 0
+    scope: str = ""
+
+
+@command(CATALOGUE, 411, since=8)
+class FinishRestore(Struct, frozen=True):
+    """Open restored queues and topics for publishes or, once they are open, resume their expiry."""
+
+    names: list[str]
+    resumes_expiry: bool
+    log_time_ms: int
+
+
+@command(CATALOGUE, 412, since=8)
+class RecordArchive(Struct, frozen=True):
+    """See `ReportArchive` in plait/backup_protocol/operations.py."""
+
+    url: str
+    role: str
+    interval_ms: int
+    checkpoint: int
+    time_ms: int
+    error: str
+    log_time_ms: int
+
+
 @command(CATALOGUE, 4)
 class DeleteTopic(Struct, frozen=True):
     """Delete a topic or queue and its Raft groups."""
@@ -242,6 +273,8 @@ Command = (
     | KeyCommand
     | MoveStrings
     | RewindTime
+    | FinishRestore
+    | RecordArchive
 )
 
 

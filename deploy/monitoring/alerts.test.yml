@@ -308,3 +308,24 @@ tests:
               description: "`plait queue peek` shows why they failed. Fix the cause, then run `plait queue redrive`."
       - {alertname: PlaitQueueStuck, eval_time: 30m, exp_alerts: []}
       - {alertname: PlaitQueueMessageOld, eval_time: 30m, exp_alerts: []}
+
+  - interval: 1m
+    input_series:
+      - {series: 'plait_archive_late{job="plait",instance="a",archive="s3://a",role="archive"}', values: 0x9 1x60}
+      - {series: 'plait_expiry_paused{job="plait",instance="a"}', values: 2x70}
+    alert_rule_test:
+      - {alertname: PlaitArchiveLate, eval_time: 12m, exp_alerts: []}
+      - alertname: PlaitArchiveLate
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: plait, archive: "s3://a", role: archive}
+            exp_annotations:
+              summary: "The archive has no recent checkpoint of s3://a."
+              description: "`plait cluster status` shows the last error."
+      - alertname: PlaitExpiryPaused
+        eval_time: 61m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: plait}
+            exp_annotations:
+              summary: "Nothing expires in the queues and topics that were restored."
+              description: "Check their messages, then run `plait restore --resume-expiry`."

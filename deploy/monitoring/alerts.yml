@@ -143,7 +143,7 @@ groups:
 
       - alert: PlaitQueueStuck
         expr: |
-          max by (job, queue, reason) (plait_queue_stuck{reason!~"paused|delayed|rate_limited|backpressure|dead_letters|retry_delay"})
+          max by (job, queue, reason) (plait_queue_stuck{reason!~"paused|restoring|expiry_paused|delayed|rate_limited|backpressure|dead_letters|retry_delay"})
           unless on (job, queue) rate(plait_queue_consumed_records_total[5m]) > 0
         for: 15m
         labels: {severity: warning}
@@ -153,7 +153,7 @@ groups:
 
       - alert: PlaitSubscriptionStuck
         expr: |
-          max by (job, topic, subscription, kind, reason) (plait_subscription_stuck{reason!~"paused|delayed|rate_limited|backpressure|no_members"})
+          max by (job, topic, subscription, kind, reason) (plait_subscription_stuck{reason!~"paused|restoring|expiry_paused|delayed|rate_limited|backpressure|no_members"})
           unless on (job, topic, subscription, kind) rate(plait_subscription_consumed_records_total[5m]) > 0
         for: 15m
         labels: {severity: warning}
@@ -168,6 +168,22 @@ groups:
         annotations:
           summary: "Dead-letter queue {{ $labels.queue }} holds messages."
           description: "`plait queue peek` shows why they failed. Fix the cause, then run `plait queue redrive`."
+
+      - alert: PlaitArchiveLate
+        expr: min by (job, archive, role) (plait_archive_late) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The {{ $labels.role }} has no recent checkpoint of {{ $labels.archive }}."
+          description: "`plait cluster status` shows the last error."
+
+      - alert: PlaitExpiryPaused
+        expr: min by (job) (plait_expiry_paused) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "Nothing expires in the queues and topics that were restored."
+          description: "Check their messages, then run `plait restore --resume-expiry`."
 
       - alert: PlaitQueueMessageOld
         expr: |

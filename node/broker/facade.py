@@ -19,7 +19,10 @@ from node.broker.auth.login import Authenticator
 from node.broker.auth.permissions import PermissionAdmin
 from node.broker.auth.users import UserAdmin
 from node.broker.auto_delete.exclusive_queues import ExclusiveQueues
+from node.broker.backup.cuts import Cuts
 from node.broker.backup.entries import BackupEntries
+from node.broker.backup.local_cuts import LocalCuts
+from node.broker.backup.operations import BackupOperations
 from node.broker.backup.partitions import PartitionTransfers
 from node.broker.catalogue_visibility import CatalogueVisibility
 from node.broker.consume.attachment import Attachments
@@ -124,6 +127,8 @@ class Broker:
         self.pending_starts = PendingStarts(context)
         self.logs = TopicLogs(context)
         self.transfers = PartitionTransfers(context)
+        cuts = Cuts(context, LocalCuts(context, self.strings.key_of))
+        self.archive = BackupOperations(context, cuts, self.backup, self.transfers, visibility)
         self.streams = Streams(context, forwarder)
         self.stream_groups = StreamGroupService(self.streams, forwarder.incarnation)
         self.consumers = ConsumerService(context, consumer_router, attachments, self.subscriptions, exclusives)

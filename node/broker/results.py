@@ -170,6 +170,17 @@ class UnhealthyPartition(Struct, frozen=True):
     wanted: int
 
 
+class ArchiveStatus(Struct, frozen=True):
+    url: str
+    role: str
+    """It is "archive" if the cluster is written to it, or "standby" if the cluster is loaded from it."""
+    checkpoint: int
+    age_ms: int
+    interval_ms: int
+    late: bool
+    error: str
+
+
 class ClusterStatus(Struct, frozen=True):
     """The status of every node, collected by the node that received the request (`asked_node`)."""
 
@@ -190,6 +201,9 @@ class ClusterStatus(Struct, frozen=True):
     """Why moves are deferred."""
     unhealthy: Sequence[UnhealthyPartition] = ()
     """The first of those partitions, worst first."""
+    archives: list[ArchiveStatus] = []
+    expiry_paused: int = 0
+    """The number of restored queues and topics whose expiry has not resumed."""
 
 
 class GroupSummary(Struct, frozen=True):

@@ -43,7 +43,8 @@ def claim(
             shared.requeue(first, last, state, log_time_ms)
             continue
         leased = state.with_kind(LEASED, until_ms, lease_id, consumer, log_time_ms)._replace(deliveries=deliveries)
-        leasable = window.attributes.leasable(log_time_ms, first, last) if window.attributes else [(first, last)]
+        expired_by_ms = log_time_ms if window.expires else 0
+        leasable = window.attributes.leasable(expired_by_ms, first, last) if window.attributes else [(first, last)]
         for low, high in subtract([(first, last)], leasable):
             shared.requeue(low, high, state, log_time_ms)
         for low, high in leasable:

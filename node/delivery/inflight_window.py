@@ -64,6 +64,7 @@ class InflightWindow:
         "cancelled",
         "counts",
         "end",
+        "expires",
         "filtered_until",
         "leases",
         "lost_several",
@@ -77,6 +78,8 @@ class InflightWindow:
     def __init__(self, start_offset: int = 0) -> None:
         # Every run lies below `end`. `lower_end` removes trailing UNDELIVERED records that have no attributes.
         self.end = start_offset
+        self.expires = True
+        """False while `Rules.keeps_expired` is set."""
         self.filtered_until = HIGHEST_OFFSET
         """The first offset not yet checked against the subscription's filter. Leasing stops here."""
         self.lost_several: dict[str, None] = {}  # smaller than a set while it is empty
@@ -292,7 +295,7 @@ class InflightWindow:
                 if not self.attributes:
                     yield low, high, state
                 else:
-                    for begin, end in self.attributes.leasable(log_time_ms, low, high):
+                    for begin, end in self.attributes.leasable(log_time_ms if self.expires else 0, low, high):
                         yield begin, end, state
 
     def followers(self, log_time_ms: int, head: int) -> Iterator[int]:
@@ -303,7 +306,7 @@ class InflightWindow:
                 state = self.states.get(offset)
                 if state is None or state.kind != RETURNED or state.suspicion:
                     return
-                if any(when_ms <= log_time_ms for _, _, when_ms in attributes.expiry.within(offset, offset)):
+                if self.expires and any(run[2] <= log_time_ms for run in attributes.expiry.within(offset, offset)):
                     return
                 yield offset
 

@@ -110,10 +110,14 @@ class Rules(NamedTuple):
     """The leader leases no more records at a time. 0 means unlimited."""
     paused: bool = False
     """Whether the leader leases nothing to a topic's subscription. A queue's pause is not replicated here."""
+    keeps_expired: bool = False
+    """Whether TTLs have no effect, after a restore."""
 
     def encoded(self) -> list[int | str]:
-        """Return the fields, without those of feature level 7 while they are unused."""
-        return list(self if self.paused else self[:5] if self.isolation or self.max_leased else self[:3])
+        """Return the fields, without those of feature levels 7 and 8 while they are unused."""
+        if self.keeps_expired:
+            return list(self)
+        return list(self[:6] if self.paused else self[:5] if self.isolation or self.max_leased else self[:3])
 
 
 OVERFLOW = 1

@@ -59,7 +59,7 @@ def restore_subscription(
     subscription.window.filtered_until = filtered_until
     if extras:
         subscription.window.attributes = (yield from AttributeIndex.restored(extras[0])) or NO_ATTRIBUTES
-        subscription.rules = Rules(*extras[1])
+        subscription.set_rules(Rules(*extras[1]))
     table: list[RecordState] = []
     for state in unpack_rows(states):
         table.append(RecordState(*state))

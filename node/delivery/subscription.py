@@ -417,13 +417,17 @@ class SharedSubscription:
                     return spent
         return spent
 
+    def set_rules(self, rules: Rules) -> None:
+        self.rules, self.window.expires = rules, not rules.keeps_expired
+
     def next_deadline_ms(self) -> int | None:
         """Return the earliest log time at which a lease, delay or TTL ends, or None if there is none."""
         window = self.window
         own = window.next_requeue_ms()
         if not window.attributes:
             return own
-        times = (own, window.attributes.schedule.next_ms(), window.attributes.expiry.next_ms())
+        expiry_ms = window.attributes.expiry.next_ms() if window.expires else None
+        times = (own, window.attributes.schedule.next_ms(), expiry_ms)
         return min((when_ms for when_ms in times if when_ms is not None), default=None)
 
     def due(self, log_time_ms: int) -> int:
@@ -498,7 +502,9 @@ class SharedSubscription:
         window = self.window
         records = spent = 0
         while (
-            spent < budget and (expired := next(window.attributes.expiry.peek_due(log_time_ms), None)) is not None
+            window.expires
+            and spent < budget
+            and (expired := next(window.attributes.expiry.peek_due(log_time_ms), None)) is not None
         ):
             ((_, last, state),) = window.states.overlapping(expired[0], expired[0])
             last, cost = window.chunk(expired[0], min(last, expired[1]), budget - spent)

@@ -48,6 +48,17 @@ CLOCK_ERROR = Metric(
 )
 CLOCK_GRACE = Metric("clock_grace_seconds", "gauge", "Time until deletion by age resumes after a clock jump.")
 
+ARCHIVE_AGE = Metric(
+    "archive_checkpoint_age_seconds",
+    "gauge",
+    "Age of the last checkpoint that was archived, or loaded by a standby.",
+    ("archive", "role"),
+)
+ARCHIVE_LATE = Metric(
+    "archive_late", "gauge", "1 if that age exceeds three intervals and a minute.", ("archive", "role")
+)
+EXPIRY_PAUSED = Metric("expiry_paused", "gauge", "Restored queues and topics whose expiry is still paused.")
+
 REPLICAS = Metric("raft_replicas", "gauge", "Raft replicas on this node.")
 LEADERS = Metric("raft_leaders", "gauge", "Raft groups that this node leads.")
 QUIESCED = Metric("raft_asleep_replicas", "gauge", "Idle replicas that are quiesced.")

@@ -24,6 +24,7 @@ from node.dispatch.command_chunks import Waiter
 from node.dispatch.dispatcher import Dispatcher
 from node.partition.backup.exporter import Exporter
 from node.partition.backup.importer import Importer
+from node.partition.backup.saved_state import Committed, SavedState, save_partition
 from node.partition.browse.browser import Browser
 from node.partition.consuming.delivery_policy import DeliveryPolicy
 from node.partition.consuming.queue_lifecycle import QueueLifecycle
@@ -91,6 +92,7 @@ class Partition(Actor):
         self.publishes.has_spare_memory = context.has_spare_memory
         self.publishes.features = context.features
         self.publishes.cluster_is_restoring = context.is_restoring
+        self.publishes.is_loading = topic.is_loading
         self.fetches = FetchHandler(self.name, self.state, log, context.tasks)
         self._read_gate: FollowerReadGate | None = None
         self.dispatcher = Dispatcher(self.name, RecordCache(log, context.tasks), context.tasks)
@@ -144,6 +146,9 @@ class Partition(Actor):
             self._exporter = Exporter(self, self._context, self.log)
         return self._exporter
 
+    def save(self, committed: Committed) -> SavedState:
+        return save_partition(self.state, self.log, self._context, committed)
+
     @cached_property
     def importer(self) -> Importer:
         return Importer(self, self._context)
@@ -174,7 +179,8 @@ class Partition(Actor):
         self.topic = topic
         self.log.defers &= not has_dead_letter_target(topic.settings)
         self.policy.apply_settings(topic.settings)
-        self.lifecycle.apply_settings(topic.settings)
+        self.lifecycle.apply_settings(topic)
+        self.publishes.is_loading = topic.is_loading
         if isinstance(topic.settings, QueueSettings):
             self.publishes.settings = topic.settings
         self.movers.apply_settings(topic.settings)

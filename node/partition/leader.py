@@ -475,7 +475,7 @@ class PartitionLeader:
             self._dispatcher.clear_cache()
             self._retention.release(self._replica.group, now_ns)
             self._expiry.retry()
-        may_age = now_ns >= self._grace_until_ns()
+        may_age = now_ns >= self._grace_until_ns() and self._replica.topic.restore is None
         self.proposals.add_all(self._retention.trim(self._replica.topic, now_ns, log_time_ms if may_age else 0))
         if may_age:
             self._queue_retention.check(log_time_ms)
@@ -489,7 +489,7 @@ class PartitionLeader:
 
     def _aging_ns(self, due_ms: int | None) -> int | None:
         """Return when a deletion that is due at a log time may run. One that is due at 0 is for size."""
-        if due_ms is None:
+        if due_ms is None or (due_ms and self._replica.topic.restore is not None):
             return None
         due_ns = self._replica.log_clock.monotonic_ns_at(due_ms) + NS_PER_MS
         return max(due_ns, self._grace_until_ns()) if due_ms else due_ns
@@ -531,7 +531,7 @@ class PartitionLeader:
         trim_ns = self._aging_ns(self._retention.due_ms(self._replica.topic.settings))
         due_ns = None if trim_ns is None else max(self._retention.next_trim_ns, trim_ns)
         clean_ms = self._replica.cleaner.due_ms(self._publishes.log_time_ms)
-        if clean_ms is None:
+        if clean_ms is None or self._replica.topic.restore is not None:
             return due_ns
         clean_ns = max(self._replica.log_clock.monotonic_ns_at(clean_ms), self._grace_until_ns())
         return clean_ns if due_ns is None else min(due_ns, clean_ns)

@@ -139,6 +139,8 @@ class PublishHandler:
         """Whether publishes are refused because a backup is being restored (node/partition/backup/importer.py)."""
         self.is_in_grace_period = False
         """Whether the time has recently jumped forward (node/clock/monitor.py)."""
+        self.is_loading = False
+        """See `Topic.is_loading`."""
         self.cluster_is_restoring: Callable[[], bool] = lambda: False
         self.term = 0
         """The leader's Raft term, which each batch stores as its leader epoch."""
@@ -321,7 +323,7 @@ class PublishHandler:
 
     def _awaits_import(self) -> bool:
         """Return whether a running restore may still import this empty partition."""
-        return not self._state.imported.export_id and self.cluster_is_restoring()
+        return not self._state.imported.export_id and (self.is_loading or self.cluster_is_restoring())
 
     def _handle_forwarded_retry(self, publish: Publish) -> bool:
         """Give a forwarded retry the result of the original request. Return False if `publish` is not a retry."""

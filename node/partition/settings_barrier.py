@@ -85,6 +85,8 @@ def configure_commands(topic: Topic, state: PartitionState, context: PartitionCo
         return []
     has_dead_letter_queue = has_dead_letter_target(settings)
     rules = Rules(settings.max_deliveries or 0, has_dead_letter_queue, settings.expired == "dead-letter")
+    if topic.restore is not None:
+        rules = rules._replace(keeps_expired=True)
     keeps = settings.rules.keeps_unmoved and context.features() >= LEVEL_6
     if keeps and settings.dead_letter and context.topic(settings.dead_letter) is None:
         rules = rules._replace(max_deliveries=0)

@@ -7,7 +7,7 @@ replicas have other log ids and re-encode their entries.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import replace
 from functools import partial
 from typing import Protocol
@@ -18,6 +18,7 @@ from cluster.catalogue.machine import METADATA_GROUP
 from cluster.placement.assignment import INITIAL_REPLICAS_MAX, Assignment, Replica
 from node.raft_groups.command_replica import CommandReplica
 from node.raft_groups.leadership_log import LeadershipLog
+from replication.group.apply_gate import ApplyGate
 from replication.group.driver import Group
 from replication.machine.interface import StateMachine
 from replication.peers.peers import Peers
@@ -80,11 +81,18 @@ class GroupRegistry:
             self._replicas[group] = (*self.replicas_of(group), replica)
         self.opened: dict[int, Group] = {}
         """The open replicas, by group id."""
+        self.gate = ApplyGate()
+        self.is_being_copied: Callable[[int], bool] = lambda group: False
+        """Returns whether a backup still reads a group's log, which `drop` then leaves to `drop_postponed`."""
+        self._postponed: dict[tuple[int, int], None] = {}
         self.leadership_log = LeadershipLog(alone=lambda: not peers.nodes_known())
 
     def stored_replicas(self) -> list[tuple[int, int]]:
         """Return (Raft group id, replica id) of each log on disk. Original replicas report INITIAL_REPLICA."""
         return sorted(split_log_id(log) for log in self._store.groups())
+
+    def stored_groups(self) -> Collection[int]:
+        return self._replicas.keys()
 
     def log_of(self, group: int, replica: int) -> GroupLog:
         """Return a replica's log, creating it if needed (the node may have crashed just after the assignment)."""
@@ -122,6 +130,7 @@ class GroupRegistry:
             self.leadership_log.on_role_change,
             self.throttle,
             essential=isinstance(machine, CommandReplica),
+            gate=self.gate,
         )
         machine.driven_by(opened)
         self._in_use[group] = _log_id(group, replica)
@@ -142,10 +151,18 @@ class GroupRegistry:
         number = _log_id(group, replica)
         if self._in_use.get(group) == number:
             self.unregister(group)
+        if self.is_being_copied(group):
+            self._postponed[group, replica] = None
+            return
         if others := tuple(each for each in self._replicas.pop(group, ()) if each != split_log_id(number)[1]):
             self._replicas[group] = others
         if self._store.has(number):  # there is no log if the topic was deleted before it was opened
             self._store.delete(number, partial(_on_dropped, group))
+
+    def drop_postponed(self) -> None:
+        postponed, self._postponed = self._postponed, {}
+        for group, replica in postponed:
+            self.drop(group, replica)
 
     def _is_throttled(self, group: int, node: int) -> bool:
         """Return whether replication of `group` to `node` is throttled because that replica is new."""

@@ -52,7 +52,7 @@ class StringReplica(CommandReplica):
         self.state = StringState()
         super().__init__(host, STRINGS_TOPIC, self.state, refusal, on_role_change)
         self._tasks = ActorTasks(self, tasks)
-        self._log = log
+        self.log = log
         self._pressure = pressure
         self.clock_status = clock_status
         self._next_offset = 0  # after the values that this leader has proposed
@@ -102,7 +102,7 @@ class StringReplica(CommandReplica):
 
     def role_changed(self, change: RoleChange) -> None:
         if change.ready and not self.ready:
-            self._next_offset = max(self.state.next_offset, self._log.last_offset)
+            self._next_offset = max(self.state.next_offset, self.log.last_offset)
         super().role_changed(change)
         self._sweeper.schedule()
 
@@ -162,7 +162,7 @@ class StringReplica(CommandReplica):
         waiting = deque(sorted(values, key=lambda each: each.offset))
         try:
             while waiting:
-                entries = await self._log.read_from_offset(waiting[0].offset, _read_bytes(waiting))
+                entries = await self.log.read_from_offset(waiting[0].offset, _read_bytes(waiting))
                 found = {each.base_offset: each.payload for each in entries}
                 if waiting[0].offset not in found:
                     raise Unavailable("a string was replaced while it was read; try again")

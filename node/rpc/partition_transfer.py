@@ -12,6 +12,7 @@ from node.rpc.base import (
     rpc,
 )
 from node.rpc.encodings import HEADER
+from plait.backup_protocol.operations import PrepareImport
 from plait.wire.errors import PlaitError
 from replication.peers.channels import Response
 from replication.runtime.environment import Buffer
@@ -78,3 +79,12 @@ class ImportPageRpc(_TransferRpc[bool]):
     @classmethod
     def decode_request(cls, fields: list[Any], payload: memoryview) -> Self:
         return cls(bytes(payload), *fields)
+
+
+@rpc(262, since=8)
+class PrepareImportRpc(_TransferRpc[int]):
+    request: PrepareImport
+    catalogue_version: int
+
+    def run(self, partition: Partition) -> Awaitable[int]:
+        return partition.importer.prepare(self.request, self.catalogue_version)

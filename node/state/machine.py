@@ -124,7 +124,7 @@ class PartitionState:
     def live_entries(self) -> Sequence[Range]:
         """Return the offset ranges whose batches storage must retain."""
         if self.start_offset >= self.next_offset:
-            return [(0, self.imported.end - 1)] if self.imported.end else []
+            return self.imported.live_entries() if self.imported.end else []
         if self.is_queue:
             return self.shared[QUEUE_SUBSCRIPTION].live_ranges(self.next_offset)
         if not self.compaction:

@@ -62,12 +62,12 @@ COMMANDS = {
     ),
     "backup": (
         "plait.cli.commands.backup:backup",
-        "Copy a running cluster to a directory.\n\n"
+        "Copy a running cluster to a directory or an archive.\n\n"
         "Copies definitions, users, messages and offsets of all namespaces. Needs an administrator.",
     ),
     "restore": (
-        "plait.cli.commands.backup:restore",
-        "Load a backup into an empty cluster.\n\n"
+        "plait.cli.commands.restore:restore",
+        "Load a backup into an empty cluster, or bring back a queue or topic.\n\n"
         "Verifies the backup before it writes anything. To resume an interrupted restore, run it again.",
     ),
     "import": ("plait.cli.commands.importer:app", "Import another broker's definitions."),

@@ -380,6 +380,34 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True):
             extra={"unit": "seconds", "shape": "DURATION"},
         ),
     ] = 1_800
+    archive: Annotated[
+        str,
+        Meta(
+            description="Back up the cluster continuously to this file://, s3://, gs:// or az:// URL",
+            extra={"shape": "URL", "default": "off"},
+        ),
+    ] = ""
+    archive_interval: Annotated[
+        int,
+        Meta(
+            ge=1,
+            le=1 << 32,
+            description="Time between checkpoints",
+            extra={"unit": "seconds", "shape": "DURATION"},
+        ),
+    ] = 60
+    archive_keep: Annotated[
+        int,
+        Meta(
+            ge=1,
+            le=1 << 32,
+            description="Age at which checkpoints are deleted",
+            extra={"unit": "seconds", "shape": "DURATION"},
+        ),
+    ] = 7 * 86_400
+    archive_key_file: Annotated[
+        str, Meta(description="File with the key that encrypts the archive", extra={"shape": "FILE"})
+    ] = ""
     testing: Annotated[
         bool,
         Meta(

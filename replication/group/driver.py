@@ -13,6 +13,7 @@ from typing import Any, Protocol
 import structlog
 
 from plait.wire.errors import NotLeader, PlaitError, StorageDamaged, StorageFull, Unavailable
+from replication.group.apply_gate import ApplyGate
 from replication.group.pending_requests import PendingRequests
 from replication.group.replica_log import ReplicaLog
 from replication.group.transport import GroupTransport, Links
@@ -23,6 +24,7 @@ from replication.machine.interface import (
     Entry,
     PrepareRestore,
     Proposal,
+    Range,
     RestoreCallback,
     Role,
     RoleChange,
@@ -108,6 +110,7 @@ class Group(Actor):
         observer: Callable[[Group, RoleChange], None] | None = None,
         throttle: Throttle | None = None,
         essential: bool = False,
+        gate: ApplyGate | None = None,
     ) -> None:
         """Create a replica. `links` and `snapshots` may be None if the group will never have other members.
 
@@ -132,6 +135,7 @@ class Group(Actor):
         self._settings = settings or RaftSettings()
         self._observer = observer
         self._throttle = throttle
+        self._gate = gate or ApplyGate()
         self._retired = False  # the node is shutting down, so the replica must not become leader
         self._raft_log = ReplicaLog(log, self._on_synced)
         self.core: RaftCore | None = None
@@ -343,8 +347,12 @@ class Group(Actor):
             self.applied_index,
             self._applied_term,
             wrap(membership, state) if isinstance(state, bytes) else wrap_incrementally(membership, state),
-            self._machine.live_entries(),
+            self._live_entries(),
         )
+
+    def _live_entries(self) -> Sequence[Range]:
+        live, observer = self._machine.live_entries(), self._gate.observer
+        return live if observer is None else observer.with_pinned(self, live)
 
     def release(self) -> None:
         """Tell the log which message offsets are still needed, so that it can delete the other segments.
@@ -352,7 +360,7 @@ class Group(Actor):
         Does nothing until the state machine has loaded the log's snapshot, because its offsets are outdated.
         """
         if self.applied_index >= self._log.snapshot_index:
-            self._log.retain(self._machine.live_entries())
+            self._log.retain(self._live_entries())
 
     def fence(self, reason: str) -> None:
         """Take this replica out of service, leaving its data on disk."""
@@ -559,6 +567,9 @@ class Group(Actor):
             self._observer(self, change)
 
     def _can_apply(self, core: RaftCore) -> bool:
+        if self._gate.closed_by:
+            self._gate.waiting[self._post_tick] = None
+            return False
         return core.commit > self.applied_index and not (
             self._apply_deferred or self._catching_up or self._needs_snapshot or self.failure
         )
@@ -584,6 +595,8 @@ class Group(Actor):
                 f"entries are applied in order, each once, not {entries[0].index} after {self.applied_index}"
             )
         reached = entries[0]
+        if self._gate.observer is not None:
+            self._gate.observer.before_apply(self.group)
 
         def until_deadline() -> Iterator[Entry]:
             nonlocal reached
@@ -669,13 +682,13 @@ class Group(Actor):
         assert core is not None, "the group is not open"
         time_slice = TimeSlice(self.host.clock)
         try:
-            while self.applied_index < core.commit and not self._is_inactive():
+            while self.applied_index < core.commit and not (self._is_inactive() or self._gate.closed_by):
                 entries = await self._log.read(self.applied_index + 1, REPLAY_BYTES)
                 # Filter before yielding: an uncommitted entry may be replaced before its index commits.
                 entries = [entry for entry in entries if entry.index <= core.commit]
                 for at in range(0, len(entries), REPLAY_SLICE_ENTRIES):
                     slice_ = entries[at : at + REPLAY_SLICE_ENTRIES]
-                    if slice_[0].index != self.applied_index + 1 or self._is_inactive():
+                    if slice_[0].index != self.applied_index + 1 or self._is_inactive() or self._gate.closed_by:
                         break
                     self._apply(slice_)
                     await time_slice.maybe_yield()
@@ -715,6 +728,8 @@ class Group(Actor):
 
     def _on_installed(self, index: int, membership: Membership, restore: RestoreCallback) -> None:
         """Switch the state machine and Raft core to a snapshot, atomically with the log's install."""
+        if self._gate.observer is not None:
+            self._gate.observer.before_install(self.group)
         if self._is_inactive():
             return
         if index > self.applied_index or self._needs_snapshot:

@@ -19,6 +19,7 @@ KAFKA_VERSION = "4.3.1"
 ELASTICMQ_VERSION = "1.7.1"
 KEYCLOAK_VERSION = "26.7.3"
 MOTO_VERSION = "5.2.7"
+MINIO_VERSION = "2025.01.20.14.49.07"
 REDIS_VERSION = "8.8.0"
 CLIENTS = ("aio-pika==10.2.1", "confluent-kafka==2.16.2", "pika==1.5.2")
 NOT_BUILT = (":!docs", ":!tests", ":!examples", ":!deploy", ":!CHANGELOG.md", ":!CONTRIBUTING.md")
@@ -49,6 +50,10 @@ def rabbitmq() -> Path:
 def redis() -> Path:
     """Return the conda environment that holds redis-server and redis-benchmark."""
     return _conda("redis", "redis-server", REDIS_VERSION)
+
+
+def minio() -> Path:
+    return _conda("minio", "minio-server", MINIO_VERSION) / "bin/minio"
 
 
 def kafka(artifacts: tuple[str, ...] = ("kafka_2.13", "kafka-tools"), directory: str = "kafka") -> Path:

@@ -28,7 +28,7 @@ HOST = "broker"
 
 
 def in_virtual_time(test: Callable[..., Awaitable[None]]) -> Callable[..., None]:
-    """Decorate an async test whose first parameter is `plait_broker`. It may use only `plait_broker.connect`."""
+    """Decorate an async test whose first parameter is `plait_broker`. That has only `connect` and `node`."""
 
     async def scenario(random: Random, arguments: dict[str, Any]) -> None:
         internet = Internet(random)
@@ -47,7 +47,7 @@ def in_virtual_time(test: Callable[..., Awaitable[None]]) -> Callable[..., None]
             connect = partial(
                 plait.connect, f"{HOST}:{NATIVE_PORT}", namespace="test", environment=client_environment
             )
-            await test(SimpleNamespace(connect=connect), **arguments)
+            await test(SimpleNamespace(connect=connect, node=node), **arguments)
             nursery.cancel_scope.cancel()
 
     @wraps(test)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from gateways.native.handlers.declaration import handles
 from gateways.native.session import Session
 from plait.wire.native import responses
-from plait.wire.native.requests.backup import BackupDefinitions, BackupOffsets, BackupStrings, RestoreEntry
+from plait.wire.native.requests.backup import Backup, BackupDefinitions, BackupOffsets, BackupStrings, RestoreEntry
 
 
 @handles(BackupDefinitions)
@@ -38,3 +38,12 @@ def strings(session: Session, request: BackupStrings, _: memoryview) -> None:
 @handles(RestoreEntry)
 def restore(session: Session, request: RestoreEntry, entry: memoryview) -> None:
     session.reply_empty(request.correlation, session.broker.backup.restore(bytes(entry)))
+
+
+@handles(Backup)
+def run(session: Session, request: Backup, operation: memoryview) -> None:
+    session.reply_with(
+        request.correlation,
+        session.broker.backup.run(operation),
+        lambda result: responses.ok(request.correlation, payload=[result]),
+    )

@@ -21,6 +21,7 @@ from plait.wire.native import responses
 from plait.wire.native.features import (
     FEATURE_ATTEMPT,
     FEATURE_AVAILABLE,
+    FEATURE_CUTS,
     FEATURE_DEFINITIONS,
     FEATURE_END_POLL,
     FEATURE_FLOW,
@@ -147,6 +148,7 @@ def _welcome(session: Session, request: core.Hello) -> None:
             FEATURE_DEFINITIONS,
             FEATURE_ATTEMPT,
             FEATURE_IDENTITY,
+            FEATURE_CUTS,
         ],
     }
     if (login := session.login).principal.is_external:

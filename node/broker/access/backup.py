@@ -5,11 +5,33 @@ from __future__ import annotations
 from node.broker.access.guard import GuardedService
 from node.broker.backup.entries import Definitions, Page
 from node.partition.backup.exporter import ExportedPage
+from plait.backup_protocol.operations import (
+    AdvanceRestore,
+    DescribeTarget,
+    ReportArchive,
+    TakeCut,
+    decode_operation,
+)
+from plait.wire import Buffer
 from replication.runtime.promise import Promise
 
 
 class SessionBackup(GuardedService):
     """Covers all namespaces, whichever the session uses."""
+
+    def run(self, encoded: Buffer) -> Promise[Buffer]:
+        self._guard.require_administrator("back up or restore the cluster")
+        match operation := decode_operation(encoded):
+            case TakeCut():
+                self._guard.log("back up the cluster", "", routine=operation.known_version >= 0)
+            case DescribeTarget(with_entries=True):
+                self._guard.log("begin a restore", "")
+            case AdvanceRestore(step="loaded" | "resumed"):
+                action = "restore" if operation.step == "loaded" else "resume expiry"
+                self._guard.log(action, ", ".join(operation.names))
+            case ReportArchive(role="forgotten"):
+                self._guard.log("forget an archive", operation.url)
+        return self._broker.archive.run(operation)
 
     def definitions(self, with_strings: bool) -> Promise[Definitions]:
         self._guard.administer("back up or restore the cluster")

@@ -11,11 +11,14 @@ from cluster.catalogue.backup import encoded_entries, restore_commands, unavaila
 from cluster.model.backup_entries import (
     DeadlineEntry,
     OffsetsEntry,
+    QueueEntry,
     StringEntry,
     StringsEntry,
+    TopicEntry,
     decode_entry,
     encode_entry,
 )
+from cluster.model.commands import RestoreTopic
 from cluster.model.features import FEATURES, LEVEL_6, check_features
 from cluster.model.names import check_subscription_name
 from cluster.model.redis_key_commands import ChangeKeys
@@ -24,10 +27,12 @@ from node.broker.redis.strings import StringService, set_operation
 from node.broker.service import BrokerContext, BrokerService, spawned
 from node.coordinator.kafka.group_offsets import GroupOffset
 from node.coordinator.registry import coordinator_groups, coordinator_of
+from node.metadata.service import Metadata
 from node.rpc.backup import ListOffsetsRpc
 from node.rpc.consumer_groups import CommitOffsetsRpc
 from node.rpc.kafka.consumer_groups import CommitGroupOffsetsRpc
-from plait.wire.errors import LimitReached, Unavailable
+from plait.backup_protocol.operations import PutTopic
+from plait.wire.errors import AlreadyExists, BadRequest, LimitReached, Unavailable
 from replication.runtime.promise import Promise
 
 DEFINITIONS_BYTES_MAX = 76 << 20
@@ -62,14 +67,7 @@ class BackupEntries(BrokerService):
     @spawned("backup-definitions")
     async def definitions(self, with_strings: bool) -> Definitions:
         """List all definitions as of one moment (linearizable). Rejects with LimitReached or Unavailable."""
-        if self._metadata.lacks_quorum():
-            down = self._metadata.unreachable_nodes()
-            nodes = (each for each in self._catalogue.nodes() if each.node_id in down)
-            labels = ", ".join(f"node {each.node_id} ({each.native or each.name})" for each in nodes)
-            raise Unavailable(
-                f"cannot read the definitions because the cluster has no majority [down: {labels}]; no backup "
-                "was written: bring the nodes back, because --skip-unavailable cannot skip definitions"
-            )
+        check_majority(self._metadata)
         await self._metadata.read_barrier()
         check_features(LEVEL_6, self._catalogue.features)
         encoded = bytearray()
@@ -131,6 +129,17 @@ class BackupEntries(BrokerService):
                 for command in restore_commands(entry, self._catalogue, self._clock.wall_ms(), avoid):
                     await self._metadata.submit(command)
 
+    async def restore_topic(self, request: PutTopic) -> None:
+        if not isinstance(entry := decode_entry(request.entry), TopicEntry):
+            raise BadRequest("the entry is not that of a queue or topic; nothing was done")
+        if request.scope == "single" and await self._strings.would_be_replaced(entry.name):
+            raise AlreadyExists(
+                f"{entry.name!r} is now a Redis string, which a restore never overwrites; choose a name with --as"
+            )
+        kind, avoid = "queue" if isinstance(entry, QueueEntry) else "topic", self._metadata.unreachable_nodes()
+        created = kind, entry.name, entry.settings, self._clock.wall_ms(), avoid, entry.owner or ""
+        await self._metadata.submit(RestoreTopic(*created, request.source, request.deadline_ms, request.scope))
+
     async def _export_strings(self, bucket: int, after: str) -> Page:
         await self._keys.refresh()
         bucket, after, values = await self._strings.export(bucket, after)
@@ -168,4 +177,15 @@ def _check_size(encoded: bytearray, advice: str) -> None:
         raise LimitReached(
             f"the definitions take more than {DEFINITIONS_BYTES_MAX:,} bytes, which is a backup's limit; {advice}",
             reason="backup_definitions",
+        )
+
+
+def check_majority(metadata: Metadata) -> None:
+    if metadata.lacks_quorum():
+        down = metadata.unreachable_nodes()
+        nodes = (each for each in metadata.catalogue.nodes() if each.node_id in down)
+        labels = ", ".join(f"node {each.node_id} ({each.native or each.name})" for each in nodes)
+        raise Unavailable(
+            f"cannot read the definitions because the cluster has no majority [down: {labels}]; no backup "
+            "was written: bring the nodes back, because --skip-unavailable cannot skip definitions"
         )

@@ -8,7 +8,8 @@ from cluster.model.features import FEATURES, LEVEL_6, check_features
 from node.broker.service import BrokerService, spawned
 from node.partition.backup.exporter import ExportedPage
 from node.rpc.base import Rpc
-from node.rpc.partition_transfer import ExportPageRpc, ImportPageRpc
+from node.rpc.partition_transfer import ExportPageRpc, ImportPageRpc, PrepareImportRpc
+from plait.backup_protocol.operations import PrepareImport
 from plait.wire.errors import PlaitError
 from replication.runtime.promise import Promise, rejected
 
@@ -30,6 +31,11 @@ class PartitionTransfers(BrokerService):
         check_features(FEATURES, self._catalogue.features)  # a page may hold any state of this version
         request = ImportPageRpc(page, hold, self._catalogue.version)
         return bool(await self._call(name, partition, request).wait())
+
+    async def prepare_import(self, request: PrepareImport) -> int:
+        await self._metadata.read_barrier()
+        prepare = PrepareImportRpc(request, self._catalogue.version)
+        return await self._call(request.name, request.partition, prepare).wait()
 
     def _call(self, name: str, partition: int, request: Rpc[T]) -> Promise[T]:
         try:

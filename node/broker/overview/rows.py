@@ -8,7 +8,7 @@ from cluster.catalogue.topics import Topic
 from node.broker.overview.ack_totals import AckTotals
 from node.broker.overview.leader_reports import GroupReport, PartitionReport
 from node.broker.overview.results import Destination, GroupOffset, Subscription, Traffic, largest, total
-from node.broker.overview.stuck import DEAD_LETTERS, UNREAD, explain, is_paused, with_purpose
+from node.broker.overview.stuck import DEAD_LETTERS, UNREAD, explain, is_paused, restore_codes, with_purpose
 from node.partition.delivery_report import POLLED_MS, UNACKNOWLEDGED_MS, DeliveryReport
 from node.state.machine import QUEUE_SUBSCRIPTION
 
@@ -35,7 +35,7 @@ def build_destination(
     present = [each for each in reports if each is not None]
     paused = is_paused(topic)
     codes = [*outages, *["disk_full"] * any(each.disk_full for each in present), *["paused"] * paused]
-    codes += [code for each in present for code in each.limits]
+    codes += [code for each in present for code in each.limits] + restore_codes(topic)
     is_queue = topic.kind == "queue"
     reported = [(n, topic.groups[n], each) for n, each in enumerate(reports) if each is not None]
     rows = []

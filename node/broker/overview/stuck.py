@@ -75,6 +75,18 @@ _REASONS = (
         "paused", "Paused: messages are accepted but not delivered.", "Resume the queue to deliver them.", "info"
     ),
     Stuck(
+        "restoring",
+        "Restoring: publishes are refused until its messages are loaded.",
+        "Wait for `plait restore`, or run it again if it has ended. A standby needs `plait restore --promote`.",
+        "info",
+    ),
+    Stuck(
+        "expiry_paused",
+        "Expiry paused: since its restore, TTLs, age limits and compaction remove nothing.",
+        "Check the messages, then run `plait restore --resume-expiry`.",
+        "info",
+    ),
+    Stuck(
         "no_consumers",
         f"No consumers: messages wait, but no consumer is attached or has polled for {POLLED_MS // 1000} s.",
         "Start a consumer.",
@@ -205,11 +217,15 @@ def is_paused(topic: Topic) -> bool:
     return isinstance(topic.settings, QueueSettings) and topic.settings.paused
 
 
+def restore_codes(topic: Topic) -> list[str]:
+    return [] if topic.restore is None else ["restoring" if topic.is_loading else "expiry_paused"]
+
+
 def explain_stats(
     topic: Topic, partitions: Sequence[PartitionStats], shared: str | None, more_codes: Sequence[str] = ()
 ) -> list[Stuck]:
     """Explain a queue or shared subscription from its leaders' statistics, or with None the topic itself."""
-    codes = ["paused", *more_codes] if is_paused(topic) else [*more_codes]
+    codes = [*["paused"] * is_paused(topic), *more_codes, *restore_codes(topic)]
     for stats in partitions:
         if stats.partition["failure"]:
             codes.append("no_quorum" if stats.is_unavailable else "no_leader")

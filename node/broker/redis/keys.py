@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from cluster.catalogue.machine import Result
 from cluster.catalogue.redis_keys import KeyOutcome, check_value
 from cluster.catalogue.topics import Topic
-from cluster.model.commands import CreateTopic, DeleteTopic
+from cluster.model.commands import CreateTopic, DeleteTopic, FinishRestore
 from cluster.model.names import check_topic_name
 from cluster.model.redis_key_commands import ChangeKeys, ExpireKeys, MoveStrings, RewindTime
 from node.broker.admin.topics import TopicAdmin
@@ -70,7 +70,7 @@ class KeyService(BrokerService):
         """React to a change of the local catalogue. None stands for a snapshot."""
         if result is None or isinstance(result.command, CreateTopic | DeleteTopic):
             self._topics = None
-        if result is None or isinstance(result.command, RewindTime):
+        if result is None or isinstance(result.command, RewindTime | FinishRestore):
             self._next_expiry_ms = self._refreshed_ms = 0
         elif isinstance(result.command, DeleteTopic):
             self._removed_version = self._catalogue.version

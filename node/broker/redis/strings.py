@@ -203,13 +203,20 @@ class StringService(BrokerService):
         elif isinstance(result.command, CreateTopic) and isinstance(result.value, Topic):
             self._tasks.spawn("strings/replaced", self._delete_replaced, [result.value])
 
+    async def would_be_replaced(self, topic: str) -> bool:
+        """Return whether a string has the name of a topic or queue."""
+        return (await self.run([Operation("stat", [self._replaced_by(topic)])])).items[0].matched > 0
+
+    def _replaced_by(self, topic: str) -> str:
+        if self.key_of(name := self.name_of(topic)) == topic:
+            return name
+        namespace, _, name = name.partition(".")
+        return string_prefix(namespace) + name
+
     async def _delete_replaced(self, topics: Iterable[Topic]) -> None:
         replica, time_slice = self._replicas.string_replica, TimeSlice(self._clock)
         for topic in topics:
-            name = self.name_of(topic.name)
-            if self.key_of(name) != topic.name:
-                namespace, _, name = name.partition(".")
-                name = string_prefix(namespace) + name
+            name = self._replaced_by(topic.name)
             if replica is not None and replica.state.index.get(name):
                 with suppress(PlaitError):  # the next leader tries again
                     await self._metadata.read_barrier()

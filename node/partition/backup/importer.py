@@ -7,23 +7,30 @@ the log lacks.
 
 from __future__ import annotations
 
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from typing import Any
 
 from node.partition.backup.dead_letter_origins import translate_origin
 from node.partition.backup.replica import TransferReplica
 from node.partition.context import PartitionContext
 from node.partition.leader import PartitionLeader
+from node.partition.settings_barrier import configure_commands
 from node.records.entries import KIND_BATCH, KIND_COMMANDS, batch_of, encode_commands
-from node.records.export_pages import Page, PageBatch, decode_page
+from node.records.export_pages import decode_page
 from node.state.commands import imports
 from node.state.commands.imports import decoder_of
 from node.state.machine import PartitionState
+from node.structures.ranges import normalize, subtract
+from plait.backup_protocol.operations import PrepareImport
+from plait.backup_protocol.pages import PAGE_FORMAT, Page, PageBatch
 from plait.wire import Buffer
 from plait.wire.batch.header import assign
 from plait.wire.errors import BadRequest, Overloaded, PlaitError
 from replication.machine.interface import Proposal, Role, RoleChange
 from replication.machine.time_slice import TimeSlice
 from replication.runtime.promise import Promise
+from replication.storage.ranges import overlaps
 
 IMPORT_RETRY_MS = 200
 
@@ -46,21 +53,45 @@ class Importer:
     async def write(self, data: Buffer, hold: bool, catalogue_version: int) -> bool:
         """Import a page, or with `hold` only begin its import. Return whether the import is complete."""
         page = decode_page(data)
+        async with self._exclusive(catalogue_version) as leader:
+            return await self._write(leader, page, hold)
+
+    async def prepare(self, request: PrepareImport, catalogue_version: int) -> int:
+        partition, state = self._partition, self._partition.state
+        async with self._exclusive(catalogue_version) as leader:
+            progress, size_bytes = state.imported, request.snapshot_bytes
+            is_same = progress.export_id == request.export_id
+            if is_same and not progress.is_active:
+                return -1
+            if not ((topic := self._context.topic(partition.topic.name)) and topic.is_loading):
+                raise self._refused("is not being restored", "run the restore again")
+            if is_same and not progress.snapshot_bytes:
+                dropped = normalize((first, end - 1) for first, end in request.dropped if first < end)
+                if (dropped := subtract(dropped, progress.dropped)) or size_bytes:
+                    command = self._command(progress.end, imports.revise(size_bytes, dropped))
+                    await leader.proposals.propose_import(partition.group, [command]).wait()
+            else:
+                empty = Page(PAGE_FORMAT, request.export_id, state.is_queue, 0, [], size_bytes, 0, b"")
+                await self._write(leader, empty, hold=True)
+            return state.imported.end
+
+    @asynccontextmanager
+    async def _exclusive(self, catalogue_version: int) -> AsyncIterator[PartitionLeader]:
         await self._partition.read_index().wait()
         if self._context.catalogue_version() < catalogue_version:
             raise self._overloaded("has not received the latest definitions")
         if self._is_busy:  # the checks below need every earlier page to be applied
             raise self._overloaded("is still importing an earlier page")
+        if (leader := self._partition.leader) is None:
+            raise self._partition.refusal()
         self._is_busy = True
         try:
-            return await self._write(page, hold)
+            yield leader
         finally:
             self._is_busy = False
 
-    async def _write(self, page: Page, hold: bool) -> bool:
-        partition, state, leader = self._partition, self._partition.state, self._partition.leader
-        if leader is None:
-            raise partition.refusal()
+    async def _write(self, leader: PartitionLeader, page: Page, hold: bool) -> bool:
+        partition, state = self._partition, self._partition.state
         if state.imported.export_id == page.export_id and not state.imported.is_active:
             return True
         self._check(page, hold)
@@ -117,10 +148,18 @@ class Importer:
         decoded: object = await TimeSlice(self._context.clock).finish(decoder_of(state).steps())
         if not isinstance(decoded, PartitionState) or decoded.is_queue != state.is_queue:
             raise self._refused(f"cannot read the backup's snapshot ({decoded!r:.300})", "delete it")
+        live = decoded.live_entries()
+        if any(overlaps(live, first, last) for first, last in state.imported.dropped):
+            raise self._refused("has dropped messages that this checkpoint needs", "restore into a new cluster")
         if partition.leader is not leader:
             raise partition.refusal()
         if self._context.subscriptions(partition.topic.topic_id)[1].keys() - state.topic_subscriptions.keys():
             raise self._overloaded("is still creating its subscriptions")
+        topic = self._context.topic(partition.topic.name)
+        if (topic and topic.restore != partition.topic.restore) or configure_commands(
+            partition.topic, state, self._context
+        ):
+            raise self._overloaded("is still applying its settings")
 
         def restart_leader(done: Promise[Any]) -> None:
             """Run at once, because the leader role refers to parts of the replaced state."""

@@ -198,7 +198,7 @@ def state_name(shared: SharedSubscription, offset: int, state: RecordState, now_
     if not attributes or offset >= shared.window.end:
         return READY
     expires_at_ms = attributes.expiry.at(offset)
-    if expires_at_ms is not None and expires_at_ms <= now_ms:
+    if expires_at_ms is not None and expires_at_ms <= now_ms and shared.window.expires:
         return ""
     return READY if any(attributes.priority_runs(offset, offset)) else WAITING
 

@@ -18,7 +18,7 @@ import structlog
 
 from cluster.catalogue.topics import Topic
 from cluster.model.features import LEVEL_8
-from cluster.model.topic_settings import QueueSettings, Settings, has_dead_letter_target
+from cluster.model.topic_settings import QueueSettings, has_dead_letter_target
 from node.delivery.lease_owners import is_connection, is_node_owner
 from node.dispatch.consumer import UNRANKED, Consumer
 from node.dispatch.dispatcher import Dispatcher
@@ -107,13 +107,14 @@ class QueueLifecycle:
         """The queue's idle-time checkpoint (`usage.counted_ms`) when it last had no pending dead letters."""
         self._expiry_changed = False
         """Whether the idle time must start again, so that a new `expires_ms` deletes no queue at once."""
-        self.apply_settings(topic.settings)
+        self.apply_settings(topic)
         self._expiry_changed = False
 
-    def apply_settings(self, settings: Settings) -> None:
-        if isinstance(settings, QueueSettings) and self._is_first_partition:
-            self._expiry_changed |= settings.expires_ms != self._expires_ms
-            self._auto_delete, self._expires_ms = settings.auto_delete, settings.expires_ms
+    def apply_settings(self, topic: Topic) -> None:
+        if isinstance(settings := topic.settings, QueueSettings) and self._is_first_partition:
+            expires_ms = settings.expires_ms if topic.restore is None else None
+            self._expiry_changed |= expires_ms != self._expires_ms
+            self._auto_delete, self._expires_ms = settings.auto_delete and not topic.is_loading, expires_ms
             self._has_dead_letter_queue = has_dead_letter_target(settings)
 
     def set_term(self, term: int, log_time_ms: int, *, alone: bool) -> None:

@@ -6,7 +6,7 @@ replaced, because those ids mean something else here.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from itertools import chain
 from typing import Any, Protocol
 
@@ -79,6 +79,16 @@ def begin(state: Importable, _: int, log_time_ms: int, export_id: str, snapshot_
     state.imported = ImportProgress(export_id, snapshot_bytes, is_active=True)
 
 
+@command(263, since=8)
+def revise(
+    state: Importable, _: int, log_time_ms: int, snapshot_bytes: int, dropped: Sequence[Sequence[int]], /
+) -> None:
+    """Let a standby's import follow a later checkpoint."""
+    progress = state.imported
+    progress.snapshot_bytes = snapshot_bytes
+    progress.dropped = normalize([*progress.dropped, *((first, last) for first, last in dropped)])
+
+
 @command(261, since=6)
 def add_chunk(state: Importable, _: int, log_time_ms: int, chunk: bytes, /) -> None:
     state.imported.chunks.append(chunk)
@@ -100,7 +110,7 @@ def finish(state: Importable, _: int, log_time_ms: int) -> None:
     imported.outbox.target = state.outbox.target
     _match_subscriptions(imported, state)
     for name, shared in imported.shared.items():
-        shared.rules = state.shared[name].rules if name in state.shared else Rules()
+        shared.set_rules(state.shared[name].rules if name in state.shared else Rules())
     state.adopt(imported)
 
 

@@ -21,7 +21,7 @@ QueueLimits = tuple[int | None, int | None]
 def configure(state: State, _: int, log_time_ms: int, subscription: str, rules: list[Any], /) -> None:
     """Set a queue's dead-letter rules."""
     if subscription in state.shared:
-        state.shared[subscription].rules = Rules(*rules)
+        state.shared[subscription].set_rules(Rules(*rules))
 
 
 @command(73, since=5)

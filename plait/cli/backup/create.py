@@ -1,158 +1,93 @@
-"""Copies a running cluster to a backup directory."""
+"""Copies a consistent cut of a running cluster to a backup directory."""
 
 from __future__ import annotations
 
 from collections import Counter
-from datetime import UTC, datetime
+from collections.abc import AsyncIterator
 from pathlib import Path
 from secrets import token_hex
 from typing import BinaryIO
 
+from plait.archive.cut import batch_pages, open_cut, state_chunks
+from plait.backup_protocol.operations import Cluster, Cut, Part, StateChunk
+from plait.backup_protocol.pages import PAGE_FORMAT, Page
 from plait.cli.backup.directory import (
     DEFINITIONS,
     FORMAT,
     MESSAGES,
     OFFSETS,
-    Entry,
     Manifest,
-    Omitted,
     Section,
-    abridged,
     complete,
+    decode_entries,
+    format_now,
     new_backup,
     write_item,
 )
-from plait.cli.backup.entries import list_definitions, list_pages, unfinished_restore
-from plait.cli.backup.order import sources_first
-from plait.cli.backup.partition_transfer import ExportInterrupted, PartitionExport
+from plait.cli.backup.parts import offset_entries, pages, string_entries, topics_of
 from plait.cli.common.output import Progress
-from plait.client.network.connection import Connection
 from plait.version import __version__
-from plait.wire.errors import InUse, NotFound, OutcomeUnknown, TimedOut, Unavailable
-from plait.wire.native.pinning import PinnedName
-from plait.wire.native.requests.backup import STRINGS_TOPIC, BackupOffsets, BackupStrings
+from plait.wire.errors import NotFound
 
-PARTITION_ATTEMPTS = 10
-"""How often the copy of one partition may start, which it does again after a leader change."""
+ATTEMPTS = 5
+"""How often a backup may start, which it does again if a node fails."""
 
 
-async def create_backup(connection: Connection, directory: Path, *, skip_unavailable: bool) -> Manifest:
+async def create_backup(cluster: Cluster, directory: Path, *, skip_unavailable: bool) -> Manifest:
     """Raises PlaitError or OSError, and then leaves no files."""
-    started, cluster_id = _now(), connection.cluster_id
-    definitions, unavailable, is_paged = await list_definitions(connection)
-    if backup_id := unfinished_restore(definitions):
-        raise InUse(f"the restore of backup {backup_id} into this cluster is incomplete; finish it first")
-    topics = sources_first(definitions)
-    names = {STRINGS_TOPIC, *(each["name"] for each in topics)}
-    copier = _Copier(connection, cluster_id, skip_unavailable)
-    copier.omit([each for each in unavailable if each.name in names])
     with new_backup(directory):
-        counts: Counter[str] = Counter()
-        # Offsets come before messages, so that no offset is past the end of its partition.
-        with (directory / OFFSETS).open("wb") as file:
-            async for entry in list_pages(connection, BackupOffsets):
-                write_item(file, entry)
-                counts["offsets"] += len(entry["offsets"])
-        with (directory / MESSAGES).open("wb") as file:
-            sections, deleted = await copier.copy_topics(topics, file)
-        with (directory / DEFINITIONS).open("wb") as file:
-            for entry in definitions:
-                if _topic_of(entry) not in deleted:
-                    write_item(file, entry)
-                    counts[entry["type"]] += 1
-            if is_paged and (STRINGS_TOPIC, 0) not in copier.omitted:
-                async for entry in list_pages(connection, BackupStrings):
-                    write_item(file, entry)
-                    counts["string"] += 1
-        counts["message"] = sum(each.messages for each in sections)
-        omitted = [each for each in copier.omitted.values() if each.name not in deleted]
-        manifest = Manifest(
-            FORMAT, token_hex(8), __version__, cluster_id, started, _now(), counts, sections, omitted
-        )
+        for attempt in range(1, ATTEMPTS + 1):
+            try:
+                async with open_cut(cluster, skip_unavailable) as cut:
+                    manifest = await _copy_cut(cluster, cut, directory)
+                break
+            except NotFound as error:
+                if not error.interrupted or attempt == ATTEMPTS:
+                    raise
         complete(directory, manifest)
     return manifest
 
 
-class _Copier:
-    """Copies partitions, and applies `--skip-unavailable` to those that cannot be read."""
-
-    def __init__(self, connection: Connection, cluster_id: str, skip_unavailable: bool) -> None:
-        self._connection = connection
-        self._cluster_id = cluster_id
-        self._skip_unavailable = skip_unavailable
-        self.omitted: dict[tuple[str, int], Omitted] = {}
-
-    def omit(self, partitions: list[Omitted]) -> None:
-        if partitions and not self._skip_unavailable:
-            raise Unavailable(
-                f"cannot read {abridged(partitions)}; no backup was written: bring the nodes back, "
-                "or pass --skip-unavailable to back up the rest"
-            )
-        self.omitted |= {(each.name, each.partition): each for each in partitions}
-
-    async def copy_topics(self, topics: list[Entry], file: BinaryIO) -> tuple[list[Section], set[str]]:
-        """Return the sections written, and the names of the queues and topics that were deleted meanwhile."""
-        sections, deleted = [], set()
-        with Progress("partitions", sum(each["settings"]["partitions"] for each in topics)) as progress:
-            for topic in topics:
-                start_bytes = file.tell()
-                try:
-                    sections += await self._copy_topic(topic, file, progress)
-                except NotFound:
-                    if self._connection.cluster_id != self._cluster_id:
-                        raise
-                    file.truncate(file.seek(start_bytes))
-                    deleted.add(topic["name"])
-        return sections, deleted
-
-    async def _copy_topic(self, topic: Entry, file: BinaryIO, progress: Progress) -> list[Section]:
-        name, sections = topic["name"], []
-        pinned = PinnedName(name, self._cluster_id, topic["id"]).encode()
-        for number in range(topic["settings"]["partitions"]):
-            if (name, number) in self.omitted:
-                progress.advance(1)
-                continue
+async def _copy_cut(cluster: Cluster, cut: Cut, directory: Path) -> Manifest:
+    started = format_now()
+    encoded, _, _ = await _read(cluster, cut, cut.parts[0])
+    definitions = decode_entries(encoded)
+    topics, counts = topics_of(definitions), Counter(each["type"] for each in definitions)
+    partitions, sections, ends = [each for each in cut.parts if each.kind == "messages"], [], {}
+    with (directory / MESSAGES).open("wb") as file, Progress("partitions", len(partitions)) as progress:
+        for part in partitions:
             start_bytes = file.tell()
-            try:
-                sections.append(await _copy_partition(self._connection, name, pinned, number, file, progress))
-            except (TimedOut, Unavailable, OutcomeUnknown):
-                file.truncate(file.seek(start_bytes))
-                _, unavailable, _ = await list_definitions(self._connection)  # raises if the whole cluster is down
-                found = (each for each in unavailable if (each.name, each.partition) == (name, number))
-                self.omit([next(found, Omitted(name, number, []))])
-        return sections
+            head = await _copy_partition(cluster, cut, part, topics[part.name]["type"] == "queue", file)
+            sections.append(Section(part.name, part.partition, start_bytes, file.tell() - start_bytes, head.count))
+            ends[part.name, part.partition] = head.end
+            progress.advance(1)
+    with (directory / OFFSETS).open("wb") as file:
+        for part in (each for each in cut.parts if each.kind == "offsets"):
+            for entry in offset_entries((await _read(cluster, cut, part))[0], topics, ends):
+                write_item(file, entry)
+                counts["offsets"] += len(entry["offsets"])
+    with (directory / DEFINITIONS).open("wb") as file:
+        file.write(encoded)
+        for part in (each for each in cut.parts if each.kind == "strings"):
+            state, _, batches = await _read(cluster, cut, part)
+            async for entry in string_entries(state, batches):
+                write_item(file, entry)
+                counts["string"] += 1
+    counts["message"] = sum(each.messages for each in sections)
+    return Manifest(
+        FORMAT, token_hex(8), __version__, cut.cluster_id, started, format_now(), counts, sections, cut.omitted
+    )
 
 
-async def _copy_partition(
-    connection: Connection, name: str, pinned: str, number: int, file: BinaryIO, progress: Progress
-) -> Section:
-    start_bytes, attempts = file.tell(), 0
-    while True:
-        export, messages, shown = PartitionExport(connection, pinned, number), 0, 0.0
-        try:
-            while (page := await export.read()) is not None:
-                write_item(file, bytes(page.data))
-                messages += page.records
-                share = min(1.0, messages / max(1, export.records))
-                progress.advance(share - shown)
-                shown = share
-        except ExportInterrupted:
-            attempts += 1
-            if attempts == PARTITION_ATTEMPTS:
-                raise
-            file.truncate(file.seek(start_bytes))
-            progress.advance(-shown)
-        else:
-            progress.advance(1 - shown)
-            return Section(name, number, start_bytes, file.tell() - start_bytes, messages)
+async def _copy_partition(cluster: Cluster, cut: Cut, part: Part, is_queue: bool, file: BinaryIO) -> StateChunk:
+    snapshot, head, batches = await _read(cluster, cut, part)
+    first = Page(PAGE_FORMAT, token_hex(16), is_queue, 0, [], len(snapshot), 0, b"")
+    async for page in pages(first, batches, snapshot):
+        write_item(file, page)
+    return head
 
 
-def _topic_of(entry: Entry) -> str | None:
-    """Return the queue or topic without which an entry cannot be restored."""
-    if entry["type"] in ("queue", "topic"):
-        return entry.get("name")
-    return entry.get("destination" if entry.get("to") == "queue" else "topic")
-
-
-def _now() -> str:
-    return datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+async def _read(cluster: Cluster, cut: Cut, part: Part) -> tuple[bytes, StateChunk, AsyncIterator[bytes]]:
+    chunks = [each async for each in state_chunks(cluster, cut, part)]
+    batches = (each.data async for each in batch_pages(cluster, cut, part, chunks[0].start, chunks[0].end))
+    return b"".join(each.data for each in chunks), chunks[0], batches

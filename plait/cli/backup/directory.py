@@ -4,18 +4,22 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from datetime import UTC, datetime
 from hashlib import sha256
-from io import BufferedReader
+from io import BufferedReader, BytesIO
 from pathlib import Path
 from typing import Any, BinaryIO
 
 import cbor2
 import msgspec
 
+from plait.archive.errors import BackupInvalid, abridged
+from plait.archive.store import sync
+from plait.backup_protocol.operations import Omitted
 from plait.cli.common.output import Progress
-from plait.wire.errors import PlaitError
+from plait.wire import Buffer
 
 FORMAT = 1
 MANIFEST = "manifest.json"
@@ -26,16 +30,9 @@ FILES = (MANIFEST, DEFINITIONS, OFFSETS, MESSAGES)
 CHECKSUMS = "SHA256SUMS"
 """Written last, so a backup without it is partial."""
 CHUNK_BYTES = 1 << 20
-NAMES_SHOWN = 5
 
 Entry = dict[str, Any]
 """A definition, or a group's offsets in one topic. The broker encodes and validates entries."""
-
-
-class BackupInvalid(PlaitError):
-    """A directory cannot be used for, or as, a backup."""
-
-    code = "backup_invalid"
 
 
 class Section(msgspec.Struct, frozen=True):
@@ -46,19 +43,6 @@ class Section(msgspec.Struct, frozen=True):
     start_bytes: int
     size_bytes: int
     messages: int
-
-
-class Omitted(msgspec.Struct, frozen=True):
-    """A partition that was unavailable, so that the backup lacks its messages."""
-
-    name: str
-    partition: int
-    nodes: list[str]
-    """Those of its nodes that were down."""
-
-    def __str__(self) -> str:
-        cause = f"down: {', '.join(self.nodes)}" if self.nodes else "no leader answered"
-        return f"partition {self.partition} of {self.name!r} [{cause}]"
 
 
 class Manifest(msgspec.Struct, frozen=True):
@@ -102,14 +86,14 @@ def complete(directory: Path, manifest: Manifest) -> None:
     """Write the manifest, sync all files, and then write the checksums."""
     (directory / MANIFEST).write_bytes(msgspec.json.format(msgspec.json.encode(manifest)) + b"\n")
     for name in FILES:
-        _sync(directory / name)
+        sync(directory / name)
     lines = [f"{digest}  {name}\n" for name, digest in _digests(directory, "checksums")]
     _create(directory / CHECKSUMS)
     (directory / CHECKSUMS).write_bytes("".join(lines).encode())
-    _sync(directory / CHECKSUMS)
+    sync(directory / CHECKSUMS)
     if os.name == "posix":
-        _sync(directory, os.O_RDONLY)
-        _sync(directory.resolve().parent, os.O_RDONLY)
+        sync(directory, os.O_RDONLY)
+        sync(directory.resolve().parent, os.O_RDONLY)
 
 
 def verify(directory: Path) -> Manifest:
@@ -149,6 +133,10 @@ def read_items(file: BufferedReader, end_bytes: int | None = None) -> Iterator[A
             raise BackupInvalid(f"the backup has invalid CBOR ({error}); use another backup")
 
 
+def decode_entries(data: Buffer) -> list[Entry]:
+    return list(read_items(BufferedReader(BytesIO(data))))
+
+
 def read_entries(directory: Path, name: str) -> Iterator[Entry]:
     with (directory / name).open("rb") as file:
         yield from read_items(file)
@@ -160,9 +148,8 @@ def read_pages(directory: Path, section: Section) -> Iterator[bytes]:
         yield from read_items(file, section.start_bytes + section.size_bytes)
 
 
-def abridged(items: Sequence[object]) -> str:
-    more = f" and {len(items) - NAMES_SHOWN:,} more" if len(items) > NAMES_SHOWN else ""
-    return ", ".join(map(str, items[:NAMES_SHOWN])) + more
+def format_now() -> str:
+    return datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
 def write_item(file: BinaryIO, item: object) -> None:
@@ -197,6 +184,8 @@ def _why_no_backup(path: Path) -> str:
         return f"{path} is a file; if it is an archive, unpack it and pass the directory"
     if inner := sorted(each.parent for each in path.glob(f"*/{MANIFEST}")):
         return f"{path} is not a backup; pass one of those in it: {abridged(inner)}"
+    if any(path.glob("*/checkpoints")) or (path / "checkpoints").is_dir():
+        return f"{path} is an archive; pass it as {path.resolve().as_uri()}"
     if (path / MESSAGES).exists():
         return f"{path} is a partial backup: {MANIFEST} is missing; use another backup"
     return f"{path} has no {MANIFEST}; pass a directory that `plait backup` wrote"
@@ -217,11 +206,3 @@ def _digests(directory: Path, label: str) -> list[tuple[str, str]]:
 
 def _create(path: Path) -> None:
     path.touch(0o600, exist_ok=False)
-
-
-def _sync(path: Path, flags: int = os.O_RDWR) -> None:
-    descriptor = os.open(path, flags)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)

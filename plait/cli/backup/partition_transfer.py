@@ -1,4 +1,4 @@
-"""Export and import of whole partitions, for `plait backup` and `plait restore`. Not part of the public SDK.
+"""Export of whole partitions, for a backup before feature level 8. Not part of the public SDK.
 
 Names are catalogue keys, including any namespace prefix. Only administrators may send these requests.
 """
@@ -8,9 +8,8 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from plait.client.network.connection import Connection
-from plait.wire import Buffer
 from plait.wire.errors import NotFound, PlaitError
-from plait.wire.native.requests.backup import ExportPage, ImportPage
+from plait.wire.native.requests.backup import ExportPage
 from plait.wire.native.responses import Ok
 
 
@@ -51,15 +50,3 @@ class PartitionExport:
             raise
         self._offset, self._position, self._is_complete, records, self.records = response.fields
         return Page(bytes(response.payload), records)
-
-
-async def import_page(
-    connection: Connection, name: str, partition: int, page: Buffer, *, hold: bool = False
-) -> bool:
-    """Import an export's next page into an empty partition, and return whether the partition is complete.
-
-    A page that is already imported changes nothing. With `hold`, pass the first page: the partition then only
-    starts to refuse publishes. Raises BadRequest if the partition is not empty, or a page is missing or malformed.
-    """
-    response = await connection.request(lambda: ImportPage(0, name, partition, hold), Ok, payload=[page])
-    return bool(response.fields[0])

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Any
 
-from plait.cli.backup.directory import DEFINITIONS, Manifest, read_entries, read_pages
+from plait.cli.backup.sources import Backup
 from plait.wire.batch.checks import MAX_BATCH_BYTES, MAX_RECORD_BYTES
+from plait.wire.errors import BadRequest
 
 PAGE_OVERHEAD_BYTES = 63 << 10
 """How far a page may exceed a broker's batch limit and still fit in a frame with its request."""
@@ -29,20 +29,23 @@ class RecordLimit:
         return bool(self.size_bytes <= limits[self.broker_limit])
 
 
-def needed_limits(directory: Path, manifest: Manifest) -> list[RecordLimit]:
-    """Return the limits that the backup needs, largest first."""
+async def needed_limits(backup: Backup, names: Container[str] | None = None) -> list[RecordLimit]:
+    """Return the limits that the backup needs, or its named queues and topics, largest first."""
     needed, string_bytes = [], MAX_RECORD_BYTES
-    for entry in read_entries(directory, DEFINITIONS):
-        if entry["type"] == "string" and len(entry["value"]) > string_bytes:
-            string_bytes = len(entry["value"])
-            cause = f"string {entry['name']!r} has {string_bytes:,} bytes"
-            needed.append(RecordLimit(string_bytes, "max_record_bytes", cause))
+    if names is None:
+        names = backup.topics
+        async for entry in backup.strings():
+            if len(entry["value"]) > string_bytes:
+                string_bytes = len(entry["value"])
+                cause = f"string {entry['name']!r} has {string_bytes:,} bytes"
+                needed.append(RecordLimit(string_bytes, "max_record_bytes", cause))
+    for entry in (each for name, each in backup.topics.items() if name in names):
         if (size_bytes := entry.get("settings", {}).get("max_record_bytes") or 0) > 0:
             cause = f"{entry['type']} {entry['name']!r} has max_record_bytes={size_bytes:,}"
             needed.append(RecordLimit(size_bytes, "max_record_bytes", cause))
-    for section in manifest.partitions:
-        if section.size_bytes > MAX_BATCH_BYTES:
-            size_bytes = max(map(len, read_pages(directory, section)))
+    for section in backup.manifest.partitions:
+        if section.size_bytes > MAX_BATCH_BYTES and section.name in names:
+            size_bytes = backup.largest_page_bytes(section)
             cause = f"{section.name!r} holds a message or batch of {size_bytes / (1 << 20):.1f} MiB"
             needed.append(RecordLimit(size_bytes - PAGE_OVERHEAD_BYTES, "max_batch_bytes", cause))
     return sorted(needed, key=lambda each: -each.size_bytes)
@@ -52,3 +55,11 @@ def first_unmet(needed: list[RecordLimit], limits: Mapping[str, Any] | None = No
     """Return the largest need that a broker's limits do not meet. The default is a broker without gateways."""
     limits = limits or {"max_record_bytes": MAX_RECORD_BYTES, "max_batch_bytes": MAX_BATCH_BYTES}
     return next((each for each in needed if not each.is_met(limits)), None)
+
+
+async def check_limits(backup: Backup, limits: Mapping[str, int], names: Container[str] | None = None) -> None:
+    if unmet := first_unmet(await needed_limits(backup, names), limits):
+        raise BadRequest(
+            f"{unmet.cause}, and the cluster's record limit is {limits['max_record_bytes']:,} bytes; "
+            f"nothing was written: restart every node with {unmet.flag}"
+        )

@@ -1,188 +1,205 @@
-"""Loads a verified backup into an empty cluster. Every step is safe to repeat, so a second run resumes."""
+"""Loads a backup into an empty cluster, or some of its queues and topics into a running one."""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Sequence
-from contextlib import aclosing, suppress
-from functools import partial
-from itertools import groupby
-from pathlib import Path
-from typing import TypeVar
+from collections.abc import Mapping, Sequence
+from difflib import get_close_matches
+from fnmatch import fnmatchcase
 
-import trio
+from plait.archive.errors import abridged
+from plait.backup_protocol.operations import Cluster, Target
+from plait.cli.backup.directory import Entry, decode_entries
+from plait.cli.backup.loader import Loader, advance, put_marker
+from plait.cli.backup.parts import topics_of
+from plait.cli.backup.record_limit import check_limits
+from plait.cli.backup.sources import Backup
+from plait.wire.errors import AlreadyExists, BadRequest, InUse, NotFound
 
-from plait import Client
-from plait.cli.backup.directory import (
-    DEFINITIONS,
-    OFFSETS,
-    Entry,
-    Manifest,
-    Section,
-    abridged,
-    read_entries,
-    read_pages,
-)
-from plait.cli.backup.entries import list_definitions, list_pages, restore_entry, unfinished_restore
-from plait.cli.backup.partition_transfer import import_page
-from plait.cli.backup.record_limit import RecordLimit, first_unmet
-from plait.cli.common.output import Progress
-from plait.wire.errors import AlreadyExists, BadRequest, InUse, NotFound, PlaitError, StaleGeneration
-from plait.wire.native.requests.backup import MARKER_PREFIX, BackupStrings
-from plait.wire.native.requests.core import Change, Delete
-from plait.wire.native.responses import Described, Empty
-from plait.wire.queue_arguments import DURATION_MS_MAX
-
-T = TypeVar("T")
-REQUESTS_IN_FLIGHT = 16
-STRINGS_BATCH_BYTES = 256 << 10
-STRING_OVERHEAD_BYTES = 256
-PARTITIONS_IN_FLIGHT = 4
-SMALL_PARTITION_BYTES = 64 << 10
-"""Up to this size, an import mostly waits for disk syncs, which concurrent imports share."""
-SMALL_PARTITIONS_IN_FLIGHT = 32
+STANDBY, PROMOTING = 0, 0xFFFFFFFF
+"""In a marker's backup id, these take the place of the checkpoint's number."""
 
 
 class Restore:
+    """Its methods raise PlaitError. Until `has_written` is set, the cluster is unchanged."""
+
     def __init__(
-        self, directory: Path, manifest: Manifest, needed: list[RecordLimit], *, allow_anonymous: bool
+        self, cluster: Cluster, target: Target, user: str, *, allow_anonymous: bool, pause_expiry: bool
     ) -> None:
-        self._directory = directory
-        self._manifest = manifest
-        self._needed = needed
+        self.cluster = cluster
+        self.target = target
+        self._existing = decode_entries(target.entries)
+        self._user = user
         self._allow_anonymous = allow_anonymous
-        self.has_written = False
-        self.resumed = False
-        self.kept: list[Entry] = []
+        self._pause_expiry = pause_expiry
+        self.has_written = self.resumed = False
+        self.kept: list[str] = []
         """The cluster's own users and settings that took precedence over those in the backup."""
+        self.warnings: list[str] = []
+        self.paused: list[str] = []
 
-    async def run(self, client: Client) -> None:
-        """Raises InUse or BadRequest before it writes anything, or any PlaitError afterwards."""
-        connection = self._connection = client._connection
-        existing, _, is_paged = await list_definitions(connection)
-        if is_paged:
-            async with aclosing(list_pages(connection, BackupStrings)) as first:
-                existing += filter(None, [await anext(first, None)])
-        self._check_target(existing, client.user)
-        self._check_limits()
-        own = {(each["type"], each["name"]) for each in existing if each["type"] in ("user", "setting")}
-        early, late, topics = [], [], {}
-        for entry in read_entries(self._directory, DEFINITIONS):
-            if (entry["type"], entry.get("name")) in own:
-                self.kept += [] if entry in existing else [entry]
-            elif entry["type"] == "policy" and "expires" in entry["definition"]:
-                early.append(entry | {"definition": entry["definition"] | {"expires": DURATION_MS_MAX}})
-                late.append(entry)
-            elif _is_late(entry):
-                late.append(entry)
-            elif entry["type"] not in ("authentication", "string"):
-                early.append(entry)
-            if entry["type"] in ("queue", "topic"):
-                # An unused queue must not expire during the restore.
-                topics[entry["name"]] = entry["settings"].pop("expires_ms", None)
-
-        marker = MARKER_PREFIX + self._manifest.id
-        self.has_written = True
-        await restore_entry(connection, {"type": "topic", "name": marker, "settings": {}, "id": 0})
-        await self._restore_entries("definitions", early, len(early))
-        strings = (each for each in read_entries(self._directory, DEFINITIONS) if each["type"] == "string")
-        await self._restore_entries("strings", _in_batches(strings) if is_paged else strings, None)
-        await self._restore_messages()
-        await self._restore_entries("offsets", self._offsets(topics), None)
-        for name, expires_ms in topics.items():
-            if expires_ms is not None:
-                await connection.request(partial(Change, 0, name, {"expires_ms": expires_ms}), Described)
-        await self._restore_entries("settings", late, len(late))
-        with suppress(NotFound):  # a retry
-            await connection.request(lambda: Delete(0, marker), Empty)
-
-    def _check_target(self, existing: list[Entry], user: str) -> None:
-        if backup_id := unfinished_restore(existing):
-            if backup_id != self._manifest.id:
-                raise InUse(
-                    f"the cluster holds an incomplete restore of backup {backup_id}, and this is backup "
-                    f"{self._manifest.id}; nothing was written: finish that restore, or start a new cluster"
-                )
-            self.resumed = True
-            return
-        if found := [f"{each['type']} {each['name']!r}" for each in existing if _is_content(each, user)]:
+    async def check(self, backup: Backup, marker: str) -> None:
+        """Check that the cluster can take the backup, and is empty or has the marker of an earlier run."""
+        markers = self.target.markers
+        if markers and marker not in markers:
+            if int(markers[0][8:], 16) in (STANDBY, PROMOTING):
+                raise InUse("the cluster is a standby; nothing was written: pass its archive's URL and --promote")
+            raise InUse(
+                f"the cluster holds an incomplete restore of backup {markers[0]}, and this is backup "
+                f"{backup.manifest.id}; nothing was written: finish that restore, or start a new cluster"
+            )
+        found = [f"{each['type']} {each['name']!r}" for each in self._existing if _is_content(each, self._user)]
+        if found and not markers:
             raise InUse(
                 f"the cluster is not empty: it has {abridged(found)}; nothing was written: "
-                "restore into a new cluster, before clients connect to it"
+                "restore into a new cluster, before clients connect to it, or choose queues with --only"
             )
-        requires_login = any(each["type"] == "authentication" for each in existing)
-        if self._manifest.counts.get("authentication") and not (requires_login or self._allow_anonymous):
+        is_allowed = (
+            self._allow_anonymous or backup.manifest.id in markers or {"type": "authentication"} in self._existing
+        )
+        if backup.manifest.counts.get("authentication") and not is_allowed:
             raise BadRequest(
                 "the backup is of a cluster that required logins, and this cluster does not; nothing was "
                 "written: start it with --admin-password-file, or pass --allow-anonymous"
             )
+        await check_limits(backup, self.target.limits)
 
-    def _check_limits(self) -> None:
-        assert self._connection.welcome is not None, "a request has been answered"
-        limits = self._connection.welcome.limits
-        if unmet := first_unmet(self._needed, limits):
-            raise BadRequest(
-                f"{unmet.cause}, and the cluster's record limit is {limits['max_record_bytes']:,} bytes; "
-                f"nothing was written: restart every node with {unmet.flag}"
+    async def everything(self, backup: Backup) -> None:
+        await self.check(backup, backup.manifest.id)
+        if not self.target.markers:
+            await backup.verify()
+        await self.load(backup)
+
+    async def load(self, backup: Backup) -> None:
+        """Load a whole backup, after `check`."""
+        loader, marker = Loader(self.cluster, backup, "cluster"), backup.manifest.id
+        entries = self.without_own(backup.definitions)
+        self.has_written, self.resumed = True, marker in self.target.markers
+        await put_marker(self.cluster, marker)
+        await loader.drop_others(self.target.loading)
+        await loader.put_entries("definitions", [each for each in entries if not _is_late(each)])
+        await loader.put_strings()
+        await loader.put_messages(loader.sections)
+        await loader.put_entries("offsets", await backup.offsets())
+        await loader.put_entries("settings", list(filter(_is_late, entries)))
+        self.paused = await loader.finish(self._pause_expiry)
+        await advance(
+            self.cluster, "unmarked", [*(each for each in self.target.markers if each != marker), marker]
+        )
+
+    def without_own(self, entries: list[Entry]) -> list[Entry]:
+        own = {
+            (each["type"], each["name"]): each for each in self._existing if each["type"] in ("user", "setting")
+        }
+        self.kept = [f"{e['type']} {e['name']}" for e in entries if own.get((e["type"], e.get("name")), e) != e]
+        return [each for each in entries if (each["type"], each.get("name")) not in own]
+
+    async def only(self, backup: Backup, names: Mapping[str, str]) -> Mapping[str, str]:
+        """Load queues and topics under the names given. Return them, without those whose name is in use."""
+        loader, loading = Loader(self.cluster, backup, "single", names), self.target.loading
+        if self.target.markers:
+            raise InUse("the cluster is a standby, or its restore is incomplete; nothing was written")
+        taken = topics_of(self._existing)
+        live = {
+            old: repr(new)
+            for old, new in names.items()
+            if new in taken and loading.get(new) != loader.source_of(old)
+        }
+        if live:
+            cause = (
+                f"the cluster has {abridged(list(live.values()))}, and a restore never overwrites a queue or topic"
             )
-
-    def _offsets(self, topics: Container[str]) -> Iterator[Entry]:
-        # An omitted partition starts again at offset 0, so an old offset, or none, could skip new records.
-        omitted = {(each.name, each.partition) for each in self._manifest.omitted}
-        for entry in read_entries(self._directory, OFFSETS):
-            if (topic := entry["topic"]) in topics:
-                rows = [[row[0], 0, -1, ""] if (topic, row[0]) in omitted else row for row in entry["offsets"]]
-                yield entry | {"offsets": rows}
-
-    async def _restore_entries(self, label: str, entries: Iterable[Entry], total: int | None) -> None:
-        async def restore(entry: Entry) -> None:
+            if len(live) == len(names):
+                raise AlreadyExists(f"{cause}; nothing was written: restore one under a new name with --as")
+            self.warnings.append(f"{cause}; only the others were restored")
+            return await self.only(backup, {old: new for old, new in names.items() if old not in live})
+        await check_limits(backup, self.target.limits, names)
+        await backup.verify(names)
+        before, after = _related(backup.definitions, self._existing, names)
+        self.has_written, self.resumed = True, not loading.keys().isdisjoint(names.values())
+        await loader.put_entries("definitions", before)
+        await loader.put_messages(loader.sections)
+        for entry in await backup.offsets():
             try:
-                await restore_entry(self._connection, entry)
-            except PlaitError as error:
-                if not (advice := _advice(entry, error)):
-                    raise
-                raise InUse(advice) from error
-            progress.advance(1)
-
-        with Progress(label, total) as progress:
-            # Entries of one type do not depend on each other.
-            for _, run in groupby(entries, lambda each: "topic" if each["type"] == "queue" else each["type"]):
-                await _for_each(run, restore, REQUESTS_IN_FLIGHT)
-
-    async def _restore_messages(self) -> None:
-        async def hold(section: Section) -> None:
-            page = next(read_pages(self._directory, section))
-            await import_page(self._connection, section.name, section.partition, page, hold=True)
-            progress.advance(1)
-
-        async def load(section: Section) -> None:
-            left_bytes = section.size_bytes
-            for page in read_pages(self._directory, section):
-                if await import_page(self._connection, section.name, section.partition, page):
-                    progress.advance(left_bytes)
-                    return
-                progress.advance(len(page))
-                left_bytes -= len(page)
-            raise BadRequest(f"partition {section.partition} of {section.name} lacks pages; use another backup")
-
-        sections = self._manifest.partitions
-        # A loaded queue starts to move dead letters, and a partition that has received one refuses its import.
-        with Progress("preparing", len(sections)) as progress:
-            await _for_each_section(sections, hold)
-        with Progress("messages", sum(each.size_bytes for each in sections), "bytes") as progress:
-            await _for_each_section(sections, load)
+                await loader.put_entry(entry)
+            except InUse:
+                self.warnings.append(
+                    f"left out the offsets of group {entry['group']!r}, which has active consumers"
+                )
+        await loader.put_entries("bindings", after)  # last, or publishes to their exchanges would have to wait
+        self.paused = await loader.finish(self._pause_expiry)
+        targets = {backup.topics[name]["settings"].get("dead_letter") for name in names} & backup.topics.keys()
+        if absent := sorted(targets - taken.keys() - set(names.values())):
+            self.warnings.append(
+                f"dead letters go to {abridged(absent)}, which the cluster lacks; restore that too"
+            )
+        return names
 
 
-def _in_batches(strings: Iterable[Entry]) -> Iterator[Entry]:
-    batch: list[Entry] = []
-    size_bytes = 0
-    for entry in strings:
-        size_bytes += len(entry["name"]) + len(entry["value"]) + STRING_OVERHEAD_BYTES
-        if batch and size_bytes > STRINGS_BATCH_BYTES:
-            yield {"type": "strings", "entries": batch}
-            batch, size_bytes = [], len(entry["value"])
-        batch.append(entry)
-    if batch:
-        yield {"type": "strings", "entries": batch}
+def select(backup: Backup, patterns: Sequence[str], new_name: str | None) -> dict[str, str]:
+    """Map each queue and topic that is named, or matches a pattern, to its new name.
+
+    A virtual host's name can stand for its namespace, which nobody can look up once it is deleted.
+    """
+    namespaces = (each for each in backup.definitions if each["type"] == "namespace" and each["name"])
+    hosts = {each.get("fields", {}).get("given_name", each["host"]): each["name"] for each in namespaces}
+    names: dict[str, str] = {}
+    for pattern in patterns:
+        spellings = [
+            pattern,
+            *(hosts[each] + pattern[len(each) :] for each in hosts if pattern.startswith(f"{each}.")),
+        ]
+        found = [each for each in spellings if each in backup.topics][:1]
+        found = found or [name for name in backup.topics if any(fnmatchcase(name, each) for each in spellings)]
+        if not found:
+            similar = "".join(f" (but has {each!r})" for each in get_close_matches(pattern, backup.topics, 1, 0.5))
+            raise NotFound(
+                f"the backup of cluster {backup.manifest.cluster_id} at {backup.manifest.started} has no queue or "
+                f"topic {pattern!r}{similar}; nothing was written. `plait backup --list` shows other times and "
+                "clusters. Only a whole restore brings back Redis strings"
+            )
+        names |= {name: new_name or name for name in found}
+    if new_name and len(names) > 1:
+        raise BadRequest(f"--as renames one queue or topic, and --only selects {abridged(list(names))}")
+    return names
+
+
+def _related(
+    entries: list[Entry], existing: list[Entry], names: Mapping[str, str]
+) -> tuple[list[Entry], list[Entry]]:
+    """Return the entries to restore before and after the messages of some queues and topics.
+
+    One that keeps its name gets its bindings back, and its namespace if that was deleted. A renamed copy must not
+    receive the original's traffic.
+    """
+    same = {old for old, new in names.items() if old == new}
+    usable = [each for each in existing if each.get("fields", {}).get("state") != "deleted"]
+    present = {(each["type"], each.get("host"), each.get("name")) for each in usable} | {("user", None, "*")}
+    prefixes = {name.partition(".")[0] for name in same if "." in name}
+    missing = [each for each in entries if (each["type"], each.get("host"), each.get("name")) not in present]
+    hosts = {each["host"] for each in missing if each["type"] == "namespace" and each["name"] in prefixes}
+    bindings = [
+        each
+        for each in entries
+        if each["type"] == "binding"
+        and (each["destination"] in same if each["to"] == "queue" else each["host"] in hosts)
+    ]
+    sources = {(each["host"], each["source"]) for each in bindings}
+    host_of = {each["name"]: each["host"] for each in entries if each["type"] == "namespace"}
+    for each in (each for each in entries if each["type"] == "queue" and each["name"] in same):
+        sources.add(
+            (host_of.get(each["name"].partition(".")[0], "/"), each["settings"].get("dead_letter_exchange"))
+        )
+    exchanges = [
+        e for e in missing if e["type"] == "exchange" and (e["host"] in hosts or (e["host"], e["name"]) in sources)
+    ]
+
+    def is_early(entry: Entry) -> bool:
+        if entry["type"] in ("queue", "topic", "subscription"):
+            return entry.get("topic", entry["name"]) in names
+        has_user = entry["type"] == "permission" and ("user", None, entry["user"]) in present
+        return (has_user or entry["type"] in ("namespace", "policy")) and entry["host"] in hosts
+
+    return list(filter(is_early, entries)), exchanges + bindings
 
 
 def _is_content(entry: Entry, user: str) -> bool:
@@ -192,40 +209,6 @@ def _is_content(entry: Entry, user: str) -> bool:
     return entry["type"] in ("queue", "topic", "exchange", "namespace", "string", "policy")
 
 
-def _advice(entry: Entry, error: PlaitError) -> str:
-    """Explain a refusal that a client caused by connecting early. Return "" for any other."""
-    if entry["type"] == "offsets" and isinstance(error, StaleGeneration):
-        return f"group {entry['group']!r} has active consumers; stop them, and run the restore again"
-    if isinstance(error, AlreadyExists) and "name" in entry:
-        return (
-            f"a client created {entry['type']} {entry['name']!r} with other settings than the backup's; "
-            "stop that client, delete what it created, and run the restore again"
-        )
-    return ""
-
-
 def _is_late(entry: Entry) -> bool:
-    """Return whether an entry could throttle the import of messages, or delete their topic."""
-    return bool(
-        entry["type"] in ("deadline", "quota")
-        or (entry["type"] == "setting" and entry["name"] != "default_replicas")
-    )
-
-
-async def _for_each_section(sections: Sequence[Section], work: Callable[[Section], Awaitable[None]]) -> None:
-    small = (each for each in sections if each.size_bytes <= SMALL_PARTITION_BYTES)
-    large = (each for each in sections if each.size_bytes > SMALL_PARTITION_BYTES)
-    await _for_each(small, work, SMALL_PARTITIONS_IN_FLIGHT)
-    await _for_each(large, work, PARTITIONS_IN_FLIGHT)
-
-
-async def _for_each(items: Iterable[T], work: Callable[[T], Awaitable[None]], concurrency: int) -> None:
-    remaining = iter(items)
-
-    async def worker() -> None:
-        for item in remaining:
-            await work(item)
-
-    async with trio.open_nursery() as nursery:
-        for _ in range(concurrency):
-            nursery.start_soon(worker)
+    """Return whether an entry could throttle the import of messages."""
+    return bool(entry["type"] == "quota" or (entry["type"] == "setting" and entry["name"] != "default_replicas"))

@@ -1,191 +1,177 @@
-"""`plait backup` and `plait restore`."""
+"""`plait backup`."""
 
 from __future__ import annotations
 
-import signal
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from functools import partial
 from pathlib import Path
+from random import Random
+from typing import Annotated, Any
 
-import msgspec
+from cyclopts import Parameter
 
 from plait import Client
+from plait.archive.archiver import Archiver, ArchiveSettings
+from plait.archive.errors import BackupInvalid, Damaged, StoreFailed, abridged
+from plait.archive.location import check_url, is_url, read_key
+from plait.archive.reader import Archive, archives_in
+from plait.archive.store import Store
+from plait.archive.tasks import for_each
+from plait.backup_protocol.operations import DescribeTarget, ReportArchive
+from plait.cli.backup.command import (
+    NO_NAMESPACE,
+    KeyFile,
+    Location,
+    checkpoint_row,
+    cluster_of,
+    interrupted,
+    print_checkpoint,
+    print_summary,
+    run_connected,
+    run_offline,
+    warn,
+)
 from plait.cli.backup.create import create_backup
-from plait.cli.backup.directory import BackupInvalid, Manifest, abridged, verify
-from plait.cli.backup.record_limit import first_unmet, needed_limits
-from plait.cli.backup.restore import Restore
-from plait.cli.common.options import ClusterOptions, Flag, Options
-from plait.cli.common.output import print_json, print_line
-from plait.cli.common.session import report_error, usage_error, with_client
+from plait.cli.backup.older_cluster import copy_older_cluster
+from plait.cli.common.options import ClusterOptions, Flag, Options, duration_ms
+from plait.cli.common.output import emit, print_json, print_table
+from plait.cli.common.session import usage_error
 from plait.config import exit_codes
 from plait.config.paths import expand_home
-from plait.wire.errors import NotFound, OutcomeUnknown, PlaitError, TimedOut, Unavailable
-from plait.wire.plural import plural
+from plait.wire.errors import NotFound
+from plait.wire.native.features import FEATURE_CUTS
 
-COUNTED = {
-    "message": "message",
-    "queue": "queue",
-    "topic": "topic",
-    "subscription": "shared subscription",
-    "offsets": "committed offset",
-    "exchange": "exchange",
-    "binding": "binding",
-    "string": "string",
-    "namespace": "namespace",
-    "user": "user",
-}
-"""The words for the counts that a summary shows."""
-NO_NAMESPACE = "a backup covers all namespaces; omit --namespace and unset PLAIT_NAMESPACE"
-
-
-class WriteFailed(PlaitError):
-    code = "io_error"
+INTERVAL_MS, INTERVAL_MS_MIN = 60_000, 100
+KEEP_MS = 7 * 86_400_000
+DURATION_MS_MAX = 1 << 42
+READS_IN_FLIGHT = 32
+COLUMNS = ("checkpoint", "time", "messages", "stored_bytes", "uploaded_bytes")
+Duration = Annotated[int | None, Parameter(converter=duration_ms, metavar="DURATION", show_default=False)]
 
 
 def backup(
-    directory: Path,
+    directory: Location,
     /,
     *,
+    follow: Flag = False,
+    interval: Duration = None,
+    keep: Duration = -1,
+    key_file: KeyFile = None,
+    list_: Annotated[Flag, Parameter(name="--list")] = False,
+    forget: Flag = False,
     skip_unavailable: Flag = False,
     options: ClusterOptions = ClusterOptions(),  # noqa: B008 - frozen
 ) -> int:
-    """Copy a running cluster to a directory.
+    """Copy a running cluster to a directory or an archive.
 
     Parameters
     ----------
     directory
-        A new or empty directory. The backup contains password hashes and secret access keys.
+        A new or empty directory, or an archive's file://, s3://, gs:// or az:// URL. The backup contains password
+        hashes and secret access keys.
+    follow
+        Add a checkpoint to the archive at each interval, until interrupted.
+    interval
+        Time between checkpoints. Default: 1m.
+    keep
+        Age at which checkpoints are deleted, or none. Default: 7d with --follow, and otherwise none.
+    key_file
+        Encrypt the archive with the key in this file.
+    list_
+        Only list the archive's checkpoints. Needs no cluster.
+    forget
+        Only remove the archive from the cluster's status and alerts.
     skip_unavailable
         Leave out the messages of partitions whose nodes are down, instead of failing.
     """
-    directory = Path(expand_home(str(directory)))
-    if options.namespace:
+    if options.namespace and not list_:
         return usage_error(NO_NAMESPACE)
+    if follow + list_ + forget > 1 or (interval is not None and not follow):
+        return usage_error("pass only one of --follow, --list and --forget; --interval needs --follow")
+    if not is_url(directory):
+        path = Path(expand_home(directory))
+        if follow or list_ or forget or key_file or keep != -1:
+            return usage_error(f"only an archive has checkpoints and a key; pass a URL: {path.resolve().as_uri()}")
+        return _copy(options, path, skip_unavailable)
+    interval_ms = (INTERVAL_MS if interval is None else interval) if follow else 0
+    if keep == 0 or (follow and not INTERVAL_MS_MIN <= interval_ms <= DURATION_MS_MAX):
+        return usage_error(f"--interval must be from {INTERVAL_MS_MIN}ms to 100 years, and --keep more than 0")
+    try:
+        keep_ms = keep if keep != -1 else KEEP_MS if follow else None
+        settings = ArchiveSettings(
+            check_url(directory), read_key(key_file), interval_ms, keep_ms, skip_unavailable
+        )
+    except BackupInvalid as error:
+        return usage_error(error.message)
+    try:
+        if list_:
+            return run_offline(options, partial(_list, options, settings))
+        return run_connected(options, partial(_forget if forget else _archive, options, settings))
+    except KeyboardInterrupt:
+        return exit_codes.DONE if follow else interrupted(options, "the command was interrupted")
+
+
+def _copy(options: Options, directory: Path, skip_unavailable: bool) -> int:
     manifest = None
 
     async def work(client: Client) -> None:
         nonlocal manifest
+        connection = client._connection
         try:
-            manifest = await create_backup(client._connection, directory, skip_unavailable=skip_unavailable)
+            if connection.supports(FEATURE_CUTS) and (await cluster_of(client).run(DescribeTarget())).is_upgraded:
+                manifest = await create_backup(cluster_of(client), directory, skip_unavailable=skip_unavailable)
+            else:
+                warn("not every node has version 0.3, so the backup is consistent only if no client is working")
+                manifest = await copy_older_cluster(connection, directory, skip_unavailable=skip_unavailable)
         except OSError as error:
-            raise WriteFailed(
+            raise StoreFailed(
                 f"cannot write to {directory}: {error.strerror or error}; no backup was kept: "
                 "choose a writable directory with enough space"
             ) from error
-        _report(options, "wrote", manifest)
+        print_summary(options, "wrote", manifest)
 
     try:
-        return _run(options, work)
+        return run_connected(options, work)
     except KeyboardInterrupt:
         if manifest is not None:  # the signal came while the finished backup was being synced
             return exit_codes.DONE
-        return _interrupted(options, "the backup was interrupted, and no files were kept")
+        return interrupted(options, "the backup was interrupted, and no files were kept")
 
 
-def restore(
-    directory: Path,
-    /,
-    *,
-    check: Flag = False,
-    allow_anonymous: Flag = False,
-    options: ClusterOptions = ClusterOptions(),  # noqa: B008 - frozen
-) -> int:
-    """Load a backup into an empty cluster.
-
-    Parameters
-    ----------
-    directory
-        A directory that `plait backup` wrote.
-    check
-        Only verify the backup. Needs no cluster.
-    allow_anonymous
-        Restore the backup of a cluster that required logins into one that does not.
-    """
-    directory = Path(expand_home(str(directory)))
-    if options.namespace and not check:
-        return usage_error(NO_NAMESPACE)
-    try:
-        manifest = verify(directory)
-        needed = needed_limits(directory, manifest)
-    except BackupInvalid as error:
-        return report_error(options, exit_codes.FAILED, error.code, error.message)
-    except OSError as error:
-        return report_error(options, exit_codes.FAILED, "io_error", f"cannot read the backup: {error}")
-    if check:
-        unmet = first_unmet(needed)
-        _report(options, "verified", manifest, needs=unmet.flag if unmet else None)
-        if unmet and not options.json:
-            print_line(f"the new cluster needs {unmet.flag} or more, because {unmet.cause}")
-        return exit_codes.DONE
-    restoring = Restore(directory, manifest, needed, allow_anonymous=allow_anonymous)
-
-    async def work(client: Client) -> None:
-        try:
-            await restoring.run(client)
-        except* PlaitError as group:
-            error = next(each for each in exit_codes.leaf_exceptions(group) if isinstance(each, PlaitError))
-            raise (_incomplete(error) if restoring.has_written else error) from None
-        kept = [f"{each['type']} {each['name']}" for each in restoring.kept]
-        verb = "resumed and restored" if restoring.resumed else "restored"
-        _report(options, verb, manifest, resumed=restoring.resumed, kept=kept)
-        if kept and not options.json:
-            print_line(f"kept the cluster's own {', '.join(kept)}")
-        if manifest.counts.get("message") and not options.json:
-            print_line(
-                "messages keep their original times, so any that are past their TTL or retention expire now"
-            )
-
-    try:
-        return _run(options, work)
-    except KeyboardInterrupt:
-        return _interrupted(options, "the restore was interrupted; run it again to resume")
+async def _archive(options: Options, settings: ArchiveSettings, client: Client) -> None:
+    archiver = Archiver(cluster_of(client), Store(settings.url), settings, Random())
+    archiver.on_checkpoint, archiver.on_problem = partial(print_checkpoint, options, "wrote"), warn
+    await (archiver.follow() if settings.interval_ms else archiver.write())
 
 
-def _run(options: Options, work: Callable[[Client], Awaitable[None]]) -> int:
-    """Like `with_client`, but SIGTERM and SIGHUP also interrupt `work`, unless they are ignored, as by nohup."""
-
-    async def explained(client: Client) -> None:
-        try:
-            await work(client)
-        except TimedOut as error:  # its advice is for SDK users
-            raise Unavailable(
-                "the cluster did not answer; bring back the nodes that `plait cluster status` shows as down"
-            ) from error
-
-    others = [getattr(signal, name) for name in ("SIGTERM", "SIGHUP") if hasattr(signal, name)]
-    return with_client(
-        options, explained, [signal.SIGINT, *(each for each in others if signal.getsignal(each) != signal.SIG_IGN)]
-    )
+async def _forget(options: Options, settings: ArchiveSettings, client: Client) -> None:
+    if settings.url not in [each["url"] for each in (await client.cluster_status()).get("archives", ())]:
+        raise NotFound(f"`plait cluster status` shows no archive {settings.url}; nothing was changed")
+    await cluster_of(client).run(ReportArchive(settings.url, "forgotten"))
+    emit(options, {"forgotten": settings.url}, f"the status no longer shows {settings.url}; nothing was deleted")
 
 
-def _interrupted(options: Options, message: str) -> int:
-    with suppress(OSError):  # after SIGHUP, the terminal is gone
-        report_error(options, exit_codes.INTERRUPTED, "interrupted", message)
-    return exit_codes.INTERRUPTED
-
-
-def _incomplete(error: PlaitError) -> PlaitError:
-    """Say that the restore stopped. Only a transient error gets the advice to resume; others have their own."""
-    if isinstance(error, TimedOut | OutcomeUnknown):
-        return Unavailable("the restore is incomplete, because the cluster did not answer; run it again to resume")
-    if isinstance(error, NotFound):  # for example, an early consumer left an auto-delete queue
-        return NotFound(
-            f"the restore is incomplete: {error.message.partition(';')[0]}; a client may have deleted it: "
-            "stop the clients, and run the restore again"
-        )
-    message = f"the restore is incomplete: {error.message}"
-    if error.retriable:
-        message = f"{message.rstrip('.')}; once that is resolved, run it again to resume"
-    error.message = message  # type: ignore[misc]  # unlike the other fields, it is a plain attribute
-    return error
-
-
-def _report(options: Options, verb: str, manifest: Manifest, **fields: object) -> None:
+async def _list(options: Options, settings: ArchiveSettings) -> None:
+    damage: list[str] = []
+    found = {each.url: await _rows(each, damage) for each in await archives_in(Store(settings.url), settings.key)}
     if options.json:
-        print_json({**msgspec.to_builtins(manifest), "partitions": len(manifest.partitions), **fields})
-        return
-    counts = [(manifest.counts.get(key, 0), word) for key, word in COUNTED.items()]
-    listing = ", ".join(plural(count, word) for count, word in counts if count)
-    print_line(f"{verb} backup {manifest.id} of {manifest.started}: {listing or 'the cluster was empty'}")
-    if manifest.omitted:
-        print_line(f"the backup lacks the messages of {abridged(manifest.omitted)}")
+        print_json([row for rows in found.values() for row in rows])
+    for url, rows in () if options.json else found.items():
+        print_table(rows, COLUMNS, url)
+    if damage:
+        raise Damaged(abridged(damage))
+
+
+async def _rows(archive: Archive, damage: list[str]) -> list[dict[str, Any]]:
+    rows, errors = {}, {}
+
+    async def read(number: int) -> None:
+        try:
+            rows[number] = checkpoint_row(await archive.checkpoint(number))
+        except Damaged as error:
+            errors[number] = error.message.partition(";")[0]
+
+    numbers = await archive.numbers()
+    await for_each({*numbers, *(each + 1 for each in numbers[:-1])}, read, READS_IN_FLIGHT)
+    first = min(await archive.numbers(), default=0) if errors else 0  # some may have expired meanwhile
+    damage += [errors[number] for number in sorted(errors) if number >= first]
+    return [rows[number] for number in sorted(rows)]

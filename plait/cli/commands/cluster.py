@@ -48,6 +48,7 @@ async def status(client: Client, *, options: Options = DEFAULT_OPTIONS) -> None:
         print_table(lagging, LAGGING_COLUMNS)
     _print_unhealthy(found)
     _print_missing(found)
+    _print_archives(found)
     for node in nodes:
         for reason in node.get("not_ready", ()):
             print_line(f"node {node['node']} is not ready: {reason}")
@@ -129,6 +130,20 @@ def _print_missing(status: Mapping[str, Any]) -> None:
         print(
             f"node {status['asked_node']} cannot reach a majority; start the missing nodes or, if they are lost "
             "for good, see `plait recover --help`"
+        )
+
+
+def _print_archives(status: Mapping[str, Any]) -> None:
+    for each in status.get("archives", ()):
+        age = _format_uptime(each["age_ms"] // 1_000)
+        state = (
+            f"checkpoint {each['checkpoint']} is {age} old" if each["checkpoint"] else f"no checkpoint for {age}"
+        )
+        notes = [state + (" (late)" if each["late"] else ""), *filter(None, [each["error"]])]
+        print_line(f"{'standby of' if each['role'] == 'standby' else 'archive'} {each['url']}: {'; '.join(notes)}")
+    if paused := status.get("expiry_paused"):
+        print_line(
+            f"restored queues and topics with paused expiry: {paused:,}; see `plait restore --resume-expiry`"
         )
 
 

@@ -35,6 +35,8 @@ FEATURE_DEFINITIONS = "definitions"
 """Broker feature: IMPORT_DEFINITIONS, PREVIEW and FORCE_DELETE_NAMESPACE."""
 FEATURE_IDENTITY = "identity"
 """Broker feature: tokens, issuers, password rotation, DISCONNECT_USER, and hashes with two spellings."""
+FEATURE_CUTS = "cuts"
+"""Broker feature: BACKUP."""
 FEATURE_ID = "id"
 """Broker feature: DELETE and PURGE can check a `topic_id`, and DESCRIBE can use local statistics (`known`)."""
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from itertools import count
 
+from plait.backup_protocol.operations import Cluster
 from tests.integration.amqp.broker import ROOT
 
 FIXTURE = ROOT / "tests/compat/fixtures/backup-1"
@@ -19,3 +20,15 @@ def before_call(monkeypatch, owner, name, number, action):
         return await original(*arguments, **options)
 
     monkeypatch.setattr(owner, name, wrapper)
+
+
+def before_operation(monkeypatch, kind, number, action):
+    """Run `action` before the command sends operation `number` of a kind."""
+    original, calls = Cluster.run, count(1)
+
+    async def run(self, operation):
+        if isinstance(operation, kind) and next(calls) == number:
+            action()
+        return await original(self, operation)
+
+    monkeypatch.setattr(Cluster, "run", run)

@@ -51,11 +51,11 @@ class Node(SqsBroker):
 
 
 @contextmanager
-def running_nodes(folder, count):
+def running_nodes(folder, count, *common):
     folder.mkdir()
     peers = [f"127.0.0.1:{free_port()}" for _ in range(count)]
     flags = [["--peer", peer, "--initial", ",".join(peers)] if count > 1 else [] for peer in peers]
-    nodes = [Node(folder / str(number), *each) for number, each in enumerate(flags)]
+    nodes = [Node(folder / str(number), *each, *common) for number, each in enumerate(flags)]
     with running(*nodes):
         yield KafkaCluster(nodes)
 

@@ -8,13 +8,14 @@ import stat
 
 import pytest
 
-from plait.cli.backup import create, restore
+from plait.backup_protocol.operations import PutPage, ReadBatches, ReadState
+from plait.cli.backup import older_cluster
 from plait.cli.backup.directory import CHECKSUMS, FILES, MANIFEST, MESSAGES
 from plait.cli.backup.order import sources_first
 from plait.wire.errors import StorageFull
 from tests.integration.amqp.broker import wait_until
 from tests.integration.backup import scenario
-from tests.integration.backup.backup_helpers import FIXTURE, before_call
+from tests.integration.backup.backup_helpers import FIXTURE, before_call, before_operation
 from tests.integration.backup.scenario import running_nodes
 
 PASSWORD = "the-new-admin-password"
@@ -31,7 +32,7 @@ def test_format_1_is_restored_after_an_interruption(tmp_path, cli, monkeypatch):
         assert "the cluster was empty" in cli("restore", "--check", tmp_path / "empty")
 
         partitions = json.loads(cli("restore", "--check", "--json", FIXTURE))["partitions"]
-        before_call(monkeypatch, restore, "import_page", 2 * partitions, fail)
+        before_operation(monkeypatch, PutPage, partitions, fail)
         assert "run it again" in cli("restore", FIXTURE, "--allow-anonymous", server=cluster, code=1)
         assert "incomplete restore" in cli("restore", tmp_path / "empty", server=cluster, code=1)
         assert "incomplete" in cli("backup", tmp_path / "refused", server=cluster, code=1)
@@ -62,7 +63,8 @@ def test_restore_keeps_the_administrators_password(tmp_path, cli):
         assert counts[0]["counts"] == counts[1]["counts"]
 
 
-def test_queue_deleted_during_the_backup_is_left_out(tmp_path, cli, monkeypatch):
+@pytest.mark.parametrize("is_older", [False, True])
+def test_queue_deleted_during_the_backup_is_kept_unless_the_cluster_is_older(tmp_path, cli, monkeypatch, is_older):
     with running_nodes(tmp_path / "old", 1) as cluster, cluster.native() as client:
         exchange = client.exchange("all", "fanout")
         for name in ("recreated", "kept"):
@@ -75,15 +77,18 @@ def test_queue_deleted_during_the_backup_is_left_out(tmp_path, cli, monkeypatch)
             client.delete("recreated")
             client.queue("recreated", partitions=2)
 
-        before_call(monkeypatch, create, "_copy_partition", 2, recreate)
+        if is_older:
+            monkeypatch.setattr("plait.cli.commands.backup.FEATURE_CUTS", "unknown")
+        before_call(monkeypatch, older_cluster, "_copy_partition", 2, recreate)
+        before_operation(monkeypatch, ReadState, 1, recreate)
         counts = json.loads(cli("backup", tmp_path / "copy", "--json", server=cluster))["counts"]
-        assert counts == {"queue": 1, "exchange": 1, "binding": 1, "message": 1}
+        assert counts == {"exchange": 1} | dict.fromkeys(("queue", "binding", "message"), 1 if is_older else 2)
 
 
 @pytest.mark.parametrize("name", [*FILES, CHECKSUMS])
 @pytest.mark.parametrize("damage", ["flip", "truncate", "delete"])
 def test_damaged_backup_is_refused_before_connecting(tmp_path, cli, monkeypatch, name, damage):
-    monkeypatch.delattr("plait.cli.commands.backup.with_client")
+    monkeypatch.delattr("plait.cli.backup.command.with_client")
     path = shutil.copytree(FIXTURE, tmp_path / "copy") / name
     data = bytearray(path.read_bytes())
     data[len(data) // 2] ^= 1
@@ -144,12 +149,12 @@ def test_backup_and_restore_survive_a_leader_kill(tmp_path, cli, monkeypatch):
     with running_nodes(tmp_path / "old", 3) as cluster:
         with cluster.native() as client:
             client.topic("events").publish_many(values)
-        before_call(monkeypatch, create.PartitionExport, "read", 3, cluster.leader("events").kill)
+        before_operation(monkeypatch, ReadBatches, 3, cluster.leader("events").kill)
         cli("backup", tmp_path / "copy", server=cluster)
         assert sum(node.is_running for node in cluster.nodes) == 2
     assert (tmp_path / "copy" / MESSAGES).stat().st_size < 7_000_000
     with running_nodes(tmp_path / "new", 3) as cluster:
-        before_call(monkeypatch, restore, "import_page", 4, lambda: cluster.leader("events").kill())
+        before_operation(monkeypatch, PutPage, 3, lambda: cluster.leader("events").kill())
         cli("restore", tmp_path / "copy", server=cluster)
         assert sum(node.is_running for node in cluster.nodes) == 2
         with cluster.native() as client:

@@ -12,10 +12,12 @@ import trio
 from confluent_kafka import TopicPartition
 
 import plait
-from plait.cli.backup import create, restore
+from plait.backup_protocol.operations import PrepareImport, PutTopic
+from plait.cli.backup import create
 from plait.cli.backup.directory import CHECKSUMS, MANIFEST, OFFSETS, BackupInvalid, new_backup, read_entries
+from plait.cli.backup.loader import Loader
 from tests.integration.amqp.broker import wait_until
-from tests.integration.backup.backup_helpers import FIXTURE, before_call
+from tests.integration.backup.backup_helpers import FIXTURE, before_call, before_operation
 from tests.integration.backup.scenario import Node, running_nodes
 from tests.integration.kafka.broker import running
 
@@ -54,13 +56,13 @@ def test_record_limit_is_checked_before_writing(tmp_path, cli, source):
 def test_early_clients_cannot_wreck_a_restore(tmp_path, cli, source, monkeypatch):
     cli("backup", tmp_path / "copy", server=source)
     with running_nodes(tmp_path / "new", 1) as cluster, cluster.native() as client:
-        before_call(monkeypatch, restore, "restore_entry", 2, lambda: client.queue("jobs", partitions=2))
+        before_operation(monkeypatch, PutTopic, 1, lambda: client.queue("jobs", partitions=2))
         error = cli("restore", tmp_path / "copy", server=cluster, code=1)
         assert "a client created queue 'jobs' with other settings" in error
         assert "resume" not in error
         client.delete("jobs")
 
-        before_call(monkeypatch, restore, "import_page", 1, lambda: client.delete("jobs"))
+        before_operation(monkeypatch, PrepareImport, 1, lambda: client.delete("jobs"))
         assert "a client may have deleted it" in cli("restore", tmp_path / "copy", server=cluster, code=1)
 
         def publish():
@@ -69,13 +71,13 @@ def test_early_clients_cannot_wreck_a_restore(tmp_path, cli, source, monkeypatch
                 with pytest.raises(plait.PlaitError, match="being restored"):
                     early.queue("jobs").publish(b"early")
 
-        original = restore.Restore._restore_messages
+        original = Loader.put_messages
 
-        async def after_publish(self):
+        async def after_publish(*arguments):
             await trio.to_thread.run_sync(publish)
-            await original(self)
+            await original(*arguments)
 
-        monkeypatch.setattr(restore.Restore, "_restore_messages", after_publish)
+        monkeypatch.setattr(Loader, "put_messages", after_publish)
         assert "expire now" in cli("restore", tmp_path / "copy", server=cluster)
         client.queue("other").publish(b"accepted")
         assert [each.value for each in client.queue("jobs").receive()] == [b"old"]
@@ -213,6 +215,6 @@ def test_early_kafka_group_is_named(tmp_path, cli, monkeypatch):
                 consumer.subscribe([each["topic"] for each in entries if each["group"] == "billing"])
                 wait_until(lambda: (consumer.poll(0.1), consumer.assignment())[1])
 
-            before_call(monkeypatch, restore.Restore, "_restore_messages", 1, join)
+            before_call(monkeypatch, Loader, "put_messages", 1, join)
             assert "group 'billing' has active consumers" in cli(*arguments, server=cluster, code=1)
         assert "resumed" in cli(*arguments, server=cluster)

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import trio
 
-from plait.cli.backup import restore
+from plait.cli.backup import loader
 from plait.cli.backup.directory import Section
 
 
 async def test_concurrency_depends_on_partition_size(autojump_clock):
-    small, large = restore.SMALL_PARTITION_BYTES, restore.SMALL_PARTITION_BYTES + 1
+    small, large = loader.SMALL_PARTITION_BYTES, loader.SMALL_PARTITION_BYTES + 1
     sections = [Section("jobs", number, 0, size, 0) for number, size in enumerate([small, large] * 50)]
     started, finished, peak = [], [], {small: 0, large: 0}
 
@@ -19,6 +19,6 @@ async def test_concurrency_depends_on_partition_size(autojump_clock):
         await trio.sleep(1)
         finished.append(section.partition)
 
-    await restore._for_each_section(sections, work)
+    await loader._for_each_section(sections, work)
     assert sorted(finished) == list(range(100))
-    assert peak == {small: restore.SMALL_PARTITIONS_IN_FLIGHT, large: restore.PARTITIONS_IN_FLIGHT}
+    assert peak == {small: loader.SMALL_PARTITIONS_IN_FLIGHT, large: loader.PARTITIONS_IN_FLIGHT}

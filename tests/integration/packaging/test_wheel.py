@@ -197,3 +197,13 @@ def test_tokens_without_pyjwt_name_the_extra(installed: Installed, tmp_path: Pat
         pytest.raises(plait.BadRequest, match=r"plait\[oidc\]"),
     ):
         client.add_issuer("main", url="url", audience="plait", keys="{}")
+
+
+def test_only_buckets_need_the_archive_extra(installed: Installed, tmp_path: Path) -> None:
+    with broker(installed, tmp_path) as address:
+        assert "checkpoint 1 " in installed.run(
+            "plait", "backup", f"file://{tmp_path}/archive", PLAIT_SERVER=address
+        )
+    code = "from plait.archive.location import check_url; check_url('s3://bucket')"
+    with pytest.raises(AssertionError, match=r"plait\[archive\]"):
+        installed.run("python", "-c", code)

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from plait.cli.backup.partition_transfer import PartitionExport, import_page
+from plait.cli.backup.partition_transfer import PartitionExport
+from plait.wire.native.requests.backup import ImportPage
+from plait.wire.native.responses import Ok
 
 
 def connection_of(client):
@@ -26,3 +28,9 @@ async def load(client, name, pages, partition=0):
 
 async def copy(client, source, target, partition=0):
     assert (await load(client, target, await export(client, source, partition), partition))[-1]
+
+
+async def import_page(connection, name, partition, page, *, hold=False):
+    """Send IMPORT_PAGE as the released `plait restore` does, and return whether the partition is complete."""
+    response = await connection.request(lambda: ImportPage(0, name, partition, hold), Ok, payload=[page])
+    return bool(response.fields[0])

@@ -6,10 +6,17 @@ import anyio
 import pytest
 
 import plait
-from plait.cli.backup.partition_transfer import ExportInterrupted, PartitionExport, import_page
+from plait.cli.backup.partition_transfer import ExportInterrupted, PartitionExport
 from tests.integration.clusters import NODES, running_cluster, until
 from tests.integration.simulated_cluster import simulate
-from tests.integration.storage.partition_transfer_helpers import connection_of, copy, export, load, read_pages
+from tests.integration.storage.partition_transfer_helpers import (
+    connection_of,
+    copy,
+    export,
+    import_page,
+    load,
+    read_pages,
+)
 from tests.integration.topics.compaction_helpers import SMALL, newest
 from tests.integration.virtual_time import in_virtual_time
 

@@ -272,6 +272,8 @@ def _with_depth(shape: Shape, layer: str, seed: int) -> Shape:
         return replace(shape, workload="policies")
     if layer == "gateways" and seed % 31 == 30:
         return replace(shape, workload="dead letter targets")
+    if layer == "gateways" and seed % 25 == 24:
+        return replace(shape, workload="archives")
     if layer == "gateways" and seed % 18 == 17:
         return replace(shape, workload="logins")
     if layer == "gateways":

@@ -65,6 +65,26 @@ const UNHEALTHY_COLUMNS = [
   numberColumn("Wanted", "wanted"),
 ];
 
+function archiveState({ late, error, checkpoint }) {
+  if (late || error)
+    return html`<${Badge} tone=${late ? "bad" : "warning"}>${late ? "Late" : "Problem"}<//>`;
+  return html`<${Badge} tone=${checkpoint ? "good" : "neutral"}>${checkpoint ? "Current" : "Starting"}<//>`;
+}
+
+const ARCHIVE_COLUMNS = [
+  { title: "URL", cell: (row) => row.url },
+  { title: "This cluster", cell: (row) => (row.role === "standby" ? "is its standby" : "writes to it") },
+  { title: "State", cell: archiveState },
+  numberColumn("Checkpoint", "checkpoint"),
+  numberColumn("Age", "age_ms", duration),
+  numberColumn("Interval", "interval_ms", (interval) => duration(interval || null)),
+];
+
+const Archives = ({ archives }) => html`
+  ${archives.map(({ url, error }) => error && html`<${Notice} tone="warning" title=${url}>${error}<//>`)}
+  <${Card} title="Archives"><${Table} columns=${ARCHIVE_COLUMNS} rows=${archives} /><//>
+`;
+
 const Unhealthy = ({ status }) => html`
   <${Card} title="Partitions that lack a leader or replicas">
     <${Table} columns=${UNHEALTHY_COLUMNS} rows=${status.unhealthy} />
@@ -125,6 +145,7 @@ function Cluster({ status }) {
     <${Stats} items=${stats} />
     <section class="card list"><${Table} columns=${NODE_COLUMNS} rows=${nodes} /></section>
     ${sharded.length > 0 && html`<${Card} title="Shards"><${Table} columns=${SHARD_COLUMNS} rows=${sharded} /><//>`}
+    ${status.archives.length > 0 && html`<${Archives} archives=${status.archives} />`}
     ${status.unhealthy.length > 0 && html`<${Unhealthy} status=${status} />`}
     <${Card} title="Replicas that are not in sync">
       <${Table}

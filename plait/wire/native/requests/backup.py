@@ -71,3 +71,8 @@ class ImportPage(Request):
     partition: Annotated[int, U31]
     hold: bool
     """Whether to only begin the import, so that the partition refuses publishes."""
+
+
+@request(177, "BACKUP", has_payload=True)
+class Backup(Request):
+    """Run the operation in the payload (plait/backup_protocol/). The response's payload is its result."""

@@ -127,8 +127,8 @@ class KafkaTransactions(Workload):
             self.broken("a transaction is open in a partition, and its coordinator has finished it")
         visible = [
             value.decode()
-            for name, log in self.logs.items()
-            for offset, value in enumerate(log.values)
+            for name in TOPICS
+            for offset, value in enumerate(self.logs[name].values)
             if offset not in self._aborted[name]
         ]
         for group in self._staged:

@@ -19,6 +19,7 @@ from tests.sim.cluster.brokers.ending import Ending
 from tests.sim.cluster.brokers.process import BrokerBox, BrokerProcess
 from tests.sim.cluster.brokers.watching import LIFE, ReplicaChecker, check_time
 from tests.sim.cluster.brokers.world import BrokerWorld
+from tests.sim.cluster.gateways.archives import Archives
 from tests.sim.cluster.gateways.consuming import LengthLimits, Visibility
 from tests.sim.cluster.gateways.dead_letter_targets import DeadLetterTargets
 from tests.sim.cluster.gateways.final_answers import FinalAnswers
@@ -51,6 +52,7 @@ WORKLOADS = {
     "merged publishes": MergedPublishes,
     "passwords": Passwords,
     "logins": Logins,
+    "archives": Archives,
     "policies": Policies,
     "priority upgrade": PriorityUpgrade,
     "quotas": Quotas,

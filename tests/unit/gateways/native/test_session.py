@@ -58,6 +58,7 @@ def test_welcome_has_broker_identity_and_limits() -> None:
                     "definitions",
                     "attempt",
                     "identity",
+                    "cuts",
                 ],
             },
         )

@@ -142,7 +142,7 @@ def test_consumer_attached_before_auto_delete_was_enabled_keeps_the_queue() -> N
     queue.apply(Command.ATTACH, "1.1.1", True)  # exclusive
     queue.disconnect("1.1.1")
     queue.here = ["1.1.2"]
-    queue.lifecycle.apply_settings(QueueSettings(auto_delete=True))
+    queue.lifecycle.apply_settings(Queue(auto_delete=True).topic)
     assert not any(queue.expires_after(RECONNECT_GRACE_MS) for _ in range(3))
 
 

@@ -1,0 +1,207 @@
+"""Takes a consistent cut: the state of every Raft group at one moment (docs/decisions/0021-consistent-cuts.md).
+
+This node asks the others to pause applying entries. When all have paused, no client can learn of anything new, and
+that is the cut's moment. They then resume, and save each state before it changes.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from itertools import count
+from typing import Any
+
+import trio
+from msgspec import msgpack
+
+from cluster.catalogue.backup import is_exclusive, unavailable_partitions
+from cluster.catalogue.machine import COORDINATOR_TOPIC, METADATA_GROUP
+from cluster.catalogue.redis_keys import STRINGS_TOPIC
+from cluster.catalogue.topics import Topic
+from cluster.model.features import LEVEL_8, check_features
+from node.broker.backup.entries import check_majority
+from node.broker.backup.local_cuts import LocalCuts, Paused, Report
+from node.broker.service import BrokerContext, BrokerService
+from node.monitoring.totals import in_slices
+from node.routing.rpc_client import is_transient
+from plait.backup_protocol.operations import (
+    CountRecords,
+    Cut,
+    Kind,
+    Omitted,
+    Part,
+    ReadBatches,
+    ReadState,
+    TakeCut,
+    cut_lost,
+)
+from plait.wire import Buffer
+from plait.wire.errors import BadRequest, InUse, PlaitError
+from plait.wire.native.requests.backup import MARKER_PREFIX
+from replication.peers.channels import ReceivedResponse, Response
+from replication.runtime.environment import NS_PER_MS
+from replication.runtime.promise import Promise, all_of, resolved
+
+CHANNEL = "cut"
+WAIT_MS, WAIT_MS_MAX = 50, 400
+"""The wait for the nodes to pause, which doubles after a timeout. They resume after twice as long."""
+PING_MS = 1_000
+RETRY_MS, RETRY_MS_MAX = 50, 1_000
+ATTEMPTS_MS = 10_000
+"""How long attempts continue while a group has no leader."""
+READ_MS = 25_000
+_KINDS: dict[str, Kind] = {COORDINATOR_TOPIC: "offsets", STRINGS_TOPIC: "strings"}
+_decode_read = msgpack.Decoder(ReadState | ReadBatches | CountRecords).decode
+
+
+class Cuts(BrokerService):
+    def __init__(self, context: BrokerContext, local: LocalCuts) -> None:
+        super().__init__(context)
+        self._local = local
+        self._numbers = count()
+        context.peers.serve(CHANNEL, self._serve)
+
+    async def take(self, request: TakeCut) -> Cut:
+        """The caller decides whether the result's omitted partitions are acceptable."""
+        check_majority(self._metadata)
+        until_ns = self._clock.monotonic_ns() + ATTEMPTS_MS * NS_PER_MS
+        wait_ms, retry_ms = WAIT_MS, RETRY_MS
+        while True:
+            await self._metadata.read_barrier()
+            check_features(LEVEL_8, self._catalogue.features)
+            self._check_restored()
+            others = [node for node in self._peers.nodes_up() if node != self._metadata.node_id]
+            others = list(await _answers(self._ask(others, ["ping"]), PING_MS))  # a hung node must not pause all
+            name = f"{self._metadata.node_id}.{self._metadata.incarnation}.{next(self._numbers)}"
+            try:
+                cut, took_part = await self._attempt(name, others, wait_ms, request.known_version)
+            except PlaitError:
+                self.keep(name, False)
+                raise
+            if all(each.nodes for each in cut.omitted) or self._clock.monotonic_ns() > until_ns:
+                return cut
+            self.keep(name, False)
+            await self._clock.sleep_ms(retry_ms)
+            wait_ms = min(2 * wait_ms, WAIT_MS_MAX) if took_part < len(others) else wait_ms
+            retry_ms = min(2 * retry_ms, RETRY_MS_MAX)
+
+    def keep(self, cut: str, keeps: bool) -> None:
+        self._ask(
+            [node for node in self._peers.nodes_up() if node != self._metadata.node_id], ["keep", cut, keeps]
+        )
+        self._local.keep(cut, keeps)
+
+    async def read(self, request: ReadState | ReadBatches | CountRecords) -> Buffer:
+        """Return the encoded result, from the node that has saved the part."""
+        node = request.part.node
+        try:
+            if node == self._metadata.node_id:
+                return msgpack.encode(await self._local.read(request))
+            return (await self._ask([node], ["read"], request)[node].wait())[1]
+        except PlaitError as error:
+            if is_transient(error):
+                raise cut_lost(f"node {node} could not be read ({error.message.partition(';')[0]})") from None
+            raise
+
+    def _check_restored(self) -> None:
+        for marker in self._catalogue.restore_markers:
+            backup = marker.removeprefix(MARKER_PREFIX)
+            raise InUse(f"the restore of backup {backup} into this cluster is incomplete; finish it first")
+
+    async def _attempt(self, name: str, others: list[int], wait_ms: int, known_version: int) -> tuple[Cut, int]:
+        """Return a cut, and how many of the `others` took part in it."""
+        catalogue, own = self._catalogue, self._metadata.node_id
+        answers = await _answers(self._ask(others, ["pause", name, 2 * wait_ms]), wait_ms)
+        paused = {node: msgpack.decode(answer, type=Paused) for node, answer in answers.items()}
+        if (version := max((each.catalogue_version for each in paused.values()), default=0)) > catalogue.version:
+            with trio.move_on_after(wait_ms / 2_000), suppress(PlaitError):
+                await self._metadata.wait_for_version(version)
+        paused = {node: each for node, each in paused.items() if each.catalogue_version <= catalogue.version}
+
+        # This is the cut's moment, which lasts until the next `await`.
+        self._check_restored()
+        committed = sorted(
+            {*self._local.committed(), *(key for each in paused.values() for key in each.committed)}
+        )
+        self._local.begin(name, committed, after_pause=False)
+        calls = self._ask(list(paused), ["begin", name], committed)
+        self._ask([node for node in others if node not in paused], ["keep", name, False])
+        if catalogue.version != known_version:
+            self._local.add_definitions(name)
+        parts = [Part("definitions", "", 0, METADATA_GROUP, own, catalogue.version)]
+        cut = Cut(name, catalogue.cluster_id, self._clock.wall_ms(), 0, catalogue.archives.checkpoints, parts, [])
+        topics = list(catalogue.topics())
+
+        reports = {own: await self._local.report(name, 0)}
+        for node, answer in (await _answers(calls, READ_MS)).items():
+            reports[node] = msgpack.decode(answer, type=Report)
+        cut.pause_ms = max(each.pause_ms for each in reports.values())
+        await self._add_parts(cut, topics, reports)
+        return cut, len(reports) - 1
+
+    async def _add_parts(self, cut: Cut, topics: list[Topic], reports: dict[int, Report]) -> None:
+        missing = []
+        async for topic in in_slices(self._clock, topics):
+            for number, group in enumerate(() if is_exclusive(topic) else topic.groups):
+                if node := _leader_of(group, reports):
+                    if version := reports[node].replicas[group].version:
+                        kind = _KINDS.get(topic.name, "messages")
+                        cut.parts.append(Part(kind, topic.name, number, group, node, version))
+                elif not self._is_unused(group, reports):
+                    missing.append((topic.name, number, group))
+        down = unavailable_partitions(self._catalogue, self._metadata.unreachable_nodes() if missing else [])
+        causes = {(name, number): nodes for name, number, nodes in down}
+        cut.omitted = [
+            Omitted(name, number, causes.get((name, number), []), group) for name, number, group in missing
+        ]
+
+    def _is_unused(self, group: int, reports: dict[int, Report]) -> bool:
+        """Return whether a majority of a group's first replicas had stored nothing, so that none was committed."""
+        assignment = self._catalogue.assignment(group)
+        if assignment is None or not assignment.settled or not all(map(assignment.is_initial, assignment.voters)):
+            return False
+        found = [reports[node].replicas.get(group) for node in assignment.voters.values() if node in reports]
+        return 2 * len(found) > len(assignment.voters) and not any(each and each.is_used for each in found)
+
+    def _ask(self, nodes: list[int], head: list[Any], body: object = None) -> dict[int, Promise[ReceivedResponse]]:
+        payload = [msgpack.encode(body)]
+        return {node: self._peers.call(node, CHANNEL, head, payload, READ_MS) for node in nodes}
+
+    def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
+        result: Promise[Any] = resolved(None)
+        match head:
+            case ["ping"]:
+                pass
+            case ["pause", str(cut), int(limit_ms)]:
+                result = resolved(self._local.pause(cut, min(limit_ms, 2 * WAIT_MS_MAX)))
+            case ["begin", str(cut)]:
+                committed = msgpack.decode(payload, type=list[tuple[int, int]])
+                pause_ms = self._local.begin(cut, committed, after_pause=True)
+                result = self._spawn("cut/report", self._local.report(cut, pause_ms))
+            case ["keep", str(cut), bool(keeps)]:
+                self._local.keep(cut, keeps)
+            case ["read"]:
+                result = self._spawn("cut/read", self._local.read(_decode_read(payload)))
+            case _:
+                raise BadRequest(f"unknown request {head!r:.60} on channel {CHANNEL}; nothing was done")
+        return result.map(lambda value: ([], [msgpack.encode(value)]))
+
+
+async def _answers(calls: dict[int, Promise[ReceivedResponse]], wait_ms: int) -> dict[int, memoryview]:
+    with trio.move_on_after(wait_ms / 1_000):
+        await all_of(calls.values()).wait()
+    return {node: call.result()[1] for node, call in calls.items() if call.done and call.error is None}
+
+
+def _leader_of(group: int, reports: dict[int, Report]) -> int:
+    """Return the node of the leader whose term a majority still had after the cut, or 0.
+
+    No later leader can have committed anything. Unlike ReadIndex, this wakes no idle group.
+    """
+    found = {node: report.replicas[group] for node, report in reports.items() if group in report.replicas}
+    for node, replica in found.items():
+        agreeing = (
+            {other for other, each in found.items() if each.term == replica.term} if replica.voters else None
+        )
+        if agreeing and all(2 * len(agreeing.intersection(voters)) > len(voters) for voters in replica.voters):
+            return node
+    return 0

@@ -1,0 +1,239 @@
+"""One node's share of each open cut: the states of the groups that it led at that moment.
+
+A state is saved only when it is read or is about to change, so an idle partition costs next to nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+
+from msgspec import Struct, msgpack
+
+from cluster.catalogue.backup import is_exclusive
+from cluster.catalogue.machine import METADATA_GROUP
+from cluster.transactions.table import COMMITTING
+from node.broker.backup.states import save_definitions, save_offsets, save_strings
+from node.broker.service import BrokerContext, BrokerService
+from node.monitoring.totals import in_slices
+from node.partition.backup.saved_state import SavedState, with_pinned
+from plait.backup_protocol.operations import (
+    CUT_IDLE_MS,
+    Batches,
+    CountRecords,
+    ReadBatches,
+    ReadState,
+    StateChunk,
+    cut_lost,
+)
+from plait.backup_protocol.pages import PAGE_BYTES
+from plait.wire.errors import StorageDamaged, Unavailable
+from replication.group.driver import Group
+from replication.machine.interface import Range
+from replication.runtime.environment import NS_PER_MS
+
+CUTS_MAX = 8
+"""A further cut replaces the one that has been idle for longest."""
+NEW_ENTRIES = 2
+"""A group's log begins with its members and its first leader's empty entry."""
+
+
+class Paused(Struct):
+    catalogue_version: int
+    committed: list[tuple[int, int]]
+
+
+class Replica(Struct, array_like=True, gc=False):
+    """What a node reports about one of its replicas."""
+
+    term: int
+    is_used: bool
+    """Whether its log may hold a client's request."""
+    voters: list[list[int]] = []
+    """From a leader only: the nodes of each set of voters."""
+    version: int = 0
+    """See `Part.version`. 0 if there is nothing to copy."""
+
+
+class Report(Struct):
+    pause_ms: float
+    replicas: dict[int, Replica]
+
+
+class _Led(Struct, eq=False):
+    group: Group
+    state: SavedState | Callable[[], SavedState]
+
+    def saved(self) -> SavedState:
+        if not isinstance(self.state, SavedState):
+            self.state = self.state()
+        return self.state
+
+
+class _Share(Struct, eq=False):
+    unreported: dict[int, Group]
+    committed: set[tuple[int, int]]
+    expires_ns: int = 0
+    replicas: dict[int, Replica] = {}
+    led: dict[int, _Led] = {}
+
+
+class LocalCuts(BrokerService):
+    """Observes the node's `ApplyGate` while a cut is open."""
+
+    def __init__(self, context: BrokerContext, key_of_string: Callable[[str], str]) -> None:
+        super().__init__(context)
+        self._groups = context.replicas.groups
+        self._groups.is_being_copied = self._is_being_copied
+        self._gate = self._groups.gate
+        self._key_of_string = key_of_string
+        self._shares: dict[str, _Share] = {}  # the oldest first
+        self._paused_ns: dict[str, int] = {}
+
+    def pause(self, cut: str, limit_ms: int) -> Paused:
+        """Apply no entries until `begin`, or for `limit_ms` at most."""
+
+        async def end_pause() -> None:
+            await self._clock.sleep_ms(limit_ms)
+            self._resume(cut)
+
+        self._gate.closed_by.add(cut)
+        self._paused_ns[cut] = self._clock.monotonic_ns()
+        self._tasks.spawn("cut/pause", end_pause)
+        return Paused(self._catalogue.version, self.committed())
+
+    def committed(self) -> list[tuple[int, int]]:
+        """List the transactions whose commit is decided, and which a participant may not have applied yet."""
+        tables = (each.state.transactions.table for each in self._replicas.coordinators.all())
+        active = (table.get(name) for table in tables for name in table.active)
+        return [(each.producer_id, each.serial) for each in active if each and each.state == COMMITTING]
+
+    def begin(self, cut: str, committed: list[tuple[int, int]], *, after_pause: bool) -> float:
+        """Make the present states part of a cut, and return how long the pause was in milliseconds."""
+        if after_pause and cut not in self._paused_ns:
+            raise Unavailable("the pause for a backup has timed out")
+        if len(self._shares) >= CUTS_MAX:
+            self.keep(min(self._shares, key=lambda each: self._shares[each].expires_ns), False)
+        share = self._shares[cut] = _Share(dict(self._groups.opened), set(committed))
+        share.replicas = dict.fromkeys(self._groups.stored_groups(), Replica(0, True))  # some may not be open
+        self._gate.observer = self
+        self.keep(cut, True)
+        self._tasks.spawn("cut/expiry", self._expire, cut)
+        return self._resume(cut)
+
+    def add_definitions(self, cut: str) -> None:
+        saved = save_definitions(self._catalogue)
+        self._shares[cut].led[METADATA_GROUP] = _Led(self._groups.opened[METADATA_GROUP], saved)
+
+    async def report(self, cut: str, pause_ms: float) -> Report:
+        share = self._find(cut)
+        async for group in in_slices(self._clock, list(share.unreported)):
+            self._note(share, group)
+        return Report(pause_ms, share.replicas)
+
+    def keep(self, cut: str, keeps: bool) -> None:
+        """Renew a cut, or release it."""
+        if (share := self._shares.get(cut)) is None:
+            self._resume(cut)
+        elif keeps:
+            share.expires_ns = self._clock.monotonic_ns() + CUT_IDLE_MS * NS_PER_MS
+        else:
+            del self._shares[cut]
+            self._gate.observer = self if self._shares else None
+            for led in share.led.values():
+                if isinstance(led.state, SavedState) and led.state.live and not led.group.stopped:
+                    led.group.release()
+            self._groups.drop_postponed()
+
+    async def read(self, request: ReadState | ReadBatches | CountRecords) -> StateChunk | Batches | list[int]:
+        part, saved = request.part, self._saved(request.cut, request.part.group)
+        live = saved.live
+        if isinstance(request, CountRecords):
+            return [
+                live.count_within(first, end - 1) async for first, end in in_slices(self._clock, request.spans)
+            ]
+        if isinstance(request, ReadState):
+            data, count = await saved.encoded(self._clock)
+            chunk, start = (
+                data[request.position : request.position + PAGE_BYTES],
+                live[0][0] if live else saved.end,
+            )
+            return StateChunk(chunk, len(data), count, start, saved.end, live.count_within(0, saved.end - 1))
+        try:
+            name = f"{part.name}/{part.partition}"
+            batches, records, is_complete = await saved.read(name, request.first, request.end, self._clock)
+        except StorageDamaged:
+            self._saved(request.cut, part.group)
+            raise
+        self._saved(request.cut, part.group)  # the entries must have been pinned throughout the read
+        return Batches(msgpack.encode(batches), request.end if is_complete else batches[-1].end, records)
+
+    # Observer
+
+    def before_apply(self, group: int) -> None:
+        for share in self._shares.values():
+            if group in share.unreported:
+                self._note(share, group)
+            if group in share.led:
+                share.led[group].saved()
+
+    def before_install(self, group: int) -> None:
+        for share in self._shares.values() if group != METADATA_GROUP else ():
+            self._note(share, group)
+            share.led.pop(group, None)
+
+    def with_pinned(self, group: object, live: Sequence[Range]) -> Sequence[Range]:
+        assert isinstance(group, Group)
+        led = filter(None, (share.led.get(group.group) for share in self._shares.values()))
+        states = (each.state for each in led if each.group is group)
+        return with_pinned([each for each in states if isinstance(each, SavedState) and each.live], live)
+
+    # Helpers
+
+    async def _expire(self, cut: str) -> None:
+        while cut in self._shares and (expires_ns := self._shares[cut].expires_ns) > self._clock.monotonic_ns():
+            await self._clock.sleep_until(expires_ns)
+        self.keep(cut, False)
+
+    def _is_being_copied(self, group: int) -> bool:
+        return any(group in share.led and share.led[group].saved().live for share in self._shares.values())
+
+    def _resume(self, cut: str) -> float:
+        now_ns = self._clock.monotonic_ns()
+        self._gate.open(cut)
+        return (now_ns - self._paused_ns.pop(cut, now_ns)) / NS_PER_MS
+
+    def _find(self, cut: str) -> _Share:
+        if (share := self._shares.get(cut)) is None:
+            node = self._metadata.node_id
+            raise cut_lost(f"node {node} restarted, or did not hear from it for {CUT_IDLE_MS // 1_000} s")
+        return share
+
+    def _saved(self, cut: str, group: int) -> SavedState:
+        if (led := self._find(cut).led.get(group)) is None:
+            raise cut_lost(f"a replica on node {self._metadata.node_id} was replaced")
+        return led.saved()
+
+    def _note(self, share: _Share, number: int) -> None:
+        """Record a replica's role. It has applied nothing since the cut, so a ready leader was ready then."""
+        group, replicas = share.unreported.pop(number, None), self._replicas
+        if group is None or group is not replicas.group(number):  # also the catalogue
+            return
+        partition = replicas.partition_of(number)
+        is_used = partition is None or partition.log.last_index > NEW_ENTRIES or bool(group.failure)
+        found = share.replicas[number] = Replica(group.term, is_used)
+        if not group.ready:
+            return
+        found.voters = [list(each.values()) for each in group.membership.voter_sets()]
+        has_outcomes = bool(share.committed)  # which change the saved state, and not the applied index
+        if partition is not None:
+            if partition.state.imported.is_active or is_exclusive(partition.topic):
+                return
+            has_outcomes &= bool(partition.state.transactions.open)
+            share.led[number] = _Led(group, partial(partition.save, share.committed))
+        elif (coordinator := replicas.coordinator(number)) is not None:
+            share.led[number] = _Led(group, partial(save_offsets, coordinator.state, share.committed))
+        elif (strings := replicas.strings(number)) is not None:
+            has_outcomes = False
+            share.led[number] = _Led(group, partial(save_strings, strings, self._key_of_string))
+        found.version = -group.applied_index if has_outcomes else group.applied_index

@@ -1,0 +1,36 @@
+"""The errors of backups and archives."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from plait.wire.errors import PlaitError
+
+NAMES_SHOWN = 5
+
+
+class BackupInvalid(PlaitError):
+    """A directory or URL cannot be used for, or as, a backup."""
+
+    code = "backup_invalid"
+
+
+class Damaged(BackupInvalid):
+    """An object of an archive is missing, truncated or changed."""
+
+
+class StoreFailed(PlaitError):
+    """The store refused a request, or did not answer."""
+
+    code = "io_error"
+
+
+class Fenced(PlaitError):
+    """Another process has written to the same archive."""
+
+    code = "archive_fenced"
+
+
+def abridged(items: Sequence[object]) -> str:
+    more = f" and {len(items) - NAMES_SHOWN:,} more" if len(items) > NAMES_SHOWN else ""
+    return ", ".join(map(str, items[:NAMES_SHOWN])) + more

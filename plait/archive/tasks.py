@@ -1,0 +1,38 @@
+"""Concurrent work whose first error is raised by itself, not in an exception group."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from contextlib import asynccontextmanager
+from typing import TypeVar
+
+import trio
+
+from plait.config.exit_codes import leaf_exceptions
+from plait.wire.errors import PlaitError
+
+T = TypeVar("T")
+
+
+@asynccontextmanager
+async def open_tasks() -> AsyncIterator[trio.Nursery]:
+    try:
+        async with trio.open_nursery() as nursery:
+            yield nursery
+    except ExceptionGroup as group:
+        causes = list(leaf_exceptions(group))
+        if all(isinstance(each, PlaitError | OSError) for each in causes):
+            raise causes[0] from None
+        raise
+
+
+async def for_each(items: Iterable[T], work: Callable[[T], Awaitable[object]], concurrency: int) -> None:
+    remaining = iter(items)
+
+    async def worker() -> None:
+        for item in remaining:
+            await work(item)
+
+    async with open_tasks() as nursery:
+        for _ in range(concurrency):
+            nursery.start_soon(worker)

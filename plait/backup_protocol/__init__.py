@@ -1,0 +1,1 @@
+"""The formats that backup and restore commands share with the broker."""

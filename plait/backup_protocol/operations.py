@@ -1,0 +1,243 @@
+"""The operations of a backup or restore, and their results. All are safe to repeat.
+
+They are encoded alike, as MessagePack, in the native request BACKUP, on the pipe of `plait serve --archive`, and
+between nodes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Annotated, Any, Generic, Literal, TypeVar, get_args
+
+from msgspec import DecodeError, Meta, Struct, msgpack
+
+from plait.wire import Buffer
+from plait.wire.errors import BadRequest, NotFound
+
+T = TypeVar("T")
+CUT_IDLE_MS = 60_000
+"""How long a node keeps a cut after the last `KeepCut`."""
+RANGES_MAX = 1_000
+"""Maximum offset ranges or names in one operation."""
+ERROR_CHARACTERS_MAX = 1_000
+URL_CHARACTERS_MAX = 1_000
+
+Count = Annotated[int, Meta(ge=0, le=1 << 61)]
+Spans = Annotated[list[tuple[Count, Count]], Meta(max_length=RANGES_MAX)]
+"""(first offset, the offset after the last)."""
+Id = Annotated[str, Meta(min_length=1, max_length=64)]
+Kind = Literal["definitions", "offsets", "strings", "messages"]
+
+
+class Operation(Struct, Generic[T], tag=True):
+    """An operation whose result is a T."""
+
+
+class Part(Struct, array_like=True, frozen=True, gc=False):
+    """A Raft group in a cut."""
+
+    kind: Kind
+    name: str
+    partition: int
+    group: int
+    node: int
+    version: int
+    """Equal in two cuts only if the state is. A negative one equals none."""
+
+
+class Omitted(Struct, frozen=True):
+    """A partition that was unavailable, so that the backup lacks its messages."""
+
+    name: str
+    partition: int
+    nodes: list[str]
+    """Those of its nodes that were down."""
+    group: int = 0
+
+    def __str__(self) -> str:
+        cause = f"down: {', '.join(self.nodes)}" if self.nodes else "no leader answered"
+        return f"partition {self.partition} of {self.name!r} [{cause}]"
+
+
+class Cut(Struct):
+    """The state of the whole cluster at one moment. A partition that is neither a part nor omitted is empty."""
+
+    id: str
+    cluster_id: str
+    time_ms: int
+    pause_ms: float
+    """The longest time for which a node applied no entries."""
+    checkpoints: int
+    """How many checkpoints were reported so far. It falls only if the cluster's disks were rolled back."""
+    parts: list[Part]
+    omitted: list[Omitted]
+
+
+class TakeCut(Operation[Cut]):
+    known_version: int = -1
+    """The version of the definitions that the caller has. If it is current, they cannot be read."""
+
+
+class KeepCut(Operation[None]):
+    cut: Id
+    keeps: bool
+    """False releases the cut."""
+
+
+class PartRead(Operation[T]):
+    """Fails with `cut_lost` if the part's node has failed."""
+
+    cut: Id
+    part: Part
+
+
+class StateChunk(Struct):
+    data: bytes
+    size_bytes: int
+    """Of the whole state."""
+    count: int
+    """The number of its messages, offsets or strings."""
+    start: int
+    end: int
+    records: int
+    """The number of live offsets from `start` to before `end`."""
+
+
+class ReadState(PartRead[StateChunk]):
+    position: Count
+
+
+class Batches(Struct):
+    data: bytes
+    """An encoded list of `PageBatch`."""
+    end: int
+    """Where the next read begins."""
+    records: int
+
+
+class ReadBatches(PartRead[Batches]):
+    first: Count
+    end: Count
+
+
+class CountRecords(PartRead[list[int]]):
+    spans: Spans
+
+
+class ReportArchive(Operation[None]):
+    """Record the progress of an archiver or standby, for the status and the metrics."""
+
+    url: Annotated[str, Meta(max_length=URL_CHARACTERS_MAX)]
+    role: Literal["archive", "standby", "forgotten"]
+    interval_ms: Count = 0
+    checkpoint: Count = 0
+    """0 keeps the last number and time."""
+    time_ms: Count = 0
+    error: Annotated[str, Meta(max_length=ERROR_CHARACTERS_MAX)] = ""
+
+
+class Target(Struct):
+    """What a restore must know about the cluster that it writes to."""
+
+    cluster_id: str
+    is_upgraded: bool
+    """Whether all nodes know these operations."""
+    limits: dict[str, int]
+    markers: list[str]
+    """The ids of the backups whose restore has begun and not finished."""
+    loading: dict[str, str]
+    """The source of each queue and topic that is being restored."""
+    paused: list[str]
+    """The restored queues and topics whose expiry is paused."""
+    entries: bytes
+    """If requested: its definitions and a page of its strings, as a CBOR sequence."""
+
+
+class DescribeTarget(Operation[Target]):
+    with_entries: bool = False
+
+
+class PutEntry(Operation[None]):
+    entry: bytes
+
+
+class PutTopic(Operation[None]):
+    """Create a queue or topic that refuses publishes until it is loaded, or update the one from `source`."""
+
+    entry: bytes
+    source: Id
+    deadline_ms: Annotated[int, Meta(ge=0, le=(1 << 63) - 1)]
+    scope: Literal["cluster", "standby", "single"]
+
+
+class DropTopic(Operation[None]):
+    """Delete a queue or topic if it is still being restored from `source`."""
+
+    name: str
+    source: Id
+
+
+class PrepareImport(Operation[int]):
+    """Begin or continue an import. The result is the offset after its batches, or -1 if it is complete."""
+
+    name: str
+    partition: Count
+    export_id: Id
+    snapshot_bytes: Annotated[int, Meta(ge=0, lt=1 << 32)]
+    dropped: Spans
+    """Offsets that the snapshot will not need."""
+
+
+class PutPage(Operation[bool]):
+    """Import a page. The result says whether the partition is complete."""
+
+    name: str
+    partition: Count
+    page: bytes
+
+
+class AdvanceRestore(Operation[None]):
+    step: Literal["loaded", "resumed", "unmarked"]
+    """Opens queues and topics for publishes, resumes their expiry, or deletes the markers of backups."""
+    names: Annotated[list[str], Meta(max_length=RANGES_MAX)]
+
+
+_DECODER: msgpack.Decoder[Operation[Any]] = msgpack.Decoder(
+    TakeCut
+    | KeepCut
+    | ReadState
+    | ReadBatches
+    | CountRecords
+    | ReportArchive
+    | DescribeTarget
+    | PutEntry
+    | PutTopic
+    | DropTopic
+    | PrepareImport
+    | PutPage
+    | AdvanceRestore
+)
+
+
+def decode_operation(data: Buffer) -> Operation[Any]:
+    try:
+        return _DECODER.decode(data)
+    except (DecodeError, ValueError, RecursionError) as error:
+        raise BadRequest(f"invalid backup operation: {error!s:.200}; nothing was done") from None
+
+
+def cut_lost(cause: str) -> NotFound:
+    return NotFound(f"the backup was interrupted, because {cause}; run it again", interrupted=True)
+
+
+class Cluster:
+    """Runs operations through a function that sends an encoded one and returns the encoded result."""
+
+    def __init__(self, send: Callable[[bytes], Awaitable[Buffer]]) -> None:
+        self._send = send
+
+    async def run(self, operation: Operation[T]) -> T:
+        declared: Any = type(operation)
+        (kind,) = get_args(declared.__orig_bases__[0])
+        result: T = msgpack.decode(await self._send(msgpack.encode(operation)), type=kind)
+        return result

@@ -1,0 +1,168 @@
+"""What a restore reads: a backup directory, or a checkpoint of an archive."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import AsyncIterator, Container
+from hashlib import sha256
+from pathlib import Path
+
+from msgspec import DecodeError, msgpack
+
+from plait.archive.errors import BackupInvalid
+from plait.archive.format import FORMAT, Blob, Checkpoint, Index, format_time
+from plait.archive.reader import Archive
+from plait.archive.tasks import for_each
+from plait.archive.writer import DEFINITIONS_GROUP
+from plait.backup_protocol.operations import RANGES_MAX, PrepareImport
+from plait.backup_protocol.pages import PAGE_FORMAT, Page
+from plait.cli.backup.directory import (
+    DEFINITIONS,
+    OFFSETS,
+    Entry,
+    Manifest,
+    Section,
+    decode_entries,
+    read_entries,
+    read_pages,
+    verify,
+)
+from plait.cli.backup.parts import offset_entries, pages, string_entries, topics_of
+from plait.cli.common.output import Progress
+
+READS_IN_FLIGHT = 8
+
+
+class DirectoryBackup:
+    def __init__(self, directory: Path) -> None:
+        """Verify the backup. Raises BackupInvalid or OSError."""
+        self._directory = directory
+        self.manifest = verify(directory)
+        self.definitions = [each for each in read_entries(directory, DEFINITIONS) if each["type"] != "string"]
+        self.topics = topics_of(self.definitions)
+        self.series = self.manifest.id
+
+    async def verify(self, names: Container[str] | None = None) -> None:
+        """That was done before connecting."""
+
+    async def strings(self) -> AsyncIterator[Entry]:
+        for entry in read_entries(self._directory, DEFINITIONS):
+            if entry["type"] == "string":
+                yield entry
+
+    async def offsets(self) -> list[Entry]:
+        # An omitted partition starts again at offset 0, so an old offset, or none, could skip new records.
+        omitted = {(each.name, each.partition) for each in self.manifest.omitted}
+        return [
+            each
+            | {"offsets": [[r[0], 0, -1, ""] if (each["topic"], r[0]) in omitted else r for r in each["offsets"]]}
+            for each in read_entries(self._directory, OFFSETS)
+        ]
+
+    def largest_page_bytes(self, section: Section) -> int:
+        return max(map(len, read_pages(self._directory, section)))
+
+    def plan(self, section: Section) -> PrepareImport:
+        try:
+            page = msgpack.decode(next(read_pages(self._directory, section), b""), type=Page)
+        except (DecodeError, TypeError) as error:
+            raise BackupInvalid(f"{section.name!r} has an invalid page ({error}); use another backup") from None
+        return PrepareImport(section.name, section.partition, page.export_id, page.snapshot_bytes, [])
+
+    async def pages(self, section: Section, plan: PrepareImport, offset: int) -> AsyncIterator[bytes]:
+        """The partition ignores the pages that it has."""
+        for page in read_pages(self._directory, section):
+            yield page
+
+
+class ArchivedBackup:
+    def __init__(self, archive: Archive, checkpoint: Checkpoint, index: Index, definitions: list[Entry]) -> None:
+        self._archive = archive
+        self._index = index
+        self.checkpoint = checkpoint
+        self.definitions = definitions
+        self.topics = topics_of(definitions)
+        self.series = backup_id(checkpoint.cluster_id, checkpoint.series)
+        """Equal in backups whose ids and offsets mean the same."""
+        self.partitions = {(e.part.name, e.part.partition): e for e in index.values() if e.part.kind == "messages"}
+        counts = Counter(each["type"] for each in definitions)
+        for saved in index.values():
+            counts[{"messages": "message", "strings": "string"}.get(saved.part.kind, "offsets")] += saved.count
+        sections = [
+            Section(*key, 0, sum(each.size_bytes for each in saved.blobs()), saved.count)
+            for key, saved in self.partitions.items()
+        ]
+        name, time = backup_id(checkpoint.cluster_id, checkpoint.number), format_time(checkpoint.time_ms)
+        origin = checkpoint.plait_version, checkpoint.cluster_id
+        counts = Counter({"message": 0, **+counts})
+        self.manifest = Manifest(FORMAT, name, *origin, time, time, counts, sections, checkpoint.omitted)
+
+    @classmethod
+    async def open(cls, archive: Archive, checkpoint: Checkpoint) -> ArchivedBackup:
+        index = await archive.index(checkpoint)
+        return cls(
+            archive, checkpoint, index, decode_entries(await archive.read_all(index[DEFINITIONS_GROUP].state))
+        )
+
+    async def verify(self, names: Container[str] | None = None) -> None:
+        """Read everything, or what the named queues and topics need. Raises BackupInvalid."""
+        archive, parts = self._archive, self._index.values()
+        wanted = (
+            each for each in parts if names is None or each.part.name in names or each.part.kind == "offsets"
+        )
+        blobs = [blob for each in wanted for blob in each.blobs()]
+        for damage in archive.incomplete(blobs, await archive.store.sizes(archive.packs)).values():
+            raise damage
+
+        async def read(blob: Blob) -> None:
+            progress.advance(len(await archive.read(blob)))
+
+        with Progress("verifying", sum(each.size_bytes for each in blobs), "bytes") as progress:
+            await for_each(blobs, read, READS_IN_FLIGHT)
+
+    async def strings(self) -> AsyncIterator[Entry]:
+        for saved in (each for each in self._index.values() if each.part.kind == "strings"):
+            batches = (await self._archive.read(each.blob) for each in saved.extents)
+            async for entry in string_entries(await self._archive.read_all(saved.state), batches):
+                yield entry
+
+    async def offsets(self) -> list[Entry]:
+        ends = {key: saved.end for key, saved in self.partitions.items()}
+        states = [await self._archive.read_all(e.state) for e in self._index.values() if e.part.kind == "offsets"]
+        return [entry for state in states for entry in offset_entries(state, self.topics, ends)]
+
+    def largest_page_bytes(self, section: Section) -> int:
+        return max(each.size_bytes for each in self.partitions[section.name, section.partition].blobs())
+
+    def plan(self, section: Section) -> PrepareImport:
+        saved = self.partitions[section.name, section.partition]
+        starts, ends = [0, *(each.end for each in saved.extents)], [*(e.first for e in saved.extents), saved.end]
+        gaps = sorted(
+            ((a, b) for a, b in zip(starts, ends, strict=True) if a < b), key=lambda gap: gap[0] - gap[1]
+        )
+        export_id, size_bytes = f"{self.series}-{saved.part.group}", sum(each.size_bytes for each in saved.state)
+        return PrepareImport(section.name, section.partition, export_id, size_bytes, gaps[:RANGES_MAX])
+
+    async def pages(self, section: Section, plan: PrepareImport, offset: int) -> AsyncIterator[bytes]:
+        """Yield the pages from `offset` on. They include the snapshot only if the plan has its size."""
+        saved, is_queue = (
+            self.partitions[section.name, section.partition],
+            self.topics[section.name]["type"] == "queue",
+        )
+        snapshot = await self._archive.read_all(saved.state) if plan.snapshot_bytes else b""
+        batches = (await self._archive.read(each.blob) for each in saved.extents if each.end > offset)
+        first = Page(PAGE_FORMAT, plan.export_id, is_queue, offset, [], len(snapshot), 0, b"")
+        async for page in pages(first, batches, snapshot):
+            yield page
+
+
+Backup = DirectoryBackup | ArchivedBackup
+
+
+def backup_id(cluster_id: str, number: int) -> str:
+    """Return the 16 hexadecimal digits that identify a checkpoint in the cluster that it is restored to."""
+    return f"{sha256(cluster_id.encode()).hexdigest()[:8]}{number:08x}"
+
+
+def checkpoint_number(cluster_id: str, backup: str) -> int | None:
+    return int(backup[8:16], 16) if backup[:8] == backup_id(cluster_id, 0)[:8] else None

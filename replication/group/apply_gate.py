@@ -1,0 +1,35 @@
+"""Lets a backup pause a node's state machines, and save a state before it changes."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Protocol
+
+from replication.machine.interface import Range
+
+
+class Observer(Protocol):
+    def before_apply(self, group: int) -> None: ...
+
+    def before_install(self, group: int) -> None:
+        """A snapshot replaces the group's state, and the entries of its log."""
+
+    def with_pinned(self, group: object, live: Sequence[Range]) -> Sequence[Range]:
+        """Add the offsets that saved states of a `Group` refer to."""
+
+
+class ApplyGate:
+    """Shared by the groups of a node. While it is closed, they replicate and commit, but apply nothing."""
+
+    def __init__(self) -> None:
+        self.observer: Observer | None = None
+        self.closed_by: set[str] = set()
+        self.waiting: dict[Callable[[], None], None] = {}
+        """Called when the gate opens."""
+
+    def open(self, holder: str) -> None:
+        self.closed_by.discard(holder)
+        if not self.closed_by:
+            waiting, self.waiting = self.waiting, {}
+            for resume in waiting:
+                resume()
