@@ -132,6 +132,10 @@ class Box:
         return self.name
 
     @property
+    def pid(self) -> int:
+        return self._process.pid
+
+    @property
     def is_up(self) -> bool:
         """Whether the process is running or paused."""
         return self._process is not None and self._process.poll() is None

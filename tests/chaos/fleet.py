@@ -46,6 +46,7 @@ class Fleet:
         ]
         self.founders = self.boxes[:-1]
         self._flags: list[str] = []
+        self.extra_flags: list[str] = []
         for number, box in enumerate(self.founders, start=1):
             box.node_id = number
             box.in_fleet = True
@@ -84,7 +85,7 @@ class Fleet:
     def flags(self, box: Box) -> list[str]:
         """Return a node's command-line flags."""
         gateways = ["--amqp", box.amqp, "--kafka", box.kafka, "--sqs", box.sqs, "--redis", box.redis]
-        return [*self._flags, "--http", box.http, *gateways]
+        return [*self._flags, *self.extra_flags, "--http", box.http, *gateways]
 
     def launch(self, box: Box) -> None:
         """Start a node, and do not wait."""

@@ -18,13 +18,14 @@ import sys
 import tempfile
 import traceback
 from collections.abc import Awaitable, Callable, Hashable, Iterator, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
 from random import Random
 
 import trio
 
+from tests.chaos.archive_load import ArchiveLoad
 from tests.chaos.boxes import BoxFailed
 from tests.chaos.events import Events
 from tests.chaos.faults import Kind, NotNow, possible
@@ -65,6 +66,7 @@ class Chaos:
         quiet: bool = False,
         round_faults: int = ROUND_FAULTS,
         minutes: float = math.inf,
+        archive: bool = False,
     ) -> None:
         """`kinds`: only these, in this order, one after the other; else at random. After so many minutes no more
         round is begun."""
@@ -77,6 +79,7 @@ class Chaos:
         self._quiet = quiet
         self._round_faults = round_faults
         self._minutes = minutes
+        self._archive = archive
         self._random = Random(seed)
         self._struck = 0
 
@@ -86,23 +89,32 @@ class Chaos:
         self.report = Report(self._seed, self._nodes, events)
         fleet = self._fleet = Fleet(self._folder, self._nodes, self._random, events, self._shards)
         self._possible, self.report.skipped = possible(fleet)
+        archive, servers = ArchiveLoad(self._folder, fleet) if self._archive else None, ExitStack()
         try:
+            if archive:
+                servers.enter_context(archive.minio)
+                self._possible += archive.kinds
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._end_early, nursery.cancel_scope)
                 await fleet.start(nursery)
                 events.say(f"{self._nodes} nodes are up")
+                archived = await nursery.start(archive.run) if archive else trio.CancelScope()
                 while self._struck < self._faults:
                     await self._round()
                     if events.now_s > self._minutes * 60:
                         break
+                archived.cancel()
                 await replicas_are_equal(fleet)
                 nursery.cancel_scope.cancel()
+            if archive and not events.broken:
+                await archive.check()
         except* Exception as group:  # still report the findings so far
             for error in _causes(group):
                 events.violation(str(error) if isinstance(error, BoxFailed) else _told(error))
         finally:
             self._look_into_logs()
             fleet.close()
+            servers.close()
             self.report.seconds = events.now_s
             events.close()
         return self.report
@@ -270,6 +282,7 @@ def main() -> int:
         default=math.inf,
         help="start no new round after this many minutes (default: no limit)",
     )
+    parser.add_argument("--archive", action="store_true", help="archive to MinIO, and restore 20 checkpoints")
     parser.add_argument("--keep", action="store_true", help="keep the logs and events of a successful run too")
     given = parser.parse_args()
     seed = random.randrange(1 << 32) if given.seed is None else given.seed
@@ -283,6 +296,7 @@ def main() -> int:
         shards=given.shards,
         kinds=given.kind,
         minutes=given.minutes,
+        archive=given.archive,
     )
     good = False
     try:
