@@ -15,6 +15,7 @@ from cluster.catalogue.machine import METADATA_GROUP
 from gateways.native.server import NativeGateway
 from node.metadata.controller import ControllerSettings
 from node.metadata.host import Shard
+from node.metadata.identity import read_identity
 from node.node import Node, NodeSettings
 from plait.client.network.environment import ClientEnvironment
 from replication.storage.settings import StorageSettings
@@ -54,6 +55,10 @@ class SimShard:
             self.world.internet.crash(self.name, silent=loses_power)
             self._scope.cancel()
             self._scope = self.node = None
+            if identity := read_identity(
+                self.disk.copy(Random(0))
+            ):  # as the supervisor does, also after half a start
+                self.node_id = identity.node_id
 
     async def _run(self, scope, disk):
         try:

@@ -308,8 +308,8 @@ def test_producer_id_stays_bound_on_every_node_after_failover(tmp_path):
             return found
 
         wait_until(lambda: Code.NONE in codes(ann), 30)
-        refused = codes(bob)
-        assert DENIED in refused
+        refused = set()
+        wait_until(lambda: refused.update(codes(bob)) or DENIED in refused, 30)  # the leadership may be moving
         assert Code.NONE not in refused
 
 
