@@ -53,6 +53,8 @@ class ConnectionOwner(Protocol):
 
     def new_session(self, connection: Connection) -> Session: ...
 
+    async def pace_handshake(self) -> None: ...
+
     def on_established(self, connection: Connection) -> None: ...
 
     def answers_after_eof(self, session: Session) -> bool: ...
@@ -191,6 +193,7 @@ class Connection:
     async def _handshake(self) -> bool:
         with self._reading:
             while data := await self._receive_handshake():
+                await self._owner.pace_handshake()
                 if self._session is None:
                     self._session = self._owner.new_session(self)
                 self._feed(self._session, data)

@@ -18,6 +18,7 @@ from node.broker.overview.results import ConnectionInfo, ConsumerInfo
 from plait.wire.errors import LimitReached, PlaitError, TimedOut, Unavailable
 from replication.runtime.environment import Environment, Stream
 
+HANDSHAKES_UNPACED, HANDSHAKE_STEPS = 64, 4
 ACCEPT_BACKOFF_MS = 100
 """Pause after accept() fails, for example for lack of file descriptors."""
 CLIENT_NAME_CHARACTERS_MAX = 200
@@ -58,6 +59,7 @@ class Listener(ABC):
         self._listeners: list[trio.abc.Listener[Stream]] = []
         self._accepting = trio.CancelScope()
         self._connections: dict[int, Connection] = {}
+        self._handshake_steps = trio.Semaphore(HANDSHAKE_STEPS)
         self._handshakes: OrderedDict[int, tuple[int, Connection]] = OrderedDict()
         """Connections in their handshake, in deadline order."""
         self._handshake_begun = trio.Event()
@@ -158,6 +160,12 @@ class Listener(ABC):
             connection.check_heartbeat(self.heartbeat_interval_s)
 
     # ConnectionOwner callbacks
+
+    async def pace_handshake(self) -> None:
+        """Let a crowd of new clients proceed a few at a time, so that established ones are served in between."""
+        if len(self._handshakes) > HANDSHAKES_UNPACED:
+            async with self._handshake_steps:
+                pass
 
     def on_established(self, connection: Connection) -> None:
         """Cancel the connection's handshake timeout."""
