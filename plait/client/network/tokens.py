@@ -56,8 +56,9 @@ class TokenLogin:
         token: object = self._token
         try:
             with anyio.fail_after(CALLBACK_S):
-                if callable(token):
-                    token = await anyio.to_thread.run_sync(token, abandon_on_cancel=True)
+                if callable(function := self._token):
+                    # in a list, because trio refuses a coroutine as a thread's result
+                    [token] = await anyio.to_thread.run_sync(lambda: [function()], abandon_on_cancel=True)
                 if inspect.isawaitable(token):
                     token = await token
         except Exception as error:  # the application's function may raise anything

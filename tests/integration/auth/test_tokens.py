@@ -1,6 +1,8 @@
 """Logins with tokens in every protocol."""
 
+import json
 import time
+from threading import Event
 
 import confluent_kafka
 import pika
@@ -8,8 +10,11 @@ import pytest
 import redis
 
 import plait
+from gateways.common.listener import HANDSHAKES_UNPACED
 from gateways.kafka.errors import Code
 from gateways.kafka.schemas.sasl import SASL_AUTHENTICATE, SASL_HANDSHAKE
+from plait.client.network.tokens import TokenLogin, token_from_environment
+from tests.compare.tokens import log_in_together
 from tests.integration.amqp.broker import wait_until
 from tests.integration.auth.identity import AUDIENCE, Provider, produce, running_site
 from tests.integration.auth.logins import cli
@@ -173,3 +178,48 @@ def test_backup_restores_token_logins(site, tmp_path):
     with running_site(tmp_path) as restored:
         assert cli(restored, "restore", str(tmp_path / "backup"))[0] == 0
         assert logged_in_as(restored, token_of(user)) == user
+
+
+def test_issuer_commands_explain_mistakes_and_read_back(site, tmp_path):
+    add = "issuer", "add", "second", "--url", "https://second.example", "--audience", AUDIENCE
+    keys = "--keys", str(tmp_path / "keys.json")
+    assert "cannot read the keys" in cli(site, *add, *keys)[1]
+    (tmp_path / "keys.json").write_text("<html>")
+    assert "not a JSON Web Key Set" in cli(site, *add, *keys)[1]
+    (tmp_path / "keys.json").write_text(PROVIDER.key_set)
+    assert "VALUE=USER" in cli(site, *add, *keys, "--map", "billing")[1]
+    assert cli(site, *add, *keys, "--map", "a=b=billing")[0] == 0
+    listed = {each["name"]: each for each in json.loads(cli(site, "issuer", "list", "--json")[1])}
+    assert listed["second"]["users"] == {"a=b": "billing"}
+    assert cli(site, "issuer", "remove", "second") == (0, "removed issuer second\n")
+    assert "second" not in cli(site, "issuer", "list")[1]
+
+
+async def test_last_token_is_used_while_its_function_fails():
+    tokens = []
+
+    async def fetch():
+        return tokens.pop()
+
+    login = TokenLogin(fetch)
+    with pytest.raises(plait.Unavailable, match="IndexError"):
+        await login.get()
+    for invalid in (None, " ", "é"):
+        tokens.append(invalid)
+        with pytest.raises(plait.AuthenticationFailed, match="ASCII"):
+            await login.get()
+    tokens.append("first\n")
+    assert [await login.get(), await login.get()] == ["first", "first"]
+
+
+def test_token_variables_are_checked(tmp_path, monkeypatch):
+    for name, problem in ("PLAIT_TOKEN_FILE", "cannot read a token"), ("PLAIT_TOKEN", "both set"):
+        monkeypatch.setenv(name, str(tmp_path / "absent"))
+        with pytest.raises(plait.BadRequest, match=problem):
+            token_from_environment()
+
+
+def test_a_crowd_that_is_paced_logs_in(site):
+    done, message = Event(), f"n,,\1auth=Bearer {token_of(site.user())}\1\1"
+    log_in_together(site.bootstrap, "OAUTHBEARER", [message] * 2 * HANDSHAKES_UNPACED, done)
+    assert done.is_set()
