@@ -18,8 +18,8 @@ class Site:
         self.cluster, self.objects, self.random = cluster_of(client), Objects(), Random(0)
         self.archiver = self.new_archiver()
 
-    def new_archiver(self):
-        settings = ArchiveSettings("s3://simulated", b"", 1_000, KEEP_S * 1_000)
+    def new_archiver(self, skip_unavailable=False):
+        settings = ArchiveSettings("s3://simulated", b"", 1_000, KEEP_S * 1_000, skip_unavailable)
         return Archiver(self.cluster, SimStore(self.objects), settings, self.random)
 
     def texts(self, count, size_bytes=10_000):

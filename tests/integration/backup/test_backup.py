@@ -85,6 +85,14 @@ def test_queue_deleted_during_the_backup_is_kept_unless_the_cluster_is_older(tmp
         assert counts == {"exchange": 1} | dict.fromkeys(("queue", "binding", "message"), 1 if is_older else 2)
 
 
+def test_copy_of_an_older_cluster_is_complete(tmp_path, cli, monkeypatch):
+    with running_nodes(tmp_path / "old", 1) as cluster:
+        scenario.populate(cluster.nodes[0])
+        counts = json.loads(cli("backup", tmp_path / "cut", "--json", server=cluster))["counts"]
+        monkeypatch.setattr("plait.cli.commands.backup.FEATURE_CUTS", "unknown")
+        assert json.loads(cli("backup", tmp_path / "copy", "--json", server=cluster))["counts"] == counts
+
+
 @pytest.mark.parametrize("name", [*FILES, CHECKSUMS])
 @pytest.mark.parametrize("damage", ["flip", "truncate", "delete"])
 def test_damaged_backup_is_refused_before_connecting(tmp_path, cli, monkeypatch, name, damage):

@@ -1,10 +1,13 @@
 """Races that random faults rarely produce. Each also runs without its safeguard, which must then be missed."""
 
+from itertools import count
+
 import pytest
 import trio
 
 from node.broker.backup.cuts import Cuts, _leader_of
 from node.broker.backup.local_cuts import LocalCuts, Replica, Report
+from plait.wire.errors import Unavailable
 from replication.runtime.promise import Promise
 from tests.integration.backup.simulated_archive import Site
 from tests.integration.simulated_cluster import simulate
@@ -76,3 +79,45 @@ def test_commit_that_only_one_partition_has_applied_is_whole(monkeypatch, knows_
 def test_leader_counts_only_if_a_majority_has_its_term(terms, leader):
     replicas = [Replica(5, True, [[1, 2, 3]]), *(Replica(term, True) for term in terms)]
     assert _leader_of(9, {node: Report(0, {9: each}) for node, each in enumerate(replicas, 1)}) == leader
+
+
+def test_unavailable_partition_keeps_its_last_state_only_if_that_is_allowed():
+    async def scenario(world):
+        async with world.client(1) as client:
+            site, queues = Site(client), {name: await client.queue(name, replicas=1) for name in "abc"}
+            await trio.sleep(5)
+            here, _, lost = sorted(queues, key=world.leader)
+            await queues[lost].publish("old")
+            await site.write()
+            for name in here, lost:
+                await queues[name].publish("new")
+            world.cut_off(3)
+            with pytest.raises(Unavailable, match=f"partition 0 of '{lost}' .down: node 3"):
+                await site.write()
+            site.archiver = site.new_archiver(skip_unavailable=True)
+            backup = await site.write()
+            assert [each.name for each in backup.checkpoint.omitted] == [lost]
+            assert [await restored_values(backup, name) for name in (here, lost)] == [["new"], ["old"]]
+
+    simulate(0, scenario)
+
+
+def test_cuts_are_whole_while_queues_come_and_go():
+    async def scenario(world):
+        async def hand_on():
+            for number in count():
+                old, new = [await client.queue(f"q{each}") for each in (number, number + 1)]
+                await new.publish("x")
+                await old.delete()
+
+        async with world.client() as client, trio.open_nursery() as nursery:
+            site = Site(client)
+            await (await client.queue("q0")).publish("x")
+            await trio.sleep(5)
+            nursery.start_soon(hand_on)
+            for _ in range(15):
+                backup = await site.write(site.random.uniform(0, 0.01))
+                assert any([await restored_values(backup, name) for name in backup.topics])
+            nursery.cancel_scope.cancel()
+
+    simulate(0, scenario)
