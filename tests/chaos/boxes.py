@@ -19,6 +19,7 @@ from plait.broker_process import environment
 from plait.child_process import kill_and_reap
 from tests.chaos.clocks.sitecustomize import OFFSET
 from tests.chaos.disks import Disk
+from tests.integration.clusters import free_port
 
 CLOCKS = Path(__file__).parent / "clocks"
 """Added to a broker's PYTHONPATH to skew its wall clock. libfaketime makes brokers too slow."""
@@ -38,15 +39,8 @@ class BoxFailed(Exception):
 
 
 def free_ports(count: int) -> list[int]:
-    """Return unused ports."""
-    sockets = [socket.socket() for _ in range(count)]
-    try:
-        for each in sockets:
-            each.bind(("127.0.0.1", 0))
-        return [each.getsockname()[1] for each in sockets]
-    finally:
-        for each in sockets:
-            each.close()
+    """Return unused ports, which no outgoing connection can take while a slow server starts."""
+    return [free_port() for _ in range(count)]
 
 
 def reserve_port(port: int = 0) -> socket.socket:

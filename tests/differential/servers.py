@@ -20,6 +20,7 @@ import pytest
 import redis
 
 from plait.child_process import kill_and_reap
+from tests.chaos.boxes import free_ports
 
 READY_S = 120.0
 """Longest that a server may take to be ready: RabbitMQ takes 5 s, on a busy machine 20."""
@@ -139,14 +140,3 @@ def _until_ready(
                 tail = log.read_bytes()[-LOG_TAIL_BYTES:].decode(errors="replace")
                 pytest.fail(f"{log.stem} did not start (code {child.poll()}):\n{tail}")
             time.sleep(READY_POLL_S)
-
-
-def free_ports(count: int) -> list[int]:
-    """Return unused loopback ports."""
-    sockets = [socket.socket() for _ in range(count)]
-    for each in sockets:
-        each.bind(("127.0.0.1", 0))
-    ports = [each.getsockname()[1] for each in sockets]
-    for each in sockets:
-        each.close()
-    return ports

@@ -10,12 +10,12 @@ from contextlib import ExitStack, closing
 import pytest
 
 from gateways.kafka.acls import ALLOW, OPERATIONS, PREFIXED, RESOURCES
+from tests.chaos.boxes import free_ports
 from tests.compare.processes import Processes
 from tests.conformance.kafka import start_peer
 from tests.differential.histories import HISTORIES
 from tests.differential.kafka_acl_histories import AclHistory
 from tests.differential.kafka_acl_program import AclProgram, log_in
-from tests.differential.servers import free_ports
 from tests.integration.auth.logins import ADMIN, password_flags
 from tests.integration.kafka.broker import running_broker
 from tests.integration.kafka.java_tools import needs_java

@@ -15,6 +15,7 @@ from confluent_kafka import Consumer, TopicPartition
 from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic
 
 from gateways.kafka.topic_configs import CONFIGS, INTERNAL_CONFIG
+from tests.chaos.boxes import free_ports
 from tests.compare.processes import Processes
 from tests.conformance import kafka as servers
 from tests.differential.histories import HISTORIES
@@ -22,7 +23,6 @@ from tests.differential.kafka_admin_histories import AdminHistory
 from tests.differential.kafka_admin_program import AdminProgram
 from tests.differential.kafka_histories import client_history, removal_history
 from tests.differential.kafka_program import Program, alter, outcome, overrides, result, wait_for
-from tests.differential.servers import free_ports
 from tests.integration.kafka.broker import running_broker
 
 pytestmark = pytest.mark.verify

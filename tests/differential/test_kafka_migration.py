@@ -11,8 +11,8 @@ import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
+from tests.chaos.boxes import free_ports
 from tests.compare import install
-from tests.compare.brokers import free_ports
 from tests.compare.processes import Processes
 from tests.conformance.kafka import start_peer
 from tests.integration.amqp.broker import ROOT

@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from tests.compare.brokers import free_ports
+from tests.chaos.boxes import free_ports
 from tests.compare.processes import Processes
 from tests.conformance.kafka import start_peer
 from tests.differential.histories import AGREE_S

@@ -16,8 +16,9 @@ from pathlib import Path
 import pika
 import pytest
 
+from tests.chaos.boxes import free_ports
 from tests.compare import install
-from tests.differential.servers import conda_rabbitmq, free_ports
+from tests.differential.servers import conda_rabbitmq
 from tests.integration.amqp.broker import ROOT, running_broker, wait_until
 from tests.integration.auth.logins import ADMIN, password_flags
 

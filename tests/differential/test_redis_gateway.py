@@ -13,10 +13,10 @@ from contextlib import ExitStack
 
 import pytest
 
+from tests.chaos.boxes import free_ports
 from tests.compare.processes import Processes
 from tests.conformance import redis as servers
 from tests.differential.histories import HISTORIES
-from tests.differential.servers import free_ports
 from tests.differential.stream_commands import IDLE_MS, Command, history
 from tests.unit.gateways.redis.scripted import pack
 

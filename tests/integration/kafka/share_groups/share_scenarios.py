@@ -51,6 +51,8 @@ class Group:
         self.configure(share_auto_offset_reset="earliest")
         self.raw = stack.enter_context(RawClient(bootstrap))
         wait_until(lambda: not self.raw.call(FIND_COORDINATOR, 3, key=name).error_code)
+        loading = (Code.COORDINATOR_LOAD_IN_PROGRESS, Code.COORDINATOR_NOT_AVAILABLE, Code.NOT_COORDINATOR)
+        wait_until(lambda: self.describe().error_code not in loading)  # Kafka names a coordinator before it serves
 
     def configure(self, **configs):
         configure(self.bootstrap, self.name, **configs)
