@@ -11,6 +11,7 @@ import sys
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from glob import glob
 from pathlib import Path
 
 import trio
@@ -73,9 +74,12 @@ def reserve_ports(steps: Sequence[int]) -> list[socket.socket]:
 
 
 def children(pid: int) -> list[int]:
-    with suppress(OSError):
-        return [int(each) for each in Path(f"/proc/{pid}/task/{pid}/children").read_text().split()]
-    return []
+    """Linux lists a child under the thread that started it."""
+    found: list[int] = []
+    for path in glob(f"/proc/{pid}/task/*/children"):
+        with suppress(OSError):
+            found += map(int, Path(path).read_text().split())
+    return found
 
 
 def is_running(pid: int) -> bool:
