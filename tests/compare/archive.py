@@ -20,7 +20,7 @@ from tests.compare import brokers
 from tests.compare.processes import Processes
 from tests.integration.backup.minio import Minio
 
-ROUNDS, INTERVAL_S, PUBLISHERS = 5, 5, 50
+ROUNDS, INTERVAL_S, PUBLISHERS = 9, 5, 50
 
 
 class Site:
