@@ -66,13 +66,14 @@ from cluster.model.topic_settings import QueueSettings, settings_to_mapping
 from cluster.policies.policy import Policy, check_policy
 
 
-def encoded_entries(catalogue: Catalogue) -> Iterator[bytes]:
+def encoded_entries(catalogue: Catalogue, *, with_loading: bool = True) -> Iterator[bytes]:
     """Capture the catalogue as it is now, and encode it lazily. An entry follows those that it refers to.
 
     Strings are left out, and so is what belongs to a connection: exclusive queues, their bindings and
-    ephemeral subscriptions.
+    ephemeral subscriptions. A cut also leaves out what is still being restored, whose copy would look complete.
     """
     topics = [each for each in catalogue.topics() if not each.internal and not is_exclusive(each)]
+    topics = [each for each in topics if with_loading or not each.is_loading]
     names = {each.name for each in topics}
     paused = {each.name: at_ms for each in topics if each.restore and (at_ms := each.restore.deadline_ms)}
     deadlines, quotas = paused | catalogue.keys.deadlines, catalogue.definitions.quotas

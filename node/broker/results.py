@@ -201,6 +201,7 @@ class ClusterStatus(Struct, frozen=True):
     """Why moves are deferred."""
     unhealthy: Sequence[UnhealthyPartition] = ()
     """The first of those partitions, worst first."""
+    restoring: bool = False
     archives: list[ArchiveStatus] = []
     expiry_paused: int = 0
     """The number of restored queues and topics whose expiry has not resumed."""

@@ -109,6 +109,7 @@ class StatusService:
             "has_majority": self._health.has_majority(),
             "missing_nodes": [host for host, shards in hosts.items() if up.isdisjoint(n.node_id for n in shards)],
             **partitions,
+            "restoring": self._catalogue.is_restoring,
             "archives": self._catalogue.archives.describe(self._clock.wall_ms(), self._catalogue.is_restoring),
             "expiry_paused": self._catalogue.count_paused_expiry(),
             "nodes": [host_status(shards, reports) for shards in hosts.values()],

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import codecs
 import os
+import re
 from hashlib import sha256
 from importlib.util import find_spec
 from urllib.parse import urlsplit
@@ -13,6 +14,10 @@ from plait.backup_protocol.operations import URL_CHARACTERS_MAX
 
 SCHEMES = ("file", "s3", "gs", "az")
 KEY_BYTES_MIN, KEY_BYTES_MAX = 32, 1_024
+ONE_WORD_VARIABLES = {
+    "s3": r"AWS_(ACCESS_KEY_ID|SECRET_ACCESS_KEY|SESSION_TOKEN|(DEFAULT_)?REGION|ENDPOINT(_URL(_S3)?)?)",
+    "az": r"AZURE_STORAGE_(ACCOUNT_NAME|ACCOUNT_KEY|ENDPOINT)",
+}
 
 
 def is_url(text: str) -> bool:
@@ -41,6 +46,9 @@ def check_url(text: str) -> str:
         if not url.netloc:
             raise BackupInvalid(f"{text} lacks a bucket; write {url.scheme}://BUCKET/PREFIX")
         _require("obstore", f"{url.scheme}://")
+        for name, value in os.environ.items():  # a secret that was read from a file often ends in a newline
+            if re.fullmatch(ONE_WORD_VARIABLES.get(url.scheme, ""), name) and re.search(r"[^!-~]", value):
+                raise BackupInvalid(f"{name} has a space, line break or other invalid character; remove it")
     for name, endpoint in s3_endpoints().items() if url.scheme == "s3" else ():
         if not endpoint.startswith(("http://", "https://")):
             raise BackupInvalid(f"{name} must begin with http:// or https://")

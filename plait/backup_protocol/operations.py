@@ -157,6 +157,12 @@ class DescribeTarget(Operation[Target]):
     with_entries: bool = False
 
 
+class FindStrings(Operation[list[str]]):
+    """Return the names under which a new queue or topic would replace a Redis string."""
+
+    names: Annotated[list[str], Meta(max_length=RANGES_MAX)]
+
+
 class PutEntry(Operation[None]):
     entry: bytes
 
@@ -210,6 +216,7 @@ _DECODER: msgpack.Decoder[Operation[Any]] = msgpack.Decoder(
     | CountRecords
     | ReportArchive
     | DescribeTarget
+    | FindStrings
     | PutEntry
     | PutTopic
     | DropTopic

@@ -25,7 +25,7 @@ class SessionBackup(GuardedService):
             case TakeCut():
                 self._guard.log("back up the cluster", "", routine=operation.known_version >= 0)
             case DescribeTarget(with_entries=True):
-                self._guard.log("begin a restore", "")
+                self._guard.log("read the definitions for a restore", "")
             case AdvanceRestore(step="loaded" | "resumed"):
                 action = "restore" if operation.step == "loaded" else "resume expiry"
                 self._guard.log(action, ", ".join(operation.names))

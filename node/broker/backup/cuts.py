@@ -141,7 +141,7 @@ class Cuts(BrokerService):
     async def _add_parts(self, cut: Cut, topics: list[Topic], reports: dict[int, Report]) -> None:
         missing = []
         async for topic in in_slices(self._clock, topics):
-            for number, group in enumerate(() if is_exclusive(topic) else topic.groups):
+            for number, group in enumerate(() if is_exclusive(topic) or topic.is_loading else topic.groups):
                 if node := _leader_of(group, reports):
                     if version := reports[node].replicas[group].version:
                         kind = _KINDS.get(topic.name, "messages")

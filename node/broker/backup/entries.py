@@ -129,6 +129,9 @@ class BackupEntries(BrokerService):
                 for command in restore_commands(entry, self._catalogue, self._clock.wall_ms(), avoid):
                     await self._metadata.submit(command)
 
+    async def find_strings(self, names: list[str]) -> list[str]:
+        return [each for each in names if await self._strings.would_be_replaced(each)]
+
     async def restore_topic(self, request: PutTopic) -> None:
         if not isinstance(entry := decode_entry(request.entry), TopicEntry):
             raise BadRequest("the entry is not that of a queue or topic; nothing was done")

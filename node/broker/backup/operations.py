@@ -56,6 +56,8 @@ class BackupOperations(BrokerService):
                 await self._metadata.submit(RecordArchive(*(*astuple(operation), self._clock.wall_ms())))
             case ops.DescribeTarget(with_entries):
                 result = await self._describe(with_entries)
+            case ops.FindStrings(names):
+                result = await self._entries.find_strings(names)
             case ops.PutEntry(entry):
                 await self._entries.restore(entry).wait()
             case ops.PutTopic():

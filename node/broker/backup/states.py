@@ -26,7 +26,7 @@ from replication.machine.interface import Steps
 def save_definitions(catalogue: Catalogue) -> SavedState:
     keys = catalogue.keys  # it has strings until the first write at feature level 7 moves them
     strings = [StringEntry(name, value, keys.deadlines.get(name)) for name, value in keys.strings.items()]
-    entries = chain(encoded_entries(catalogue), map(encode_entry, strings))
+    entries = chain(encoded_entries(catalogue, with_loading=False), map(encode_entry, strings))
 
     def steps() -> Steps[tuple[bytes, int]]:
         encoded = bytearray()

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from difflib import get_close_matches
 from fnmatch import fnmatchcase
 
 from plait.archive.errors import abridged
-from plait.backup_protocol.operations import Cluster, Target
+from plait.backup_protocol.operations import RANGES_MAX, Cluster, FindStrings, Target
 from plait.cli.backup.directory import Entry, decode_entries
 from plait.cli.backup.loader import Loader, advance, put_marker
 from plait.cli.backup.parts import topics_of
@@ -27,7 +27,7 @@ class Restore:
     ) -> None:
         self.cluster = cluster
         self.target = target
-        self._existing = decode_entries(target.entries)
+        self.existing = decode_entries(target.entries)
         self._user = user
         self._allow_anonymous = allow_anonymous
         self._pause_expiry = pause_expiry
@@ -47,14 +47,14 @@ class Restore:
                 f"the cluster holds an incomplete restore of backup {markers[0]}, and this is backup "
                 f"{backup.manifest.id}; nothing was written: finish that restore, or start a new cluster"
             )
-        found = [f"{each['type']} {each['name']!r}" for each in self._existing if _is_content(each, self._user)]
+        found = [f"{each['type']} {each['name']!r}" for each in self.existing if _is_content(each, self._user)]
         if found and not markers:
             raise InUse(
                 f"the cluster is not empty: it has {abridged(found)}; nothing was written: "
                 "restore into a new cluster, before clients connect to it, or choose queues with --only"
             )
         is_allowed = (
-            self._allow_anonymous or backup.manifest.id in markers or {"type": "authentication"} in self._existing
+            self._allow_anonymous or backup.manifest.id in markers or {"type": "authentication"} in self.existing
         )
         if backup.manifest.counts.get("authentication") and not is_allowed:
             raise BadRequest(
@@ -87,9 +87,7 @@ class Restore:
         )
 
     def without_own(self, entries: list[Entry]) -> list[Entry]:
-        own = {
-            (each["type"], each["name"]): each for each in self._existing if each["type"] in ("user", "setting")
-        }
+        own = {(each["type"], each["name"]): each for each in self.existing if each["type"] in ("user", "setting")}
         self.kept = [f"{e['type']} {e['name']}" for e in entries if own.get((e["type"], e.get("name")), e) != e]
         return [each for each in entries if (each["type"], each.get("name")) not in own]
 
@@ -98,23 +96,25 @@ class Restore:
         loader, loading = Loader(self.cluster, backup, "single", names), self.target.loading
         if self.target.markers:
             raise InUse("the cluster is a standby, or its restore is incomplete; nothing was written")
-        taken = topics_of(self._existing)
+        taken = topics_of(self.existing)
         live = {
             old: repr(new)
             for old, new in names.items()
             if new in taken and loading.get(new) != loader.source_of(old)
         }
+        old_names, new_names = {new: old for old, new in names.items()}, list(names.values())
+        for start in range(0, len(new_names), RANGES_MAX):
+            strings = await self.cluster.run(FindStrings(new_names[start : start + RANGES_MAX]))
+            live |= {old_names[each]: f"the Redis string {each!r}" for each in strings}
         if live:
-            cause = (
-                f"the cluster has {abridged(list(live.values()))}, and a restore never overwrites a queue or topic"
-            )
+            cause = f"the cluster has {abridged(list(live.values()))}, and a restore never overwrites live data"
             if len(live) == len(names):
                 raise AlreadyExists(f"{cause}; nothing was written: restore one under a new name with --as")
             self.warnings.append(f"{cause}; only the others were restored")
             return await self.only(backup, {old: new for old, new in names.items() if old not in live})
         await check_limits(backup, self.target.limits, names)
         await backup.verify(names)
-        before, after = _related(backup.definitions, self._existing, names)
+        before, after = _related(backup.definitions, self.existing, names)
         self.has_written, self.resumed = True, not loading.keys().isdisjoint(names.values())
         await loader.put_entries("definitions", before)
         await loader.put_messages(loader.sections)
@@ -132,24 +132,34 @@ class Restore:
             self.warnings.append(
                 f"dead letters go to {abridged(absent)}, which the cluster lacks; restore that too"
             )
+        if left_out := _left_out(backup.definitions, self.existing + before + after, names):
+            self.warnings.append(
+                f"the namespace still lacks {abridged(left_out)}; import its definitions, if you need them"
+            )
         return names
 
 
-def select(backup: Backup, patterns: Sequence[str], new_name: str | None) -> dict[str, str]:
-    """Map each queue and topic that is named, or matches a pattern, to its new name.
+def spellings(name: str, definitions: Iterable[Entry]) -> list[str]:
+    """Return what a name may mean, with the longest virtual host first and the name itself last.
 
     A virtual host's name can stand for its namespace, which nobody can look up once it is deleted.
     """
-    namespaces = (each for each in backup.definitions if each["type"] == "namespace" and each["name"])
+    namespaces = (each for each in definitions if each["type"] == "namespace" and each["name"])
     hosts = {each.get("fields", {}).get("given_name", each["host"]): each["name"] for each in namespaces}
+    fitting = sorted((each for each in hosts if name.startswith(f"{each}.")), key=len, reverse=True)
+    return [*(hosts[each] + name[len(each) :] for each in fitting), name]
+
+
+def select(
+    backup: Backup, patterns: Sequence[str], new_name: str | None, existing: Sequence[Entry] = ()
+) -> dict[str, str]:
+    """Map each queue and topic that is named, or matches a pattern, to its new name."""
+    new_names = spellings(new_name, [*backup.definitions, *existing]) if new_name else []
     names: dict[str, str] = {}
     for pattern in patterns:
-        spellings = [
-            pattern,
-            *(hosts[each] + pattern[len(each) :] for each in hosts if pattern.startswith(f"{each}.")),
-        ]
-        found = [each for each in spellings if each in backup.topics][:1]
-        found = found or [name for name in backup.topics if any(fnmatchcase(name, each) for each in spellings)]
+        meanings = [pattern, *spellings(pattern, backup.definitions)]
+        found = [each for each in meanings if each in backup.topics][:1]
+        found = found or [name for name in backup.topics if any(fnmatchcase(name, each) for each in meanings)]
         if not found:
             similar = "".join(f" (but has {each!r})" for each in get_close_matches(pattern, backup.topics, 1, 0.5))
             raise NotFound(
@@ -157,7 +167,9 @@ def select(backup: Backup, patterns: Sequence[str], new_name: str | None) -> dic
                 f"topic {pattern!r}{similar}; nothing was written. `plait backup --list` shows other times and "
                 "clusters. Only a whole restore brings back Redis strings"
             )
-        names |= {name: new_name or name for name in found}
+        for name in found:
+            beside = (each for each in new_names if each.partition(".")[0] == name.partition(".")[0])
+            names[name] = [*beside, *new_names, name][0]
     if new_name and len(names) > 1:
         raise BadRequest(f"--as renames one queue or topic, and --only selects {abridged(list(names))}")
     return names
@@ -200,6 +212,23 @@ def _related(
         return (has_user or entry["type"] in ("namespace", "policy")) and entry["host"] in hosts
 
     return list(filter(is_early, entries)), exchanges + bindings
+
+
+def _left_out(entries: list[Entry], present: list[Entry], names: Mapping[str, str]) -> list[str]:
+    """Describe the routing and policies that the namespaces of the restored queues had, and now lack."""
+    prefixes = {old.partition(".")[0] for old, new in names.items() if old == new and "." in old}
+    hosts = {each["host"] for each in entries if each["type"] == "namespace" and each["name"] in prefixes}
+
+    def described(entries: list[Entry]) -> set[str]:
+        return {
+            f"the binding from {each['source']!r} to {each['destination']!r}"
+            if each["type"] == "binding"
+            else f"the {each['type']} {each['name']!r}"
+            for each in entries
+            if each["type"] in ("binding", "exchange", "policy") and each["host"] in hosts
+        }
+
+    return sorted(described(entries) - described(present))
 
 
 def _is_content(entry: Entry, user: str) -> bool:

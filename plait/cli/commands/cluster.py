@@ -49,6 +49,8 @@ async def status(client: Client, *, options: Options = DEFAULT_OPTIONS) -> None:
     _print_unhealthy(found)
     _print_missing(found)
     _print_archives(found)
+    if found.get("restoring") and not found["archives"]:
+        print_line("a restore is incomplete; if `plait restore` has stopped, run it again")
     for node in nodes:
         for reason in node.get("not_ready", ()):
             print_line(f"node {node['node']} is not ready: {reason}")

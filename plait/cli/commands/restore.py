@@ -34,10 +34,10 @@ from plait.cli.backup.command import (
     run_offline,
     warn,
 )
-from plait.cli.backup.directory import Manifest
+from plait.cli.backup.directory import Manifest, decode_entries
 from plait.cli.backup.loader import advance
 from plait.cli.backup.record_limit import first_unmet, needed_limits
-from plait.cli.backup.restore import PROMOTING, Restore, select
+from plait.cli.backup.restore import PROMOTING, Restore, select, spellings
 from plait.cli.backup.sources import ArchivedBackup, Backup, DirectoryBackup, checkpoint_number
 from plait.cli.common.options import ClusterOptions, Flag, Options, parse_iso_time, parse_past_time
 from plait.cli.common.output import emit, print_line, print_table
@@ -158,12 +158,17 @@ class _Checkpoints:
         archive, choices, begun = await self.archive(target), self._choices, list[str]()
         if target is not None and not self._is_fixed:
             names = [choices.new_name] if choices.new_name else choices.only
-            begun = target.markers or [source for name, source in target.loading.items() if _matches(name, names)]
+            loading = _matching(target.loading, names, target)
+            begun = target.markers or [target.loading[each] for each in loading]
         numbers = [n for each in begun if (n := checkpoint_number(archive.cluster_id, each)) and n != PROMOTING]
         if numbers and numbers[0] not in await archive.numbers(numbers[0]):
             raise BackupInvalid(
                 f"an interrupted restore needs checkpoint {numbers[0]}, which has expired; "
-                + ("delete the queue or topic that it was loading" if choices.only else "start a new cluster")
+                + (
+                    f"delete {abridged(loading)}, which it was loading"
+                    if choices.only and loading
+                    else "start a new cluster"
+                )
             )
         number = next(iter(numbers), None) if choices.checkpoint is None else choices.checkpoint
         checkpoint = await (archive.choose(self._time_ms) if number is None else archive.checkpoint(number))
@@ -208,7 +213,7 @@ async def _restore(
         else:
             backup = await source.open(target) if isinstance(source, _Checkpoints) else source
             manifest = backup.manifest
-            if names := select(backup, choices.only, choices.new_name):
+            if names := select(backup, choices.only, choices.new_name, restoring.existing):
                 manifest = _narrowed(backup, await restoring.only(backup, names))
             else:
                 await restoring.everything(backup)
@@ -242,7 +247,8 @@ def _print_outcome(options: Options, done: Restore, manifest: Manifest) -> None:
 
 async def _resume_expiry(options: Options, patterns: tuple[str, ...], client: Client) -> None:
     cluster = cluster_of(client)
-    names = [name for name in (await cluster.run(DescribeTarget())).paused if _matches(name, patterns or ["*"])]
+    target = await cluster.run(DescribeTarget(with_entries=bool(patterns)))
+    names = _matching(target.paused, patterns or ["*"], target)
     if patterns and not names:
         raise NotFound(f"expiry is not paused in {abridged(patterns)}; nothing was changed")
     await advance(cluster, "resumed", names)
@@ -253,8 +259,10 @@ async def _resume_expiry(options: Options, patterns: tuple[str, ...], client: Cl
     )
 
 
-def _matches(name: str, patterns: Sequence[str]) -> bool:
-    return any(name == each or fnmatchcase(name, each) for each in patterns)
+def _matching(names: Collection[str], patterns: Sequence[str], target: Target) -> list[str]:
+    definitions = decode_entries(target.entries)
+    meanings = [each for pattern in patterns for each in spellings(pattern, definitions)]
+    return [name for name in names if any(name == each or fnmatchcase(name, each) for each in meanings)]
 
 
 def _incomplete(error: PlaitError) -> PlaitError:

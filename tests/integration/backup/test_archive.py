@@ -105,9 +105,13 @@ def test_purge_is_undone_and_nothing_is_overwritten(client, write, restore, cli,
     before_operation(monkeypatch, PutPage, 1, fail)
     assert "run it again" in restore("--only", "jobs", "--as", "copy", "--at", first["time"], code=1)
     assert "restoring" in str(client.diagnose("copy"))
+    write()
+    assert json.loads(restore("--check", "--only", "*", "--json"))["only"] == {"jobs": 0}
     assert "never overwrites" in restore("--only", "jobs", "--as", "copy", "--at", "2999-01-01", code=1)
     assert "resumed" in restore("--only", "jobs", "--as", "copy", "--at", "now")
     assert "never overwrites" in restore("--only", "jobs", "--as", "copy", "--checkpoint", 1, code=1)
+    write()
+    assert json.loads(restore("--check", "--only", "*", "--json"))["only"] == {"jobs": 0, "copy": 1}
     client.delete("jobs")
     restore("--only", "jobs", "--checkpoint", 1)
     exchange.publish(b"two")
@@ -126,18 +130,25 @@ def test_deleted_virtual_host_comes_back(tmp_path, source, client, write, restor
     write()
     cli("namespace", "delete", namespace, "--force", server=source)
     assert json.loads(restore("--check", "--only", "*rders", "--json"))["only"] == {f"{namespace}.orders": 1}
-    restore("--only", f"{host}.other")
+    restore("--only", f"{host}.other", warning="still lacks the binding from 'in'")
+    restore("--only", f"{host}.orders", "--as", f"{host}.copy")
+    assert f"{namespace}.copy" in cli("restore", "--resume-expiry", "--only", f"{host}.copy", server=source)
     assert "1 message, 1 queue" in restore("--only", f"{host}.*")
     with source.native(namespace=namespace) as shop:
         shop.exchange("in", "fanout").publish(b"new")
         assert values(shop, "orders") == [b"old", b"new"]
+        assert values(shop, "copy") == [b"old"]
 
 
 def test_live_string_is_not_replaced(source, client, write, restore):
     with source.nodes[0].redis() as redis:
         redis.xadd("key", {"a": "b"})
+        client.queue("jobs").publish(b"one")
         write()
+        client.delete("jobs")
         redis.set("key", "live")
+        restore("--only", "jobs", "--only", "key")
+        assert values(client, "jobs") == [b"one"]
         assert "Redis string" in restore("--only", "key", code=1)
         assert redis.getdel("key") == b"live"
 
@@ -146,7 +157,7 @@ def test_live_string_is_not_replaced(source, client, write, restore):
     ("endpoint", "advice"),
     [
         ("127.0.0.1:{}", "must begin with http"),
-        ("http://127.0.0.1:{} ", "variables"),
+        ("http://127.0.0.1:{} ", "AWS_ENDPOINT_URL has a space"),
         ("http://127.0.0.1:{}", "no answer from"),
     ],
 )

@@ -34,6 +34,7 @@ def test_format_1_is_restored_after_an_interruption(tmp_path, cli, monkeypatch):
         partitions = json.loads(cli("restore", "--check", "--json", FIXTURE))["partitions"]
         before_operation(monkeypatch, PutPage, partitions, fail)
         assert "run it again" in cli("restore", FIXTURE, "--allow-anonymous", server=cluster, code=1)
+        assert "a restore is incomplete" in cli("cluster", "status", server=cluster)
         assert "incomplete restore" in cli("restore", tmp_path / "empty", server=cluster, code=1)
         assert "incomplete" in cli("backup", tmp_path / "refused", server=cluster, code=1)
         assert "resumed" in cli("restore", FIXTURE, "--allow-anonymous", server=cluster)
