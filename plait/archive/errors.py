@@ -18,6 +18,10 @@ class BackupInvalid(PlaitError):
 class Damaged(BackupInvalid):
     """An object of an archive is missing, truncated or changed."""
 
+    def __init__(self, finding: str, advice: str = "") -> None:
+        super().__init__(f"{finding}; {advice}" if advice else finding)
+        self.finding = finding
+
 
 class StoreFailed(PlaitError):
     """The store refused a request, or did not answer."""

@@ -115,7 +115,7 @@ class Archive:
         }
 
     def _damaged(self, name: str, problem: str) -> Damaged:
-        return Damaged(f"{self.store.url}/{name} {problem}; put it back, or choose another checkpoint")
+        return Damaged(f"{self.store.url}/{name} {problem}", "put it back, or choose another checkpoint")
 
 
 def blobs_of(index: Index) -> Iterator[Blob]:

@@ -69,7 +69,7 @@ class Writer:
                 self._copied = dict(self._written)
         except Damaged as error:
             await archive.last_before(numbers, 0)  # checks the key
-            self._start_over(error.message.partition(";")[0])
+            self._start_over(error.finding)
         probe = f"{archive.packs}/{self._packs.new_name()}"
         is_exclusive = await store.create(probe, b"first") and not await store.create(probe, b"second")
         with suppress(StoreFailed):  # it expires like a pack
@@ -152,7 +152,7 @@ class Writer:
         blobs = chain(self._last.deltas if self._last else (), blobs_of(self._written))
         if damage := self._archive.incomplete(blobs, self._packs.sizes):
             self._bad_packs |= damage.keys()
-            causes = abridged([each.message.partition(";")[0] for each in damage.values()])
+            causes = abridged([each.finding for each in damage.values()])
             self.warnings.append(f"{causes}; its live contents were copied again, but earlier checkpoints need it")
 
     def _forget_unwanted(self) -> None:

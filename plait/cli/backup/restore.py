@@ -93,25 +93,10 @@ class Restore:
 
     async def only(self, backup: Backup, names: Mapping[str, str]) -> Mapping[str, str]:
         """Load queues and topics under the names given. Return them, without those whose name is in use."""
-        loader, loading = Loader(self.cluster, backup, "single", names), self.target.loading
         if self.target.markers:
             raise InUse("the cluster is a standby, or its restore is incomplete; nothing was written")
-        taken = topics_of(self.existing)
-        live = {
-            old: repr(new)
-            for old, new in names.items()
-            if new in taken and loading.get(new) != loader.source_of(old)
-        }
-        old_names, new_names = {new: old for old, new in names.items()}, list(names.values())
-        for start in range(0, len(new_names), RANGES_MAX):
-            strings = await self.cluster.run(FindStrings(new_names[start : start + RANGES_MAX]))
-            live |= {old_names[each]: f"the Redis string {each!r}" for each in strings}
-        if live:
-            cause = f"the cluster has {abridged(list(live.values()))}, and a restore never overwrites live data"
-            if len(live) == len(names):
-                raise AlreadyExists(f"{cause}; nothing was written: restore one under a new name with --as")
-            self.warnings.append(f"{cause}; only the others were restored")
-            return await self.only(backup, {old: new for old, new in names.items() if old not in live})
+        names = await self._without_live(backup, names)
+        loader, loading = Loader(self.cluster, backup, "single", names), self.target.loading
         await check_limits(backup, self.target.limits, names)
         await backup.verify(names)
         before, after = _related(backup.definitions, self.existing, names)
@@ -128,7 +113,7 @@ class Restore:
         await loader.put_entries("bindings", after)  # last, or publishes to their exchanges would have to wait
         self.paused = await loader.finish(self._pause_expiry)
         targets = {backup.topics[name]["settings"].get("dead_letter") for name in names} & backup.topics.keys()
-        if absent := sorted(targets - taken.keys() - set(names.values())):
+        if absent := sorted(targets - topics_of(self.existing).keys() - set(names.values())):
             self.warnings.append(
                 f"dead letters go to {abridged(absent)}, which the cluster lacks; restore that too"
             )
@@ -137,6 +122,25 @@ class Restore:
                 f"the namespace still lacks {abridged(left_out)}; import its definitions, if you need them"
             )
         return names
+
+    async def _without_live(self, backup: Backup, names: Mapping[str, str]) -> Mapping[str, str]:
+        """Leave out the names in use. The broker refuses them too, but only after others have been written."""
+        taken, source_of = topics_of(self.existing), Loader(self.cluster, backup, "single", names).source_of
+        live = {
+            new: repr(new)
+            for old, new in names.items()
+            if new in taken and self.target.loading.get(new) != source_of(old)
+        }
+        new_names = list(names.values())
+        for start in range(0, len(new_names), RANGES_MAX):
+            strings = await self.cluster.run(FindStrings(new_names[start : start + RANGES_MAX]))
+            live |= {each: f"the Redis string {each!r}" for each in strings}
+        if live:
+            cause = f"the cluster has {abridged(list(live.values()))}, and a restore never overwrites live data"
+            if len(live) == len(names):
+                raise AlreadyExists(f"{cause}; nothing was written: restore one under a new name with --as")
+            self.warnings.append(f"{cause}; only the others were restored")
+        return {old: new for old, new in names.items() if new not in live}
 
 
 def spellings(name: str, definitions: Iterable[Entry]) -> list[str]:
@@ -175,6 +179,12 @@ def select(
     return names
 
 
+def _hosts_of(entries: list[Entry], names: Mapping[str, str]) -> set[str]:
+    """Return the virtual hosts of the queues and topics that keep their names."""
+    prefixes = {old.partition(".")[0] for old, new in names.items() if old == new and "." in old}
+    return {each["host"] for each in entries if each["type"] == "namespace" and each["name"] in prefixes}
+
+
 def _related(
     entries: list[Entry], existing: list[Entry], names: Mapping[str, str]
 ) -> tuple[list[Entry], list[Entry]]:
@@ -186,9 +196,8 @@ def _related(
     same = {old for old, new in names.items() if old == new}
     usable = [each for each in existing if each.get("fields", {}).get("state") != "deleted"]
     present = {(each["type"], each.get("host"), each.get("name")) for each in usable} | {("user", None, "*")}
-    prefixes = {name.partition(".")[0] for name in same if "." in name}
     missing = [each for each in entries if (each["type"], each.get("host"), each.get("name")) not in present]
-    hosts = {each["host"] for each in missing if each["type"] == "namespace" and each["name"] in prefixes}
+    hosts = _hosts_of(missing, names)
     bindings = [
         each
         for each in entries
@@ -216,8 +225,7 @@ def _related(
 
 def _left_out(entries: list[Entry], present: list[Entry], names: Mapping[str, str]) -> list[str]:
     """Describe the routing and policies that the namespaces of the restored queues had, and now lack."""
-    prefixes = {old.partition(".")[0] for old, new in names.items() if old == new and "." in old}
-    hosts = {each["host"] for each in entries if each["type"] == "namespace" and each["name"] in prefixes}
+    hosts = _hosts_of(entries, names)
 
     def described(entries: list[Entry]) -> set[str]:
         return {

@@ -168,7 +168,7 @@ async def _rows(archive: Archive, damage: list[str]) -> list[dict[str, Any]]:
         try:
             rows[number] = checkpoint_row(await archive.checkpoint(number))
         except Damaged as error:
-            errors[number] = error.message.partition(";")[0]
+            errors[number] = error.finding
 
     numbers = await archive.numbers()
     await for_each({*numbers, *(each + 1 for each in numbers[:-1])}, read, READS_IN_FLIGHT)
