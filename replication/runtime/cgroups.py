@@ -11,11 +11,11 @@ from collections.abc import Iterator
 
 
 def memory_limit_bytes(cgroup_file: str, tree: str) -> int:
-    """Return the lowest memory limit, or 0 if none is known."""
+    """Return the lowest memory limit, or 0 if none is known. Above memory.high, the kernel stalls the process."""
     found = (
         _read_text(f"{folder}/{name}").strip()
         for folder in _folders(cgroup_file, tree, "memory")
-        for name in ("memory.max", "memory.limit_in_bytes")
+        for name in ("memory.max", "memory.high", "memory.limit_in_bytes")
     )
     return min((int(text) for text in found if text.isdigit()), default=0)  # "max" means unlimited
 

@@ -89,6 +89,7 @@ def test_systemd_unit_has_valid_settings(tmp_path: Path) -> None:
     unit.optionxform = str  # type: ignore[assignment,method-assign]  # keys of units have capitals
     unit.read(ROOT / "deploy/systemd/plait.service")
     assert unit["Service"]["ExecStart"] == "/opt/plait/bin/plait serve --config /etc/plait/plait.toml"
+    assert unit["Service"]["OOMPolicy"] == "continue"
     text = (ROOT / "deploy/systemd/plait.toml").read_text()
     assert tomllib.loads(text)["data"] == f"/var/lib/{unit['Service']['StateDirectory']}"
     secret = tmp_path / "secret"

@@ -19,7 +19,8 @@ GIB = 1 << 30
     ("own", "files", "limit"),
     [
         ("0::/", {"memory.max": "2147483648"}, 2 * GIB),
-        ("0::/", {"memory.max": "max"}, 0),
+        ("0::/", {"memory.max": "max", "memory.high": "max"}, 0),
+        ("0::/", {"memory.max": f"{2 * GIB}", "memory.high": f"{GIB}"}, GIB),
         ("0::/", {}, 0),
         ("0::/system.slice/plait.service", {"system.slice/plait.service/memory.max": f"{GIB}"}, GIB),
         ("0::/a/b", {"a/memory.max": f"{GIB}", "a/b/memory.max": f"{2 * GIB}"}, GIB),
