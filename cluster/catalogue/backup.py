@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from itertools import chain
 
 from msgspec import UNSET
@@ -67,7 +67,11 @@ from cluster.policies.policy import Policy, check_policy
 
 
 def encoded_entries(catalogue: Catalogue, *, with_loading: bool = True) -> Iterator[bytes]:
-    """Capture the catalogue as it is now, and encode it lazily. An entry follows those that it refers to.
+    return map(encode_entry, entries_of(catalogue, with_loading=with_loading))
+
+
+def entries_of(catalogue: Catalogue, *, with_loading: bool) -> Iterator[Entry]:
+    """Capture the catalogue as it is now, and convert it lazily. An entry follows those that it refers to.
 
     Strings are left out, and so is what belongs to a connection: exclusive queues, their bindings and
     ephemeral subscriptions. A cut also leaves out what is still being restored, whose copy would look complete.
@@ -83,7 +87,7 @@ def encoded_entries(catalogue: Catalogue, *, with_loading: bool = True) -> Itera
         for each in catalogue.subscriptions.of_topic(topic.topic_id).values()
         if each.settings.durable
     ]
-    entries: Iterable[Entry] = chain(
+    return chain(
         [SettingEntry(*each) for each in catalogue.shared_settings.to_snapshot().items()],
         list(_account_entries(catalogue)),
         [PolicyEntry(*row) for row in catalogue.definitions.policies.to_snapshot()],
@@ -94,7 +98,6 @@ def encoded_entries(catalogue: Catalogue, *, with_loading: bool = True) -> Itera
         list(_routing_entries(catalogue, names)),
         [DeadlineEntry(name, deadline_ms) for name, deadline_ms in deadlines.items() if name in names],
     )
-    return map(encode_entry, entries)
 
 
 def unavailable_partitions(catalogue: Catalogue, down: list[int]) -> list[tuple[str, int, list[str]]]:

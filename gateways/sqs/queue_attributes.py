@@ -90,6 +90,12 @@ class Attributes(Struct, frozen=True):
 
 async def parse_attributes(request: Request, queue: SqsQueue, given: Mapping[str, str]) -> Attributes:
     """Validate the attributes for a queue. Raises AwsError."""
+    values = checked_values(queue, given)
+    policy = values.get(REDRIVE_POLICY)
+    return Attributes(values, {} if policy is None else await redrive_settings(request, queue.name, policy))
+
+
+def checked_values(queue: SqsQueue, given: Mapping[str, str]) -> dict[str, str]:
     values = {name: normalize(name, text) for name, text in given.items()}
     for name in () if queue.fifo else _FIFO_ONLY:
         if name in values and _CHOICES[name][0] == "false":
@@ -106,8 +112,7 @@ async def parse_attributes(request: Request, queue: SqsQueue, given: Mapping[str
             "You can use one type of server-side encryption (SSE) at one time. You can either enable KMS SSE or "
             "SQS SSE.",
         )
-    policy = values.get(REDRIVE_POLICY)
-    return Attributes(values, {} if policy is None else await redrive_settings(request, queue.name, policy))
+    return values
 
 
 def describe(request: Request, queue: SqsQueue) -> dict[str, str]:

@@ -8,6 +8,7 @@ from typing import TypeVar
 from cluster.admission.limit_log import LimitLog
 from node.broker.admin.cluster import ClusterAdmin
 from node.broker.admin.declared_queues import DeclaredQueues
+from node.broker.admin.definitions import DefinitionAdmin
 from node.broker.admin.policies import PolicyAdmin
 from node.broker.admin.previews import Previews
 from node.broker.admin.purge_and_redrive import QueueAdmin
@@ -110,6 +111,7 @@ class Broker:
         self.hosts = HostAdmin(context, visibility, self.declared, self.overview)
         self.permissions = PermissionAdmin(context, self.hosts)
         self.previews = Previews(context)
+        self.definitions = DefinitionAdmin(context, visibility)
         self.keys = KeyService(context, self.admin, visibility)
         self.strings = StringService(context, self.keys, self.access.is_registered, forwarder.incarnation)
         self.backup = BackupEntries(context, self.keys, self.strings)

@@ -70,6 +70,17 @@ COMMANDS = {
         "Load a backup into an empty cluster, or bring back a queue or topic.\n\n"
         "Verifies the backup before it writes anything. To resume an interrupted restore, run it again.",
     ),
+    "apply": (
+        "plait.cli.commands.definitions:apply",
+        "Make the cluster's definitions match a file.\n\n"
+        "Creates and changes queues, topics, exchanges, bindings, policies, users, permissions and quotas. "
+        "Changes nothing if the file is invalid or messages would be lost. Needs an administrator.",
+    ),
+    "export": (
+        "plait.cli.commands.definitions:export",
+        "Print the cluster's definitions as a file for `plait apply`.\n\n"
+        "Leaves out passwords and access keys. With --namespace, prints only that namespace.",
+    ),
     "import": ("plait.cli.commands.importer:app", "Import another broker's definitions."),
     "bench": ("plait.bench.command:app", "Run benchmarks on this machine."),
     "context": ("plait.cli.commands.context:app", "Save how to reach clusters."),

@@ -1,19 +1,26 @@
-"""Handlers for imports and dry runs."""
+"""Handlers for imports, files of definitions and dry runs."""
 
 from __future__ import annotations
 
 import zlib
+from collections.abc import Awaitable
 
 from gateways.native.handlers.declaration import handles
 from gateways.native.session import Session
 from node.broker import BrokerSession, Policy
 from node.broker.admin.previews import Preview
 from plait.wire.errors import BadRequest
+from plait.wire.native import responses
 from plait.wire.native.declaration import Request
 from plait.wire.native.frames import HEAD_BYTES_MAX, decode_plain
 from plait.wire.native.parser import parse_request
 from plait.wire.native.requests.core import Change, ChangeClusterSettings
-from plait.wire.native.requests.definitions import ImportDefinitions, PreviewRequest
+from plait.wire.native.requests.definitions import (
+    ApplyDefinitions,
+    ExportDefinitions,
+    ImportDefinitions,
+    PreviewRequest,
+)
 from plait.wire.native.requests.permissions import DeleteNamespace
 from plait.wire.native.requests.policies import DeletePolicy, SetPolicy
 from replication.runtime.promise import spawn
@@ -48,6 +55,31 @@ async def _import(session: Session, request: ImportDefinitions, compressed: byte
         creates_unlisted_hosts=True,
     )
     return await importer.run(found)
+
+
+@handles(ApplyDefinitions)
+def apply_definitions(session: Session, request: ApplyDefinitions, payload: memoryview) -> None:
+    session.broker.cluster.check_may_import()
+    from gateways.definitions.apply import apply  # not at startup
+
+    _reply(
+        session,
+        request,
+        apply(session.node, session.broker, session.login.principal.user, request, bytes(payload)),
+    )
+
+
+@handles(ExportDefinitions)
+def export_definitions(session: Session, request: ExportDefinitions, _: memoryview) -> None:
+    session.broker.cluster.check_may_import()
+    from gateways.definitions.apply import export  # not at startup
+
+    _reply(session, request, export(session.node))
+
+
+def _reply(session: Session, request: Request, work: Awaitable[bytes]) -> None:
+    done = spawn(session.node.tasks, "definitions", work)
+    session.reply_with(request.correlation, done, lambda data: responses.ok(request.correlation, payload=[data]))
 
 
 @handles(PreviewRequest)

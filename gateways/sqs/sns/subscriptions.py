@@ -70,7 +70,7 @@ class ListSubscriptionsByTopic(TopicParams):
 async def subscribe(request: Request, params: Subscribe) -> Result:
     topic, _ = await find_topic(request, params.topic_arn)
     with in_attributes():
-        given = _checked(params.attributes, {})
+        given = checked_attributes(params.attributes, {})
     if params.protocol in OTHER_PROTOCOLS:
         raise invalid(f"Protocol Reason: {params.protocol} is not supported; subscribe a queue with sqs")
     if params.protocol != SQS:
@@ -128,13 +128,13 @@ async def get_subscription_attributes(request: Request, params: SubscriptionPara
 
 async def set_subscription_attributes(request: Request, params: SetSubscriptionAttributes) -> Result:
     topic, queue, stored = await _find(request, params)
-    changes = _checked({params.attribute_name: params.attribute_value}, stored)
+    changes = checked_attributes({params.attribute_name: params.attribute_value}, stored)
     changes |= _dead_letter(request, topic, queue, changes)
     await request.broker.fanouts.configure(topic, changes, queue=queue).wait()
     return {}
 
 
-def _checked(given: Mapping[str, str], current: Mapping[str, str]) -> dict[str, str | None]:
+def checked_attributes(given: Mapping[str, str], current: Mapping[str, str]) -> dict[str, str | None]:
     """Return attributes as they are stored. None removes one."""
     changes: dict[str, str | None] = {}
     for name, value in given.items():

@@ -90,7 +90,7 @@ async def create_topic(request: Request, params: CreateTopic) -> Result:
     if params.data_protection_policy:
         raise invalid("DataProtectionPolicy Reason: data protection policies are not supported")
     with in_attributes():
-        attributes = {key: _checked(name, key, value) for key, value in given.items()}
+        attributes = {key: checked_attribute(name, key, value) for key, value in given.items()}
     tags = tag_attributes(params.tags, {})
     try:
         await request.broker.fanouts.configure(name, attributes | tags, create=True).wait()
@@ -128,7 +128,7 @@ async def get_topic_attributes(request: Request, params: TopicParams) -> Result:
 
 async def set_topic_attributes(request: Request, params: SetTopicAttributes) -> Result:
     name, _ = await find_topic(request, params.topic_arn)
-    value = _checked(name, params.attribute_name, params.attribute_value)
+    value = checked_attribute(name, params.attribute_name, params.attribute_value)
     await request.broker.fanouts.configure(name, {params.attribute_name: value}).wait()
     return {}
 
@@ -164,7 +164,7 @@ async def _set_policy(request: Request, name: str, document: dict[str, Any] | No
     return {}
 
 
-def _checked(topic: str, name: str, value: str) -> str | None:
+def checked_attribute(topic: str, name: str, value: str) -> str | None:
     """Return an attribute's value as it is stored, or None to remove it."""
     if name in ("ContentBasedDeduplication", "FifoThroughputScope") and not topic.endswith(FIFO_SUFFIX):
         if name == "ContentBasedDeduplication" and boolean(name, value) == "false":

@@ -29,7 +29,10 @@ class SessionCluster(GuardedService):
         return self._broker.cluster.change_node(node_id, state)
 
     def check_may_import(self) -> None:
-        self._guard.require_administrator("import definitions")
+        self._guard.require_administrator("import, apply or export definitions")
+
+    def log_applied(self, action: str, place: str, fields: list[str]) -> None:
+        self._guard.log(f"apply definitions: {action}", place, fields=fields)
 
     def settings(self) -> Promise[list[SettingInfo]]:
         self._guard.require_administrator("see cluster settings")

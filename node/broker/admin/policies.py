@@ -37,7 +37,7 @@ class PolicyAdmin(BrokerService):
         host = await self._host(namespace)
         pairs = [(each, self._definitions.policies.get(host, each.name, each.operator)) for each in policies]
         changed = sorted((each for each, old in pairs if each != old), key=lambda each: -each.priority)
-        await self._check_speed(
+        await self.check_speed(
             host, [each.pattern for each, old in pairs if not old or old.pattern != each.pattern]
         )
         if self._catalogue.features < LEVEL_8:
@@ -56,7 +56,7 @@ class PolicyAdmin(BrokerService):
             table.delete(DeletePolicy(host, *deleted, 0))
         return table
 
-    async def _check_speed(self, host: str, patterns: list[str]) -> None:
+    async def check_speed(self, host: str, patterns: list[str]) -> None:
         """Every node will match all names in one step, so first try that here, in slices."""
         clock, compiled, left_ns = self._clock, PatternSet(patterns), MATCH_NS_MAX
         async for topic in in_slices(clock, list(self._catalogue.topics()) if patterns else [], 1):

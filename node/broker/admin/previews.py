@@ -99,8 +99,8 @@ class Previews(BrokerService):
         self, topic: Topic, declared: Settings, policies: Policies, shared: SharedSettings
     ) -> list[Change]:
         found = with_defaults(declared, policies.overlay(topic.name, declared), shared.to_snapshot())
-        old = _with_limits(topic.settings, self._catalogue.shared_settings)
-        new = _with_limits(found.effective if found else declared, shared)
+        old = with_limits(topic.settings, self._catalogue.shared_settings)
+        new = with_limits(found.effective if found else declared, shared)
         return [] if old is new or old == new else [Change(topic, old, new)]
 
     async def _effect(self, topic: Topic, old: Settings, new: Settings | None) -> Effect:
@@ -133,7 +133,7 @@ def summarize(effects: list[Effect]) -> Preview:
     )
 
 
-def _with_limits(settings: Settings, shared: SharedSettings) -> Settings:
+def with_limits(settings: Settings, shared: SharedSettings) -> Settings:
     cluster = shared.values
     if not isinstance(settings, QueueSettings) or not (cluster.max_backlog_records or cluster.max_backlog_bytes):
         return settings

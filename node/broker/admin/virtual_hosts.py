@@ -11,6 +11,7 @@ from typing import Any
 
 from msgspec import Struct
 
+from cluster.catalogue.machine import Catalogue
 from cluster.catalogue.topics import Topic
 from cluster.exchanges.virtual_hosts import VirtualHost
 from cluster.model.definition_commands import CreateVirtualHost, Definition, DeleteVirtualHost, PutVirtualHost
@@ -85,10 +86,10 @@ class HostAdmin(BrokerService):
         await self._metadata.read_barrier()
         if (host := self._hosts.of_namespace(name)) is not None and host.state != "deleted":
             return []
-        if (adopted := self._adoptable(f"{name}.")) and not adopt and not self._hosts.named(name):
-            raise _would_adopt(name, adopted)
+        if not adopt and not self._hosts.named(name):
+            check_new_namespace(self._catalogue, name)
         await self._submit(CreateVirtualHost(name, name, 0))
-        return self._adoptable(f"{name}.")[:ADOPTED_LISTED]
+        return _adoptable(self._catalogue, f"{name}.")[:ADOPTED_LISTED]
 
     @spawned("put virtual host")
     async def put(self, vhost: str, fields: Mapping[str, Any], create: bool) -> bool:
@@ -144,7 +145,7 @@ class HostAdmin(BrokerService):
             await self._empty(host)
         if keys := [each.name for each in self.topics(namespace)]:
             raise InUse(f"namespace {namespace!r} was not deleted: delete {_listing(keys)} first")
-        if is_needed or (has_states and self._adoptable(f"{ESCAPE}{namespace}.")):
+        if is_needed or (has_states and _adoptable(self._catalogue, f"{ESCAPE}{namespace}.")):
             await self._submit(PutVirtualHost(host.vhost, "", {"state": "deleted"}, 0))
         else:
             await self._submit(DeleteVirtualHost(host.name, 0))
@@ -164,7 +165,7 @@ class HostAdmin(BrokerService):
         _check_registrable(namespace)
         if (host := self._hosts.of_namespace(namespace)) is not None:
             return host.state == "deleted" and not self.topics(namespace)
-        keys, origins = self._adoptable(f"{namespace}."), {*map(self._origin, self.topics(namespace))}
+        keys, origins = _adoptable(self._catalogue, f"{namespace}."), {*map(self._origin, self.topics(namespace))}
         if origins == {namespace}:  # clients have used the host before it was created
             return True
         if origins - {""}:
@@ -189,18 +190,25 @@ class HostAdmin(BrokerService):
             names += [each.name for each in await asked.wait()]
         return any(name.startswith(prefix) for name in names)
 
-    def _adoptable(self, prefix: str) -> list[str]:
-        """Include dead-letter targets that do not exist yet, since their sources would write to the namespace."""
-        catalogue = self._catalogue
-        keys = set()
-        for topic in catalogue.topics():
-            shared = catalogue.subscriptions.of_topic(topic.topic_id).values()
-            keys |= {topic.name, topic.settings.dead_letter, *(each.settings.dead_letter for each in shared)}
-        return sorted(key for key in keys if key and key.startswith(prefix))
-
     async def _submit(self, command: Definition) -> None:
         await self._metadata.submit_nowait(command).wait()
         await self._visibility.wait()
+
+
+def check_new_namespace(catalogue: Catalogue, name: str) -> None:
+    """Raise NameInvalid, or InUse if registering it would take queues from the default namespace."""
+    _check_registrable(name)
+    if adopted := _adoptable(catalogue, f"{name}."):
+        raise _would_adopt(name, adopted)
+
+
+def _adoptable(catalogue: Catalogue, prefix: str) -> list[str]:
+    """Include dead-letter targets that do not exist yet, since their sources would write to the namespace."""
+    keys = set()
+    for topic in catalogue.topics():
+        shared = catalogue.subscriptions.of_topic(topic.topic_id).values()
+        keys |= {topic.name, topic.settings.dead_letter, *(each.settings.dead_letter for each in shared)}
+    return sorted(key for key in keys if key and key.startswith(prefix))
 
 
 def _check_registrable(name: str) -> None:

@@ -51,6 +51,9 @@ class IssuerService(BrokerService):
     @spawned("put issuer")
     async def put(self, fields: dict[str, Any], key_set: bytes) -> None:
         """Add or replace an issuer. Without `key_set`, its keys are fetched."""
+        await self._metadata.submit_nowait(PutIssuer(await self.with_keys(fields, key_set), 0)).wait()
+
+    async def with_keys(self, fields: dict[str, Any], key_set: bytes) -> dict[str, Any]:
         issuer = issuer_from(fields | {"fetches_keys": not key_set})
         await self._metadata.read_barrier()
         old = self._table.by_name.get(issuer.name)
@@ -61,7 +64,7 @@ class IssuerService(BrokerService):
                 raise BadRequest(f"{error.message}; nothing was changed") from None
             _logger.warning("issuer keys not refreshed", issuer=issuer.name, why=error.message)
             keys = old.keys
-        await self._metadata.submit_nowait(PutIssuer(msgspec.to_builtins(replace(issuer, keys=keys)), 0)).wait()
+        return dict(msgspec.to_builtins(replace(issuer, keys=keys)))
 
     @spawned("list issuers")
     async def all(self) -> list[dict[str, Any]]:

@@ -189,18 +189,23 @@ class UserAdmin(BrokerService):
         return await self._tasks.offload("auth", work)
 
     async def _check_name(self, name: str) -> None:
-        check_short_text("user name", name, 1)
-        if name == "*" and not self._catalogue.accounts.exists(name):
-            raise NameInvalid("user name '*' means every user in Kafka's ACLs; choose another name")
-        normal = await self._tasks.offload("auth", partial(normalize, name))
-        if normal != name:  # SCRAM normalizes the name, so this user could never log in
-            fix = f"use {normal!r}" if normal else "remove emoji and other characters that it prohibits"
-            raise NameInvalid(f"user name {name!a} is not in SASLprep form; {fix}")
+        if name != "*" or not self._catalogue.accounts.exists(name):
+            await self._tasks.offload("auth", partial(check_new_name, name))
 
     async def _submit(self, command: AccountCommand) -> None:
         if self._catalogue.features < LEVEL_8 and (given := getattr(command, "password_hash", "")):
             command = replace(command, password_hash=with_one_spelling(given))
         await self._metadata.submit(command)
+
+
+def check_new_name(name: str) -> None:
+    """Raises NameInvalid."""
+    check_short_text("user name", name, 1)
+    if name == "*":
+        raise NameInvalid("user name '*' means every user in Kafka's ACLs; choose another name")
+    if (normal := normalize(name)) != name:  # SCRAM normalizes the name, so this user could never log in
+        fix = f"use {normal!r}" if normal else "remove emoji and other characters that it prohibits"
+        raise NameInvalid(f"user name {name!a} is not in SASLprep form; {fix}")
 
 
 def _login(password_hash: str) -> str:

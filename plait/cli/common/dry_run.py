@@ -24,11 +24,16 @@ DryRun = Annotated[
 ]
 
 
-async def long_request(client: Client, request: Request, payload: bytes) -> dict[str, Any]:
-    connection = client._connection
-    if not connection.supports(FEATURE_DEFINITIONS):
+def check_supported(client: Client) -> None:
+    if not client._connection.supports(FEATURE_DEFINITIONS):
         raise UnsupportedVersion("this needs a broker of version 0.3 or newer; upgrade it, or use its own CLI")
-    answer = await connection.request(lambda: request, Described, payload=[payload], response_s=LONG_REQUEST_S)
+
+
+async def long_request(client: Client, request: Request, payload: bytes) -> dict[str, Any]:
+    check_supported(client)
+    answer = await client._connection.request(
+        lambda: request, Described, payload=[payload], response_s=LONG_REQUEST_S
+    )
     return answer.description
 
 

@@ -1,6 +1,8 @@
-"""The import of RabbitMQ's definitions, and dry runs of other requests."""
+"""Imports and files of definitions, and dry runs of other requests."""
 
 from plait.wire.native.declaration import Request, request
+
+DOCUMENT_BYTES_MAX = 32 << 20
 
 
 @request(220, "IMPORT_DEFINITIONS", has_payload=True)
@@ -14,3 +16,17 @@ class ImportDefinitions(Request):
 @request(221, "PREVIEW", read_only=True, has_payload=True)
 class PreviewRequest(Request):
     """The payload is the head of another request, as CBOR. The response says what that one would do."""
+
+
+@request(240, "APPLY_DEFINITIONS", has_payload=True)
+class ApplyDefinitions(Request):
+    """The payload is the parsed file and the response's is the report, as zlib-compressed MessagePack."""
+
+    dry_run: bool
+    prune: bool
+    force: bool
+
+
+@request(241, "EXPORT_DEFINITIONS", read_only=True)
+class ExportDefinitions(Request):
+    """The response's payload is [file, warnings], encoded in the same way."""

@@ -1,0 +1,128 @@
+"""`plait apply` and `plait export`: definitions as code."""
+
+from __future__ import annotations
+
+import json
+import sys
+import zlib
+from collections import Counter
+from pathlib import Path
+from typing import Annotated, Any
+
+from cyclopts import Parameter
+from msgspec import msgpack
+
+from plait import Client, NotFound
+from plait.cli.common.definitions_file import DefinitionsFile, to_yaml
+from plait.cli.common.dry_run import check_supported
+from plait.cli.common.options import DEFAULT_OPTIONS, Flag, Options
+from plait.cli.common.output import print_json, print_line
+from plait.cli.common.server import choose_server
+from plait.cli.common.session import connected, usage_error, with_client
+from plait.client.network.connection import LONG_REQUEST_S
+from plait.config import exit_codes
+from plait.config.exit_codes import print_error
+from plait.config.paths import expand_home
+from plait.wire.native.declaration import Request
+from plait.wire.native.requests.definitions import DOCUMENT_BYTES_MAX, ApplyDefinitions, ExportDefinitions
+from plait.wire.native.responses import Ok
+from plait.wire.plural import plural
+
+ERRORS_SHOWN = 20
+
+
+def apply(
+    file: Annotated[str, Parameter(allow_leading_hyphen=True)],
+    /,
+    *,
+    dry_run: Flag = False,
+    prune: Flag = False,
+    force: Flag = False,
+    options: Options = DEFAULT_OPTIONS,
+) -> int:
+    """Make the cluster's definitions match a file.
+
+    Parameters
+    ----------
+    file
+        A file in YAML, JSON or TOML, or - for standard input.
+    dry_run
+        Only show the difference.
+    prune
+        In each section that the file has, delete what it does not list. Users and namespaces stay.
+    force
+        Also make the changes that remove messages, replace something, or change an AMQP declaration.
+    """
+    if choose_server(options).namespace:
+        return usage_error("a file names its namespaces itself; pass --namespace '' if one is set for you")
+    try:
+        data = sys.stdin.buffer.read() if file == "-" else Path(expand_home(file)).read_bytes()
+        parsed = DefinitionsFile(expand_home(file), data)
+        encoded = msgpack.encode(parsed.content)
+    except (OSError, OverflowError, RecursionError, UnicodeError) as error:
+        return usage_error(f"cannot read {file}: {getattr(error, 'strerror', error)}")
+    except ValueError as error:
+        return usage_error(str(error))
+    if len(encoded) > DOCUMENT_BYTES_MAX:
+        return usage_error(f"{file} has over {DOCUMENT_BYTES_MAX >> 20} MiB of definitions; split it by namespace")
+    report: dict[str, Any] = {}
+
+    async def work(client: Client) -> None:
+        report.update(await _request(client, ApplyDefinitions(0, dry_run, prune, force), zlib.compress(encoded)))
+
+    if code := with_client(options, work):
+        return code
+    if options.json:
+        print_json(report)
+    elif errors := report["errors"]:
+        for each in errors[:ERRORS_SHOWN]:
+            print_error(f"{parsed.describe(each['place'])}: {each['message']}")
+        print_error(f"{file} has {plural(len(errors), 'error')}; nothing was changed")
+    else:
+        _print_report(report, dry_run)
+    return exit_codes.USAGE if report["errors"] else exit_codes.FAILED if report["refused"] else exit_codes.DONE
+
+
+@connected
+async def export(client: Client, *, options: Options = DEFAULT_OPTIONS) -> None:
+    """Print the cluster's definitions as a file for `plait apply`."""
+    content, warnings = await _request(client, ExportDefinitions(0))
+    if namespace := choose_server(options).namespace:
+        if namespace not in content["namespaces"]:
+            raise NotFound(f"namespace {namespace!r} is not registered; see `plait namespace list`")
+        content, warnings = {"namespaces": {namespace: content["namespaces"][namespace]}}, []
+    for each in warnings:
+        print_error(f"warning: {each}")
+    if options.json:
+        print_json(content)
+    else:
+        sys.stdout.buffer.write(to_yaml(content).encode())
+        sys.stdout.flush()
+
+
+async def _request(client: Client, request: Request, *payload: bytes) -> Any:
+    check_supported(client)
+    answer = await client._connection.request(lambda: request, Ok, payload=payload, response_s=LONG_REQUEST_S)
+    return msgpack.decode(zlib.decompress(answer.payload))
+
+
+def _print_report(report: dict[str, Any], dry_run: bool) -> None:
+    for each in report["changes"]:
+        print_line(f"{each['action']} {'/'.join(each['place'])}")
+        for name, pair in () if each["action"] == "create" else each["fields"].items():
+            old, new = ("unset" if v is None else json.dumps(v, ensure_ascii=False, default=repr) for v in pair)
+            print_line(f"    {name}: {old} -> {new}")
+    counts = Counter(each["action"] for each in report["changes"])
+    form = "{1:,} to {0}" if dry_run or report["refused"] else "{1:,} {0}d"
+    print("dry run: " * dry_run + (", ".join(form.format(*each) for each in counts.items()) or "no changes"))
+    if unlisted := len(report["unlisted"]):
+        print(f"kept {plural(unlisted, 'item')} that the file does not list; see --prune --dry-run")
+    sys.stdout.flush()
+    for each in report["warnings"]:
+        print_error(f"warning: {'/'.join(each['place'])}: {each['message']}")
+    for each in report["risks"]:
+        print_error(
+            f"{'needs --force' if report['refused'] else 'forced'}: {'/'.join(each['place'])} {each['message']}"
+        )
+    if report["refused"]:
+        print_error("nothing was changed; correct the file, or pass --force")
