@@ -11,6 +11,7 @@ import signal
 from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import replace
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import structlog
@@ -29,6 +30,7 @@ from node.monitoring.resource_monitor import space_thresholds
 from node.node import Node, NodeSettings
 from plait.config import logging
 from plait.config.ready import Ready, print_banner, remove_ready_file, write_ready_file
+from plait.config.removed import mark_removed
 from plait.config.settings import Settings
 from plait.config.startup import GATEWAY_RECORD_BYTES, HTTP, Address, StartupPlan, check_authentication
 from plait.serve_console import http_routes, warn_if_open
@@ -117,6 +119,8 @@ async def serve_node(
             nursery.cancel_scope.cancel()
     if node is not None and node.replaced:
         raise AlreadyExists(node.replaced)
+    if node is not None and node.removed.is_set():
+        mark_removed(Path(settings.data))
 
 
 async def _shut_down(

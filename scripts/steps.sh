@@ -10,10 +10,13 @@ step() { # step NAME COMMAND...
     local name="$1" from="$SECONDS" verdict="ok"
     shift
     printf '\n== %s\n' "$name"
-    "$@" || {
+    "$@" || if [ "$?" -eq 77 ]; then # the machine lacks something that the command needs
+        verdict="SKIPPED"
+        skipped+=("$name")
+    else
         verdict="FAILED"
         failed+=("$name")
-    }
+    fi
     printf -- '-- %s: %s (%d s)\n' "$name" "$verdict" "$((SECONDS - from))"
 }
 

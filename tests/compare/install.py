@@ -20,6 +20,8 @@ ELASTICMQ_VERSION = "1.7.1"
 KEYCLOAK_VERSION = "26.7.3"
 MOTO_VERSION = "5.2.7"
 MINIO_VERSION = "2025.01.20.14.49.07"
+HELM_VERSION = "4.2.0"
+KUBERNETES_VERSION = "1.34.3"
 REDIS_VERSION = "8.8.0"
 CLIENTS = ("aio-pika==10.2.1", "confluent-kafka==2.16.2", "pika==1.5.2")
 NOT_BUILT = (":!docs", ":!tests", ":!examples", ":!deploy", ":!CHANGELOG.md", ":!CONTRIBUTING.md")
@@ -54,6 +56,16 @@ def redis() -> Path:
 
 def minio() -> Path:
     return _conda("minio", "minio-server", MINIO_VERSION) / "bin/minio"
+
+
+def helm() -> Path:
+    return _conda("helm", "kubernetes-helm", HELM_VERSION) / "bin/helm"
+
+
+def kubernetes() -> Path:
+    """Return the directory of the programs of a control plane and a node."""
+    others = f"kubernetes-client={KUBERNETES_VERSION}", "etcd", "coredns"
+    return _conda("kubernetes", "kubernetes-server", KUBERNETES_VERSION, *others) / "bin"
 
 
 def kafka(artifacts: tuple[str, ...] = ("kafka_2.13", "kafka-tools"), directory: str = "kafka") -> Path:
@@ -147,13 +159,13 @@ def venv(python: Path, wheel: Path) -> Path:
     return folder / "bin/python"
 
 
-def _conda(name: str, package: str, version: str) -> Path:
+def _conda(name: str, package: str, version: str, *others: str) -> Path:
     prefix = cache() / name
     if not any(prefix.glob(f"conda-meta/{package}-{version}[.-]*.json")):
         print(f"installing {package} {version}", file=sys.stderr)
         shutil.rmtree(prefix, ignore_errors=True)
         channel = ("--override-channels", "--channel", "conda-forge")
-        run("micromamba", "create", "--yes", "--prefix", prefix, *channel, f"{package}={version}")
+        run("micromamba", "create", "--yes", "--prefix", prefix, *channel, f"{package}={version}", *others)
     return prefix
 
 

@@ -8,7 +8,6 @@ import shutil
 import subprocess
 import sys
 from contextlib import ExitStack
-from copy import deepcopy
 
 import kubernetes_validate
 import pytest
@@ -18,6 +17,7 @@ import plait
 import plait.blocking
 from plait.config.settings import fields, load
 from plait.config.startup import plan_startup
+from plait.kubernetes.prepare import prepare
 from tests.compat.processes import wait_until
 from tests.integration.brokers import ROOT, page
 from tests.integration.clusters import free_port
@@ -51,23 +51,10 @@ def compose(secrets):
 
 
 def kubernetes(secrets):
-    manifest = deepcopy(kubernetes_helpers.named("StatefulSet"))
-    [patch] = yaml.safe_load((ROOT / "deploy/kustomization.yaml").read_text())["patches"]
-    for step in yaml.safe_load((ROOT / "deploy" / patch["path"]).read_text()):
-        *path, last = (
-            int(key) if key.isdigit() else key.replace("~1", "/") for key in step["path"].split("/")[1:]
-        )
-        parent = manifest
-        for key in path:
-            parent = parent[key]
-        if step["op"] == "test":
-            assert parent[last] == step["value"]
-        elif step["op"] == "remove":
-            del parent[last]
-        elif last == "-":
-            parent.append(step["value"])
-        else:
-            parent[last] = step["value"]
+    [file] = yaml.safe_load((ROOT / "deploy/kustomization.yaml").read_text())["resources"]
+    [manifest] = [
+        e for e in yaml.safe_load_all((ROOT / "deploy" / file).read_text()) if e["kind"] == "StatefulSet"
+    ]
     kubernetes_validate.validate(manifest, kubernetes_helpers.VERSIONS[-1], strict=True)
     pod = manifest["spec"]["template"]["spec"]
     [container] = pod["containers"]
@@ -84,7 +71,9 @@ def kubernetes(secrets):
         .replace("$(POD_NAME)", "plait-0")
         .replace("$(POD_NAMESPACE)", "shop")
     )
-    for volume in pod["volumes"]:
+    prepare(secrets, secrets / "pod.toml", {"POD_NAME": "plait-0"})
+    command = command.replace(f"{mounts['pod']}/plait.toml", str(secrets / "pod.toml"))
+    for volume in pod["volumes"][1:]:
         for key, file in documented[volume["secret"]["secretName"]].items():
             command = command.replace(f"{mounts[volume['name']]}/{key}", str(secrets / file))
     lines, count = command.splitlines(), len(container["args"])

@@ -1,4 +1,4 @@
-"""A MinIO server on loopback, with one bucket."""
+"""A MinIO server with one bucket, by default on loopback."""
 
 import os
 import socket
@@ -15,11 +15,11 @@ USER, SECRET = "dummy-user", "dummy-secret"
 class Minio:
     url = "s3://bucket/plait"
 
-    def __init__(self, folder):
+    def __init__(self, folder, host="127.0.0.1"):
         (folder / "data/bucket").mkdir(parents=True)
         self.folder = folder
-        with socket.create_server(("127.0.0.1", 0)) as free:
-            self._address = f"127.0.0.1:{free.getsockname()[1]}"
+        with socket.create_server((host, 0)) as free:
+            self._address = f"{host}:{free.getsockname()[1]}"
         self.variables = {
             "AWS_ENDPOINT_URL": f"http://{self._address}",
             "AWS_ACCESS_KEY_ID": USER,

@@ -28,7 +28,7 @@ def arguments(pod: int) -> list[str]:
     told = list(CONTAINER["args"])
     for variable, value in known.items():
         told = [argument.replace(variable, value) for argument in told]
-    return [argument for argument in told if not argument.startswith("--cluster-secret-file")]
+    return [argument for argument in told if not argument.startswith(("--cluster-secret-file", "--config"))]
 
 
 @pytest.mark.parametrize("version", VERSIONS)
@@ -58,11 +58,10 @@ def test_schema_check_detects_an_invalid_manifest(path: tuple[str, ...], value: 
 
 
 def test_every_argument_is_a_setting() -> None:
-    flags = {field.flag for field in fields()}
+    flags = {field.flag for field in fields()} | {"--config"}
     assert {argument.partition("=")[0] for argument in CONTAINER["args"]} <= flags
     assert "--cluster-secret-file=/etc/plait/secret" in CONTAINER["args"]
-    for variable in CONTAINER["env"]:
-        assert not variable["name"].startswith("PLAIT_")
+    assert [each["name"] for each in CONTAINER["env"] if each["name"].startswith("PLAIT_")] == ["PLAIT_SERVER"]
 
 
 def test_initial_pods_bootstrap_and_later_pods_join() -> None:
@@ -107,7 +106,7 @@ def test_peer_port_is_restricted_to_cluster_pods() -> None:
     anyone, nodes = named("NetworkPolicy")["spec"]["ingress"]
     offset, last = Settings().shard_port_offset, SHARDS_MAX - 1
     clients, peers = ([(port["port"], port.get("endPort")) for port in rule["ports"]] for rule in (anyone, nodes))
-    named_ports = [(name, None) for name in ("native", "amqp", "kafka", "sqs", "redis", "rabbitmq-api", "http")]
+    named_ports = [(name, None) for name in ("amqp", "kafka", "native", "rabbitmq-api", "redis", "sqs", "http")]
     assert clients == [*named_ports, *((port + offset, port + offset + last) for port in (4150, 9092))]
     assert peers == [("peer", None), (4151 + 2 * offset + 1, 4151 + 2 * offset + last)]
     assert nodes["from"] == [{"podSelector": {"matchLabels": LABELS}}]
@@ -122,10 +121,10 @@ def test_pod_is_unprivileged_and_runs_as_the_image_user() -> None:
         "capabilities": {"drop": ["ALL"]},
     }
     mounts = {mount["name"]: mount["mountPath"] for mount in CONTAINER["volumeMounts"]}
-    (volume,) = POD["volumes"]
+    _, volume = POD["volumes"]
     assert volume["secret"]["secretName"] == "plait-cluster"
     (claim,) = named("StatefulSet")["spec"]["volumeClaimTemplates"]
-    assert mounts == {claim["metadata"]["name"]: "/data", volume["name"]: "/etc/plait"}
+    assert mounts == {claim["metadata"]["name"]: "/data", volume["name"]: "/etc/plait", "pod": "/run/plait/pod"}
 
 
 def test_applying_the_directory_changes_no_secret() -> None:

@@ -1,0 +1,120 @@
+# See docs/operations/kubernetes.md. NAME is the release's name, which its objects and pods also have.
+
+# Default: plait:VERSION. Build the image, and push it to a registry that your cluster can reach.
+image: ""
+imagePullPolicy: IfNotPresent
+imagePullSecrets: []
+# Replaces NAME, for example in a subchart.
+fullnameOverride: ""
+clusterDomain: cluster.local
+
+# For a trial: no TLS, no logins and no Secrets. Every pod that reaches the cluster has full access.
+insecure: false
+
+# Change it with `helm upgrade`, which moves the data first, and not with `kubectl scale`.
+replicas: 3
+# The pods that create the cluster. Never change it afterwards.
+initialReplicas: 3
+# After `plait recover`: the number of the surviving pod. Keep it set from then on.
+recoveredFrom: null
+# Broker processes per pod, each of which uses one core. Raise the resources with it.
+shards: 1
+
+protocols: {amqp: true, kafka: true, sqs: true, redis: true, rabbitmqApi: true}
+
+# The names of existing Secrets. The chart creates none.
+secrets:
+  # Has the key `password`. Default: NAME-admin
+  admin: ""
+  # Both have the keys `tls.crt`, `tls.key` and `ca.crt`. Defaults: NAME-tls and NAME-peer-tls
+  tls: ""
+  peerTls: ""
+  # Has the key `secret`. Default: NAME-cluster, or none if `insecure` is set
+  cluster: ""
+  # The Secret that `cluster` named before, during a rotation
+  previousCluster: ""
+# accept, prefer and require are the steps by which a running cluster adopts TLS between nodes.
+peerTlsMode: require
+
+# Lets cert-manager write the TLS Secrets. Each is an issuerRef, such as {name: internal-ca, kind: ClusterIssuer}.
+certManager:
+  issuer: {}
+  # Must sign nothing else, because each of its certificates can act as a node.
+  peerIssuer: {}
+# Further names by which clients and browsers reach the cluster.
+hosts: []
+
+resources:
+  requests: {cpu: 500m, memory: 512Mi}
+  limits: {memory: 2Gi}
+# Kubernetes cannot change these later. To grow the volumes, edit their claims.
+storage:
+  size: 10Gi
+  className: ""
+
+# Spreads the pods over zones, and each partition's replicas too. Creates a ClusterRole that may read nodes.
+zones:
+  enabled: false
+  label: topology.kubernetes.io/zone
+
+service:
+  type: ClusterIP
+  annotations: {}
+# A Service per pod, for Kafka clients outside Kubernetes.
+kafkaExternal:
+  # The HOST:PORT at which clients reach each pod, in the pods' order
+  addresses: []
+  # LoadBalancer, NodePort or ClusterIP. With NodePort, PORT is the node port.
+  type: LoadBalancer
+  # {host} stands for the pod's HOST.
+  annotations: {}
+
+archive:
+  url: ""
+  interval: 1m
+  keep: 7d
+  # Its keys become variables, such as AWS_ACCESS_KEY_ID.
+  credentialsSecret: ""
+  # Has the key `key`, which encrypts the archive.
+  keySecret: ""
+
+# Runs `plait apply` after each install and upgrade.
+apply:
+  # A map, or text from --set-file apply.definitions=FILE
+  definitions: null
+  # A user's `password_file: passwords/KEY` reads this Secret.
+  passwordsSecret: ""
+  prune: false
+  force: false
+# Token issuers by name, as in the section `issuers` of the definitions.
+issuers: {}
+
+disruptionBudget:
+  enabled: true
+# The peer ports admit only Plait's own pods.
+networkPolicy:
+  enabled: true
+  # The NetworkPolicy peers that may reach the other ports, including Prometheus. Default: all
+  from: []
+# Both need the Prometheus operator. The rules cover all clusters, so enable them in one release.
+prometheus:
+  podMonitor: false
+  rules: false
+  labels: {}
+
+# A stopping pod waits for other nodes that are down, until 30 s of this remain.
+terminationGracePeriodSeconds: 180
+podSecurityContext: {runAsUser: 10001, runAsGroup: 10001, fsGroup: 10001}
+serviceAccountAnnotations: {}
+podAnnotations: {}
+podLabels: {}
+priorityClassName: ""
+nodeSelector: {}
+tolerations: []
+affinity: {}
+# Flags of `plait serve`
+extraArgs: []
+# These three also reach the hooks.
+extraEnv: []
+extraVolumes: []
+extraVolumeMounts: []

@@ -1,0 +1,148 @@
+"""The chart's hooks: `python -m plait.kubernetes.hooks HOOK SERVICE ARGUMENT...`, logged in like the CLI.
+
+SERVICE is the headless Service, NAME-nodes.NAMESPACE.svc. The pods, and so the nodes, are named NAME-0 and up.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+import socket
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+from uuid import uuid4
+
+import trio
+
+from plait import AuthenticationFailed, PlaitError, __version__, connect
+
+Status = dict[str, Any]
+POLL_S = 1
+ASK_S = 15
+HEALTHY_WAIT_S = 120
+SURPLUS_PODS_MAX = 16
+"""How many pods beyond `replicas` are looked up if the cluster does not answer."""
+
+
+class Hooks:
+    def __init__(self, service: str, server: str) -> None:
+        self._service, self._server = service, server
+        self._name = service.partition(".")[0].removesuffix("-nodes")
+
+    async def before_upgrade(self, replicas: str) -> None:
+        """Remove the nodes whose pods will go, and check that the others can be restarted."""
+        count = int(replicas)
+        try:
+            if not _resolves(self._service):
+                return
+            status = await self._status()
+        except (PlaitError, trio.TooSlowError) as error:
+            if any(_resolves(f"{self._name}-{count + n}.{self._service}") for n in range(SURPLUS_PODS_MAX)):
+                sys.exit(f"cannot lower replicas, because the cluster does not answer: {error}")
+            print(f"continuing although the cluster does not answer, since the upgrade may repair it: {error}")
+            return
+        if surplus := self._surplus(status, count):
+            async with connect(self._server) as client:
+                for each in sorted(surplus, key=lambda each: each["heard"]):
+                    await client.change_node(each["node"], "leaving")
+            await self._wait(lambda now: _names("still has replicas", self._surplus(now, count)))
+        elif not status["has_majority"]:
+            return
+        # Kubernetes restarts the last pod first, whether or not the others are ready.
+        if cause := await self._wait(lambda now: why_needed(now, f"{self._name}-{count - 1}"), HEALTHY_WAIT_S):
+            sys.exit(f"a restart could stop partitions: {cause}. Repair that first, or upgrade with --no-hooks")
+
+    async def before_stop(self, limit_s: str) -> None:
+        """Keep this pod's node running while others depend on it, unless the whole release is being deleted."""
+        with suppress(PlaitError, trio.TooSlowError), trio.move_on_after(int(limit_s)):
+            while (status := await self._status())["has_majority"] and why_needed(status, os.environ["POD_NAME"]):
+                if not _resolves(self._service):
+                    return
+                await trio.sleep(POLL_S)
+
+    async def apply(self, replicas: str, *arguments: str) -> None:
+        """Run `plait apply` once all nodes have this version."""
+        await self._wait(lambda now: self._incomplete(now, int(replicas)))
+        await trio.sleep(POLL_S)  # the feature level follows
+        os.execv(sys.executable, [sys.executable, "-m", "plait", "apply", *arguments])
+
+    async def test(self, replicas: str) -> None:
+        """Check that all nodes are ready, and send a message through each."""
+        if cause := await self._wait(lambda now: self._incomplete(now, int(replicas)), HEALTHY_WAIT_S):
+            sys.exit(cause)
+        scheme, separator, _ = self._server.rpartition("://")
+        for node in (each for each in (await self._status())["nodes"] if each["heard"]):
+            async with connect(scheme + separator + node["native"]) as client:
+                queue = await client.queue(f"helm-test-{uuid4().hex}", exclusive=True)
+                await queue.publish(b"test")
+                if [each.value for each in await queue.receive(wait_s=ASK_S)] != [b"test"]:
+                    sys.exit(f"{node['name']} did not deliver a message")
+            print(f"{node['name']} stored and delivered a message")
+
+    def _surplus(self, status: Status, count: int) -> list[Status]:
+        ordinals = ((each, each["name"].removeprefix(f"{self._name}-")) for each in status["nodes"])
+        return [each for each, ordinal in ordinals if ordinal.isdecimal() and int(ordinal) >= count]
+
+    def _incomplete(self, status: Status, count: int) -> str:
+        ready = {each["name"] for each in status["nodes"] if _is_ready(each) and each["version"] == __version__}
+        waiting = [{"name": name} for n in range(count) if (name := f"{self._name}-{n}") not in ready]
+        return _names(f"is not ready with version {__version__}", waiting)
+
+    async def _status(self) -> Status:
+        with trio.fail_after(ASK_S):
+            async with connect(self._server) as client:
+                return await client.cluster_status()
+
+    async def _wait(self, obstacle: Callable[[Status], str], limit_s: float = math.inf) -> str:
+        """Return the obstacle that remains after the limit, or ""."""
+        shown = ""
+        with trio.move_on_after(limit_s):
+            while True:
+                try:
+                    if not (cause := obstacle(await self._status())):
+                        return ""
+                except AuthenticationFailed:
+                    raise
+                except (PlaitError, trio.TooSlowError) as error:
+                    cause = f"the cluster does not answer: {error}"
+                if cause != shown:
+                    print(f"waiting: {(shown := cause)}", flush=True)
+                await trio.sleep(POLL_S)
+        return shown or "the cluster does not answer"
+
+
+def why_needed(status: Status, pod: str) -> str:
+    """Return why stopping a pod could take a majority away, or "". A dead node counts until it is replaced."""
+    is_degraded = status["under_replicated"] or status["leaderless"]
+    others = [each for each in status["nodes"] if each["name"] != pod and (each["heard"] or is_degraded)]
+    return _names("is down or catching up", [each for each in others if not _is_ready(each)])
+
+
+def _is_ready(node: Status) -> bool:
+    return bool(node["heard"] and not node.get("not_ready"))
+
+
+def _names(state: str, nodes: list[Status]) -> str:
+    return "; ".join(f"{each['name']} {state}" for each in nodes)
+
+
+def _resolves(host: str) -> bool:
+    """A failure of DNS does not prove that a pod is absent."""
+    try:
+        socket.getaddrinfo(host, None)
+    except socket.gaierror as error:
+        return error.errno not in (socket.EAI_NONAME, socket.EAI_NODATA)
+    return True
+
+
+def main(hook: str, service: str, *arguments: str) -> None:
+    try:
+        trio.run(getattr(Hooks(service, os.environ.get("PLAIT_SERVER", "127.0.0.1:4150")), hook), *arguments)
+    except PlaitError as error:
+        sys.exit(str(error))
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

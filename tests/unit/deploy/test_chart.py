@@ -1,0 +1,128 @@
+"""What the Helm chart renders. scripts/kubernetes-check runs it."""
+
+import json
+import subprocess
+
+import kubernetes_validate
+import pytest
+import yaml
+
+import plait
+from plait.config.settings import load
+from plait.config.startup import find_addresses
+from plait.kubernetes.prepare import prepare
+from tests.compare import install
+from tests.kubernetes.chart import CHART, MANIFESTS, manifest, render
+from tests.unit.deploy.kubernetes_helpers import ROOT, VERSIONS
+
+pytestmark = pytest.mark.skipif(
+    not (install.cache() / "helm").exists(), reason="`python -m tests.kubernetes.chart` installs Helm"
+)
+EVERYTHING = {
+    "replicas": 5,
+    "shards": 2,
+    "protocols": {"sqs": False},
+    "secrets": {"cluster": "new", "previousCluster": "old"},
+    "certManager": {"issuer": {"name": "clients"}, "peerIssuer": {"name": "nodes"}},
+    "hosts": ["broker.example.com", "192.0.2.1"],
+    "storage": {"size": "1Ti", "className": "fast"},
+    "zones": {"enabled": True},
+    "kafkaExternal": {"addresses": [f"k{n}.example.com:9094" for n in range(5)], "annotations": {"dns": "{host}"}},
+    "archive": {"url": "s3://bucket/a: b", "credentialsSecret": "store", "keySecret": "123"},
+    "apply": {"definitions": {"topics": {"no": {"retention_ms": 2**50}}}, "passwordsSecret": "p", "prune": True},
+    "issuers": {"sso": {"url": "https://sso.example.com", "audience": "plait"}},
+    "networkPolicy": {"from": [{"namespaceSelector": {}}]},
+    "prometheus": {"podMonitor": True, "rules": True},
+    "nodeSelector": {"disk": "ssd"},
+    "tolerations": [{"operator": "Exists"}],
+    "podLabels": {"team": "a"},
+    "extraArgs": ["--log-level=debug"],
+    "extraEnv": [{"name": "TZ", "value": "UTC"}],
+    "extraVolumes": [{"name": "more", "emptyDir": {}}],
+    "extraVolumeMounts": [{"name": "more", "mountPath": "/more"}],
+}
+
+
+def objects(values, name="mq"):
+    found = filter(None, yaml.safe_load_all(render(values, "--namespace=shop", name=name)))
+    return {(each["kind"], each["metadata"]["name"]): each for each in found}
+
+
+def settings_of(found, pod, folder):
+    spec = found["StatefulSet", "mq"]["spec"]["template"]["spec"]
+    variables = {each["name"]: each.get("value") for each in spec["initContainers"][0]["env"]}
+    prepare(folder, folder / "plait.toml", variables | {"POD_NAME": pod, "ZONE_LABEL": ""})
+    text = "\n".join(spec["containers"][0]["args"]).replace("/run/plait/pod", str(folder))
+    return load(text.replace("$(POD_NAME)", pod).replace("$(POD_NAMESPACE)", "shop").splitlines(), {})
+
+
+@pytest.fixture(scope="module")
+def everything():
+    return objects(EVERYTHING)
+
+
+@pytest.mark.parametrize("path", MANIFESTS, ids=lambda path: path.parent.name)
+def test_plain_manifests_are_generated_from_the_chart(path):
+    assert path.read_text() == manifest(path), "run: python -m tests.kubernetes.chart"
+
+
+def test_chart_has_the_version_and_a_schema_for_each_value():
+    chart, values = (yaml.safe_load((CHART / name).read_text()) for name in ("Chart.yaml", "values.yaml"))
+    assert chart["version"] == chart["appVersion"] == plait.__version__
+    described = json.loads((CHART / "values.schema.json").read_text())["properties"]
+    assert described.keys() == values.keys() | {"global", "enabled"}  # those of a subchart
+    subprocess.run([install.helm(), "lint", "--strict", CHART], check=True)
+
+
+def test_objects_are_valid_and_none_is_a_secret(everything):
+    for (kind, _), each in everything.items():
+        assert kind != "Secret"
+        if kind not in ("Certificate", "PodMonitor", "PrometheusRule"):
+            kubernetes_validate.validate(each, VERSIONS[0], strict=True)
+    rules = yaml.safe_load((ROOT / "deploy/monitoring/alerts.yml").read_text())
+    assert everything["PrometheusRule", "mq"]["spec"] == rules
+    text = everything["ConfigMap", "mq-definitions"]["data"]["definitions.yaml"]
+    assert repr(yaml.safe_load(text)) == repr(EVERYTHING["apply"]["definitions"])
+
+
+def test_a_later_pod_joins_and_advertises_its_own_certified_address(everything, tmp_path):
+    found = find_addresses(settings_of(everything, "mq-4", tmp_path))
+    assert (found.initial, len(found.join), found.sqs) == (None, 3, None)
+    assert found.kafka["kafka"] == (("0.0.0.0", 9192), ("k4.example.com", 9094))
+    service, certificate = everything["Service", "mq-4-kafka"], everything["Certificate", "mq"]["spec"]
+    assert {e["port"]: e["targetPort"] for e in service["spec"]["ports"]} == {
+        9094: 9192,
+        10094: 10192,
+        10095: 10193,
+    }
+    assert service["metadata"]["annotations"] == {"dns": "k4.example.com"}
+    assert {"k4.example.com", "*.mq-nodes.shop.svc", "mq.shop.svc"} < {*certificate["dnsNames"]}
+    assert certificate["ipAddresses"] == ["192.0.2.1"]
+
+
+@pytest.mark.parametrize("survivor", [0, 4])
+def test_pods_join_the_survivor_of_a_recovery(survivor, tmp_path):
+    found = find_addresses(settings_of(objects({"replicas": 5, "recoveredFrom": survivor}), "mq-1", tmp_path))
+    assert (f"mq-{survivor}.mq-nodes.shop.svc", 4151) in found.join
+
+
+def test_an_open_cluster_needs_no_secret_and_stopping_all_pods_removes_no_node():
+    assert "secretName" not in render({"insecure": True})
+    assert "kind: Job" not in render({"replicas": 0})
+
+
+@pytest.mark.parametrize(
+    ("values", "error"),
+    [
+        ({"replica": 5}, "replica"),
+        ({"replicas": 2}, "initialReplicas"),
+        ({"recoveredFrom": 3}, "must include"),
+        ({"kafkaExternal": {"addresses": ["a:1"]}}, "an address for each"),
+        ({"certManager": {"issuer": {"name": "a"}, "peerIssuer": {"name": "a"}}}, "signs only nodes"),
+        ({"archive": {"url": "file:///archive"}}, "all pods share"),
+        ({"fullnameOverride": "a.b"}, "lower-case"),
+    ],
+)
+def test_unusable_values_are_refused(values, error):
+    with pytest.raises(ValueError, match=error):
+        render(values)
