@@ -16,7 +16,7 @@ from uuid import uuid4
 
 import trio
 
-from plait import AuthenticationFailed, PlaitError, __version__, connect
+from plait import AuthenticationFailed, PlaitError, TimedOut, __version__, connect
 
 Status = dict[str, Any]
 POLL_S = 1
@@ -77,8 +77,9 @@ class Hooks:
             async with connect(scheme + separator + node["native"]) as client:
                 queue = await client.queue(f"helm-test-{uuid4().hex}", exclusive=True)
                 await queue.publish(b"test")
-                if [each.value for each in await queue.receive(wait_s=ASK_S)] != [b"test"]:
-                    sys.exit(f"{node['name']} did not deliver a message")
+                if not (messages := await queue.receive(wait_s=ASK_S)):
+                    raise TimedOut(f"{node['name']} did not deliver a message")
+                await messages[0].ack()
             print(f"{node['name']} stored and delivered a message")
 
     def _surplus(self, status: Status, count: int) -> list[Status]:

@@ -14,8 +14,8 @@ from tests.compare import install
 from tests.kubernetes import images, isolation, node
 from tests.kubernetes.steps import RELEASE, Steps
 
-DIAGNOSIS = """kubectl get pods; kubectl get events --field-selector=type=Warning | tail -20
-for pod in $(kubectl get pods -o name); do kubectl logs --prefix --all-containers --tail=15 $pod || true; done"""
+DIAGNOSIS = """kubectl get pods; kubectl get events --field-selector=type=Warning | tail -8
+for pod in $(kubectl get pods -o name); do kubectl logs --prefix --all-containers --tail=6 $pod || true; done"""
 
 
 def in_kubernetes(archives, command):

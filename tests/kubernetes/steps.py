@@ -45,7 +45,7 @@ def rolled_out(name="plait"):
 
 
 def upgrade(flags):
-    shell(f"helm upgrade plait {CHART} --reuse-values --timeout=10m {flags}")
+    shell(f"helm upgrade plait {CHART} --reset-then-reuse-values --timeout=10m {flags}")
     rolled_out()
 
 
@@ -107,7 +107,7 @@ class Steps:
             "issuers": {"pods": issuer | {"users": [["system:serviceaccount:default:default", "app"]]}},
         }
         before = self._status()["cluster_id"]
-        shell(f"helm install plait {CHART} --take-ownership --force-conflicts {SMALL} -f -", json.dumps(values))
+        shell(f"helm install plait {CHART} --take-ownership --server-side=false {SMALL} -f -", json.dumps(values))
         rolled_out()
         assert shell("helm test plait --logs").count("stored and delivered") == 3
         status = self._status()
