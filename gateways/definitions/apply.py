@@ -75,14 +75,23 @@ async def _losses(broker: Broker, plan: Plan) -> list[tuple[schema.Place, str]]:
             found[place] = "is unavailable, so the messages that it would lose cannot be counted"
         elif count := effect.removed + effect.at_risk:
             found[place] = f"would lose {'up to ' * bool(effect.at_risk)}{plural(count, 'message')} ({cause})"
+        elif effect.kind == "queue" and effect.note == "deleted":
+            status = await broker.declared.status(effect.name, "", False, False).wait()
+            if status and status.consumers:
+                found[place] = f"would be deleted, which stops {plural(status.consumers, 'consumer')}"
     return list(found.items())
 
 
 async def _run(broker: Broker, admin: BrokerSession, steps: list[Step], force: bool) -> None:
+    done = []
+
     async def run(step: Step) -> None:
         admin.cluster.log_applied(step.action, "/".join(step.place), [*step.changes])
         for command in step.commands:
-            await broker.topology.through_election(partial(_submit, broker, command, force))
+            is_rebinding = step.action == "replace" and isinstance(command, definitions.Bind)
+            with suppress(*[NotFound] * is_rebinding):  # a temporary queue has gone since
+                await broker.topology.through_election(partial(_submit, broker, command, force))
+        done.append(step)
 
     for (kind, action), alike in groupby(steps, lambda each: (each.place[-2], each.action)):
         waiting, size = list(alike), 1 if "policies" in kind or action == "replace" else STEPS_IN_FLIGHT
@@ -93,7 +102,7 @@ async def _run(broker: Broker, admin: BrokerSession, steps: list[Step], force: b
             await all_of(running.values()).wait()
             for place, each in running.items():
                 if isinstance(each.error, PlaitError):
-                    advice = "The changes before it were made; apply the file again to continue"
+                    advice = f"{len(done):,} of {len(steps):,} changes were made; apply the file again to continue"
                     raise type(each.error)(f"{'/'.join(place)}: {each.error.message}. {advice}")
                 each.result()
     await broker.definitions.visibility.wait()

@@ -136,11 +136,11 @@ class ItemCommands:
         key, name = self.key(place[:-2]), self._exporter.key(namespace_of(place), place[-1])
         new = subscription_settings_from(given := self._qualified(place, body))
         old = (topic := self._catalogue.topic(key)) and self._catalogue.subscriptions.get(topic.topic_id, name)
-        if not new.durable:
-            raise BadRequest("a subscription in a file must be durable")
+        if not new.durable or "paused" in given:
+            raise BadRequest("a subscription in a file must be durable, and cannot have paused")
         if old and old.settings.filter == new.filter and old.settings.durable:
             differing = (each for each in CHANGEABLE if getattr(new, each) != getattr(old.settings, each))
-            values = {each: getattr(new, each) for each in differing if each != "paused" or each in given}
+            values = {each: getattr(new, each) for each in differing if each != "paused"}
             yield ChangeSubscription(key, name, values, 0)
         else:
             yield from [Unsubscribe(key, name, 0)] if old else ()

@@ -29,8 +29,14 @@ from gateways.sqs.errors import AwsError
 from gateways.sqs.queue_attributes import RETENTION_S_DEFAULT, SETTABLE, Attributes, checked_values
 from gateways.sqs.queue_tags import tags_of, with_tags
 from gateways.sqs.redrive_policy import REDRIVE_POLICY
-from plait.wire.errors import BadRequest, PlaitError
-from plait.wire.queue_arguments import DECLARED_IN, given_arguments, parse_declaration
+from plait.wire.errors import BadRequest, PlaitError, SettingInvalid
+from plait.wire.queue_arguments import (
+    DECLARED_IN,
+    Declaration,
+    declared_arguments,
+    given_arguments,
+    parse_declaration,
+)
 
 PROTOCOLS = {"queue": ("amqp", "sqs"), "topic": ("amqp", "kafka", "redis")}
 _DEFAULTS = {"queue": settings_to_mapping(QueueSettings()), "topic": settings_to_mapping(TopicSettings())}
@@ -48,7 +54,13 @@ class Declarations:
         """Return all settings. Raises PlaitError, KafkaError or AwsError."""
         kind, had = self._kind, old.get("attributes") or {}
         own = with_units({name: value for name, value in body.items() if name not in PROTOCOLS[kind]})
-        if other := own.keys() & {*PROTOCOLS["queue"], *PROTOCOLS["topic"], "exclusive", "subscriptions"}:
+        if other := own.keys() & {
+            *PROTOCOLS["queue"],
+            *PROTOCOLS["topic"],
+            "exclusive",
+            "subscriptions",
+            "paused",
+        }:
             raise BadRequest(f"a {kind} in a file cannot have {min(other)}")
         check_applicable(kind, own)
         declared = self._declared(body | own, had.get("amqp.x-queue-type"))
@@ -59,10 +71,23 @@ class Declarations:
         if "sqs" in body and KEEPS_UNMOVED in had:
             attributes[KEEPS_UNMOVED] = had[KEEPS_UNMOVED]
         given = declared | {name: old[name] for name in _KEPT if name in old} | own | {"attributes": attributes}
+        if body.get("redis") and given["partitions"] != 1:
+            raise BadRequest("a Redis stream needs `partitions: 1`")
         return settings_to_mapping(settings_from(kind, given, self._record_limit_bytes))
 
+    def refused_clients(self, old: Table, new: Table) -> str:
+        """Return the clients that work with the old settings only, if there are any."""
+        if CREATED_BY_REDIS in (old["attributes"] or {}) and new["partitions"] > old["partitions"] == 1:
+            return "Redis clients"
+        if arguments := given_arguments(old["attributes"]) or (declared_arguments(new) and {"durable": True}):
+            try:
+                self._amqp(arguments, old.get("auto_delete", False), None).check_equivalent(self._kind, new)
+            except SettingInvalid:
+                return "the AMQP clients that declare it as it is now"
+        return ""
+
     def body(self, settings: Table) -> Table:
-        """Return the shortest item that gives these settings."""
+        """Return the shortest item that gives these settings, also after a change."""
         attributes = {key: value for key, value in (settings["attributes"] or {}).items() if key not in _RECORDED}
         if any(key.startswith(kafka_configs.ATTRIBUTE_PREFIX) for key in attributes):
             attributes[kafka_configs.CREATED] = kafka_configs.created_by_kafka(attributes)
@@ -71,6 +96,7 @@ class Declarations:
             found = self._protocols(attributes) if attributes else {}
             if (declared := self._declared(settings | found, None))["attributes"].keys() <= attributes.keys():
                 body, implied = found, implied | declared | {"auto_delete": False}
+        implied["partitions"] = None
         hidden = "attributes", "paused", *(SUBSCRIPTION_ONLY if self._kind == "topic" else ())
         body |= {name: value for name, value in settings.items() if name not in hidden and value != implied[name]}
         rest = {key: value for key, value in attributes.items() if implied["attributes"].get(key) != value}
@@ -80,7 +106,8 @@ class Declarations:
         """Return the settings that each protocol's client would get."""
         parts: list[Table] = []
         if "amqp" in body:
-            parts.append(self._amqp(convert(body["amqp"], Table), body.get("auto_delete") is True, queue_type))
+            arguments = convert(body["amqp"], Table)
+            parts.append(self._amqp(arguments, body.get("auto_delete") is True, queue_type).settings())
         if "sqs" in body:
             parts.append(self._sqs(convert(body["sqs"], Table), bool(body.get("dead_letter"))))
         if "kafka" in body:
@@ -91,7 +118,7 @@ class Declarations:
         attributes = {key: value for each in parts for key, value in each.get("attributes", {}).items()}
         return {name: value for each in parts for name, value in each.items()} | {"attributes": attributes}
 
-    def _amqp(self, given: Table, auto_delete: bool, queue_type: str | None) -> Table:
+    def _amqp(self, given: Table, auto_delete: bool, queue_type: str | None) -> Declaration:
         declaration = parse_declaration(
             self._name,
             self._host.vhost,
@@ -102,7 +129,7 @@ class Declarations:
         )
         if declaration.kind != self._kind:
             raise BadRequest(f"with this x-queue-type, it belongs under {declaration.kind}s")
-        return declaration.settings()
+        return declaration
 
     def _sqs(self, given: Table, has_dead_letter: bool) -> Table:
         if REDRIVE_POLICY in given:

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from cluster.auth.patterns import split_rules
-from cluster.catalogue.backup import entries_of
+from cluster.catalogue.backup import entries_of, is_exclusive
 from cluster.catalogue.machine import Catalogue
 from cluster.exchanges.virtual_hosts import VirtualHost
 from cluster.model import backup_entries as entries
@@ -52,7 +52,8 @@ class Exporter:
             case entries.BindingEntry(to="queue", destination=key) | entries.QueueEntry(name=key):
                 queue = self._catalogue.topic(key)
                 is_server_named = self._default.owner(key)[1].startswith("amq.")
-                return is_server_named or bool(queue and getattr(queue.declared, "auto_delete", False))
+                is_unkept = queue and (is_exclusive(queue) or getattr(queue.declared, "auto_delete", False))
+                return is_server_named or bool(is_unkept)
         return False
 
     def document(self) -> tuple[Table, list[str]]:
@@ -72,11 +73,9 @@ class Exporter:
                     parent = parent.setdefault(key, {})
                 if place[-2] == "bindings":
                     parent.setdefault("bindings", []).append(body)
-                elif place[-2] == "namespaces":
-                    parent["namespaces"][place[-1]] = body | {kind: {} for kind in schema.IN_NAMESPACE}
                 else:
-                    is_exchange = place[-2] == "exchanges"
-                    parent.setdefault(place[-2], {})[place[-1]] = body | {"bindings": []} if is_exchange else body
+                    empty = {kind: [] if kind == "bindings" else {} for kind in schema.NESTED.get(place[-2], ())}
+                    parent.setdefault(place[-2], {})[place[-1]] = body | empty if empty else body
         advice = "the exchanges of namespace {0} are left out; register it: plait namespace create {0} --adopt"
         return document, [advice.format(each) for each in sorted(unregistered)]
 

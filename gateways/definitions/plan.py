@@ -20,9 +20,11 @@ from cluster.model.subscription_commands import Unsubscribe
 from cluster.policies.settings import may_discard
 from gateways.definitions.commands import ItemCommands
 from gateways.definitions.export import Exporter
+from gateways.definitions.risks import likely_mistakes, lost_routes, risks_of_change
 from gateways.definitions.schema import Document, Place
 from node.broker.admin.previews import Change, with_limits
 from plait.wire.errors import NotFound, PlaitError
+from plait.wire.native.requests.exchanges import PREDECLARED
 
 _PRUNED = (
     *("bindings", "subscriptions", "policies", "operator_policies", "exchanges", "queues", "topics", "groups"),
@@ -48,12 +50,13 @@ class Plan:
         self._before = self.exporter.items()
         self._topics = {e.topic_id: (e, with_limits(e.settings, copy.shared_settings)) for e in copy.topics()}
         self.steps: list[Step] = []
-        self.unlisted = [
-            place
-            for place, (entry, _) in self._before.items()
-            if place[:-1] in document.sections and place not in document.items[place[-2]]
-            if place[-2] in _PRUNED and not self.exporter.is_temporary(entry)
+        self._bindings = [
+            BindingEntry(e.host, e.source, e.to, e.destination, e.routing_key, dict(e.arguments), {})
+            for e in copy.definitions.exchanges.bindings
         ]
+        """Unlike the items, these include the bindings of exclusive queues."""
+        self._in_use = {(each.host, each.source) for each in self._bindings if self.exporter.is_temporary(each)}
+        self.unlisted = [place for place, (entry, _) in self._before.items() if self._is_unlisted(place, entry)]
         self.discarding: defaultdict[int, list[Change]] = defaultdict(list)
         """By topic id: the settings that may remove messages, also those that last only until a later step."""
         self.risks: list[tuple[Place, str]] = []
@@ -70,22 +73,41 @@ class Plan:
         if len(document.errors) > errors:  # all that they contain would fail too
             return
         self._put("settings", "users", "issuers", "user_quotas", "groups")
-        self._put(
-            "quotas", existing=True
-        )  # a raised limit must admit the new queues, a new one must not refuse them
+        # A raised limit must admit the new queues, and a new one must not refuse them.
+        self._put("quotas", existing=True)
         self._put("queues", "topics", existing=False)
         self._put("exchanges", "bindings")
         self._put("queues", "topics", existing=True)
-        self._put(
-            "subscriptions", *["bindings"] * (bool(self.risks) and not document.errors)
-        )  # after replacements
+        self._put("subscriptions")
+        if self.risks and not document.errors:  # a replaced queue has lost its new bindings
+            self._put("bindings")
         self._put_policies()
         self._put("permissions")
         self._put("quotas", existing=False)
-        for place in sorted(self.unlisted, key=self._removal_order) if prune else ():
-            with document.at(place), suppress(NotFound):  # it went with another item
-                self._step(place, self._commands.removal(place, self._before[place].entry), "delete")
+        if prune and not document.errors:
+            self._prune()
         self._describe()
+
+    def _is_unlisted(self, place: Place, entry: Entry) -> bool:
+        """Frameworks such as Celery declare exchanges for their temporary queues, and stop without them."""
+        sections, items = self._document.sections, self._document.items
+        if isinstance(entry, ExchangeEntry) and (not entry.durable or (entry.host, entry.name) in self._in_use):
+            return False
+        if (
+            isinstance(entry, BindingEntry)
+            and entry.source in PREDECLARED
+            and place[:-2] not in items["exchanges"]
+        ):
+            return place[:-3] in sections and not self.exporter.is_temporary(entry)
+        return place[:-1] in sections and place not in items[place[-2]] and not self.exporter.is_temporary(entry)
+
+    def _prune(self) -> None:
+        for place in sorted((each for each in self.unlisted if each[-2] in _PRUNED), key=self._removal_order):
+            with self._document.at(place), suppress(NotFound):  # it went with another item
+                self._step(place, self._commands.removal(place, self._before[place].entry), "delete")
+        for place, body in self._document.items["exchanges"].items():
+            if body.get("auto_delete"):  # it may have gone with its last binding
+                self._step(place, self._commands.exchanges(place, body), "create")
 
     def _removal_order(self, place: Place) -> tuple[int, int]:
         """The lowest policy goes first, or it would apply for a moment."""
@@ -120,9 +142,9 @@ class Plan:
         if not action and isinstance(first := needed[0], DeleteTopic | DeleteExchange | Unsubscribe):
             action = "replace"
             needed += [] if isinstance(first, Unsubscribe) else self._reattach(first.name)
-        if action == "replace" or isinstance(needed[0], Unsubscribe):
-            loss = "publishes meanwhile" if place[-2] == "exchanges" else "its backlog"
-            self.risks.append((place, f"would be {action}d, which loses {loss}"))
+        if action == "replace" or (action == "delete" and place[-2] in ("topics", "subscriptions")):
+            loss = {"exchanges": "publishes meanwhile", "topics": "its records and readers' positions"}
+            self.risks.append((place, f"would be {action}d, which loses {loss.get(place[-2], 'its backlog')}"))
         self.steps.append(Step(place, action or ("change" if place in self._before else "create"), needed))
 
     def _reattach(self, name: str) -> list[Command]:
@@ -137,7 +159,8 @@ class Plan:
     def _attached(self) -> defaultdict[str, list[Entry]]:
         """By the name of a queue, topic or exchange: the entries that its deletion may remove."""
         found, exchanges = defaultdict[str, list[Entry]](list), {}
-        for entry, _ in self._before.values():
+        temporary = filter(self.exporter.is_temporary, self._bindings)
+        for entry in *(each.entry for each in self._before.values()), *temporary:
             if isinstance(entry, SubscriptionEntry):
                 found[entry.topic].append(entry)
             elif isinstance(entry, ExchangeEntry) and entry.auto_delete:
@@ -175,23 +198,15 @@ class Plan:
                 _flat(each[step.place].body) if step.place in each else {} for each in (self._before, after)
             )
             step.changes = {key: (old.get(key), new.get(key)) for key in old | new if old.get(key) != new.get(key)}
-            step.changes |= _unexported(step)
-            was_declared = step.action == "change" and "amqp.x-queue-type" in old
-            if was_declared and any(key.startswith(("amqp", "auto_delete")) for key in step.changes):
-                self.risks.append((step.place, "would refuse the AMQP clients that declare it as it is now"))
-        for place, (entry, _) in after.items():
-            target = getattr(entry, "settings", {}).get("dead_letter")
-            if target and place[:-1] in self._document.sections and self._catalogue.topic(target) is None:
-                self.warnings.append((place, f"its dead-letter queue {target!r} does not exist"))
-
-
-def _unexported(step: Step) -> dict[str, tuple[Any, Any]]:
-    for command in step.commands:
-        if getattr(command, "password_hash", ""):
-            return {"password": (None, "from password_file")}
-        if step.action == "change" and (paused := getattr(command, "settings", {}).get("paused")) is not None:
-            return {"paused": (not paused, paused)}
-    return {}
+            if any(getattr(each, "password_hash", "") for each in step.commands):
+                step.changes["password"] = None, "from password_file"
+            if step.action == "change" and step.place in self._before and step.place in after:
+                found = risks_of_change(self.exporter, self._before[step.place], after[step.place])
+                self.risks += [(step.place, each) for each in found]
+        self.risks += lost_routes(self._catalogue, self._bindings, after) if self.steps else ()
+        for place, item in after.items():
+            if place[:-1] in self._document.sections:
+                self.warnings += [(place, each) for each in likely_mistakes(self._catalogue, item)]
 
 
 def _flat(body: Any, prefix: str = "") -> dict[str, Any]:

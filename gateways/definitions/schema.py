@@ -23,7 +23,7 @@ Place = tuple[str, ...]
 EVERY_USER = "*"
 IN_NAMESPACE = "queues", "topics", "exchanges", "policies", "operator_policies", "permissions", "quotas", "groups"
 IN_CLUSTER = "settings", "users", "user_quotas", "issuers", "namespaces"
-_NESTED = {"namespaces": IN_NAMESPACE, "topics": ("subscriptions",), "exchanges": ("bindings",)}
+NESTED = {"namespaces": IN_NAMESPACE, "topics": ("subscriptions",), "exchanges": ("bindings",)}
 
 
 class Body(Struct, forbid_unknown_fields=True, omit_defaults=True):
@@ -127,7 +127,7 @@ class Document:
         return rest
 
     def _add(self, section: Place, items: object) -> None:
-        nested = _NESTED.get(section[-1])
+        nested = NESTED.get(section[-1])
         for name, body in convert(items, Table).items():
             with self.at(place := (*section, name)):
                 self.items[section[-1]][place] = self._split(place, body, nested) if nested else body
@@ -151,7 +151,8 @@ def convert(value: object, kind: type[T]) -> T:
         return msgspec.convert({} if value is None else value, kind)
     except msgspec.ValidationError as error:
         text = str(error).replace("`object", "`map").replace("`array", "`list").replace(" - at `$.", " in `")
-        raise BadRequest(text[0].lower() + text[1:]) from None
+        advice = "; put the text in quotes" * ("str`, got" in text)
+        raise BadRequest(text[0].lower() + text[1:] + advice) from None
 
 
 def with_units(values: Table) -> Table:

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Annotated, Any
 
 from cyclopts import Parameter
-from msgspec import msgpack
+from msgspec import msgpack, to_builtins
 
 from plait import Client, NotFound
 from plait.cli.common.definitions_file import DefinitionsFile, to_yaml
@@ -51,7 +51,7 @@ def apply(
     prune
         In each section that the file has, delete what it does not list. Users and namespaces stay.
     force
-        Also make the changes that remove messages, replace something, or change an AMQP declaration.
+        Also make the changes that remove messages or disturb running programs.
     """
     if choose_server(options).namespace:
         return usage_error("a file names its namespaces itself; pass --namespace '' if one is set for you")
@@ -59,7 +59,9 @@ def apply(
         data = sys.stdin.buffer.read() if file == "-" else Path(expand_home(file)).read_bytes()
         parsed = DefinitionsFile(expand_home(file), data)
         encoded = msgpack.encode(parsed.content)
-    except (OSError, OverflowError, RecursionError, UnicodeError) as error:
+    except RecursionError:
+        return usage_error(f"cannot read {file}: an anchor contains itself, or the nesting is too deep")
+    except (OSError, OverflowError, UnicodeError) as error:
         return usage_error(f"cannot read {file}: {getattr(error, 'strerror', error)}")
     except ValueError as error:
         return usage_error(str(error))
@@ -79,7 +81,7 @@ def apply(
             print_error(f"{parsed.describe(each['place'])}: {each['message']}")
         print_error(f"{file} has {plural(len(errors), 'error')}; nothing was changed")
     else:
-        _print_report(report, dry_run)
+        _print_report(report, dry_run, prune)
     return exit_codes.USAGE if report["errors"] else exit_codes.FAILED if report["refused"] else exit_codes.DONE
 
 
@@ -91,6 +93,8 @@ async def export(client: Client, *, options: Options = DEFAULT_OPTIONS) -> None:
         if namespace not in content["namespaces"]:
             raise NotFound(f"namespace {namespace!r} is not registered; see `plait namespace list`")
         content, warnings = {"namespaces": {namespace: content["namespaces"][namespace]}}, []
+    if options.json and to_builtins(content) != content:
+        warnings.append("JSON turns binary arguments into text; export without --json to keep them")
     for each in warnings:
         print_error(f"warning: {each}")
     if options.json:
@@ -106,7 +110,7 @@ async def _request(client: Client, request: Request, *payload: bytes) -> Any:
     return msgpack.decode(zlib.decompress(answer.payload))
 
 
-def _print_report(report: dict[str, Any], dry_run: bool) -> None:
+def _print_report(report: dict[str, Any], dry_run: bool, prune: bool) -> None:
     for each in report["changes"]:
         print_line(f"{each['action']} {'/'.join(each['place'])}")
         for name, pair in () if each["action"] == "create" else each["fields"].items():
@@ -116,13 +120,13 @@ def _print_report(report: dict[str, Any], dry_run: bool) -> None:
     form = "{1:,} to {0}" if dry_run or report["refused"] else "{1:,} {0}d"
     print("dry run: " * dry_run + (", ".join(form.format(*each) for each in counts.items()) or "no changes"))
     if unlisted := len(report["unlisted"]):
-        print(f"kept {plural(unlisted, 'item')} that the file does not list; see --prune --dry-run")
+        advice = "users and namespaces are never pruned" if prune else "see --prune --dry-run"
+        print(f"kept {plural(unlisted, 'item')} that the file does not list; {advice}")
     sys.stdout.flush()
     for each in report["warnings"]:
         print_error(f"warning: {'/'.join(each['place'])}: {each['message']}")
     for each in report["risks"]:
-        print_error(
-            f"{'needs --force' if report['refused'] else 'forced'}: {'/'.join(each['place'])} {each['message']}"
-        )
+        verdict = "needs --force:" if report["refused"] else "forced, although"
+        print_error(f"{verdict} {'/'.join(each['place'])} {each['message']}")
     if report["refused"]:
         print_error("nothing was changed; correct the file, or pass --force")

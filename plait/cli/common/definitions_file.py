@@ -25,11 +25,11 @@ else:
     from yaml import CSafeLoader as SafeLoader
 
 _TAG = "tag:yaml.org,2002:"
-_PLAIN = re.compile(r"(?i)true|false|null|~|<<|-?(0|[1-9][0-9_]*)(\.[0-9]*(e[-+][0-9]+)?)?|-?\.inf|\.nan|")
+_PLAIN = re.compile(r"(?i)true|false|null|~|<<|-?(0|[1-9][0-9]*)(\.[0-9]*(e[-+][0-9]+)?)?|-?\.inf|\.nan|")
 
 
 class _Loader(SafeLoader):
-    """Keys are text and unique. So are the values that YAML 1.1 converts, such as no, 010, 1:30 and dates."""
+    """Keys are text and unique. So are the values that YAML 1.1 converts, such as no, 010, 1_0 and dates."""
 
     def resolve(self, kind: Any, value: Any, implicit: Any) -> Any:
         if kind is yaml.ScalarNode and not _PLAIN.fullmatch(value):
@@ -58,7 +58,11 @@ class DefinitionsFile:
             self.content = self._parse(data.decode(json.detect_encoding(data)))
         except yaml.MarkedYAMLError as error:
             line = error.problem_mark.line + 1 if error.problem_mark else 1
-            raise ValueError(f"{name}:{line}: {', '.join(filter(None, (error.context, error.problem)))}") from None
+            text = ", ".join(filter(None, (error.context, error.problem)))
+            advice = "; indent with spaces, and put text that starts with a symbol in quotes" * ("token" in text)
+            raise ValueError(f"{name}:{line}: {text}{advice}") from None
+        except UnicodeDecodeError as error:
+            raise ValueError(f"{name}:{len(data[: error.end].splitlines())}: save the file as UTF-8") from None
         except (ValueError, yaml.YAMLError, RecursionError) as error:
             raise ValueError(f"{name}: {' '.join(str(error).split())}") from None
         if not isinstance(self.content, dict):

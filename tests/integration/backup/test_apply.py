@@ -106,19 +106,26 @@ def test_an_export_recreates_what_clients_declared_and_undoes_later_changes(tmp_
             client.queue("shop.across", dead_letter="failed", attributes={"amqp.durable": "junk"})
         exported = cli("export", server=source)
         assert "amq.gen" not in exported
-        assert yaml.safe_load(exported)["topics"]["stream"] == {"redis": True}
+        assert yaml.safe_load(exported)["topics"]["stream"] == {
+            "redis": True,
+            "partitions": 1,
+            "subscriptions": {},
+        }
         assert "no changes" in apply(source, exported, "--prune")
         apply(target, exported)
         assert cli("export", server=target) == exported
 
         apply(
             source,
-            """{queues: {jobs: {lease_ms: 1s}, extra: }, settings: {moves: 1, dead_after_s: 99},
-            exchanges: {x: , orders: {type: topic, bindings: [{queue: jobs}]}}, quotas: {queues: 99},
+            """{queues: {jobs: {lease_ms: 1s, partitions: 9}, extra: }, topics: {k: {subscriptions: {s: }}},
+            settings: {moves: 1, dead_after_s: 99},
+            exchanges: {x: , orders: {type: topic, bindings: [{queue: jobs}]},
+            amq.topic: {bindings: [{queue: s}]}},
+            quotas: {queues: 99},
             policies: {p: {pattern: z, definition: {max-length: 1}}}, user_quotas: {'*': {connections: 50}},
             groups: {g: {share.auto.offset.reset: earliest}}, permissions: {'*': {acls: topic read a}}}""",
         )
-        assert "kept 9 items" in apply(source, exported, "--force")
+        assert "kept 11 items" in apply(source, exported, "--force")
         apply(source, exported, "--prune", "--force")
         assert cli("export", server=source) == exported
 
@@ -174,12 +181,61 @@ def test_a_replacement_keeps_its_bindings_and_subscriptions(team):
 def test_omitted_settings_are_reset_but_a_pause_and_the_size_stay(team):
     client, put = team
     put("queues: {q: {lease_ms: 1m, dead_letter: typo}, a: {amqp: }}", warning="typo' does not exist")
-    put("queues: {q: {lease_ms: 1m, paused: true, partitions: 2}}")
+    put("queues: {q: {lease_ms: 1m, partitions: 2}}")
+    client.queue("q", create=False).pause()
     assert "lease_ms: 60000 -> unset" in put("queues: {q: }")
     settings = client.queue("q", create=False).settings
     assert (settings["lease_ms"], settings["paused"], settings["partitions"]) == (30_000, True, 2)
     assert "would refuse the AMQP clients" in put("queues: {a: {amqp: {x-max-length: 5}}}", code=1)
+    assert "would refuse the AMQP clients" in put("queues: {q: {amqp: {x-max-length: 5}}}", code=1)
+    put("queues: {a: , q: {amqp: {x-max-lenght: 1}}}", warning="did you mean x-max-length?")
     assert "2 deleted" in put("queues: {}", "--prune")
+
+
+def test_what_running_clients_declared_survives_a_prune_and_a_replacement(cluster, apply):
+    with cluster.nodes[0].amqp() as connection:
+        channel = connection.channel()
+        channel.confirm_delivery()
+        channel.exchange_declare("events", "topic", durable=True)
+        channel.exchange_declare("replies")
+        channel.queue_bind(queue := channel.queue_declare("own", exclusive=True).method.queue, "events", "k")
+        assert "no changes" in apply(cluster, "exchanges: {}", "--prune")
+        assert "1 replaced" in apply(cluster, "exchanges: {events: {type: fanout}}", "--force")
+        channel.basic_publish("events", "", b"m")
+        assert channel.basic_get(queue)[2] == b"m"
+        channel.basic_consume(channel.queue_declare("idle", durable=True).method.queue, print)
+        assert "stops 1 consumer" in apply(cluster, "queues: {}", "--prune", code=1)
+
+
+BOUND = "x: {bindings: [{queue: q}]}"
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "reason"),
+    [
+        (f"queues: {{q: , w: {{dead_letter_exchange: x}}}}, exchanges: {{{BOUND}}}", "exchanges: {}", "queues/w"),
+        (
+            f"queues: {{q: }}, exchanges: {{{BOUND}, y: {{arguments: {{alternate-exchange: x}}}}}}",
+            "queues: {}",
+            "exchanges/y would drop",
+        ),
+        ("topics: {t: }", "topics: {}", "readers' positions"),
+        ("topics: {t: {redis: true}}", "topics: {t: {partitions: 2}}", "Redis clients"),
+        ("protected_from_deletion: true", "queues: {}", "no longer be protected"),
+    ],
+)
+def test_what_programs_rely_on_changes_only_with_force(team, before, after, reason):
+    _, put = team
+    put(before)
+    assert reason in put(after, "--prune", code=1)
+    put(after, "--prune", "--force")
+
+
+def test_a_listed_exchange_outlives_its_last_binding(team):
+    _, put = team
+    put("queues: {q: }, exchanges: {x: {auto_delete: true, bindings: [{queue: q}]}}")
+    assert "no changes" in put("exchanges: {x: {auto_delete: true}}", "--prune")
+    assert "1 deleted" in put("exchanges: {x: {auto_delete: true, bindings: []}}", "--prune")
 
 
 def test_permissions_become_exactly_those_listed(team, apply, cluster):
@@ -203,6 +259,9 @@ def test_permissions_become_exactly_those_listed(team, apply, cluster):
         ("queues: {a: {amqp: {x-max-length: -1}}}", "x-max-length"),
         ("queues: {a: {sqs: {DelaySeconds: 901}}}", "from 0 to 900"),
         ("queues: {a: {kafka: }}", "cannot have kafka"),
+        ("queues: {a: {paused: true}}", "cannot have paused"),
+        ("queues:\n\ta:", "indent with spaces"),
+        ("namespaces: {n: {topics: {r: {redis: true, partitions: 2}}}}", "needs `partitions: 1`"),
         ("queues: {valid: }", "a topic has the same name"),
         (
             "exchanges:\n  x:\n    bindings:\n    - queue: valid\n    - queue: b",
@@ -229,7 +288,10 @@ def test_text_stays_text(encoding):
     def parse(text, name="file"):
         return DefinitionsFile(name, text.replace("\n", "\r\n").encode(encoding)).content
 
-    content = {"1": ["no", "010", "1:30", "2026-01-01", "\N{GRINNING FACE}", 1_000, True, None], "true": {"a": 1}}
+    content = {
+        "1": ["no", "010", "1:30", "2026-01-01", "\N{GRINNING FACE}", "1_000", True, None],
+        "true": {"a": 1},
+    }
     assert (
         parse("1: [no, 010, 1:30, 2026-01-01, \N{GRINNING FACE}, 1_000, true, ~]\ntrue: {<<: {a: 2}, a: 1}")
         == content
