@@ -59,18 +59,19 @@ class Ports:
             kafka = {name: self._for_clients(name, at, step) for name, (_, at) in configured.kafka.items()}
             found = replace(found, native=native, native_advertised=advertised, kafka=kafka)  # type: ignore[arg-type]  # Kafka always advertises
         host = configured.peer[0]
+        first = _advertised(configured.peer_advertised, configured.peer, self._peer, 0)
         if number == 0:
-            advertised = _advertised(configured.peer_advertised, configured.peer, self._peer, 0)
-            return replace(
-                found, peer=self._peer, peer_advertised=advertised, http=self._http, rabbitmq_api=self._api
-            )
+            return replace(found, peer=self._peer, peer_advertised=first, http=self._http, rabbitmq_api=self._api)
         step = 2 * self._offset + number
         local = LOOPBACK.get(host, host)
         peer, advertised = self._own("peer", configured.peer, configured.peer_advertised or (local, 0), step)
         found = replace(
             found, peer=peer, peer_advertised=advertised, peer_optional=False, http=None, rabbitmq_api=None
         )
-        return replace(found, standalone=False, initial=None, join=[(local, self._peer[1])])
+        # A certificate names the advertised host, and rarely the loopback address.
+        return replace(
+            found, standalone=False, initial=None, join=[*filter(None, [first]), (local, self._peer[1])]
+        )
 
     def _for_clients(
         self, name: str, advertised: Address | None, step: int | None

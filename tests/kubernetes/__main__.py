@@ -55,9 +55,11 @@ def run_steps(steps):
         getattr(steps, name)()
         for each in steps.loads:
             each.catch_up()
-        pauses = {type(each).__name__: each.longest_pause_s(began_s) for each in steps.loads if was_loaded}
-        longest_s = max([longest_s, *pauses.values()])
-        listed = "".join(f"; {client} paused {pause_s:.1f} s" for client, pause_s in pauses.items())
+        pauses = {type(each).__name__: each.longest_pauses_s(began_s) for each in steps.loads if was_loaded}
+        longest_s = max([longest_s, *map(max, pauses.values())])
+        listed = "".join(
+            f"; {client} paused {sent:.1f} s, late {got:.1f} s" for client, (sent, got) in pauses.items()
+        )
         print(f"{name.replace('_', ' ')}: passed in {time.monotonic() - began_s:.0f} s{listed}")
         assert not (found := node.shell("grep -rsh -A30 Traceback /var/log/pods", check=False)), found
     print(f"nothing confirmed was lost; the longest pause was {longest_s:.1f} s")

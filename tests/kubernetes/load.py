@@ -45,11 +45,11 @@ class Load:
         confirmed = set(self.confirmed)
         wait_until(lambda: confirmed <= self.received.keys(), f"every confirmed message of {name}")
 
-    def longest_pause_s(self, since_s):
-        """Return the longest time without a confirm, or from a confirm to the delivery."""
+    def longest_pauses_s(self, since_s):
+        """Return the longest time without a confirm, and from a confirm to the delivery."""
         recent = {body: at_s for body, at_s in dict(self.confirmed).items() if at_s > since_s}
         delays = (self.received.get(body, at_s) - at_s for body, at_s in recent.items())
-        return max(*(b - a for a, b in pairwise([since_s, *recent.values()])), *delays)
+        return max(b - a for a, b in pairwise([since_s, *recent.values()])), max(0, *delays)
 
     def stop(self):
         self._published.set()

@@ -13,6 +13,7 @@ import plait.blocking
 from plait.config.settings import parse_address
 from tests.chaos.boxes import is_running, reserve_ports
 from tests.integration.clusters import WAIT_S
+from tests.integration.secured import Authority, peer_flags
 from tests.integration.shards.hosts import until
 
 
@@ -149,3 +150,11 @@ def test_the_connection_limit_is_divided(new_host):
         pytest.raises(plait.PlaitError, match="2 connections"),
     ):
         plait.blocking.connect(own, connect_timeout_s=0.5).__enter__()
+
+
+def test_shards_join_with_a_certificate_for_the_advertised_host_only(new_host, tmp_path):
+    authority = Authority(tmp_path, "ca")
+    flags = peer_flags(authority, authority.issue("peer", "localhost"))
+    host = new_host()
+    host.start(2, "--advertise-peer", host.peer.replace("127.0.0.1", "localhost"), *flags)
+    assert len(host.status()["nodes"][0]["shards"]) == 2
