@@ -74,7 +74,9 @@ class Exporter:
                 if place[-2] == "bindings":
                     parent.setdefault("bindings", []).append(body)
                 else:
-                    empty = {kind: [] if kind == "bindings" else {} for kind in schema.NESTED.get(place[-2], ())}
+                    empty: Table = {
+                        kind: [] if kind == "bindings" else {} for kind in schema.NESTED.get(place[-2], ())
+                    }
                     parent.setdefault(place[-2], {})[place[-1]] = body | empty if empty else body
         advice = "the exchanges of namespace {0} are left out; register it: plait namespace create {0} --adopt"
         return document, [advice.format(each) for each in sorted(unregistered)]

@@ -139,8 +139,10 @@ def _resolves(host: str) -> bool:
 
 
 def main(hook: str, service: str, *arguments: str) -> None:
+    hooks = Hooks(service, os.environ.get("PLAIT_SERVER", "127.0.0.1:4150"))
+    known: list[Any] = [hooks.before_upgrade, hooks.before_stop, hooks.apply, hooks.test]
     try:
-        trio.run(getattr(Hooks(service, os.environ.get("PLAIT_SERVER", "127.0.0.1:4150")), hook), *arguments)
+        trio.run({each.__name__: each for each in known}[hook], *arguments)
     except PlaitError as error:
         sys.exit(str(error))
 

@@ -15,7 +15,7 @@ insecure: false
 replicas: 3
 # The pods that create the cluster. Never change it afterwards.
 initialReplicas: 3
-# After `plait recover`: the number of the surviving pod. Keep it set from then on.
+# After `plait recover`: the surviving pod's ordinal, such as 1 for NAME-1. Keep it set from then on.
 recoveredFrom: null
 # Broker processes per pod, each of which uses one core. Raise the resources with it.
 shards: 1
@@ -41,7 +41,7 @@ certManager:
   issuer: {}
   # Must sign nothing else, because each of its certificates can act as a node.
   peerIssuer: {}
-# Further names by which clients and browsers reach the cluster.
+# Further host names (no wildcards) or IPv4 addresses by which clients and browsers reach the cluster.
 hosts: []
 
 resources:
@@ -70,7 +70,9 @@ kafkaExternal:
   annotations: {}
 
 archive:
+  # Turns on continuous backup (docs/operations/archive.md), for example to s3://BUCKET/PREFIX.
   url: ""
+  # The time between checkpoints, and how far back a restore can go. The units are s, m, h and d.
   interval: 1m
   keep: 7d
   # Its keys become variables, such as AWS_ACCESS_KEY_ID.
@@ -78,16 +80,19 @@ archive:
   # Has the key `key`, which encrypts the archive.
   keySecret: ""
 
-# Runs `plait apply` after each install and upgrade.
+# Runs `plait apply` after each install, upgrade and rollback.
 apply:
-  # A map, or text from --set-file apply.definitions=FILE
+  # YAML or JSON from --set-file apply.definitions=FILE, or a map. In a map, quote names such as "007" and "no".
   definitions: null
   # A user's `password_file: passwords/KEY` reads this Secret.
   passwordsSecret: ""
+  # Passes --prune, also for `issuers`.
   prune: false
-  force: false
-# Token issuers by name, as in the section `issuers` of the definitions.
-issuers: {}
+  # Passes --force in this one revision of the release, so that a later upgrade cannot delete messages unasked.
+  forceAtRevision: 0
+# Token issuers by name, as in the section `issuers` of the definitions. A removed one stays trusted unless
+# `apply.prune` is set. To remove the last one, set {}.
+issuers: null
 
 disruptionBudget:
   enabled: true

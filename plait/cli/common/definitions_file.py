@@ -34,7 +34,7 @@ class _Loader(SafeLoader):
     def resolve(self, kind: Any, value: Any, implicit: Any) -> Any:
         if kind is yaml.ScalarNode and not _PLAIN.fullmatch(value):
             return f"{_TAG}str"
-        return super().resolve(kind, value, implicit)  # type: ignore[no-untyped-call]
+        return super().resolve(kind, value, implicit)  # type: ignore[no-untyped-call]  # not in the stubs
 
     def flatten_mapping(self, node: yaml.MappingNode) -> None:
         seen = set()

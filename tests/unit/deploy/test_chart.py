@@ -111,6 +111,11 @@ def test_an_open_cluster_needs_no_secret_and_stopping_all_pods_removes_no_node()
     assert "kind: Job" not in render({"replicas": 0})
 
 
+def test_force_lasts_for_one_revision_and_the_last_issuer_is_pruned():
+    assert '"--prune","--force"]' in render({"issuers": {}, "apply": {"prune": True, "forceAtRevision": 1}})
+    assert '"--prune"]' in render({"issuers": {}, "apply": {"prune": True, "forceAtRevision": 2}})
+
+
 @pytest.mark.parametrize(
     ("values", "error"),
     [
@@ -118,8 +123,15 @@ def test_an_open_cluster_needs_no_secret_and_stopping_all_pods_removes_no_node()
         ({"replicas": 2}, "initialReplicas"),
         ({"recoveredFrom": 3}, "must include"),
         ({"kafkaExternal": {"addresses": ["a:1"]}}, "an address for each"),
-        ({"certManager": {"issuer": {"name": "a"}, "peerIssuer": {"name": "a"}}}, "signs only nodes"),
+        (
+            {"certManager": {"issuer": {"name": "a"}, "peerIssuer": {"name": "a", "kind": "Issuer"}}},
+            "signs only nodes",
+        ),
         ({"archive": {"url": "file:///archive"}}, "all pods share"),
+        ({"replicas": None}, "replicas"),
+        ({"archive": {"keep": "1month"}}, "keep"),
+        ({"shards": 2, "kafkaExternal": {"addresses": ["a:1", "a:2", "a:9"]}}, "a:2 needs port 1002"),
+        ({"fullnameOverride": "no"}, "YAML keyword"),
         ({"fullnameOverride": "a.b"}, "lower-case"),
     ],
 )

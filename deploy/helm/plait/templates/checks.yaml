@@ -1,9 +1,10 @@
 {{- $v := .Values }}
-{{- if not (regexMatch "^[a-z]([-a-z0-9]{0,43}[a-z0-9])?$" (include "plait.name" .)) }}
-{{- fail "the name must begin with a letter, and have up to 45 lower-case letters, digits and hyphens; set fullnameOverride" }}
+{{- $name := include "plait.name" . }}
+{{- if not (and (regexMatch "^[a-z]([-a-z0-9]{0,43}[a-z0-9])?$" $name) (kindIs "string" (print "name: " $name | fromYaml).name)) }}
+{{- fail (printf "the name %q must begin with a letter, have up to 45 lower-case letters, digits and hyphens, and not be a YAML keyword; set fullnameOverride" $name) }}
 {{- end }}
 {{- if and $v.replicas (lt (int $v.replicas) (int $v.initialReplicas)) }}
-{{- fail "replicas is below initialReplicas; for a new, smaller cluster, set both" }}
+{{- fail (printf "replicas (%v) is below initialReplicas (%v); for a new, smaller cluster, set both" $v.replicas $v.initialReplicas) }}
 {{- end }}
 {{- if and $v.replicas (le (int $v.replicas) (int $v.recoveredFrom)) }}
 {{- fail "replicas must include the pod that recoveredFrom names" }}
@@ -12,8 +13,24 @@
 {{- if or (lt (len .) (int $v.replicas)) (not $v.protocols.kafka) }}
 {{- fail "kafkaExternal.addresses needs protocols.kafka, and an address for each of the replicas" }}
 {{- end }}
+{{- $used := dict }}
+{{- range $address := . }}
+{{- $parts := splitList ":" $address }}
+{{- range prepend (untilStep 1000 (gt (int $v.shards) 1 | ternary (add 1000 $v.shards) 1000 | int) 1) 0 }}
+{{- $port := add (last $parts) . }}
+{{- $key := printf "%s:%d" (eq $v.kafkaExternal.type "NodePort" | ternary "" (first $parts)) $port }}
+{{- if or (hasKey $used $key) (gt $port 65535) }}
+{{- fail (printf "kafkaExternal.addresses: %s needs port %d, which is taken or too high; keep the ports at least `shards` apart" $address $port) }}
 {{- end }}
-{{- if and $v.certManager.issuer (deepEqual $v.certManager.issuer $v.certManager.peerIssuer) }}
+{{- $_ := set $used $key true }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- $issuers := list }}
+{{- range values $v.certManager | compact }}
+{{- $issuers = append $issuers (list (required "an issuer of certManager needs a name" .name) (.kind | default "Issuer")) }}
+{{- end }}
+{{- if lt (uniq $issuers | len) (len $issuers) }}
 {{- fail "certManager.peerIssuer must be an issuer that signs only nodes, and not certManager.issuer" }}
 {{- end }}
 {{- if and $v.insecure (or $v.issuers $v.certManager.issuer $v.certManager.peerIssuer) }}
@@ -23,7 +40,17 @@
 {{- fail "an archive in a directory needs a volume that all pods share; set extraVolumes and extraVolumeMounts" }}
 {{- end }}
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (include "plait.name" .) }}
-{{- range (first .spec.template.spec.containers).args }}
+{{- $args := (first .spec.template.spec.containers).args }}
+{{- $wasOpen := not (join " " $args | contains "--admin-password-file") }}
+{{- if and $v.insecure (not $wasOpen) }}
+{{- fail "this cluster has logins, which cannot be turned off; remove insecure" }}
+{{- end }}
+{{- $changesSecret := ne (join " " $args | contains "--cluster-secret-file") (hasKey (include "plait.secrets" $ | fromYaml) "secret") }}
+{{- $skipsMode := and $wasOpen (not $v.insecure) (ne $v.peerTlsMode "accept") }}
+{{- if and .status.replicas $v.replicas (or $changesSecret $skipsMode) }}
+{{- fail "restarted pods could not reach the others; see \"Secure an open cluster\" in docs/operations/kubernetes.md" }}
+{{- end }}
+{{- range $args }}
 {{- if and (hasPrefix "--initial=" .) (ne (splitList "," . | len) (int $v.initialReplicas)) }}
 {{- fail (printf "initialReplicas cannot change; set it to %d" (splitList "," . | len)) }}
 {{- end }}

@@ -48,11 +48,12 @@ volumes:
 {{- if lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
 {{- $before = print "pre-install," $before }}
 {{- end }}
+{{- $force := eq (int $v.apply.forceAtRevision) .Release.Revision }}
 {{- /* A rollback must not repeat a --force that was meant for another change. */}}
-{{- $after := $v.apply.force | ternary "post-install,post-upgrade" "post-install,post-upgrade,post-rollback" }}
+{{- $after := $force | ternary "post-install,post-upgrade" "post-install,post-upgrade,post-rollback" }}
 {{- $files := dict }}
-{{- with $v.issuers }}
-{{- $_ := set $files "issuers" (dict "issuers" . | toYaml) }}
+{{- if kindIs "map" $v.issuers }}
+{{- $_ := set $files "issuers" (dict "issuers" $v.issuers | toYaml) }}
 {{- end }}
 {{- with $v.apply.definitions }}
 {{- $_ := set $files "definitions" (kindIs "string" . | ternary . (toYaml .)) }}
@@ -64,8 +65,11 @@ kind: ConfigMap
 {{ include "plait.metadata" (list . "-definitions") }}
 data:
   {{- range $file, $text := $files }}
+  {{- if gt (len $text) 1000000 }}
+  {{- fail "apply.definitions exceeds the 1 MB that Kubernetes stores; run `plait apply` with that file yourself" }}
+  {{- end }}
   {{ $file }}.yaml: {{ toJson $text }}
-  {{- $flags := list ($v.apply.prune | ternary "--prune" "") ($v.apply.force | ternary "--force" "") | compact }}
+  {{- $flags := list ($v.apply.prune | ternary "--prune" "") ($force | ternary "--force" "") | compact }}
   {{- $_ := set $jobs $file (concat (list $ "apply" (printf "/run/plait/%s.yaml" $file)) $flags) }}
   {{- end }}
 {{- end }}
