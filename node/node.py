@@ -574,6 +574,7 @@ class Node:
             environment.clock,
             self._settings.limits,
             environment.download,
+            environment.objects,
         )
         topology = Topology(context, self._announcements, self.groups)
         return Broker(
@@ -618,6 +619,7 @@ class Node:
             dead_letter_router=CatalogueRouter(self.metadata),
             clock_status=self.clock.status,
             tap=self._settings.tap,
+            objects=environment.objects,
         )
 
     # event handlers

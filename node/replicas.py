@@ -86,6 +86,7 @@ class Replicas:
         self._context = context
         self._catalogue = catalogue
         self.clock_status = context.clock_status
+        self.archive = context.archive
         self._topics: dict[int, _LocalTopic] = {}  # by topic id
         self._by_group: dict[int, Partition] = {}
         self.on_assignment: Callable[[int], None] = lambda group: None

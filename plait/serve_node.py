@@ -40,7 +40,7 @@ from plait.wire.addresses import join_address
 from plait.wire.batch import MAX_BATCH_BYTES, MAX_RECORD_BYTES, BatchLimits
 from plait.wire.errors import AlreadyExists
 from replication.peers.settings import PeerSettings
-from replication.runtime.environment import Environment
+from replication.runtime.environment import Environment, ObjectStore
 from replication.runtime.real import real_environment
 from replication.storage.settings import StorageSettings
 
@@ -59,7 +59,7 @@ async def serve_node(
     settings: Settings, plan: StartupPlan, link: SupervisorLink | None, on_started: Callable[[], None]
 ) -> None:
     """Serve until a signal arrives or the node is removed. Raises AlreadyExists if it was replaced."""
-    health, archive = Health(is_listening=False), _set_up_archive(settings)
+    health, (archive, objects) = Health(is_listening=False), _set_up_archive(settings)
     if link is None:
         remove_ready_file(settings)
     with trio.open_signal_receiver(signal.SIGTERM, *([] if link else [signal.SIGINT])) as signals:
@@ -69,7 +69,7 @@ async def serve_node(
             )
             testing = _set_up_testing(settings, environment, health)
             system_clock = testing.controls.clock if testing else environment.clock
-            environment = replace(environment, clock=ClusterClock(system_clock))  # for the gateways too
+            environment = replace(environment, clock=ClusterClock(system_clock), objects=objects)
             if link is not None:
                 nursery.start_soon(link.send_heartbeats)
             metrics = MetricsCollector(environment, health)
@@ -139,13 +139,14 @@ async def _shut_down(
     await node.close()
 
 
-def _set_up_archive(settings: Settings) -> Callable[[Node], Awaitable[None]]:
+def _set_up_archive(settings: Settings) -> tuple[Callable[[Node], Awaitable[None]], ObjectStore | None]:
     if not settings.archive:
-        return lambda node: node.removed.wait()
+        return (lambda node: node.removed.wait()), None
+    from plait.archive.reader import StoredBlobs
     from plait.serve_archive import ArchiverSupervisor, archive_settings
 
     checked = archive_settings(settings)
-    return lambda node: ArchiverSupervisor(node, checked).run()
+    return (lambda node: ArchiverSupervisor(node, checked).run()), StoredBlobs(checked.url, checked.key)
 
 
 def _set_up_testing(settings: Settings, environment: Environment, health: Health) -> Testing | None:

@@ -18,6 +18,7 @@ from cluster.model.features import (
     LEVEL_5,
     LEVEL_6,
     LEVEL_7,
+    LEVEL_8,
 )
 from cluster.model.kafka_configs import Attributes as Attributes
 from cluster.model.names import check_queue_name
@@ -188,6 +189,14 @@ class TopicSettings(_WithRules):
     """Age at which records are deleted. None keeps them forever."""
     retention_bytes: int | None = _limit(None, 1, QUANTITY_MAX, "bytes")
     """Partition size above which the oldest records are deleted."""
+    local_retention_ms: int | None = _setting(
+        None, IntegerCheck(1, QUANTITY_MAX, "milliseconds", optional=True), LEVEL_8, policy=None
+    )
+    """Age at which archived records leave the nodes. Readers then get them from the archive."""
+    local_retention_bytes: int | None = _setting(
+        None, IntegerCheck(1, QUANTITY_MAX, "bytes", optional=True), LEVEL_8, policy=None
+    )
+    """Partition size above which the oldest archived records leave the nodes."""
     cleanup: Cleanup = _setting("delete", _one_of(CLEANUPS), LEVEL_5)  # noqa: RUF009 - returns a field()
     """The cleanup policy: retention by age and size, compaction by key, or both."""
     tombstone_ms: int = _setting(TOMBSTONE_MS_DEFAULT, IntegerCheck(0, QUANTITY_MAX, "milliseconds"), LEVEL_5)
@@ -302,6 +311,26 @@ def has_dead_letter_target(settings: Settings) -> bool:
 
 def stamps_append_time(settings: Settings) -> bool:
     return isinstance(settings, TopicSettings) and settings.timestamps == "append"
+
+
+def local_retention(settings: Settings) -> tuple[int | None, int | None] | None:
+    """Return a tiered topic's limits in milliseconds and bytes. A policy that compacts it suspends them."""
+    if not isinstance(settings, TopicSettings) or settings.cleanup != "delete":
+        return None
+    return limits if any(limits := (settings.local_retention_ms, settings.local_retention_bytes)) else None
+
+
+def check_tiering(new: Settings, has_archive: bool, old: Settings | None = None) -> None:
+    """Raises SettingInvalid. A topic that is restored into a cluster without an archive keeps its limits."""
+    if isinstance(new, TopicSettings) and (new.local_retention_ms or new.local_retention_bytes):
+        if new.cleanup != "delete":
+            raise SettingInvalid(
+                "a compacted topic cannot have a local retention: archived records are never rewritten"
+            )
+        if not (has_archive or (old and local_retention(old))):
+            raise SettingInvalid(
+                "a local retention needs an archive for the older records; start every node with --archive"
+            )
 
 
 def pinned_node(settings: Settings) -> int:
@@ -438,7 +467,8 @@ def _unknown(kind: Kind, name: object) -> str:
         return f"a setting name must be a string, not {name!r}"
     other: Kind = "queue" if kind == "topic" else "topic"
     if name in known_settings(other):
-        return f"setting {name} applies to a {other}, not to a {kind}"
+        reason = ", which deletes each message when it is acknowledged" if name.startswith("local_") else ""
+        return f"setting {name} applies to a {other}, not to a {kind}{reason}"
     with_unit = [each for each in known_settings(kind) if each == f"{name.removesuffix('_s')}_ms"]
     suggestions = with_unit or get_close_matches(name, known_settings(kind), n=1, cutoff=0.5)
     hint = (

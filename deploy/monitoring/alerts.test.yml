@@ -311,9 +311,18 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'plait_archive_read_failures_total{job="plait",instance="a"}', values: 0x9 1+9x60}
       - {series: 'plait_archive_late{job="plait",instance="a",archive="s3://a",role="archive"}', values: 0x9 1x60}
       - {series: 'plait_expiry_paused{job="plait",instance="a"}', values: 2x70}
     alert_rule_test:
+      - {alertname: PlaitArchiveUnreadable, eval_time: 12m, exp_alerts: []}
+      - alertname: PlaitArchiveUnreadable
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: plait, instance: a}
+            exp_annotations:
+              summary: "a cannot download records of a tiered topic."
+              description: "The node's log names the object."
       - {alertname: PlaitArchiveLate, eval_time: 12m, exp_alerts: []}
       - alertname: PlaitArchiveLate
         eval_time: 16m

@@ -177,6 +177,14 @@ groups:
           summary: "The {{ $labels.role }} has no recent checkpoint of {{ $labels.archive }}."
           description: "`plait cluster status` shows the last error."
 
+      - alert: PlaitArchiveUnreadable
+        expr: sum by (job, instance) (rate(plait_archive_read_failures_total[3m])) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot download records of a tiered topic."
+          description: "The node's log names the object."
+
       - alert: PlaitExpiryPaused
         expr: min by (job) (plait_expiry_paused) > 0
         for: 1h

@@ -12,6 +12,7 @@ import msgspec
 from cluster.model import definition_commands as definitions
 from cluster.model.commands import ChangeTopic, Command, CreateTopic, DeleteTopic, ResizeTopic
 from cluster.model.subscription_commands import ChangeSubscription, Subscribe, Unsubscribe
+from cluster.model.topic_settings import check_tiering
 from gateways.definitions import schema
 from gateways.definitions.export import Exporter
 from gateways.definitions.plan import Plan, Step
@@ -41,6 +42,10 @@ async def apply(broker: Broker, admin: BrokerSession, user: str, request: ApplyD
         plan = await broker.tasks.offload(_THREAD, partial(Plan, copy, document, user, limit_bytes))
         await broker.tasks.offload(_THREAD, partial(plan.make, request.prune))
         for step in plan.steps:
+            if step.place[-2] == "topics" and (topic := copy.topic(plan.key_of(step.place))):
+                with document.at(step.place):
+                    old = broker.access.catalogue.topic(topic.name)
+                    check_tiering(topic.declared, broker.has_archive, old.declared if old else None)
             if step.commands and isinstance(put := step.commands[0], definitions.PutPolicies):
                 with document.at(step.place[:-1]):
                     await broker.policies.check_speed(put.host, [pattern for _, pattern, *_ in put.policies])

@@ -47,6 +47,7 @@ class Plan:
         self._catalogue, self._document = copy, document
         self.exporter = Exporter(copy, record_limit_bytes)
         self._commands = ItemCommands(copy, self.exporter, user)
+        self.key_of = self._commands.key
         self._before = self.exporter.items()
         self._topics = {e.topic_id: (e, with_limits(e.settings, copy.shared_settings)) for e in copy.topics()}
         self.steps: list[Step] = []

@@ -202,6 +202,8 @@ def code_of(error: Exception, scope: Scope) -> Code:
         return Code.INVALID_TIMESTAMP
     if isinstance(error, errors.PermissionDenied) and error.reason in _REFUSED:
         return _REFUSED[error.reason]
+    if error.reason == "archive" and scope is Scope.TOPIC:
+        return Code.KAFKA_STORAGE_ERROR
     for kind in type(error).__mro__:
         if code := _SCOPED[scope].get(kind) or _COMMON.get(kind):
             return code

@@ -7,6 +7,7 @@ from typing import Any
 
 import trio
 
+from cluster.model.features import LEVEL_8
 from gateways.kafka.errors import Code, KafkaError
 from gateways.kafka.fetch import reads_uncommitted
 from gateways.kafka.schemas.list_offsets import DELETE_RECORDS, LIST_OFFSETS, OFFSET_FOR_LEADER_EPOCH
@@ -18,9 +19,9 @@ _SPECIAL_TIMESTAMPS = {
     -1: ("end", 0),
     -2: ("start", 0),
     -3: ("max_timestamp", 7),
-    -4: ("start", 8),  # the earliest local offset
-    -5: (None, 9),  # -5 and -6 ask about tiered storage, which holds nothing
-    -6: (None, 11),
+    -4: ("local", 8),  # the earliest local offset
+    -5: ("local", 9),  # the latest tiered offset
+    -6: ("local", 11),  # the earliest offset that is pending upload
 }
 """The lookup for each negative timestamp, and the first version that has it."""
 PARTITIONS_AT_ONCE = 64
@@ -36,11 +37,11 @@ async def list_offsets(request: Request) -> Response:
     async def serve(name: str, partition: int, wanted: Any, epoch: int) -> Response:
         at, since = (wanted.timestamp, 0)
         if at < 0:
-            at, since = _SPECIAL_TIMESTAMPS.get(at, (None, request.version + 1))
+            at, since = _SPECIAL_TIMESTAMPS.get(at, ("", request.version + 1))
         if request.version < since:
             raise KafkaError(Code.UNSUPPORTED_VERSION)
-        if at is None:
-            return {}
+        if at == "local":
+            return await _tier_offset(request, name, partition, wanted.timestamp)
         located = await request.broker.logs.locate(name, partition, at, uncommitted).wait()
         if at in ("start", "end"):
             # Clients compare positions by epoch first, so an epoch must never be higher than its record's.
@@ -50,6 +51,13 @@ async def list_offsets(request: Request) -> Response:
         return {"offset": located.offset, "timestamp": match.timestamp_ms, "leader_epoch": match.leader_epoch}
 
     return await _each_partition(request, "name", "partition_index", serve)
+
+
+async def _tier_offset(request: Request, name: str, partition: int, timestamp: int) -> Response:
+    at = "local" if request.broker.topology.features >= LEVEL_8 else "start"
+    found = await request.broker.logs.locate(name, partition, at, True).wait()
+    is_known = timestamp == -4 or found.offset > found.start
+    return {"offset": found.offset - (timestamp == -5), "leader_epoch": -1} if is_known else {}
 
 
 async def offset_for_leader_epoch(request: Request) -> Response:

@@ -34,6 +34,10 @@ _DECIMAL = re.compile(r"([+-]?(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][+-]?[0-9]+)?)[
 _HEXADECIMAL = re.compile(r"([+-]?0[xX][0-9a-fA-F.]+[pP][+-]?[0-9]+)[fFdD]?")
 _DEFAULTS = TopicSettings()
 _NO_CLEANUP = {"cleanup": "delete", "retention_ms": None, "retention_bytes": None}
+_TIERED = "remote.storage.enable"
+_CENTURY_MS = 36_500 * 86_400_000
+_LOCAL_LIMITS = {"local.retention.ms": "local_retention_ms", "local.retention.bytes": "local_retention_bytes"}
+_TIERING = {_TIERED, "remote.log.copy.disable", *_LOCAL_LIMITS}
 
 
 class Type(IntEnum):
@@ -176,12 +180,12 @@ CONFIGS = {
     "segment.index.bytes": Config(Type.INT, "10485760", integer(4)),
     "segment.jitter.ms": Config(Type.LONG, "0", integer(0)),
     "unclean.leader.election.enable": Config(Type.BOOLEAN, "false", _one_of("true", "false")),
-    # Tuning of tiered storage, which has no effect while remote.storage.enable is false
+    # See `_local_limits`
     "local.retention.bytes": Config(Type.LONG, "-2", integer(-2)),
     "local.retention.ms": Config(Type.LONG, "-2", integer(-2)),
     "remote.log.copy.disable": Config(Type.BOOLEAN, "false", _one_of("true", "false")),
     "remote.log.delete.on.disable": Config(Type.BOOLEAN, "false", _one_of("true", "false")),
-    "remote.storage.enable": Config(Type.BOOLEAN, "false", _one_of("false")),  # as on Kafka without tiered storage
+    "remote.storage.enable": Config(Type.BOOLEAN, "false", _one_of("true", "false")),
 }
 
 
@@ -214,6 +218,11 @@ class TopicConfigs:
                 default = getattr(_DEFAULTS, config.setting)
                 if (value := getattr(self._settings, config.setting, default)) != default:
                     found[name] = config.show(value)
+        limits = {setting: getattr(self._settings, setting, None) for setting in _LOCAL_LIMITS.values()}
+        if _local_limits(found) != limits:  # another client has changed them
+            found = {name: text for name, text in found.items() if name not in _TIERING}
+            found |= {name: str(limits[each]) for name, each in _LOCAL_LIMITS.items() if limits[each]}
+            found |= {_TIERED: "true"} if any(limits.values()) else {}
         return found
 
     def to_settings(self, changes: Mapping[str, str | None]) -> dict[str, Any]:
@@ -224,6 +233,8 @@ class TopicConfigs:
             current = self.overrides()
             related = {name: current.get(name) for name, each in CONFIGS.items() if each.setting in _NO_CLEANUP}
             changes = {**related, **changes}
+        if has_tiering := not _TIERING.isdisjoint(changes):
+            changes = {name: self.overrides().get(name) for name in sorted(_TIERING)} | dict(changes)
         for name, text in changes.items():
             setting = _config(name).setting
             if text is None:
@@ -234,6 +245,11 @@ class TopicConfigs:
                 attributes[ATTRIBUTE_PREFIX + name] = described(CONFIGS[name].kind, text)
             if setting:
                 settings[setting] = value
+        limits = _local_limits({name: attributes.get(ATTRIBUTE_PREFIX + name) for name in _TIERING})
+        if has_tiering:  # only those that change, because older nodes know neither
+            settings |= {
+                key: value for key, value in limits.items() if value != getattr(self._settings, key, None)
+            }
         if settings.get("cleanup") == "":
             settings |= _NO_CLEANUP
         return settings | ({"attributes": attributes} if changes else {})
@@ -253,6 +269,17 @@ class TopicConfigs:
             return max(1, min(value, limit_bytes)) if config.setting == "max_record_bytes" else value
         except ValueError as error:
             raise KafkaError(Code.INVALID_CONFIG, f"config {name} must be {error}, not {text!r:.100}") from None
+
+
+def _local_limits(configs: Mapping[str, object]) -> dict[str, int | None]:
+    """Return the settings for Kafka's tiering configs. Without a local limit, all records stay local."""
+    limits: dict[str, int | None] = dict.fromkeys(_LOCAL_LIMITS.values())
+    if configs.get(_TIERED) != "true" or configs.get("remote.log.copy.disable") == "true":
+        return limits
+    for name, setting in _LOCAL_LIMITS.items():
+        with suppress(ValueError):
+            limits[setting] = _limit(-2)(str(configs.get(name)))
+    return limits if any(limits.values()) else limits | {"local_retention_ms": _CENTURY_MS}
 
 
 def new_topic_settings(request: Request, given: Mapping[str, str | None]) -> dict[str, Any]:

@@ -86,8 +86,7 @@ class Broker:
         metadata = self._metadata = context.metadata
         partitioner, visibility = Partitioner(metadata.node_id), CatalogueVisibility(context)
         self.limits = context.limits
-        self.cluster_id = metadata.cluster_id
-        self.node_id = metadata.node_id
+        self.cluster_id, self.node_id = metadata.cluster_id, metadata.node_id
         self.incarnation = metadata.incarnation
         self.tasks = context.tasks
         self.pressure = forwarder.pressure
@@ -142,6 +141,10 @@ class Broker:
         self.groups = ConsumerGroups(context)
         self.transactions = BrokerTransactions(context)
         self.producers = TransactionalProducers(context, self.transactions)
+
+    @property
+    def has_archive(self) -> bool:
+        return self._metadata.has_archive
 
     def when_current(self, request: Callable[[], Promise[T]]) -> Promise[T]:
         """Call `request` once the local catalogue is up to date."""

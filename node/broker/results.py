@@ -44,6 +44,9 @@ class PartitionInfo(Struct, frozen=True):
     dead_letters_problem: str | UnsetType = UNSET
     discarded: dict[str, int] | UnsetType = UNSET
     subscription_discarded: dict[str, dict[str, int]] | UnsetType = UNSET
+    local_start: int | UnsetType = UNSET
+    local_bytes: int | UnsetType = UNSET
+    archived_bytes: int | UnsetType = UNSET
 
 
 class TopicInfo(Struct, frozen=True):

@@ -16,7 +16,7 @@ from node.routing.rpc_client import RpcClient, is_transient
 from node.rpc.base import Rpc
 from plait.wire.batch import BatchLimits
 from replication.peers.peers import Peers
-from replication.runtime.environment import Clock, Tasks, no_download
+from replication.runtime.environment import Clock, ObjectStore, Tasks, no_download
 from replication.runtime.promise import Promise, all_of, spawn
 
 T = TypeVar("T")
@@ -35,6 +35,7 @@ class BrokerContext(Struct, frozen=True):
     clock: Clock
     limits: BatchLimits
     download: Callable[[str], Awaitable[bytes]] = no_download
+    objects: ObjectStore | None = None
 
 
 class BrokerService:

@@ -22,7 +22,9 @@ from node.dispatch.consumer import NOTHING_DELIVERED, UNRANKED, Consumer, Delive
 from node.dispatch.lease_selector import LeaseSelector
 from node.dispatch.poison_isolation import fit_batch, isolation_ms
 from node.dispatch.soft_leases import SoftLeases
+from node.records.archive_cache import RETRY_MS
 from node.records.cache import RecordCache
+from node.records.tiered_log import TieredLog
 from node.state.commands.declaration import ENTRY_RANGES_MAX
 from node.structures.ranges import Range, subtract
 from plait.wire.errors import NotFound, PlaitError
@@ -57,6 +59,7 @@ class _ConsumerPool(Struct):
     """When a consumer was last assigned records."""
     polled_ms: int = 0
     """When the last pull request ended."""
+    archive_problem: str = ""
 
     def active(self) -> list[Consumer]:
         """Return the single active consumer, and any requests of AMQP's basic.get.
@@ -111,6 +114,7 @@ class Dispatcher:
         """Called when leasing can resume after it was paused for disk reads to catch up."""
         self.on_window_full: Callable[[], object] = lambda: None
         """Called when a subscription's in-flight limit begins to hold back records."""
+        self.tiered: TieredLog | None = None
         self._behind = False
         self._in_flight: dict[Grant, None] = {}  # grants that have neither been leased nor failed
         self._ranges_left = ENTRY_RANGES_MAX  # the remaining work budget of this turn
@@ -424,6 +428,8 @@ class Dispatcher:
                 continue
             given = False
             while left > 0 and (ranges := self._select(pool, consumer, left, proposed_next)):
+                if self.tiered is not None and not (ranges := self._downloaded(self.tiered, pool, ranges)):
+                    break
                 records = 0
                 for first, last in ranges:
                     self._ranges_left -= pool.shared.cost(first, last)
@@ -456,6 +462,22 @@ class Dispatcher:
             first = pool.selector.first_new()
             limit = max(limit, self._source.end_of(first + limit - 1) - first + 1)
         return pool.selector.choose(limit, proposed_next, self._ranges_left)
+
+    def _downloaded(self, log: TieredLog, pool: _ConsumerPool, ranges: list[Range]) -> list[Range]:
+        """Put back the records that are still in the archive, or a slow store would use up their deliveries."""
+        pool.archive_problem = ""
+        for first, last in ranges:
+            if (missing := log.first_missing(first, last, self.on_caught_up)) is not None:
+                end, pool.archive_problem = missing
+                kept = [(low, min(high, end - 1)) for low, high in ranges if low < end]
+                pool.selector.release(subtract(ranges, kept))
+                self.retry_ms = self.retry_ms or self.now_ms + RETRY_MS
+                return kept
+        return ranges
+
+    def archive_problem(self, subscription: str) -> str:
+        pool = self._pools.get(subscription)
+        return pool.archive_problem if pool is not None else ""
 
     def _shrink(self, pool: _ConsumerPool, consumer: Consumer, ranges: list[Range]) -> list[Range]:
         """Put back the selected records that would make a batch too large for those near the delivery limit."""

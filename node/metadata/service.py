@@ -39,7 +39,7 @@ from cluster.model.commands import (
 from cluster.model.definition_commands import ChangeClusterSettings
 from cluster.model.features import LEVEL_7, check_features
 from cluster.model.nodes import Node
-from cluster.model.topic_settings import check_applicable, settings_changed, settings_from
+from cluster.model.topic_settings import check_applicable, check_tiering, settings_changed, settings_from
 from node.metadata.copier import CatalogueCopier
 from node.metadata.quorum import Quorum, quorum_of
 from node.metadata.rpc import CatalogueRpc
@@ -85,6 +85,7 @@ class Metadata:
         )
         self.node_id = node_id
         self.incarnation = 0
+        self.has_archive = environment.objects is not None
         self.on_change: Callable[[Result | None], None] = lambda result: None
         """Called with the result of each catalogue change, or with None after a snapshot is installed."""
         self.on_role_change: Callable[[], None] = lambda: None
@@ -152,7 +153,7 @@ class Metadata:
         """Create a topic or queue. Raises PlaitError."""
         if is_restore_marker(name):
             raise NameInvalid(f"the name {name!r} is reserved for `plait restore`; choose another")
-        settings_from(kind, settings, record_limit_bytes)
+        check_tiering(settings_from(kind, settings, record_limit_bytes), self.has_archive)
         check_applicable(kind, settings)
         fields = kind, name, _declarable(settings), self._clock.wall_ms(), self.unreachable_nodes()
         is_owned = owner and self.catalogue.features >= LEVEL_7
@@ -174,7 +175,8 @@ class Metadata:
         """Change the settings of a topic or queue. Raises PlaitError."""
         known = self.catalogue.topic(name)
         if known is not None:
-            settings_changed(known.kind, known.declared, settings, record_limit_bytes)
+            changed = settings_changed(known.kind, known.declared, settings, record_limit_bytes)
+            check_tiering(changed, self.has_archive, known.declared)
             check_applicable(known.kind, settings)
         if expected is not None:
             expected = expected[0], without_policy(expected[1])

@@ -156,6 +156,8 @@ class MetricsCollector:
         page.put(metrics.WAL_SLOW, found.wal_slow_syncs)
         page.put(metrics.WAL_SYNC_IN_FLIGHT, found.wal_sync_in_flight_ns / NS_PER_S)
         page.put(metrics.WAL_WAITING, found.wal_files_waiting)
+        page.put(metrics.ARCHIVE_READ, node.replicas.archive.downloaded_bytes)
+        page.put(metrics.ARCHIVE_READ_FAILURES, node.replicas.archive.failures)
         page.put(metrics.FLUSHES, found.flushes)
         page.put(metrics.SEGMENTS, found.segment_files)
         page.put(metrics.SNAPSHOTS, found.snapshot_files)
@@ -211,6 +213,7 @@ def _put_topic(page: Page, name: str, found: PartitionSum) -> None:
     page.put(metrics.TOPIC_BYTES, found.traffic.size_bytes, name)
     page.put(metrics.TOPIC_BACKLOG, found.backlog_records, name)
     page.put(metrics.TOPIC_BACKLOG_BYTES, found.backlog_bytes, name)
+    page.put(metrics.TOPIC_ARCHIVED_BYTES, found.archived_bytes, name)
     page.put(metrics.TOPIC_LEASED, found.leased, name)
     for reason, records in found.traffic.discarded_records.items():
         page.put(metrics.TOPIC_DISCARDED, records, name, reason)

@@ -126,6 +126,11 @@ TOPIC_BACKLOG = Metric("topic_backlog_records", "gauge", "Backlog of a topic's p
 TOPIC_BACKLOG_BYTES = Metric(
     "topic_backlog_bytes", "gauge", "Estimated backlog size of a topic's partitions led here.", ("topic",)
 )
+TOPIC_ARCHIVED_BYTES = Metric(
+    "topic_archived_bytes", "gauge", "The part of topic_backlog_bytes that is only in the archive.", ("topic",)
+)
+ARCHIVE_READ = Metric("archive_read_bytes_total", "counter", "Bytes downloaded for readers of tiered topics.")
+ARCHIVE_READ_FAILURES = Metric("archive_read_failures_total", "counter", "Failed or damaged downloads for them.")
 TOPIC_LEASED = Metric(
     "topic_leased_records", "gauge", "Leased, unacknowledged records in a topic's partitions led here.", ("topic",)
 )

@@ -28,6 +28,7 @@ class PartitionSum(Struct):
     led: int = 0
     backlog_records: int = 0
     backlog_bytes: int = 0
+    archived_bytes: int = 0
     leased: int = 0
     consumers: int = 0
     waiting: int = 0
@@ -46,6 +47,7 @@ class PartitionSum(Struct):
         self.led += 1
         self.backlog_records += state.backlog_records()
         self.backlog_bytes += state.backlog_bytes()
+        self.archived_bytes += state.archived_bytes()
         for name, shared in state.shared.items():
             self.leased += shared.window.leased_count + partition.dispatcher.soft.records(name)
             self.consumers += partition.dispatcher.consumer_count(name)

@@ -47,6 +47,7 @@ from node.partition.time_correction import correct_time
 from node.raft_groups.disk_alarms import quorum_disk_pressure
 from node.records.cache import RecordCache
 from node.records.entries import KIND_COMMANDS
+from node.records.tiered_log import TieredLog
 from node.state.machine import PartitionState
 from node.structures.incremental_free import free_all, free_chunk
 from node.structures.shared_event import set_and_share
@@ -77,6 +78,7 @@ class Partition(Actor):
         self.log_clock = LogClock()
         self._correction_index = 0  # the entry that the leader role waits for, if it corrects the log time
         self.state = PartitionState(topic.kind == "queue")
+        records = self._records = log if self.state.is_queue else TieredLog(log, self.state, context.archive)
         self.limits = LimitLog(context.pressure.limits_reached, context.clock.monotonic_ns)
         self.admission = PartitionAdmission(
             limits_of(topic.settings, context.cluster_settings()),
@@ -93,9 +95,10 @@ class Partition(Actor):
         self.publishes.features = context.features
         self.publishes.cluster_is_restoring = context.is_restoring
         self.publishes.is_loading = topic.is_loading
-        self.fetches = FetchHandler(self.name, self.state, log, context.tasks)
+        self.fetches = FetchHandler(self.name, self.state, records, context.tasks)
         self._read_gate: FollowerReadGate | None = None
-        self.dispatcher = Dispatcher(self.name, RecordCache(log, context.tasks), context.tasks)
+        self.dispatcher = Dispatcher(self.name, RecordCache(records, context.tasks), context.tasks)
+        self.dispatcher.tiered = records if isinstance(records, TieredLog) else None
         self.dispatcher.on_caught_up = self._poll
         self.dispatcher.allows_large_windows = context.allows_large_windows
         self.dispatcher.on_window_full = context.count_full_window
@@ -106,7 +109,9 @@ class Partition(Actor):
         self.movers = Movers(context, topic, number, self.state, log, post, self.publishes.traffic)
         self.cleaner: LogCleaner | None = None  # only a topic is compacted
         if not self.state.is_queue:
-            self.cleaner = LogCleaner(self.name, self.state, log, context, self.limits, post, self.schedule_turn)
+            self.cleaner = LogCleaner(
+                self.name, self.state, records, context, self.limits, post, self.schedule_turn
+            )
             self.publishes.needs_keys = self.cleaner.apply_settings(topic.settings)
         self.publishes.stamps_append_time = stamps_append_time(topic.settings)
         self.retention = Retention(self.state, log)
@@ -120,7 +125,7 @@ class Partition(Actor):
 
     @cached_property
     def stream(self) -> StreamReader:
-        return StreamReader(self, self.log, self.tasks, self._context.stream_cache)
+        return StreamReader(self, self._records, self.tasks, self._context.stream_cache)
 
     @cached_property
     def group_reads(self) -> StreamGroupReads:
@@ -133,7 +138,7 @@ class Partition(Actor):
         return Browser(
             self.name,
             self.state,
-            self.log,
+            self._records,
             self.tasks,
             self._log_now_ms,
             lambda subscription: self._context.dead_letter_of(self.topic, subscription),
@@ -160,7 +165,7 @@ class Partition(Actor):
             self.topic,
             self.number,
             self.state,
-            self.log,
+            self._records,
             self.dispatcher,
             self.publishes.traffic,
             self.post_or_reject,

@@ -19,6 +19,7 @@ from node.partition.counters import TrafficCounters
 from node.partition.discard_log import DiscardLog
 from node.partition.mailbox import Published
 from node.raft_groups.leader_hints import LeaderHints
+from node.records.archive_cache import ArchiveCache
 from node.records.redis.entry_cache import EntryCache
 from node.records.validation import BatchValidator
 from node.state.routed_dead_letters import Route
@@ -28,7 +29,7 @@ from plait.wire.headers.dead_letters import Headers
 from replication.group.driver import Group
 from replication.machine.interface import Entry
 from replication.runtime.actor import Actor, ActorTasks, Host
-from replication.runtime.environment import Clock, Tasks
+from replication.runtime.environment import Clock, ObjectStore, Tasks
 from replication.runtime.promise import Promise, rejected
 
 
@@ -126,6 +127,8 @@ class PartitionContext:
     """Returns whether a backup is being restored into the cluster."""
     clock_status: ClockStatus = field(default_factory=ClockStatus)
     tap: Tap | None = None
+    objects: ObjectStore | None = None
+    archive: ArchiveCache = field(init=False)
     validator: BatchValidator = field(init=False)
     discard_log: DiscardLog = field(init=False)
     stream_cache: EntryCache = field(init=False)
@@ -138,6 +141,7 @@ class PartitionContext:
     dead_letters_may_be_dropped: Callable[[int], bool] = field(init=False)
 
     def __post_init__(self) -> None:
+        self.archive = ArchiveCache(self.objects, self.tasks, self.clock, self._has_spare_memory)
         self.validator = BatchValidator(self.tasks)
         self.discard_log = DiscardLog(self.host)
         self.stream_cache = EntryCache(self.pressure.input)

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import NamedTuple
+
+import trio
 
 from cluster.admission.limit_log import limit_code
 from cluster.admission.limits import Backlog
@@ -10,6 +13,7 @@ from node.delivery.inflight_window import WINDOW_LIMIT, InflightWindow
 from node.delivery.record_state import DEAD_LETTER_PENDING, DELAYED, HELD, RETURNED, UNDELIVERED
 from node.partition.actor import Partition
 from node.state.redis.stream_groups import StreamGroup
+from plait.wire.errors import Unavailable
 
 POLLED_MS = 30_000
 """How long a pull consumer counts as a consumer after its last request."""
@@ -19,6 +23,7 @@ UNACKNOWLEDGED_MS = 300_000
 """How long consumers may hold messages without an ack when no other message waits for them."""
 TRANSACTION_MS = 5_000
 """The age at which a message that an open transaction locks is reported."""
+ARCHIVE_WAIT_S = 0.05
 REDELIVERIES = 5
 """The delivery count at which the oldest message is reported."""
 OF_SUBSCRIPTION = "of_subscription"
@@ -83,6 +88,8 @@ def _diagnose(partition: Partition, name: str, report: DeliveryReport, idle_ms: 
     ready = window.ready.count > 0 or end - window.end > assigned
     if not report.consumers and (ready or end < state.last_stable_offset):  # a filter runs only for consumers
         return "no_consumers"
+    if ready and (cause := dispatcher.archive_problem(name)):
+        return f"archive_unreadable {cause}"
     if ready and partition.policy.next_ns is not None:
         return "rate_limited"
     held_ms, (granted_ms, _) = _held_ms(window, now_ms), dispatcher.activity(name)
@@ -118,7 +125,7 @@ async def report_redis_groups(partition: Partition, now_ms: int) -> dict[bytes, 
 async def _report_redis_group(partition: Partition, group: StreamGroup, now_ms: int) -> DeliveryReport:
     state, consumers = partition.state, group.consumers.values()
     is_current = group.last_id >= state.stream.last_id
-    cursor = state.next_offset if is_current else await partition.stream.seek(group.last_id + 1)
+    cursor = state.next_offset if is_current else await _cursor(partition, group)
     unread, pending = state.stream.count(cursor, state.next_offset), len(group.pending)
     unread_ms = age_ms(partition, cursor, now_ms) if unread else 0
     age: int | None = unread_ms
@@ -133,6 +140,15 @@ async def _report_redis_group(partition: Partition, group: StreamGroup, now_ms: 
     elif pending and now_ms - max((each.active_ms for each in consumers), default=0) >= UNACKNOWLEDGED_MS:
         stuck.append("unacknowledged")
     return DeliveryReport(unread + pending, pending, 0, len(consumers), age, stuck)
+
+
+async def _cursor(partition: Partition, group: StreamGroup) -> int:
+    """A report does not wait for the archive. It then counts only the unread entries that are on the nodes."""
+    if not partition.state.tier.spans:
+        return await partition.stream.seek(group.last_id + 1)
+    with trio.move_on_after(ARCHIVE_WAIT_S), suppress(Unavailable):
+        return await partition.stream.seek(group.last_id + 1)
+    return partition.state.tier.end
 
 
 def age_ms(partition: Partition, offset: int, now_ms: int) -> int:

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from cluster.catalogue.subscriptions import Subscription
 from cluster.catalogue.topics import Topic
 from cluster.model.subscription_settings import non_default_settings
-from cluster.model.topic_settings import settings_to_mapping
+from cluster.model.topic_settings import local_retention, settings_to_mapping
 from cluster.policies.settings import Overlay
 from node.partition.actor import Partition
 from node.partition.delivery_report import is_disk_full, report_delivery
@@ -71,6 +71,7 @@ def partition_stats(partition: Partition) -> PartitionStats:
             **(_subscription_fields(partition) if state.topic_subscriptions else {}),
             **(_dead_letter_fields(partition) if state.is_queue else {}),
             **_discard_fields(partition),
+            **(_tier_fields(partition) if state.tier.spans or local_retention(partition.topic.settings) else {}),
         },
         shared,
     )
@@ -89,6 +90,15 @@ def leader_stats(partition: Partition) -> PartitionStats:
     reports = {name: report_delivery(partition, name, now_ms) for name in stats.shared}
     attended = frozenset(name for name, each in reports.items() if each.consumers)
     return replace(stats, stuck={name: each.stuck for name, each in reports.items()}, attended=attended)
+
+
+def _tier_fields(partition: Partition) -> dict[str, int]:
+    state = partition.state
+    return {
+        "local_start": max(state.start_offset, state.tier.end),
+        "local_bytes": state.backlog_bytes() - state.archived_bytes(),
+        "archived_bytes": state.archived_bytes(),
+    }
 
 
 def _discard_fields(partition: Partition) -> dict[str, Any]:

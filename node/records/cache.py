@@ -15,13 +15,13 @@ from operator import attrgetter
 
 from node.records.decompress import DECODED_BYTES_MAX, decode_in_thread, decode_inline
 from node.records.entries import batch_of
+from node.records.tiered_log import RecordLog
 from plait.wire.batch import BatchHeader, RecordRun, positions, read_header, run_of, sections
 from plait.wire.batch.records import Section
 from plait.wire.batch.sparse import has_gaps, offset_deltas
 from plait.wire.errors import BatchInvalid, StorageDamaged, Unavailable
 from replication.machine.interface import Entry
 from replication.runtime.environment import Tasks
-from replication.storage.log import GroupLog
 
 CACHED_BATCHES_MAX = 64
 """Maximum decoded batches cached per partition."""
@@ -118,7 +118,7 @@ class RecordCache:
         "_warm_truncations",
     )
 
-    def __init__(self, log: GroupLog, tasks: Tasks | None = None) -> None:
+    def __init__(self, log: RecordLog, tasks: Tasks | None = None) -> None:
         """Decode large batches on threads from `tasks`, or inline if `tasks` is None."""
         self._log = log
         self._tasks = tasks

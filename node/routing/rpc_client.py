@@ -18,6 +18,7 @@ from cluster.model.features import feature_error
 from cluster.placement.leader_lookup import SEARCH_MS, Backoff, LeaderSearch
 from node.partition.reading.fetch import Fetched
 from node.raft_groups.leader_cache import LeaderCache
+from node.records.archive_cache import ARCHIVE
 from node.routing.rpc_server import CHANNEL
 from node.rpc.base import LocalReplicas, Rpc, no_replica_error, run_rpc
 from node.rpc.partition import FetchRpc
@@ -67,7 +68,7 @@ def is_transient(error: Exception | None) -> bool:
         return error.reason == "asks"  # the peer link is full, not the partition
     if isinstance(error, OutcomeUnknown):
         return not error.forgotten
-    return isinstance(error, NotLeader | Unavailable)
+    return isinstance(error, NotLeader | Unavailable) and error.reason != ARCHIVE
 
 
 class RpcClient:

@@ -12,6 +12,7 @@ from itertools import chain
 from typing import Any
 
 import cbor2
+from msgspec import msgpack
 
 from cluster.model.time_shift import TimeShift
 from cluster.model.topic_settings import Settings, TopicSettings
@@ -54,6 +55,8 @@ from node.state.subscriptions import QUEUE_SUBSCRIPTION as QUEUE_SUBSCRIPTION
 from node.state.time_index import TimeIndex
 from node.state.transactions import Transactions
 from node.structures.incremental_free import Garbage
+from node.structures.paged_ranges import paged
+from plait.backup_protocol.tiers import NO_TIER, Tier
 from plait.wire.batch import read_header
 from replication.machine.interface import Entry, NewerVersion, Range, Steps, gather_steps, run_steps
 
@@ -86,6 +89,7 @@ class PartitionState:
         self.stream_marks = StreamMarks()
         self.stream_groups = StreamGroups()
         self.imported = ImportProgress()
+        self.tier = NO_TIER
         self.shared: dict[str, SharedSubscription] = {}
         self.topic_subscriptions: dict[str, TopicSubscription] = {}
         """For a topic, the additional state of each subscription in `shared`."""
@@ -123,6 +127,20 @@ class PartitionState:
 
     def live_entries(self) -> Sequence[Range]:
         """Return the offset ranges whose batches storage must retain."""
+        if not self.tier.spans:
+            return self.retained_entries()
+        (local := paged(self.retained_entries())).remove_below(self.tier.end)
+        return local
+
+    def archived_bytes(self) -> int:
+        """Estimate the part of `backlog_bytes` that has left the nodes."""
+        if not self.tier.spans:
+            return 0
+        local_bytes = self.time_index.bytes_between(self.tier.end, self.next_offset)
+        return max(0, self.backlog_bytes() - local_bytes)
+
+    def retained_entries(self) -> Sequence[Range]:
+        """Like `live_entries`, with the offsets that are only in the archive."""
         if self.start_offset >= self.next_offset:
             return self.imported.live_entries() if self.imported.end else []
         if self.is_queue:
@@ -245,6 +263,7 @@ class PartitionState:
             "subscribed": {
                 name: self.topic_subscriptions[name].snapshot() for name in sorted(self.topic_subscriptions)
             },
+            "tier": self.tier.version and msgpack.encode(self.tier),
             "transactions": self.transactions.snapshot(),
             "usage": self.usage.snapshot(),
         }
@@ -292,6 +311,7 @@ class PartitionState:
         state.stream_marks = StreamMarks.restored(parts.get("stream", ()))
         state.stream_groups = yield from StreamGroups.restored(parts.get("stream_groups", ()))
         state.imported = ImportProgress.restored(parts.get("imported", ()))
+        state.tier = msgpack.decode(parts["tier"], type=Tier) if "tier" in parts else NO_TIER
         state.time_index = TimeIndex.restored(time_index)
         subscribed = parts.get("subscribed", {})
         for name, held in shared:
@@ -402,6 +422,8 @@ class PartitionState:
                 (self.topic_subscriptions.get(name) or shared).trim(offset)
             self.transactions.trim(offset)
             self.compaction.trim(offset)
+            if self.tier.spans:
+                self.tier = self.tier.trimmed(offset)
 
     def _trim_settled(self) -> None:
         """Move a queue's start offset to its first unsettled record."""

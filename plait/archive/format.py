@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from plait.archive.errors import BackupInvalid
 from plait.backup_protocol.operations import Omitted, Part
+from plait.backup_protocol.tiers import NO_TIER, Blob, Extent, Offer, Span, Tier
 
 FORMAT = 2
 MAGIC = b"PLAITAR"
@@ -22,32 +23,23 @@ NUMBER_DIGITS = 10
 DIGEST_BYTES, KEY_ID_BYTES, NONCE_BYTES = 16, 8, 12
 
 
-class Blob(Struct, array_like=True, frozen=True, gc=False):
-    """A compressed and optionally encrypted part of a pack."""
-
-    pack: str
-    start: int
-    stored_bytes: int
-    size_bytes: int
-    digest: bytes
-    """Of the original bytes."""
-
-
-class Extent(Struct, array_like=True, frozen=True, gc=False):
-    """The batches that were live from `first` to before `end`, when they were copied."""
-
-    first: int
-    end: int
-    records: int
-    blob: Blob
-
-
 class SavedPart(Struct, array_like=True, frozen=True, gc=False):
     part: Part
     count: int
     end: int
     state: list[Blob]
     extents: list[Extent]
+    tier: Tier = NO_TIER
+    """That of its state."""
+    has_tier_copy: bool = False
+    """Whether `extents` cover the tier too, because the nodes use another archive."""
+    offer: Offer | None = None
+    """Every checkpoint keeps it while the partition could accept it, so that its packs are not deleted."""
+
+    @property
+    def spans(self) -> tuple[Span, ...]:
+        """Those that a restore needs."""
+        return () if self.has_tier_copy else self.tier.spans
 
     def blobs(self) -> Iterator[Blob]:
         yield from self.state
@@ -102,6 +94,8 @@ class Checkpoint(Struct, frozen=True):
     omitted: list[Omitted]
     deltas: list[Blob]
     """Applied in order, they give its index."""
+    lent: dict[int, int] = {}
+    """By Raft group: the last checkpoint in which a restored topic used that group's packs."""
 
 
 def digest_of(data: bytes) -> bytes:
@@ -113,18 +107,23 @@ def numbered(number: int) -> str:
     return f"{number:0{NUMBER_DIGITS}}"
 
 
+def owner_of(pack: str) -> int:
+    """Return the Raft group of the tiered partition that has a pack to itself, or 0."""
+    return int(owner) if (owner := pack.partition("-g")[2]).isdecimal() else 0
+
+
 def format_time(time_ms: int) -> str:
     moment = datetime.fromtimestamp(0, UTC) + timedelta(milliseconds=time_ms)
     return moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
 class Codec:
-    """Compresses, and with a key also encrypts. Decoding raises ValueError for changed data."""
+    """Compresses, and with a key encrypts. Decoding is thread-safe, and raises ValueError for changed data."""
 
     def __init__(self, key: bytes) -> None:
         self._key = key
         self._key_id = hmac.digest(key, b"key id", "sha256")[:KEY_ID_BYTES] if key else bytes(KEY_ID_BYTES)
-        self._compressor, self._decompressor = zstandard.ZstdCompressor(1), zstandard.ZstdDecompressor()
+        self._compressor = zstandard.ZstdCompressor(1)
 
     def encode(self, name: str, data: bytes) -> bytes:
         data = self._compressor.compress(data)
@@ -143,7 +142,7 @@ class Codec:
                 data = AESGCM(self._key_of(name)).decrypt(data[:NONCE_BYTES], data[NONCE_BYTES:], None)
             if size_bytes not in (None, zstandard.frame_content_size(data)):
                 raise ValueError("wrong size")
-            return self._decompressor.decompress(data)
+            return zstandard.decompress(data)
         except Exception as error:  # each library has its own class
             raise ValueError from error
 

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
+from functools import cache, cached_property
 
 from msgspec import DecodeError, msgpack
 
@@ -12,16 +13,17 @@ from plait.archive.format import (
     CHECKPOINTS,
     NUMBER_DIGITS,
     PACKS,
-    Blob,
     Checkpoint,
     Codec,
     Delta,
     Index,
+    SavedPart,
     digest_of,
     format_time,
     numbered,
 )
 from plait.archive.store import Store
+from plait.backup_protocol.tiers import Blob, Extent, Span, decode_extents
 
 
 class Archive:
@@ -31,6 +33,7 @@ class Archive:
         """`folder` is the cluster's id, or empty if the store's URL ends with it."""
         self.store = store
         self.codec = Codec(key)
+        self._folder, self._key = folder, key
         self.url = f"{store.url}/{folder}".rstrip("/")
         self.checkpoints, self.packs = (f"{folder}/{name}".lstrip("/") for name in (CHECKPOINTS, PACKS))
         self.cluster_id = self.url.rpartition("/")[2]
@@ -88,20 +91,50 @@ class Archive:
             msgpack.decode(await self.read(blob), type=Delta).apply(index)
         return index
 
+    def of_cluster(self, cluster_id: str) -> Archive:
+        """Return the archive beside this one that has a span's packs."""
+        if cluster_id == self.cluster_id:
+            return self
+        return Archive(self.store if self._folder else self._parent, cluster_id, self._key)
+
+    @cached_property
+    def _parent(self) -> Store:
+        return Store(self.store.url.rpartition("/")[0])
+
+    async def extents(self, span: Span, start: int) -> list[Extent]:
+        listed = decode_extents(await self.of_cluster(span.cluster_id).read(span.blob))
+        return [each for each in listed if each.end > start]
+
+    async def check_span(
+        self, saved: SavedPart, span: Span, sizes: Mapping[str, int]
+    ) -> tuple[list[Extent], list[str]]:
+        """Return its extents, unless their list is damaged, and the damage that a listing shows."""
+        place = f"{saved.part.name}/{saved.part.partition}"
+        try:
+            extents = await self.extents(span, saved.tier.start)
+        except Damaged as error:
+            return [], [f"{error.finding} ({place}, before offset {span.end})"]
+        ends, damage = {e.blob.pack: e.end for e in extents}, self.incomplete((e.blob for e in extents), sizes)
+        return extents, [f"{e.finding} ({place}, before offset {ends[pack]})" for pack, e in damage.items()]
+
     async def read(self, blob: Blob) -> bytes:
+        def decode(stored: bytes) -> bytes | str:
+            with suppress(ValueError):
+                if digest_of(data := self.codec.decode(blob.pack, stored, blob.size_bytes)) == blob.digest:
+                    return data
+            return "is truncated" if len(stored) < blob.stored_bytes else "was changed"
+
         name = f"{self.packs}/{blob.pack}"
         try:
-            stored = await self.store.read(name, blob.start, blob.stored_bytes)
+            found = await self.store.read_with(decode, name, blob.start, blob.stored_bytes)
         except StoreFailed:  # as for a range that begins after the end
-            if damage := self.incomplete([blob], await self.store.sizes(self.packs, blob.pack[:-1])):
-                raise damage[blob.pack] from None
+            with suppress(StoreFailed):
+                if damage := self.incomplete([blob], await self.store.sizes(self.packs, blob.pack[:-1])):
+                    raise damage[blob.pack] from None
             raise
-        if stored is None or len(stored) < blob.stored_bytes:
-            raise self._damaged(name, "is missing" if stored is None else "is truncated")
-        with suppress(ValueError):
-            if digest_of(data := self.codec.decode(blob.pack, stored, blob.size_bytes)) == blob.digest:
-                return data
-        raise self._damaged(name, "was changed")
+        if not isinstance(found, bytes):
+            raise self._damaged(name, found or "is missing")
+        return found
 
     async def read_all(self, blobs: Iterable[Blob]) -> bytes:
         return b"".join([await self.read(each) for each in blobs])
@@ -116,6 +149,22 @@ class Archive:
 
     def _damaged(self, name: str, problem: str) -> Damaged:
         return Damaged(f"{self.store.url}/{name} {problem}", "put it back, or choose another checkpoint")
+
+
+class StoredBlobs:
+    """The `ObjectStore` of a node's `Environment`."""
+
+    def __init__(self, url: str, key: bytes, open_store: Callable[[str], Store] = Store) -> None:
+        self.url, self._key = url, key
+        self._open_store = cache(open_store)
+
+    async def read(self, cluster_id: str, blob: Blob) -> bytes:
+        try:
+            return await Archive(self._open_store(self.url), cluster_id, self._key).read(blob)
+        except Damaged as error:
+            raise OSError(error.finding) from None
+        except StoreFailed as error:
+            raise OSError(error.message) from None
 
 
 def blobs_of(index: Index) -> Iterator[Blob]:

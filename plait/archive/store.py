@@ -57,10 +57,16 @@ class Store:
 
     async def read(self, name: str, start: int = 0, size_bytes: int | None = None) -> bytes | None:
         """Return None if the object does not exist."""
+        return await self.read_with(bytes, name, start, size_bytes)
 
-        def read() -> bytes | None:
+    async def read_with(
+        self, decode: Callable[[bytes], T], name: str, start: int, size_bytes: int | None
+    ) -> T | None:
+        """Like `read`, and decode the bytes in the same thread."""
+
+        def read() -> T | None:
             with suppress(FileNotFoundError):
-                return self._backend.read(name, start, size_bytes)
+                return decode(self._backend.read(name, start, size_bytes))
             return None
 
         return await self._call("read", name, read)

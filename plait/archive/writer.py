@@ -6,6 +6,7 @@ mostly dead or damaged object, the writer forgets its extents, which are then co
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from contextlib import suppress
 from itertools import chain, takewhile
@@ -18,19 +19,28 @@ from plait.archive.cut import batch_pages, open_cut, state_chunks
 from plait.archive.errors import BackupInvalid, Damaged, Fenced, StoreFailed, abridged
 from plait.archive.format import (
     NUMBER_DIGITS,
-    Blob,
     Checkpoint,
     Delta,
-    Extent,
     Index,
     SavedPart,
     digest_of,
     numbered,
+    owner_of,
 )
 from plait.archive.packs import PackWriter
 from plait.archive.reader import Archive, blobs_of
 from plait.archive.tasks import for_each
-from plait.backup_protocol.operations import RANGES_MAX, Cluster, CountRecords, Cut, Part, StateChunk
+from plait.archive.tiering import Tiering
+from plait.backup_protocol.operations import (
+    RANGES_MAX,
+    Cluster,
+    CountRecords,
+    Cut,
+    DescribeTarget,
+    Part,
+    StateChunk,
+)
+from plait.backup_protocol.tiers import Blob, Extent
 from plait.version import __version__
 
 PARTS_IN_FLIGHT = 4
@@ -55,6 +65,9 @@ class Writer:
         self._copied: Index = {}
         self._unconfirmed: tuple[Checkpoint, bytes] | None = None
         self._bad_packs: set[str] = set()
+        self._unneeded: set[str] = set()  # tiered packs, as of the last expiry
+        self._tiering = Tiering(cluster, archive, self._packs, self._bad_packs)
+        self._tier_damage = ""
         self.warnings: list[str] = []
 
     async def open(self) -> None:
@@ -85,6 +98,7 @@ class Writer:
             await self._packs.flush()
             self._forget_unwanted()
             cut = await self._copy_cut(skip_unavailable)
+            await self._tiering.add_offers(cut, self._copied, interval_ms / 2_000 or math.inf)
             checkpoint = await self._describe(cut, interval_ms)
             self._unconfirmed = checkpoint, self._archive.codec.encode_checkpoint(checkpoint)
         checkpoint, data = self._unconfirmed
@@ -96,6 +110,8 @@ class Writer:
             raise self._fenced()
         self._last, self._written, self._unconfirmed = checkpoint, dict(self._copied), None
         self._packs.number, self._packs.uploaded_bytes = checkpoint.number + 1, 0
+        await self._tiering.commit_offers(self._written)
+        self.warnings += filter(None, (self._tier_damage, self._tiering.problem))
         return checkpoint
 
     async def expire(self, before_ms: int) -> None:
@@ -105,16 +121,32 @@ class Writer:
         numbers = await archive.numbers()
         if max(numbers, default=0) >= self._packs.number:
             raise self._fenced()
+        needed, damage = await self._tiering.needed(self._written)
+        causes = abridged(sorted(set(damage)))
+        self._tier_damage = causes and f"{causes}; the nodes no longer have those records, so put it back"
         oldest, _ = await archive.last_before(numbers, before_ms)
         if oldest is None:
             return
         # A later checkpoint uses only these packs, and those with a higher number.
-        needed = {each.pack for each in chain(oldest.deltas, blobs_of(await archive.index(oldest)))}
+        index = await archive.index(oldest)
+        needed |= {each.pack for each in chain(oldest.deltas, blobs_of(index))}
+        needed |= (await self._tiering.needed(index))[0]
         for number in numbers[: numbers.index(oldest.number)]:
             await store.delete(f"{archive.checkpoints}/{numbered(number)}")
         unneeded = (name for name in sorted(self._packs.sizes.keys() - needed) if name[:NUMBER_DIGITS].isdecimal())
-        old = [f"{archive.packs}/{name}" for name in unneeded if int(name[:NUMBER_DIGITS]) <= oldest.number]
-        await for_each(old, store.delete, DELETES_IN_FLIGHT)
+        old = await self._deletable(
+            {name for name in unneeded if int(name[:NUMBER_DIGITS]) <= oldest.number}, oldest
+        )
+        await for_each([f"{archive.packs}/{name}" for name in sorted(old)], store.delete, DELETES_IN_FLIGHT)
+
+    async def _deletable(self, packs: set[str], oldest: Checkpoint) -> set[str]:
+        """A tiered pack goes only at the second expiry, by when a checkpoint shows any restore that uses it."""
+        tiered, earlier, last = set(filter(owner_of, packs)), self._unneeded, self._last or oldest
+        kept = {group for group, number in last.lent.items() if number >= oldest.number}
+        kept |= {each.group for each in last.omitted}
+        is_restoring = bool(tiered and (await self._cluster.run(DescribeTarget())).loading)
+        self._unneeded = set() if is_restoring else {name for name in tiered if owner_of(name) not in kept}
+        return (packs - tiered) | (earlier & self._unneeded)
 
     async def _check_is_last(self) -> None:
         last = self._packs.number - 1
@@ -161,24 +193,31 @@ class Writer:
         for blob in blobs_of(self._copied):
             live[blob.pack] += blob.stored_bytes
         sparse = {pack for pack, size in live.items() if size * SPARSE_FACTOR < self._packs.sizes.get(pack, 0)}
-        unwanted = sparse | (self._bad_packs & live.keys())
+        unwanted = {pack for pack in sparse if not owner_of(pack)} | (self._bad_packs & live.keys())
         for group, saved in self._copied.items() if unwanted else ():
             if any(each.pack in unwanted for each in saved.blobs()):
                 state = [each for each in saved.state if each.pack not in unwanted]
                 extents = [each for each in saved.extents if each.blob.pack not in unwanted]
-                self._copied[group] = SavedPart(_outdated(saved.part), 0, 0, state, extents)
+                self._copied[group] = replace(saved, part=_outdated(saved.part), state=state, extents=extents)
 
     async def _copy(self, cut: Cut) -> None:
         def is_changed(part: Part) -> bool:
             saved = self._copied.get(part.group)
-            return saved is None or part.version < 0 or saved.part.version != part.version
+            if saved is None or part.version < 0 or (saved.tier.spans and saved.has_tier_copy == is_tier):
+                return True
+            return (saved.part.version, saved.part.local_retention) != (part.version, part.local_retention)
 
-        await for_each(filter(is_changed, cut.parts), lambda part: self._copy_part(cut, part), PARTS_IN_FLIGHT)
+        is_tier = cut.archive_url == self._archive.store.url
+        parts = cut.parts if is_tier else [replace(each, local_retention=None) for each in cut.parts]
+        await for_each(
+            filter(is_changed, parts), lambda part: self._copy_part(cut, part, is_tier), PARTS_IN_FLIGHT
+        )
         omitted = {each.group for each in cut.omitted}  # they stay as they were
         kept = {group: saved for group, saved in self._written.items() if group in omitted}
         self._copied = kept | {each.group: self._copied[each.group] for each in cut.parts}
 
-    async def _copy_part(self, cut: Cut, part: Part) -> None:
+    async def _copy_part(self, cut: Cut, part: Part, is_tier: bool) -> None:
+        """`is_tier` says whether the nodes read from this archive, which then has their tiered records already."""
         before = self._copied.get(part.group) or SavedPart(part, 0, 0, [], [])
         known, state = {each.digest: each for each in before.state}, list[Blob]()
         async for head in state_chunks(self._cluster, cut, part):
@@ -187,19 +226,27 @@ class Writer:
             1 for _ in takewhile(lambda e: e.blob.size_bytes < SMALL_EXTENT_BYTES, reversed(before.extents))
         )
         old = before.extents[:-small] if small >= SMALL_EXTENTS_MAX else before.extents
+        owner, start = part.group if part.local_retention else 0, max(head.start, head.tier.end * is_tier)
+        old = [each for each in old if each.end > start and owner in (0, owner_of(each.blob.pack))]
         counts = await self._count(cut, part, head, [(each.first, each.end) for each in old])
         extents = [each for each, count in zip(old, counts, strict=True) if count * SPARSE_FACTOR >= each.records]
-        starts, ends = [head.start, *(each.end for each in extents)], [*(each.first for each in extents), head.end]
+        starts, ends = [start, *(each.end for each in extents)], [*(each.first for each in extents), head.end]
         gaps = [(first, end) for first, end in zip(starts, ends, strict=True) if first < end]
         try:
             for (first, end), count in zip(gaps, await self._count(cut, part, head, gaps), strict=True):
                 async for page in batch_pages(self._cluster, cut, part, first, end if count else first):
-                    extents.append(Extent(first, page.end, page.records, await self._packs.add(page.data)))
+                    blob = await self._packs.add(page.data, owner)
+                    extents.append(Extent(first, page.end, page.records, blob, *page.latest))
                     first = page.end
         finally:
             extents.sort(key=lambda each: each.first)
-            self._copied[part.group] = SavedPart(_outdated(part), 0, 0, state, extents)
-        self._copied[part.group] = SavedPart(part, head.count, head.end, state, extents)
+            self._copied[part.group] = replace(before, part=_outdated(part), state=state, extents=extents)
+        if owner:
+            self._packs.close(owner)
+        offer = before.offer if before.offer and before.offer.version == head.tier.version else None
+        self._copied[part.group] = SavedPart(
+            part, head.count, head.end, state, extents, head.tier, not is_tier, offer
+        )
 
     async def _count(self, cut: Cut, part: Part, head: StateChunk, spans: list[tuple[int, int]]) -> list[int]:
         """Count the live offsets in each span."""
@@ -230,10 +277,12 @@ class Writer:
             interval_ms=interval_ms,
             pause_ms=round(cut.pause_ms, 1),
             messages=sum(each.count for each in index.values() if each.part.kind == "messages"),
-            stored_bytes=sum(each.stored_bytes for each in chain(deltas, blobs_of(index))),
+            stored_bytes=sum(each.stored_bytes for each in chain(deltas, blobs_of(index)))
+            + sum(span.stored_bytes for each in index.values() for span in each.spans),
             uploaded_bytes=packs.uploaded_bytes,
             omitted=cut.omitted,
             deltas=deltas,
+            lent=(last.lent if last else {}) | dict.fromkeys(self._tiering.lenders(index), packs.number),
         )
 
     def _fenced(self) -> Fenced:

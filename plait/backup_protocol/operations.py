@@ -11,6 +11,7 @@ from typing import Annotated, Any, Generic, Literal, TypeVar, get_args
 
 from msgspec import DecodeError, Meta, Struct, msgpack
 
+from plait.backup_protocol.tiers import NO_TIER, Offer, Span, Tier
 from plait.wire import Buffer
 from plait.wire.errors import BadRequest, NotFound
 
@@ -43,6 +44,8 @@ class Part(Struct, array_like=True, frozen=True, gc=False):
     node: int
     version: int
     """Equal in two cuts only if the state is. A negative one equals none."""
+    local_retention: tuple[int | None, int | None] | None = None
+    """That of a tiered topic, in milliseconds and bytes."""
 
 
 class Omitted(Struct, frozen=True):
@@ -71,6 +74,8 @@ class Cut(Struct):
     """How many checkpoints were reported so far. It falls only if the cluster's disks were rolled back."""
     parts: list[Part]
     omitted: list[Omitted]
+    archive_url: str = ""
+    """Where the nodes read tiered records."""
 
 
 class TakeCut(Operation[Cut]):
@@ -101,6 +106,7 @@ class StateChunk(Struct):
     end: int
     records: int
     """The number of live offsets from `start` to before `end`."""
+    tier: Tier = NO_TIER
 
 
 class ReadState(PartRead[StateChunk]):
@@ -113,6 +119,8 @@ class Batches(Struct):
     end: int
     """Where the next read begins."""
     records: int
+    latest: tuple[int, int, bytes] = (0, 0, b"")
+    """For a tiered topic: the last fields of an `Extent`."""
 
 
 class ReadBatches(PartRead[Batches]):
@@ -122,6 +130,17 @@ class ReadBatches(PartRead[Batches]):
 
 class CountRecords(PartRead[list[int]]):
     spans: Spans
+
+
+class FindUnreadable(Operation[str]):
+    """Return why some node that is up cannot read a span from its own archive, or ""."""
+
+    span: Span
+
+
+class AcceptOffer(Operation[None]):
+    group: int
+    offer: Offer
 
 
 class ReportArchive(Operation[None]):
@@ -214,6 +233,8 @@ _DECODER: msgpack.Decoder[Operation[Any]] = msgpack.Decoder(
     | ReadState
     | ReadBatches
     | CountRecords
+    | FindUnreadable
+    | AcceptOffer
     | ReportArchive
     | DescribeTarget
     | FindStrings

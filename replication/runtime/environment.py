@@ -17,6 +17,7 @@ from typing import Any, Protocol, TypeVar
 import trio.abc
 from msgspec import Struct
 
+from plait.backup_protocol.tiers import Blob
 from replication.runtime.turn import Turn
 
 Buffer = bytes | bytearray | memoryview
@@ -189,6 +190,15 @@ def unknown_memory() -> Memory:
     return Memory(0, 0)
 
 
+class ObjectStore(Protocol):
+    """Read-only access to the archive."""
+
+    url: str
+
+    async def read(self, cluster_id: str, blob: Blob) -> bytes:
+        """Return the verified bytes. Raises OSError, which names the object."""
+
+
 async def no_download(url: str) -> bytes:
     raise OSError("this environment has no web access")
 
@@ -208,3 +218,4 @@ class Environment:
     """Returns freed memory to the operating system. With `collect`, it first collects all garbage."""
     download: Callable[[str], Awaitable[bytes]] = no_download
     """Gets a small document over HTTPS. Raises OSError."""
+    objects: ObjectStore | None = None

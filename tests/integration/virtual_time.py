@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from functools import partial, wraps
 from random import Random
 from types import SimpleNamespace
@@ -17,18 +18,20 @@ import trio
 import plait
 from gateways.native.server import NativeGateway
 from node.node import Node
+from plait.archive.reader import StoredBlobs
 from plait.client.network.environment import ClientEnvironment
 from tests.integration.simulated_cluster import NATIVE_PORT, ClientStream
 from tests.sim.disk import SimDisk
 from tests.sim.environment import sim_environment
 from tests.sim.network import Internet
+from tests.sim.object_store import Objects, SimStore
 from tests.sim.run import run_sim
 
 HOST = "broker"
 
 
 def in_virtual_time(test: Callable[..., Awaitable[None]]) -> Callable[..., None]:
-    """Decorate an async test whose first parameter is `plait_broker`. That has only `connect` and `node`."""
+    """Decorate an async test whose first parameter is `plait_broker`. It has `connect`, `node` and `objects`."""
 
     async def scenario(random: Random, arguments: dict[str, Any]) -> None:
         internet = Internet(random)
@@ -39,7 +42,9 @@ def in_virtual_time(test: Callable[..., Awaitable[None]]) -> Callable[..., None]
 
         async with trio.open_nursery() as nursery:
             environment = sim_environment(nursery, 0, SimDisk(random), network=internet.network(HOST)).environment
-            node = await Node.open(environment)
+            objects = Objects()
+            stored = StoredBlobs("s3://simulated", b"", lambda _: SimStore(objects))
+            node = await Node.open(replace(environment, objects=stored))
             gateway = NativeGateway(environment, node.broker, HOST, NATIVE_PORT)
             await gateway.start()
             nursery.start_soon(gateway.run)
@@ -47,7 +52,7 @@ def in_virtual_time(test: Callable[..., Awaitable[None]]) -> Callable[..., None]
             connect = partial(
                 plait.connect, f"{HOST}:{NATIVE_PORT}", namespace="test", environment=client_environment
             )
-            await test(SimpleNamespace(connect=connect, node=node), **arguments)
+            await test(SimpleNamespace(connect=connect, node=node, objects=objects), **arguments)
             nursery.cancel_scope.cancel()
 
     @wraps(test)

@@ -1,4 +1,4 @@
-"""An object store in memory, which can be slow, refuse requests and lose responses."""
+"""An object store in memory, which can be slow, refuse requests, lose responses and damage downloads."""
 
 import trio
 
@@ -33,9 +33,17 @@ class Objects(dict):
 class SimStore(Store):
     """Without `random`, it never fails or waits."""
 
-    def __init__(self, objects, random=None, failures=0.03):
+    def __init__(self, objects, random=None, failures=0.03, damage=0):
         super().__init__("s3://simulated", objects)
-        self._random, self._failures = random, failures
+        self._random, self._failures, self._damage = random, failures, damage
+
+    async def read_with(self, decode, name, start, size_bytes):
+        def damaged(data):
+            at = self._random.randrange(len(data))
+            return decode(data[:at] + self._random.choice([b"", bytes([data[at] ^ 1]) + data[at + 1 :]]))
+
+        is_damaged = self._damage and self._random.random() < self._damage
+        return await super().read_with(damaged if is_damaged else decode, name, start, size_bytes)
 
     async def _run(self, work):
         await self._disturb()

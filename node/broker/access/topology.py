@@ -13,7 +13,7 @@ from cluster.catalogue.subscriptions import Subscription
 from cluster.catalogue.topics import Topic
 from cluster.model.names import check_topic_name
 from cluster.model.rules import Rules
-from cluster.model.topic_settings import REPLICAS_MAX, Kind, Settings, pinned_node, settings_from
+from cluster.model.topic_settings import REPLICAS_MAX, Kind, Settings, check_tiering, pinned_node, settings_from
 from cluster.placement.leader_lookup import Leader
 from node.broker.access.guard import GuardedService
 from node.broker.auth.access_control import RIGHTS
@@ -132,7 +132,9 @@ class SessionTopology(GuardedService):
     def check_settings(self, kind: Kind, name: str, settings: dict[str, Any], right: Right = "configure") -> None:
         """Raise PlaitError if the user may not configure a topic or queue, or its name or settings are invalid."""
         check_topic_name(self._guard.key(right, name))
-        settings_from(kind, settings, self._broker.limits.max_record_bytes)
+        check_tiering(
+            settings_from(kind, settings, self._broker.limits.max_record_bytes), self._broker.has_archive
+        )
 
     def changed_settings(self) -> dict[str, int | None]:
         """Return the cluster settings that have been set, for a gateway to show those that affect its clients."""

@@ -18,6 +18,7 @@ from cluster.catalogue.machine import COORDINATOR_TOPIC, METADATA_GROUP
 from cluster.catalogue.redis_keys import STRINGS_TOPIC
 from cluster.catalogue.topics import Topic
 from cluster.model.features import LEVEL_8, check_features
+from cluster.model.topic_settings import local_retention
 from node.broker.backup.entries import check_majority
 from node.broker.backup.local_cuts import LocalCuts, Paused, Report
 from node.broker.service import BrokerContext, BrokerService
@@ -34,6 +35,7 @@ from plait.backup_protocol.operations import (
     TakeCut,
     cut_lost,
 )
+from plait.backup_protocol.tiers import Span
 from plait.wire import Buffer
 from plait.wire.errors import BadRequest, InUse, PlaitError
 from plait.wire.native.requests.backup import MARKER_PREFIX
@@ -57,6 +59,7 @@ class Cuts(BrokerService):
     def __init__(self, context: BrokerContext, local: LocalCuts) -> None:
         super().__init__(context)
         self._local = local
+        self._store = context.objects
         self._numbers = count()
         context.peers.serve(CHANNEL, self._serve)
 
@@ -102,6 +105,20 @@ class Cuts(BrokerService):
                 raise cut_lost(f"node {node} could not be read ({error.message.partition(';')[0]})") from None
             raise
 
+    async def find_unreadable(self, span: Span) -> str:
+        others = self._ask([n for n in self._peers.nodes_up() if n != self._metadata.node_id], ["try"], span)
+        causes = [await self._try(span), *[msgpack.decode((await each.wait())[1]) for each in others.values()]]
+        return next(filter(None, causes), "")
+
+    async def _try(self, span: Span) -> str:
+        if self._store is None:
+            return f"node {self._metadata.node_id} has no --archive"
+        try:
+            await self._store.read(span.cluster_id, span.blob)
+        except OSError as error:
+            return f"on node {self._metadata.node_id}, {error}"
+        return ""
+
     def _check_restored(self) -> None:
         for marker in self._catalogue.restore_markers:
             backup = marker.removeprefix(MARKER_PREFIX)
@@ -129,7 +146,7 @@ class Cuts(BrokerService):
             self._local.add_definitions(name)
         parts = [Part("definitions", "", 0, METADATA_GROUP, own, catalogue.version)]
         cut = Cut(name, catalogue.cluster_id, self._clock.wall_ms(), 0, catalogue.archives.checkpoints, parts, [])
-        topics = list(catalogue.topics())
+        topics, cut.archive_url = list(catalogue.topics()), self._store.url if self._store else ""
 
         reports = {own: await self._local.report(name, 0)}
         for node, answer in (await _answers(calls, READ_MS)).items():
@@ -145,7 +162,9 @@ class Cuts(BrokerService):
                 if node := _leader_of(group, reports):
                     if version := reports[node].replicas[group].version:
                         kind = _KINDS.get(topic.name, "messages")
-                        cut.parts.append(Part(kind, topic.name, number, group, node, version))
+                        cut.parts.append(
+                            Part(kind, topic.name, number, group, node, version, local_retention(topic.settings))
+                        )
                 elif not self._is_unused(group, reports):
                     missing.append((topic.name, number, group))
         down = unavailable_partitions(self._catalogue, self._metadata.unreachable_nodes() if missing else [])
@@ -179,6 +198,8 @@ class Cuts(BrokerService):
                 result = self._spawn("cut/report", self._local.report(cut, pause_ms))
             case ["keep", str(cut), bool(keeps)]:
                 self._local.keep(cut, keeps)
+            case ["try"]:
+                result = self._spawn("cut/try", self._try(msgpack.decode(payload, type=Span)))
             case ["read"]:
                 result = self._spawn("cut/read", self._local.read(_decode_read(payload)))
             case _:

@@ -16,7 +16,7 @@ from cluster.transactions.table import COMMITTING
 from node.broker.backup.states import save_definitions, save_offsets, save_strings
 from node.broker.service import BrokerContext, BrokerService
 from node.monitoring.totals import in_slices
-from node.partition.backup.saved_state import SavedState, with_pinned
+from node.partition.backup.saved_state import SavedState, latest_of, with_pinned
 from plait.backup_protocol.operations import (
     CUT_IDLE_MS,
     Batches,
@@ -158,7 +158,9 @@ class LocalCuts(BrokerService):
                 data[request.position : request.position + PAGE_BYTES],
                 live[0][0] if live else saved.end,
             )
-            return StateChunk(chunk, len(data), count, start, saved.end, live.count_within(0, saved.end - 1))
+            return StateChunk(
+                chunk, len(data), count, start, saved.end, live.count_within(0, saved.end - 1), saved.tier
+            )
         try:
             name = f"{part.name}/{part.partition}"
             batches, records, is_complete = await saved.read(name, request.first, request.end, self._clock)
@@ -166,7 +168,8 @@ class LocalCuts(BrokerService):
             self._saved(request.cut, part.group)
             raise
         self._saved(request.cut, part.group)  # the entries must have been pinned throughout the read
-        return Batches(msgpack.encode(batches), request.end if is_complete else batches[-1].end, records)
+        latest = latest_of(batches) if part.local_retention and batches else (0, 0, b"")
+        return Batches(msgpack.encode(batches), request.end if is_complete else batches[-1].end, records, latest)
 
     # Observer
 

@@ -16,6 +16,8 @@ from node.broker.backup.entries import BackupEntries, check_majority
 from node.broker.backup.partitions import PartitionTransfers
 from node.broker.catalogue_visibility import CatalogueVisibility
 from node.broker.service import BrokerContext, BrokerService, spawned
+from node.rpc.partition import IdempotentCommandRpc
+from node.state.commands import retention
 from plait.backup_protocol import operations as ops
 from plait.wire import Buffer
 from plait.wire.errors import NotFound
@@ -50,6 +52,10 @@ class BackupOperations(BrokerService):
                 result = await self._cuts.take(operation)
             case ops.KeepCut(cut, keeps):
                 self._cuts.keep(cut, keeps)
+            case ops.FindUnreadable(span):
+                result = await self._cuts.find_unreadable(span)
+            case ops.AcceptOffer(group, offer):
+                await self._rpc.call(group, IdempotentCommandRpc(retention.tier(msgpack.encode(offer)))).wait()
             case ops.ReportArchive():
                 if operation.error:
                     _logger.warning("archive problem", archive=operation.url, error=operation.error)

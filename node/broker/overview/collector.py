@@ -14,13 +14,14 @@ import trio
 from msgspec import msgpack
 
 from cluster.catalogue.machine import COORDINATOR_TOPIC
-from cluster.model.features import LEVEL_7
+from cluster.model.features import LEVEL_7, LEVEL_8
 from node.broker.audit import AuditEntry, AuditLog
 from node.broker.overview.ack_totals import AckTotals
 from node.broker.overview.dead_letter_queues import DeadLetterQueues
 from node.broker.overview.leader_reports import (
     LEVEL_6_FIELDS,
     LEVEL_6_GROUP_FIELDS,
+    LEVEL_7_FIELDS,
     GroupReport,
     LeaderReports,
     PartitionReport,
@@ -276,8 +277,9 @@ class ClusterOverview(BrokerService):
     @spawned("overview report")
     async def _serve(self, node: int, head: list[Any], payload: memoryview) -> Response:
         result = await self._handle(head[0], msgpack.decode(payload))
-        if head[0] == "partitions" and self._catalogue.features < LEVEL_7:
-            result = {group: report[:LEVEL_6_FIELDS] for group, report in result.items()}
+        if head[0] == "partitions" and self._catalogue.features < LEVEL_8:
+            known = LEVEL_6_FIELDS if self._catalogue.features < LEVEL_7 else LEVEL_7_FIELDS
+            result = {group: report[:known] for group, report in result.items()}
         if head[0] == "groups" and self._catalogue.features < LEVEL_7:
             result = {group: [each[:LEVEL_6_GROUP_FIELDS] for each in found] for group, found in result.items()}
         return [], [msgpack.encode(result)]

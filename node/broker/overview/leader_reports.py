@@ -55,9 +55,11 @@ class PartitionReport(NamedTuple):
     traffic: Traffic | None = None
     acked: dict[str, int] = {}  # noqa: RUF012 - never changed
     """The acks of each shared subscription since this replica started."""
+    archived_bytes: int = 0
 
 
 LEVEL_6_GROUP_FIELDS = GroupReport._fields.index("committed_ms")
+LEVEL_7_FIELDS = PartitionReport._fields.index("archived_bytes")
 LEVEL_6_FIELDS = PartitionReport._fields.index("limits")
 """Older nodes refuse a report with more fields."""
 
@@ -120,6 +122,7 @@ class LeaderReports:
                     sum(map(is_connection, partition.dispatcher.ids())) if partition.number == 0 else 0,
                 ),
                 {name: each.history.acked_records for name, each in state.shared.items()},
+                state.archived_bytes(),
             )
         return reports
 

@@ -61,6 +61,7 @@ class Destination(Struct, frozen=True):
     """Dead letters that have not reached their queue yet. A queue's backlog excludes them."""
     is_dead_letter_queue: bool = False
     acked: int | None = None
+    archived_bytes: int = 0
 
 
 class GroupOffset(Struct, frozen=True):

@@ -62,6 +62,11 @@ _REASONS = (
         "Add disk space, or free some by consuming, purging or shortening retention.",
     ),
     Stuck(
+        "archive_unreadable",
+        "Archive unreadable: the next records are only in the archive, and cannot be downloaded.",
+        "Repair the store, or put the object back. Deliveries then continue.",
+    ),
+    Stuck(
         "limit_reached",
         f"Limit reached: it holds up work now, or refused a request in the last {RECENT_MS // 1000} s.",
         "Reduce what it counts, or spread the load over more partitions. See the limits page of the manual.",

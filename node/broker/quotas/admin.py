@@ -25,7 +25,7 @@ CHANNEL = "quotas"
 PEER_TIMEOUT_MS = 500
 
 
-class QuotaInfo(Struct, frozen=True):
+class QuotaInfo(Struct, frozen=True, omit_defaults=True):
     kind: str
     name: str
     limits: dict[str, int]
@@ -34,6 +34,8 @@ class QuotaInfo(Struct, frozen=True):
     """The quotas whose limit is the default for all users."""
     used: dict[str, int]
     """For rates and connections, the use on the busiest node."""
+    archived_bytes: int = 0
+    """The part of the stored bytes that is only in the archive."""
 
 
 class QuotaAdmin(BrokerService):
@@ -72,7 +74,8 @@ class QuotaAdmin(BrokerService):
             used[holder][STORED_BYTES] = self._usage.stored_bytes[holder]
             limits = table.limits_of(holder)
             inherited = [quota for quota in limits if quota not in table.limits.get(holder, ())]
-            found.append(QuotaInfo(*holder, limits, inherited, {quota: used[holder][quota] for quota in QUOTAS}))
+            figures = {quota: used[holder][quota] for quota in QUOTAS}
+            found.append(QuotaInfo(*holder, limits, inherited, figures, self._usage.archived_bytes[holder]))
         return found
 
     async def reached(self, key: str) -> list[str]:

@@ -32,6 +32,7 @@ class QuotaUsage(BrokerService):
         self.connections: Counter[Holder] = Counter()
         self.rates: dict[tuple[Holder, str], Rate] = {}
         self.stored_bytes: Counter[Holder] = Counter()
+        self.archived_bytes: Counter[Holder] = Counter()
         self.full: dict[Holder, int] = {}
         """The limit of each holder whose stored bytes have reached it."""
         self.revision = 0
@@ -98,14 +99,15 @@ class QuotaUsage(BrokerService):
     async def measure(self) -> None:
         """Update `stored_bytes` and `full`. A queue or topic with an unavailable partition does not shrink."""
         sizes: dict[str, int] = {}
-        stored: Counter[Holder] = Counter()
+        stored, archived = Counter[Holder](), Counter[Holder]()
         async for each in in_slices(self.clock, (await self._overview.get().wait()).destinations):
             if self._catalogue.topic(each.name) is not None:
                 known = self._sizes.get(each.name, 0) if each.unavailable_partitions else 0
                 sizes[each.name] = max(known, each.size_bytes or 0)
                 for holder in self.table.holders_of(each.name):
                     stored[holder] += sizes[each.name]
-        self._sizes, self.stored_bytes = sizes, stored
+                    archived[holder] += each.archived_bytes
+        self._sizes, self.stored_bytes, self.archived_bytes = sizes, stored, archived
         self._find_full()
 
     def _limits_storage(self) -> bool:

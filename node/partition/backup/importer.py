@@ -65,14 +65,15 @@ class Importer:
                 return -1
             if not ((topic := self._context.topic(partition.topic.name)) and topic.is_loading):
                 raise self._refused("is not being restored", "run the restore again")
-            if is_same and not progress.snapshot_bytes:
-                dropped = normalize((first, end - 1) for first, end in request.dropped if first < end)
-                if (dropped := subtract(dropped, progress.dropped)) or size_bytes:
-                    command = self._command(progress.end, imports.revise(size_bytes, dropped))
-                    await leader.proposals.propose_import(partition.group, [command]).wait()
-            else:
+            if is_new := not is_same or progress.snapshot_bytes:
                 empty = Page(PAGE_FORMAT, request.export_id, state.is_queue, 0, [], size_bytes, 0, b"")
                 await self._write(leader, empty, hold=True)
+            # A topic must know that its tiered records will not come.
+            gaps = () if is_new and state.is_queue else request.dropped
+            dropped = subtract(normalize((a, b - 1) for a, b in gaps if a < b), state.imported.dropped)
+            if dropped or size_bytes != state.imported.snapshot_bytes:
+                command = self._command(state.imported.end, imports.revise(size_bytes, dropped))
+                await leader.proposals.propose_import(partition.group, [command]).wait()
             return state.imported.end
 
     @asynccontextmanager

@@ -7,14 +7,27 @@ from collections.abc import Callable, Container, Sequence
 from functools import partial
 
 import trio
+from msgspec import Struct
 
 from node.partition.backup.dead_letter_origins import origin_of
 from node.partition.context import PartitionContext
-from node.records.entries import HAS_ATTRIBUTES, HAS_PRODUCERS, batch_of, encode_batch, read_envelope, read_stamp
+from node.records.entries import (
+    HAS_ATTRIBUTES,
+    HAS_PRODUCERS,
+    KIND_BATCH,
+    batch_of,
+    encode_batch,
+    read_envelope,
+    read_stamp,
+)
+from node.records.redis.stream_ids import BatchIds
+from node.records.tiered_log import RecordLog, TieredLog
 from node.state.forward_dedup import NO_FORWARD_ID
 from node.state.machine import PartitionState
 from node.structures.paged_ranges import paged
 from plait.backup_protocol.pages import PAGE_BATCHES, PAGE_BYTES, PageBatch
+from plait.backup_protocol.tiers import NO_TIER, Tier
+from plait.wire.batch import read_header
 from plait.wire.errors import StorageDamaged
 from replication.machine.interface import Entry, Range, Steps
 from replication.machine.time_slice import TimeSlice
@@ -35,10 +48,11 @@ class SavedState:
     def __init__(
         self,
         steps: Steps[tuple[bytes, int]],
-        log: GroupLog | None = None,
+        log: RecordLog | None = None,
         live: Sequence[Range] = (),
         end: int = 0,
         convert: Callable[[Entry], PageBatch] = _unchanged,
+        tier: Tier = NO_TIER,
     ) -> None:
         self._encoded: Steps[tuple[bytes, int]] | tuple[bytes, int] = steps
         self._lock = trio.Lock()
@@ -46,6 +60,7 @@ class SavedState:
         self._convert = convert
         self.live = paged(live)
         self.end = end
+        self.tier = tier
 
     async def encoded(self, clock: Clock) -> tuple[bytes, int]:
         """Return the encoded state, and the number of its messages, offsets or strings."""
@@ -86,6 +101,7 @@ def with_pinned(saved: Sequence[SavedState], live: Sequence[Range]) -> Sequence[
         return live
     oldest, end = saved[0], saved[-1].end  # offsets never become live again, so it covers the others below its end
     pinned = oldest.live.copy()
+    pinned.remove_below(oldest.tier.end)
     pinned.add([(oldest.end, end - 1)])
     pinned.replace_from(end, paged(live))
     return pinned
@@ -102,12 +118,26 @@ def save_partition(
     frozen = state.frozen()
     for each in decided:
         each.committed = None
-    live, end = paged(state.live_entries()), state.next_offset
+    live, end = paged(state.retained_entries()), state.next_offset
 
     def steps() -> Steps[tuple[bytes, int]]:
         return (yield from frozen), live.count_within(0, end - 1)
 
-    return SavedState(steps(), log, live, end, partial(_page_batch, context if state.is_queue else None))
+    source = TieredLog(log, _Frozen(state.tier), context.archive) if state.tier.spans else log
+    return SavedState(
+        steps(), source, live, end, partial(_page_batch, context if state.is_queue else None), state.tier
+    )
+
+
+class _Frozen(Struct):
+    tier: Tier
+
+
+def latest_of(batches: list[PageBatch]) -> tuple[int, int, bytes]:
+    stored_ms, last = max(read_envelope(each.payload).log_time_ms for each in batches), batches[-1]
+    timestamp_ms = max(read_header(batch_of(each.payload)).max_timestamp_ms for each in batches)
+    ids = BatchIds(Entry(0, 0, KIND_BATCH, last.base_offset, last.record_count, last.payload))
+    return stored_ms, timestamp_ms, ids.between(last.end - 1, last.end - 1)[0].to_bytes(16)
 
 
 def _page_batch(queue_context: PartitionContext | None, entry: Entry) -> PageBatch:

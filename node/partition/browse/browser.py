@@ -36,6 +36,7 @@ from node.partition.retention.forecast import forecast
 from node.records.cache import RecordCache
 from node.records.entries import read_envelope
 from node.records.filtering import matcher_of
+from node.records.tiered_log import RecordLog
 from node.state.machine import PartitionState
 from plait.wire.batch import RecordRun, iterate_run
 from plait.wire.errors import InternalError, NotFound, Overloaded, PlaitError, StorageDamaged
@@ -43,7 +44,6 @@ from plait.wire.filters import Filter
 from plait.wire.native.requests.browse import PEEK_MESSAGES_MAX, PENDING_RANGES_MAX
 from replication.runtime.environment import Clock, Tasks
 from replication.runtime.promise import Promise
-from replication.storage.log import GroupLog
 
 BROWSE_REQUESTS_MAX = 4
 """Maximum concurrent browse requests per partition. Each may hold a few MiB of the log in memory."""
@@ -74,7 +74,7 @@ class Browser:
         self,
         name: str,
         state: PartitionState,
-        log: GroupLog,
+        log: RecordLog,
         tasks: Tasks,
         log_time_ms: Callable[[], int],
         dead_letter: Callable[[str], str] = lambda subscription: "",

@@ -12,13 +12,13 @@ from typing import Any
 from node.delivery.inflight_window import LARGE_WINDOW_MAX, WINDOW_RANGES_MAX
 from node.records.entries import batch_of
 from node.records.filtering import ScanPacer, unmatched_ranges
+from node.records.tiered_log import RecordLog
 from node.state.subscriptions import TopicSubscription
 from node.structures.ranges import Range, extend
 from plait.wire.errors import PlaitError, StorageDamaged
 from plait.wire.filters import Matcher
 from replication.runtime.environment import Clock, Tasks
 from replication.runtime.promise import Promise
-from replication.storage.log import GroupLog
 
 FILTER_SCAN_BYTES = 1 << 20
 """Log bytes that a filter scan reads per step, unless one batch alone is larger."""
@@ -38,7 +38,7 @@ class FilterScanner:
         name: str,
         subscribed: TopicSubscription,
         matcher: Matcher,
-        log: GroupLog,
+        log: RecordLog,
         tasks: Tasks,
         clock: Clock,
         end: Callable[[], int],

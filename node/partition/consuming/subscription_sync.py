@@ -26,6 +26,7 @@ from node.partition.mailbox import Published, Submit
 from node.partition.reading.fetch import Locate
 from node.records.cache import RecordCache
 from node.records.filtering import matcher_of
+from node.records.tiered_log import RecordLog
 from node.state.commands import dead_letters, leases, queues, subscriptions
 from node.state.dead_letter_outbox import DeadLetterSource
 from node.state.machine import PartitionState
@@ -35,7 +36,6 @@ from plait.wire.errors import NotFound, NotLeader
 from plait.wire.filters import Filter
 from replication.machine.interface import Range
 from replication.runtime.promise import Promise, rejected, resolved
-from replication.storage.log import GroupLog
 
 _logger = structlog.get_logger("plait.partition")
 SUBSCRIPTION_ID_SHIFT = 32
@@ -57,7 +57,7 @@ class SubscriptionSync:
         topic: Topic,
         number: int,
         state: PartitionState,
-        log: GroupLog,
+        log: RecordLog,
         dispatcher: Dispatcher,
         traffic: TrafficCounters,
         post: Callable[[Submit | Locate], None],

@@ -15,13 +15,13 @@ from msgspec.structs import replace
 from node.partition.reading.timestamp_search import Match, TimestampSearch
 from node.records.entries import batch_of
 from node.records.rewrite import strip_entry
+from node.records.tiered_log import RecordLog
 from node.state.machine import PartitionState
 from plait.wire.batch import read_header
-from plait.wire.errors import LimitReached, OffsetOutOfRange, PlaitError
+from plait.wire.errors import LimitReached, NotLeader, OffsetOutOfRange, PlaitError
 from replication.machine.interface import Entry
 from replication.runtime.environment import Buffer, Tasks
 from replication.runtime.promise import Promise
-from replication.storage.log import GroupLog
 
 WAITING_FETCHES = 20_000
 """Maximum long-poll fetches waiting at one partition."""
@@ -82,7 +82,7 @@ class Locate(Struct):
     """An offset lookup.
 
     `at` is "start", "end", "max_timestamp", or a timestamp (ms) for the first record at or after it. A search that
-    finds no record gives the end.
+    finds no record gives the end. "local" gives the first offset that is still on the nodes.
     """
 
     at: str | int
@@ -98,7 +98,7 @@ class Locate(Struct):
 class FetchHandler:
     __slots__ = ("_log", "_name", "_number", "_state", "_tasks", "_waiting", "watchers")
 
-    def __init__(self, name: str, state: PartitionState, log: GroupLog, tasks: Tasks) -> None:
+    def __init__(self, name: str, state: PartitionState, log: RecordLog, tasks: Tasks) -> None:
         self._name = name
         self._state = state
         self._log = log
@@ -194,6 +194,8 @@ class FetchHandler:
         start, end = self._state.start_offset, self.end_offset(request.uncommitted)
         if request.at == "start":
             request.promise.resolve(Located(max(start, min(request.lowest, end)), start, end))
+        elif request.at == "local":
+            request.promise.resolve(Located(max(start, self._state.tier.end), start, end))
         elif request.at == "end":
             request.promise.resolve(Located(end, start, end))
         else:
@@ -219,7 +221,7 @@ class FetchHandler:
         if entries is None:
             # Fix the end offset now: an uncommitted entry may be overwritten during the read.
             self._tasks.spawn(f"{self._name}/read", self._read, request, max_bytes, end)
-        else:
+        elif not (request.nearest and self._refuse_gap(request, entries)):
             request.promise.resolve(self._fetched(request, entries, end))
 
     async def _read(self, request: Fetch, max_bytes: int, committed: int) -> None:
@@ -235,8 +237,15 @@ class FetchHandler:
             entries = await self._strip_compacted(entries)
         if request.offset < self._state.start_offset:  # trimmed during the read, so entries may be missing
             request.promise.reject(self._out_of_range(request.offset))
-        else:
+        elif not (request.nearest and self._refuse_gap(request, entries)):
             request.promise.resolve(self._fetched(request, entries, committed))
+
+    def _refuse_gap(self, request: Fetch, entries: Sequence[Entry]) -> bool:
+        """After a restart or a snapshot, a follower can lack records before it learns that they are tiered."""
+        has_gap = bool(entries) and entries[0].base_offset > self._state.compaction.next_kept(request.offset)
+        if has_gap:
+            request.promise.reject(NotLeader(f"this replica of {self._name} is behind; fetch from the leader"))
+        return has_gap
 
     async def _strip_compacted(self, entries: Sequence[Entry]) -> Sequence[Entry]:
         """Strip records that compaction has removed but the log files may still contain."""

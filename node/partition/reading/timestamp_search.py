@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import NamedTuple
 
@@ -10,12 +10,13 @@ import trio
 
 from node.records.decompress import decode_in_thread, decode_inline
 from node.records.entries import batch_of, read_envelope
+from node.records.tiered_log import RecordLog, TieredLog
 from node.state.machine import PartitionState
+from plait.backup_protocol.tiers import Extent, Span
 from plait.wire.batch import iterate, read_header
 from plait.wire.errors import BatchInvalid
 from replication.machine.interface import Entry, Range
 from replication.runtime.environment import Buffer, Tasks
-from replication.storage.log import GroupLog
 from replication.storage.ranges import overlaps
 
 SCAN_BYTES = 1 << 20
@@ -31,7 +32,7 @@ class Match(NamedTuple):
 class TimestampSearch:
     """Searches the records below an exclusive `end` offset. Its methods raise the log's read errors."""
 
-    def __init__(self, state: PartitionState, log: GroupLog, tasks: Tasks) -> None:
+    def __init__(self, state: PartitionState, log: RecordLog, tasks: Tasks) -> None:
         self._state = state
         self._log = log
         self._tasks = tasks
@@ -39,7 +40,7 @@ class TimestampSearch:
     async def first_at(self, timestamp_ms: int, end: int) -> Match | None:
         """Find the first record at or after a timestamp."""
         offset = self._state.time_index.before_timestamp(timestamp_ms)
-        while entries := await self._read(offset, end):
+        while entries := await self._read(offset, end, lambda each: each.timestamp_ms >= timestamp_ms):
             for entry in entries:
                 if matches := await self._matches(entry, timestamp_ms):
                     return matches[0]
@@ -49,7 +50,7 @@ class TimestampSearch:
     async def first_stored_at(self, log_time_ms: int, end: int) -> Match | None:
         """Find the first batch that was stored at or after a log time, whatever its timestamps."""
         offset = self._state.time_index.trim_point(log_time_ms, 1, None)
-        while entries := await self._read(offset, end):
+        while entries := await self._read(offset, end, lambda each: each.stored_ms >= log_time_ms):
             for entry in entries:
                 if entry.payload and (stored_ms := read_envelope(entry.payload).log_time_ms) >= log_time_ms:
                     return Match(entry.base_offset, stored_ms, entry.term)
@@ -62,16 +63,20 @@ class TimestampSearch:
         if best is not None:
             return best
         offset = 0  # the index still counts a record that was removed, so it is of no help
-        while entries := await self._read(offset, end):
+        whole = () if self._state.compaction else self._state.tier.spans[1:]
+        floor_ms = max((each.timestamp_ms for each in whole if each.end <= end), default=-1)
+        while entries := await self._read(offset, end, lambda each: each.timestamp_ms >= floor_ms):
             for entry in reversed(entries):  # usually the last batch wins, and the others need no decoding
                 matches = await self._matches(entry, -1 if best is None else best.timestamp_ms)
                 best = max([*matches, best] if best else matches, key=_recency, default=None)
             offset = entries[-1].base_offset + entries[-1].record_count
         return best
 
-    async def _read(self, offset: int, end: int) -> list[Entry]:
+    async def _read(self, offset: int, end: int, is_wanted: Callable[[Span | Extent], bool]) -> list[Entry]:
         await trio.lowlevel.checkpoint()
         offset = max(offset, self._state.start_offset)
+        if isinstance(self._log, TieredLog):
+            offset = await self._log.skip(offset, is_wanted)
         if offset >= end:
             return []
         entries = self._log.cached_from_offset(offset, SCAN_BYTES)

@@ -12,13 +12,13 @@ from node.partition.reading.fetch import FetchHandler
 from node.partition.redis.stream_scan import Positions, StreamScan
 from node.records.redis.entry_cache import Block, EntryCache
 from node.records.redis.stream_ids import ID_MAX, StreamEntry
+from node.records.tiered_log import RecordLog
 from node.state.machine import PartitionState
 from plait.wire.errors import Overloaded, PlaitError
 from replication.runtime.actor import Host
 from replication.runtime.coroutines import Coroutines, move_to_task
 from replication.runtime.environment import Tasks
 from replication.runtime.promise import Promise
-from replication.storage.log import GroupLog
 
 
 class StreamInfo(NamedTuple):
@@ -51,7 +51,7 @@ class StreamReplica(Protocol):
 class StreamReader:
     """Reads by ID (`Partition.stream`). The caller confirms leadership first. Methods raise PlaitError."""
 
-    def __init__(self, replica: StreamReplica, log: GroupLog, tasks: Tasks, cache: EntryCache) -> None:
+    def __init__(self, replica: StreamReplica, log: RecordLog, tasks: Tasks, cache: EntryCache) -> None:
         self.coroutines = Coroutines(replica.host, f"{replica.name}/stream", tasks)
         self.replica = replica
         self._tasks = tasks

@@ -17,6 +17,7 @@ from node.records.decompress import decode_in_thread, decode_inline
 from node.records.entries import batch_of
 from node.records.redis.entry_cache import Block, EntryCache, content_bytes, neighbours
 from node.records.redis.stream_ids import BatchIds, StreamEntry
+from node.records.tiered_log import RecordLog
 from node.state.machine import PartitionState
 from node.state.redis.stream import StreamState
 from plait.wire.batch.header import HEADER_BYTES, read_header
@@ -25,7 +26,6 @@ from plait.wire.errors import BatchInvalid, StorageDamaged
 from replication.machine.interface import Entry
 from replication.runtime.coroutines import move_to_task
 from replication.runtime.environment import Tasks
-from replication.storage.log import GroupLog
 
 POSITIONS_MAX = 2_048
 """Maximum positions remembered per partition. Each takes about 150 bytes."""
@@ -82,7 +82,7 @@ class StreamScan:
     def __init__(
         self,
         state: PartitionState,
-        log: GroupLog,
+        log: RecordLog,
         tasks: Tasks,
         positions: Positions,
         cache: EntryCache,
@@ -107,6 +107,8 @@ class StreamScan:
         if target <= 1:
             return low
         low, high = self._positions.narrow(target, low, high, stream)
+        if low < state.tier.end and target > int.from_bytes(state.tier.spans[-1].last_id):
+            low = min(high, state.tier.end)  # a search for a recent entry must not need the archive
         while low < high:
             middle = (low + high) // 2
             live = stream.live(middle, high)

@@ -27,6 +27,7 @@ from node.partition.mailbox import Submit
 from node.partition.retention.topic_retention import trim_steps
 from node.records.entries import batch_of
 from node.records.rewrite import shrink_entry
+from node.records.tiered_log import RecordLog
 from node.state.commands import retention
 from node.state.compaction import GAPS_MAX, pack_ranges
 from node.state.machine import PartitionState
@@ -36,7 +37,6 @@ from plait.wire.batch import BatchHeader, Record, checked_records, read_header, 
 from plait.wire.errors import BatchInvalid, NotLeader, PlaitError, Unavailable
 from replication.machine.interface import Entry
 from replication.runtime.promise import Promise
-from replication.storage.log import GroupLog
 
 _logger = structlog.get_logger("plait.compaction")
 
@@ -167,7 +167,7 @@ class LogCleaner:
         self,
         name: str,
         state: PartitionState,
-        log: GroupLog,
+        log: RecordLog,
         context: PartitionContext,
         limits: LimitLog,
         post: Callable[[Submit], None],

@@ -14,6 +14,7 @@ import trio
 from node.partition.actor import Partition
 from node.partition.delivery_report import report_redis_groups
 from node.partition.redis.stream_group_reads import GroupRead
+from node.records.archive_cache import ARCHIVE
 from node.records.redis.stream_ids import StreamEntry
 from node.rpc.base import (
     rpc,
@@ -22,6 +23,7 @@ from node.rpc.encodings import CBOR
 from node.rpc.redis.streams import StreamRpc
 from node.state.commands.redis.stream_groups import Operation, Status, is_idle
 from node.state.redis.stream_groups import COMMAND_ENTRIES_MAX, lag
+from plait.wire.errors import Unavailable
 from replication.runtime.coroutines import move_to_task
 
 LOAD_BYTES = 4 << 20
@@ -129,13 +131,21 @@ class FindEntriesRpc(StreamRpc[Any]):
 @rpc(230, CBOR, since=6, read_only=True)
 class DescribeStreamGroupsRpc(StreamRpc[Any]):
     async def run(self, partition: Partition) -> Any:
-        state, first = partition.state, (await partition.stream.describe()).first
+        state, first, known_from_id = partition.state, None, 0
+        try:
+            first = (await partition.stream.describe()).first
+        except Unavailable as error:
+            if error.reason != ARCHIVE or not state.tier.spans:
+                raise
+            known_from_id = int.from_bytes(state.tier.spans[-1].last_id)  # autoscalers need the other groups' lag
         return partition.group_reads.now_ms(), [
             [
                 name,
                 group.last_id,
                 group.entries_read,
-                lag(state.stream, group, 0 if first is None else first.id),
+                lag(state.stream, group, 0 if first is None else first.id)
+                if group.last_id >= known_from_id
+                else None,
                 len(group.pending),
                 [
                     [

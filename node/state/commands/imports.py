@@ -10,6 +10,8 @@ from collections.abc import Callable, Sequence
 from itertools import chain
 from typing import Any, Protocol
 
+from msgspec.structs import replace
+
 from cluster.model.time_shift import TimeShift
 from node.delivery.record_state import DEAD_LETTER_PENDING, LEASED, Rules, returned
 from node.delivery.redrive_locks import unlock_from_redrive
@@ -26,13 +28,14 @@ from node.state.redrive import Redrive
 from node.state.subscriptions import NO_FILTER, TopicSubscription
 from node.state.transactions import Transactions
 from node.structures.ranges import normalize, subtract
-from replication.machine.interface import STEP_ITEMS, Steps, gather_steps, run_steps
+from plait.backup_protocol.tiers import NO_TIER
+from replication.machine.interface import STEP_ITEMS, Range, Steps, gather_steps, run_steps
+from replication.storage.ranges import overlaps
 
 
 class Importable(State, Protocol):
     """Implemented by `PartitionState`, which documents the members."""
 
-    is_queue: bool
     log_time_ms: int
     rewound: TimeShift | None
     imported: ImportProgress
@@ -43,6 +46,7 @@ class Importable(State, Protocol):
 
     @classmethod
     def restored(cls, snapshot: bytes) -> Steps[Importable]: ...
+    def retained_entries(self) -> Sequence[Range]: ...
     def adopt(self, other: Any) -> object: ...
 
 
@@ -100,6 +104,9 @@ def finish(state: Importable, _: int, log_time_ms: int) -> None:
     imported = run_steps(decoder_of(state).steps())
     if isinstance(imported, Exception):  # the leader could decode it, so this replica must stop
         raise imported
+    tier, retained = imported.tier, imported.retained_entries() if imported.tier.spans else ()
+    lacks_batches = any(overlaps(retained, first, last) for first, last in state.imported.dropped)
+    imported.tier = replace(tier, restored_end=tier.end) if lacks_batches else NO_TIER
     imported.imported = ImportProgress(state.imported.export_id)
     imported.log_time_ms, imported.rewound = max(imported.log_time_ms, log_time_ms), None
     imported.barrier_version, imported.usage, imported.discards = (

@@ -17,6 +17,7 @@ from node.state.redis.stream_groups import StreamGroups
 from node.state.redrive import Redrive
 from node.state.subscriptions import TopicSubscription
 from node.state.transactions import Transactions
+from plait.backup_protocol.tiers import Tier
 
 Ranges = Sequence[Sequence[int]]
 
@@ -24,6 +25,7 @@ Ranges = Sequence[Sequence[int]]
 class State(Protocol):
     """Implemented by `PartitionState`, which documents the members."""
 
+    is_queue: bool
     start_offset: int
     next_offset: int
     barrier_version: int
@@ -40,6 +42,7 @@ class State(Protocol):
     compaction: CompactionState
     transactions: Transactions
     stream_groups: StreamGroups
+    tier: Tier
 
     @property
     def last_stable_offset(self) -> int: ...

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from msgspec import msgpack
+
 from node.state.commands.declaration import ENTRY_RANGES_MAX, command
 from node.state.commands.interface import State
 from node.state.compaction import unpack_ranges
+from plait.backup_protocol.tiers import Offer
 
 
 @command(8, cost=ENTRY_RANGES_MAX)
@@ -19,6 +22,17 @@ def trim_dead_letters(state: State, _: int, log_time_ms: int, offset: int, lost:
     for subscribed in state.topic_subscriptions.values():
         subscribed.drop_dead_letters(lost)
     state.trim(offset)
+
+
+@command(264, since=8)
+def tier(state: State, _: int, log_time_ms: int, encoded: bytes, /) -> None:
+    """Accept the archiver's `Offer` once, so that every replica drops its records."""
+    offer = msgpack.decode(encoded, type=Offer)
+    new = state.tier.accepting(offer).trimmed(state.start_offset)
+    starts, ends = [*(e.first for e in new.spans), new.end], [state.start_offset, *(e.end for e in new.spans)]
+    has_gap = any(start > end for start, end in zip(starts, ends, strict=True))
+    if offer.version == state.tier.version and new.end <= state.next_offset and not (has_gap or state.is_queue):
+        state.tier = new
 
 
 @command(55, since=5)

@@ -23,7 +23,6 @@ from node.state.time_index import TimeIndex
 class Shiftable(State, Protocol):
     """Implemented by `PartitionState`, which documents the members."""
 
-    is_queue: bool
     log_time_ms: int
     rewound: TimeShift | None
     time_index: TimeIndex

@@ -61,6 +61,7 @@ class Restore:
                 "the backup is of a cluster that required logins, and this cluster does not; nothing was "
                 "written: start it with --admin-password-file, or pass --allow-anonymous"
             )
+        await backup.share_tiers(self.cluster)
         await check_limits(backup, self.target.limits)
 
     async def everything(self, backup: Backup) -> None:
@@ -82,6 +83,7 @@ class Restore:
         await loader.put_entries("offsets", await backup.offsets())
         await loader.put_entries("settings", list(filter(_is_late, entries)))
         self.paused = await loader.finish(self._pause_expiry)
+        self.warnings += backup.warnings(self.target.cluster_id, backup.topics)
         await advance(
             self.cluster, "unmarked", [*(each for each in self.target.markers if each != marker), marker]
         )
@@ -97,6 +99,7 @@ class Restore:
             raise InUse("the cluster is a standby, or its restore is incomplete; nothing was written")
         names = await self._without_live(backup, names)
         loader, loading = Loader(self.cluster, backup, "single", names), self.target.loading
+        await backup.share_tiers(self.cluster)
         await check_limits(backup, self.target.limits, names)
         await backup.verify(names)
         before, after = _related(backup.definitions, self.existing, names)
@@ -112,6 +115,7 @@ class Restore:
                 )
         await loader.put_entries("bindings", after)  # last, or publishes to their exchanges would have to wait
         self.paused = await loader.finish(self._pause_expiry)
+        self.warnings += backup.warnings(self.target.cluster_id, names)
         targets = {backup.topics[name]["settings"].get("dead_letter") for name in names} & backup.topics.keys()
         if absent := sorted(targets - topics_of(self.existing).keys() - set(names.values())):
             self.warnings.append(

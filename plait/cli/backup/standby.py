@@ -65,6 +65,7 @@ async def _load_changes(
     cluster: Cluster, target: Target, backup: ArchivedBackup, before: ArchivedBackup | None
 ) -> None:
     loader, topics = Loader(cluster, backup, "standby"), before.topics if before else {}
+    await backup.share_tiers(cluster)
     await check_limits(backup, target.limits, backup.topics)
     await loader.drop_others(target.loading)
     present = {
@@ -72,8 +73,12 @@ async def _load_changes(
     }
     changed = [each for name, each in backup.topics.items() if name not in present or topics[name] != each]
     await loader.put_entries("definitions", changed)
-    had = {key: each.extents for key, each in before.partitions.items() if key[0] in present} if before else {}
-    same = {key for key, each in backup.partitions.items() if had.get(key) == each.extents}
+    had = (
+        {key: (each.extents, each.tier) for key, each in before.partitions.items() if key[0] in present}
+        if before
+        else {}
+    )
+    same = {key for key, each in backup.partitions.items() if had.get(key) == (each.extents, each.tier)}
     await loader.put_messages([each for each in loader.sections if (each.name, each.partition) not in same])
 
 
@@ -93,5 +98,6 @@ async def promote(restore: Restore, archive: Archive) -> ArchivedBackup:
         restore.target = await restore.cluster.run(DescribeTarget())
         if newer := await archive.numbers(checkpoint.number + 1):
             backup = await ArchivedBackup.open(archive, await archive.checkpoint(newer[-1]))
+            await backup.share_tiers(restore.cluster)
     await restore.load(backup)
     return backup

@@ -11,7 +11,7 @@ from plait.cli.common.options import DEFAULT_OPTIONS, Options
 from plait.cli.common.output import emit, print_json, print_table
 from plait.cli.common.session import connected, usage_error, with_client
 from plait.config.values import is_none, parse_size
-from plait.wire.quotas import CONNECTIONS, QUEUES, QUOTAS
+from plait.wire.quotas import CONNECTIONS, QUEUES, QUOTAS, STORED_BYTES
 
 app = App(name="quota", help="Limit what a user or namespace may use.")
 
@@ -63,13 +63,16 @@ async def list_(client: Client, *, options: Options = DEFAULT_OPTIONS) -> None:
                 "quota": quota,
                 "limit": each["limits"][quota],
                 "used": each["used"][quota],
+                "archived": each.get("archived_bytes") if quota == STORED_BYTES else None,
                 "source": "default-user" if quota in each["inherited"] else "own",
             }
             for each in found
             for quota in QUOTAS
             if quota in each["limits"]
         ]
-        print_table(rows, ("holder", "quota", "limit", "used", "source"))
+        print_table(
+            rows, ("holder", "quota", "limit", "used", *["archived"] * any(e["archived"] for e in rows), "source")
+        )
     else:
         print("no quotas are set; add one with: plait quota set user:NAME QUOTA=LIMIT")
 

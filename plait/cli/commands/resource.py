@@ -46,6 +46,7 @@ PARTITION_COLUMNS = {
 _DURATION_FLAGS = (
     "lease",
     "retention",
+    "local_retention",
     "tombstone",
     "compact_lag",
     "delay",
@@ -114,7 +115,10 @@ async def describe(client: Client, options: Options, kind: Kind, name: str) -> N
         row["source"] = source or kind
     print_table(settings, ("setting", "value", *(["source"] if found.setting_sources else ())), f"{kind} {name}")
     print()
-    print_table(_partitions(found), PARTITION_COLUMNS[kind])
+    print_table(partitions := _partitions(found), PARTITION_COLUMNS[kind])
+    if tiered := [each for each in partitions if "archived_bytes" in each]:
+        print()
+        print_table(tiered, ("partition", "local_start", "local_bytes", "archived_bytes"))
     for line in _pending_dead_letters(found):
         print()
         print_line(line)
@@ -256,6 +260,8 @@ def _parse_value(key: str, text: str) -> Any:
     if is_none(text):
         return None
     if text.isascii() and text.isdigit():
+        if int(text) >> 63:
+            raise ValueError("the number is too large")
         return int(text)
     if key.endswith("_ms"):
         return parse_duration_ms(text)

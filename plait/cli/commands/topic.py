@@ -23,6 +23,8 @@ def create(
     partitions: int | None = None,
     retention: Duration = NOT_GIVEN,
     retention_bytes: Size = NOT_GIVEN,
+    local_retention: Duration = NOT_GIVEN,
+    local_retention_bytes: Size = NOT_GIVEN,
     cleanup: Literal["delete", "compact", "compact,delete"] | None = None,
     tombstone: Duration = NOT_GIVEN,
     compact_lag: Duration = NOT_GIVEN,
@@ -42,6 +44,10 @@ def create(
         Retention time, such as 15m, 12h or 7d; "none" keeps records forever. Default 7d.
     retention_bytes
         Size per partition above which the oldest records are deleted. Default unlimited.
+    local_retention
+        Age from which records are kept only in the cluster's archive. Default none.
+    local_retention_bytes
+        Size per partition above which the oldest records are kept only in the archive. Default unlimited.
     cleanup
         Cleanup policy: "delete" applies retention; "compact" keeps the latest record per key. Default delete.
     tombstone
@@ -57,6 +63,8 @@ def create(
         "partitions": NOT_GIVEN if partitions is None else partitions,
         "retention_ms": retention,
         "retention_bytes": retention_bytes,
+        "local_retention_ms": local_retention,
+        "local_retention_bytes": local_retention_bytes,
         "cleanup": NOT_GIVEN if cleanup is None else cleanup,
         "tombstone_ms": tombstone,
         "compact_lag_ms": compact_lag,

@@ -11,10 +11,13 @@ from dataclasses import dataclass
 from itertools import chain, repeat
 from typing import Protocol
 
+import anyio
+
 from plait.client.messages.types import Received
 from plait.client.network.connection import Connection, Reply
 from plait.client.network.metadata import PinnedTopic
 from plait.client.runtime.backoff import Backoff
+from plait.client.settings import broker_logger
 from plait.wire.batch import Record, iterate, read_header, split
 from plait.wire.batch.header import LENGTH_END
 from plait.wire.errors import OffsetOutOfRange, PlaitError
@@ -123,6 +126,7 @@ class Fetcher:
         self._ahead_bytes = 0
         self._request_id = 0
         self._in_flight = False
+        self._archive_deadline_s = 0.0
         self._request: Request | None = None
         self._backoff = Backoff(connection.environment.random)
 
@@ -188,15 +192,25 @@ class Fetcher:
             self._located(read_result(Located, reply).offset)
         elif isinstance(reply, Ok):
             self._backoff.reset()
+            self._archive_deadline_s = 0.0
             self._fetched(read_result(Fetched, reply), reply.payload)
         elif isinstance(reply, OffsetOutOfRange):
             self._out_of_range(reply)
-        elif reply.retriable:
+        elif reply.retriable and not self._gives_up(reply):
             if self._connection.up:  # otherwise fetching resumes on reconnect
                 self._connection.timers.call_later(self._backoff.next_s(), self.pump)
         else:
             self.error = reply
             self._reader.on_chunk(self)
+
+    def _gives_up(self, error: PlaitError) -> bool:
+        """Warn of an unreadable archive. Only a reader with an end stops waiting for it."""
+        if error.reason != "archive":
+            return False
+        if not self._archive_deadline_s:
+            self._archive_deadline_s = self._connection.deadline_at_s
+            broker_logger.warning("partition %d: %s", self.partition, error.message)
+        return self.stop_at is not None and anyio.current_time() > self._archive_deadline_s
 
     def _located(self, offset: int) -> None:
         self.position, self._pending = offset, None

@@ -37,7 +37,9 @@ class Minio:
         command = ["setpriv", "--pdeathsig", "KILL", install.minio(), "server", "--address", self._address, "data"]
         with (self.folder / "log").open("a") as log:
             variables |= {"HOME": str(self.folder), "PATH": os.environ["PATH"]}
-            self.process = subprocess.Popen(command, cwd=self.folder, env=variables, stdout=log, stderr=log)
+            self.process = subprocess.Popen(
+                command, cwd=self.folder, env=variables, stdout=log, stderr=log, start_new_session=True
+            )
 
     def is_ready(self):
         url = f"http://{self._address}/minio/health/cluster"

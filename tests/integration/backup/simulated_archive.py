@@ -14,8 +14,8 @@ KEEP_S = 10
 
 
 class Site:
-    def __init__(self, client):
-        self.cluster, self.objects, self.random = cluster_of(client), Objects(), Random(0)
+    def __init__(self, client, objects=None):
+        self.cluster, self.objects, self.random = cluster_of(client), objects or Objects(), Random(0)
         self.archiver = self.new_archiver()
 
     def new_archiver(self, skip_unavailable=False):

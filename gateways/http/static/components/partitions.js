@@ -28,6 +28,14 @@ const COLUMNS = [
   },
 ];
 
+const TIERED = COLUMNS.toSpliced(
+  -1,
+  0,
+  numberColumn("On the nodes", "local_bytes", size),
+  numberColumn("Only in the archive", "archived_bytes", size),
+);
+const columns = (rows) => (rows.some((row) => "archived_bytes" in row) ? TIERED : COLUMNS);
+
 const UNKNOWN = { start: null, end: null, backlog_records: null, backlog_bytes: null };
 const known = (row) => (row.failure && !row.replicas.length ? { ...row, ...UNKNOWN } : row);
 
@@ -38,4 +46,4 @@ export const LeftOut = ({ partitions }) =>
 
 export const Partitions = ({ partitions }) =>
   partitions &&
-  html`<${Card} title="Partitions"><${Table} columns=${COLUMNS} rows=${partitions.map(known)} /><//>`;
+  html`<${Card} title="Partitions"><${Table} columns=${columns(partitions)} rows=${partitions.map(known)} /><//>`;
