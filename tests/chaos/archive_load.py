@@ -1,7 +1,8 @@
 """`scripts/chaos --archive`: the nodes archive to MinIO, and checkpoints of the run are restored and checked.
 
 Workers move numbered messages between two queues. Each transaction writes one number to a queue and to a topic,
-and a reader copies that topic to a queue before it commits its offset.
+and a reader copies that topic to a queue before it commits its offset. All topics of the run are tiered, and
+another reader replays that one.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ class ArchiveLoad:
             Kind("kill the store", self._kill_store, 10, True),
         ]
         self._numbers = itertools.count()
-        self._committed = []
+        self._committed, self._replays = [], 0
         self._committed_before = {}
         """By checkpoint: how many commits were confirmed before it began."""
         os.environ.update(self.minio.variables)
@@ -51,7 +52,7 @@ class ArchiveLoad:
                 await client.queue(name)
             await client.topic(CREDITS, retention_ms=None)
             moves = partial(self._move, LEFT, RIGHT), partial(self._move, RIGHT, LEFT)
-            for work in (*moves, self._commit, self._copy, self._watch):
+            for work in (*moves, self._commit, self._copy, self._watch, self._tier, self._replay):
                 nursery.start_soon(self._repeat, work, client)
             task_status.started(nursery.cancel_scope)
 
@@ -87,6 +88,26 @@ class ArchiveLoad:
                 await copies.publish(message.value)
                 await reader.commit()
 
+    async def _tier(self, client):
+        for each in await client.list("topic"):
+            if each.settings["cleanup"] == "delete" and not each.settings.get("local_retention_ms"):
+                await client.change(each.name, local_retention_ms=1)
+        await trio.sleep(2)
+
+    async def _replay(self, client):
+        committed, (partition,) = (
+            self._committed[:-1],
+            (await client.describe(CREDITS)).details["partitions_detail"],
+        )
+        async with (await client.topic(CREDITS)).read(to_end=True) as reader:
+            found = [int(each.value) async for each in reader]
+        if found != sorted(set(found)) or (set(committed) - set(found)):
+            self._fleet.events.violation(
+                f"a replay is out of order, or lacks {sorted(set(committed) - set(found))}"
+            )
+        self._replays += bool(partition.get("local_start"))
+        await trio.sleep(3)
+
     async def _watch(self, client):
         """The next checkpoint may have begun, and the one after it has not. The nodes' clocks are no guide."""
         committed = len(self._committed)
@@ -113,8 +134,8 @@ class ArchiveLoad:
         events = self._fleet.events
         listed = json.loads(await _command("backup", self.minio.url, "--list", "--json"))
         numbers = [each["checkpoint"] for each in listed if each["checkpoint"] in self._committed_before]
-        if not numbers:
-            events.violation("no checkpoint was written")
+        if not (numbers and self._replays):
+            events.violation("no checkpoint was written, or no archived record was read")
             return
         chosen = sorted({numbers[at * (len(numbers) - 1) // (RESTORES - 1)] for at in range(RESTORES)})
         for number in chosen:
@@ -125,6 +146,7 @@ class ArchiveLoad:
                 ).items():
                     if values:
                         events.violation(f"checkpoint {number} {problem}: {sorted(values)[:10]}")
+        events.say(f"replayed a tiered topic {self._replays} times")
         events.say(
             f"restored {len(chosen)} of {len(listed)} checkpoints, with up to {len(self._committed)} commits"
         )

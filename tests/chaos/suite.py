@@ -282,7 +282,7 @@ def main() -> int:
         default=math.inf,
         help="start no new round after this many minutes (default: no limit)",
     )
-    parser.add_argument("--archive", action="store_true", help="archive to MinIO, and restore 20 checkpoints")
+    parser.add_argument("--archive", action="store_true", help="archive and tier to MinIO; restore 20 checkpoints")
     parser.add_argument("--keep", action="store_true", help="keep the logs and events of a successful run too")
     given = parser.parse_args()
     seed = random.randrange(1 << 32) if given.seed is None else given.seed

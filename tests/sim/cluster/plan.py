@@ -120,6 +120,8 @@ LAYERS = ("groups", "brokers", "fleets", "queues", "gateways")
 """What can be simulated."""
 ALL = "all"
 """All of them, seed by seed."""
+TIERING = "tiering"
+"""The gateways layer with only that workload."""
 LONG_MS: Mapping[str, tuple[int, int]] = {
     "lossy": (300, 2_500),
     "slow links": (300, 1_500),
@@ -226,6 +228,9 @@ def layer_of(layers: str, seed: int) -> str:
 
 def draw(seed: int, layer: str = "groups", *, kinds: tuple[str, ...] | None = None) -> Plan:
     """The plan of a seed; `kinds`: of these faults only."""
+    if layer == TIERING:
+        plan = draw(seed, "gateways", kinds=kinds)
+        return replace(plan, shape=replace(plan.shape, workload=TIERING))
     random = Random(f"plan {layer} {seed}")
     shape = _with_depth(_SHAPES[layer](random), layer, seed)
     usual = [kind for kind in KINDS[layer] if kind not in STALE_KINDS]
@@ -274,6 +279,8 @@ def _with_depth(shape: Shape, layer: str, seed: int) -> Shape:
         return replace(shape, workload="dead letter targets")
     if layer == "gateways" and seed % 25 == 24:
         return replace(shape, workload="archives")
+    if layer == "gateways" and seed % 37 == 36:
+        return replace(shape, workload=TIERING)
     if layer == "gateways" and seed % 18 == 17:
         return replace(shape, workload="logins")
     if layer == "gateways":

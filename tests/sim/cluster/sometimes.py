@@ -161,6 +161,13 @@ STATES = {
     "fleets": FLEET_STATES,
     "queues": QUEUE_STATES,
     "gateways": GATEWAY_STATES,
+    "tiering": (
+        "archived record read",
+        "archived record leased",
+        "download failed",
+        "tier trimmed",
+        "tier restored",
+    ),
 }
 """By layer."""
 SEEN_WITH_RUNS = dict.fromkeys(STATES, 250)
@@ -183,7 +190,7 @@ def missed(layer: str, runs: int, faults: Counter[str], states: Counter[str]) ->
         return []
     many = runs >= RARE_FACTOR * SEEN_WITH_RUNS[layer]
     expected = [state for state in STATES[layer] if many or state not in RARE]
-    return [*never(faults, KINDS[layer]), *never(states, expected)]
+    return [*never(faults, KINDS.get(layer, KINDS["gateways"])), *never(states, expected)]
 
 
 def never(counts: Counter[str], expected: Iterable[str]) -> list[str]:

@@ -203,11 +203,14 @@ class BrokerProcess:
             events.violation(f"{self.box.name} ended with {error!r}")
         events.note("ended", self.box.name, repr(error))
 
+    def _objects(self):
+        return None
+
     async def _main(self, nursery: trio.Nursery) -> None:
         world, box = self.world, self.box
         network = world.internet.network(box.name)
         made = sim_environment(nursery, self._seed, self.disk, clock=box.clock, network=network)
-        node = self.node = await Node.open(made.environment, self._settings())
+        node = self.node = await Node.open(replace(made.environment, objects=self._objects()), self._settings())
         if self._wrong and not self.dead:
             world.events.violation(f"{box.name} serves with a disk that is not its own, or older")
         gateway = self.gateway = NativeGateway(made.environment, node.broker, box.name, NATIVE_PORT)

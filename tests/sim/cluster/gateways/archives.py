@@ -36,10 +36,14 @@ SETTINGS = ArchiveSettings("s3://simulated", b"", 300, 3_000)
 
 
 class Archives(KafkaTransactions):
+    restored = QUEUES[0]
+
     def __init__(self, world) -> None:
         super().__init__(world)
         for name in QUEUES:
             self.declare(name, {}).on_record = lambda offset: None
+        for name in TOPICS:
+            self.settings[name]["retention_ms"] = None  # clocks jump by more than the default
         self._objects = Objects()
         self._confirmed = set()
         self._confirmed_before = {}  # by the time of a cut
@@ -47,16 +51,17 @@ class Archives(KafkaTransactions):
 
     async def run(self, client) -> None:
         async with trio.open_nursery() as nursery:
-            for work in (
-                self._mint,
-                self._archive,
-                self._restore,
-                partial(self._move, *QUEUES),
-                partial(self._move, *QUEUES[::-1]),
-            ):
+            for work in self._programs():
                 nursery.start_soon(self._repeat, client, work)
             await super().run(client)
             nursery.cancel_scope.cancel()
+
+    def _programs(self):
+        moves = partial(self._move, *QUEUES), partial(self._move, *QUEUES[::-1])
+        return self._mint, self._archive, self._restore, *moves
+
+    def _store(self, random):
+        return SimStore(self._objects, random)
 
     async def _repeat(self, client, work) -> None:
         while not self.healed.is_set():
@@ -104,7 +109,7 @@ class Archives(KafkaTransactions):
     async def _archive(self, client) -> None:
         """Follow until another node's archiver fences this one."""
         await trio.sleep(client.random.uniform(0, 4))
-        archiver = Archiver(self._cluster(client), SimStore(self._objects, client.random), SETTINGS, client.random)
+        archiver = Archiver(self._cluster(client), self._store(client.random), SETTINGS, client.random)
         archiver.on_checkpoint = lambda _: client.broker.tasks.spawn("check", self._check_archive)
         await archiver.follow()
 
@@ -145,10 +150,10 @@ class Archives(KafkaTransactions):
 
     async def _load(self, client, name) -> None:
         """Load a queue's messages as a standby does, and then its snapshot."""
-        cluster, backup, names = self._cluster(client), self._copies[name], {QUEUES[0]: name}
+        cluster, backup, names = self._cluster(client), self._copies[name], {self.restored: name}
         loader = Loader(cluster, backup, "single", names)
         with suppress(AlreadyExists):  # an earlier attempt has finished
-            await loader.put_entry(backup.topics[QUEUES[0]])
+            await loader.put_entry(backup.topics[self.restored])
             with suppress(PlaitError):  # an earlier attempt has sent the snapshot's size
                 await Loader(cluster, backup, "standby", names).put_messages(loader.sections)
             await loader.put_messages(loader.sections)
@@ -166,7 +171,7 @@ class Archives(KafkaTransactions):
         _, last = await self._backups()
         for name, backup in self._copies.items():
             self.reached("queue restored")
-            if await restored_values(last, name) != await restored_values(backup, QUEUES[0]):
+            if await restored_values(last, name) != await restored_values(backup, self.restored):
                 self.broken(f"{name} differs from the queue in checkpoint {backup.checkpoint.number}")
 
 

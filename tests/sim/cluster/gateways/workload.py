@@ -62,6 +62,8 @@ class Workload:
 
     clients_per_node = 2
     is_prepared = False
+    objects = None
+    """The nodes' archive."""
 
     def __init__(self, world: GatewayWorld) -> None:
         self.random = Random(f"{world.plan.seed} workload")

@@ -36,6 +36,7 @@ from tests.sim.cluster.gateways.redis_groups import RedisGroups
 from tests.sim.cluster.gateways.rights import Rights
 from tests.sim.cluster.gateways.share_groups import ShareGroups
 from tests.sim.cluster.gateways.strings import Strings
+from tests.sim.cluster.gateways.tiers import Tiers
 from tests.sim.cluster.gateways.workload import Client, Workload, until
 from tests.sim.cluster.plan import Plan
 
@@ -53,6 +54,7 @@ WORKLOADS = {
     "passwords": Passwords,
     "logins": Logins,
     "archives": Archives,
+    "tiering": Tiers,
     "policies": Policies,
     "priority upgrade": PriorityUpgrade,
     "quotas": Quotas,
@@ -100,6 +102,9 @@ class _Process(BrokerProcess):
     world: GatewayWorld
     is_finished = False
 
+    def _objects(self):
+        return self.world.load.objects
+
     async def _main(self, nursery: trio.Nursery) -> None:
         nursery.start_soon(self._run_clients)
         await super()._main(nursery)
@@ -142,8 +147,11 @@ class _Ending(Ending):
 
 @contextmanager
 def unwatched_dispatch() -> Iterator[None]:
-    """Undo the stand-ins that check the lease rules of SDK consumers."""
+    """Undo the stand-ins that check the lease rules of SDK consumers, and scale tiers down to a short run."""
     with (
+        patch("plait.archive.tiering.SPAN_EXTENTS", 3),
+        patch("node.records.archive_cache.CACHE_BYTES", 150_000),
+        patch("node.records.archive_cache.LATENCY_MS_PER_DOWNLOAD", 0.2),
         patch.object(node.partition.actor, "Dispatcher", Dispatcher),
         patch.object(node.dispatch.dispatcher, "LeaseSelector", LeaseSelector),
     ):
