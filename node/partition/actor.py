@@ -358,9 +358,8 @@ class Partition(Actor):
             self.role_changed(RoleChange(self.publishes.term, Role.LEADER, ready=True))
         if has_new_records:
             self.fetches.wake()
-        if self.retention.release_pending and self.alarm_ns is None and not self.stopped:
-            now_ns = self._context.clock.monotonic_ns()
-            self.host.alarm(max(now_ns, self.retention.next_release_ns), self, Alarm())
+        if self.retention.release_pending and not self.stopped:  # a former leader's timer may be days away
+            self.advance_alarm((self.retention.next_release_ns,))
 
     def snapshot(self) -> Steps[bytes]:
         return self.state.frozen()

@@ -8,11 +8,13 @@ import trio
 
 from node.broker.consume.receive_types import ReceiveOptions
 from node.delivery.lease_owners import COUNTED_REQUEST
+from node.partition.retention.topic_retention import RELEASE_INTERVAL_MS
 from plait.archive.archiver import Archiver
 from plait.archive.reader import StoredBlobs
 from plait.cli.backup.loader import Loader
 from plait.wire.batch import iterate, iterate_run
 from plait.wire.errors import AlreadyExists, OffsetOutOfRange, Unavailable
+from replication.storage.ranges import overlaps
 from tests.sim.cluster.gateways.archives import SETTINGS, Archives, restored_values
 from tests.sim.cluster.gateways.kafka_transactions import TOPICS
 from tests.sim.cluster.gateways.workload import ACKNOWLEDGED, surely
@@ -27,7 +29,7 @@ class Tiers(Archives):
     def __init__(self, world) -> None:
         super().__init__(world)
         for name in KEPT, TRIMMED:
-            self.declare(name, {"retention_ms": None}, is_queue=False).on_record = lambda offset: None
+            self.declare(name, {"retention_ms": 10**12}, is_queue=False).on_record = lambda offset: None
         for name in KEPT, TRIMMED, *TOPICS:
             self.settings[name] |= self.random.choice([{"local_retention_ms": 100}, {"local_retention_bytes": 1}])
         self.objects = StoredBlobs(SETTINGS.url, b"", lambda _: SimStore(self._objects, self.random, damage=0.1))
@@ -132,3 +134,12 @@ class Tiers(Archives):
                 offset = await surely(client, partial(self._read, client, name, offset, 1 << 20))
         while len(self._delivered) < len(self.logs[KEPT].values):
             await surely(client, partial(self._receive, client, 100))
+        await trio.sleep(2 * RELEASE_INTERVAL_MS / 1_000)
+        for life in self._world.lives():
+            for group, each in life.node.replicas._by_group.items():
+                if life.node.groups.is_being_copied(group):  # a killed archiver's cut lasts for a minute
+                    continue
+                if each.state.tier.spans and (
+                    each.log.live is None or overlaps(each.log.live, 0, each.state.tier.end - 1)
+                ):
+                    self.broken(f"{life.box.name} keeps archived records of {each.name} on its disk")
