@@ -11,12 +11,13 @@ import socket
 import sys
 from collections.abc import Callable
 from contextlib import suppress
+from subprocess import STDOUT
 from typing import Any
 from uuid import uuid4
 
 import trio
 
-from plait import AuthenticationFailed, PlaitError, TimedOut, __version__, connect
+from plait import AuthenticationFailed, PlaitError, TimedOut, TlsFailed, __version__, connect
 
 Status = dict[str, Any]
 POLL_S = 1
@@ -39,6 +40,8 @@ class Hooks:
                 return
             status = await self._status()
         except (PlaitError, trio.TooSlowError) as error:
+            if isinstance(error, TlsFailed) and not self._server.startswith("plaits:"):
+                sys.exit("this cluster is secured, and cannot return to an open revision")
             if any(_resolves(f"{self._name}-{count + n}.{self._service}") for n in range(SURPLUS_PODS_MAX)):
                 sys.exit(f"cannot lower replicas, because the cluster does not answer: {error}")
             print(f"continuing although the cluster does not answer, since the upgrade may repair it: {error}")
@@ -66,7 +69,11 @@ class Hooks:
         """Run `plait apply` once all nodes have this version."""
         await self._wait(lambda now: self._incomplete(now, int(replicas)))
         await trio.sleep(POLL_S)  # the feature level follows
-        os.execv(sys.executable, [sys.executable, "-m", "plait", "apply", *arguments])
+        done = await trio.run_process(
+            [sys.executable, "-m", "plait", "apply", *arguments], stderr=STDOUT, check=False
+        )
+        if done.returncode:
+            sys.exit("the pods keep running. In the chart, --force is the value apply.forceAtRevision")
 
     async def test(self, replicas: str) -> None:
         """Check that all nodes are ready, and send a message through each."""

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import ssl
 import time
 from pathlib import Path
@@ -44,9 +45,14 @@ def rolled_out(name="plait"):
     shell(f"kubectl rollout status statefulset/{name} --timeout=10m")
 
 
-def upgrade(flags):
-    shell(f"helm upgrade plait {CHART} --reset-then-reuse-values --timeout=10m {flags}")
-    rolled_out()
+def upgrade(flags, name="plait"):
+    shell(f"helm upgrade {name} {CHART} --reset-then-reuse-values --timeout=10m {flags}")
+    rolled_out(name)
+
+
+def stop(name):
+    upgrade("--set replicas=0", name)
+    wait_until(lambda: not shell(f"kubectl get pods -o name -l app.kubernetes.io/name={name}"), "the pods to end")
 
 
 def pod_ids():
@@ -208,3 +214,33 @@ class Steps:
         shell(f"helm install trial {CHART} {SMALL} --set insecure=true --wait; helm test trial")
         with plait.blocking.connect("trial.default.svc") as client:
             assert len(client.cluster_status()["nodes"]) == 3
+            for name in "kept", "pruned":
+                client.queue(name).publish(name)
+
+    def force_one_upgrade(self):
+        flags = """--set apply.prune=true --set-json 'apply.definitions="queues: {kept: }"'"""
+        with pytest.raises(AssertionError, match="forceAtRevision"):
+            upgrade(flags, "trial")
+        upgrade(f"{flags} --set apply.forceAtRevision=3", "trial")
+        assert "forced, although queues/pruned" in shell("kubectl logs job/trial-definitions")
+
+    def recover_a_lost_majority_after_a_false_start(self):
+        guide = (ROOT / "docs/operations/kubernetes.md").read_text()
+        recover = re.search(r"(?s)kubectl run plait-recover.*?(?=```)", guide)[0]
+        stop("trial")
+        shell(
+            recover.replace("IMAGE", "plait:current")
+            .replace("data-plait", "data-trial")
+            .replace("dry-run", "yes"),
+            "",
+        )
+        shell("kubectl delete pvc data-trial-0 data-trial-2")
+        shell(f"helm upgrade trial {CHART} --reset-then-reuse-values --set replicas=3 --no-hooks")
+        wait_until(
+            lambda: "omit --initial" in shell("kubectl logs trial-1", check=False), "the survivor's refusal"
+        )
+        stop("trial")
+        shell("kubectl delete pvc data-trial-0 data-trial-2")
+        upgrade("--set replicas=3,recoveredFrom=1", "trial")
+        assert "--force" not in shell("helm get hooks trial")
+        assert shell("kubectl exec trial-0 -- plait consume kept").split() == ["kept"]

@@ -88,7 +88,7 @@ apply:
   passwordsSecret: ""
   # Passes --prune, also for `issuers`.
   prune: false
-  # Passes --force in this one revision of the release, so that a later upgrade cannot delete messages unasked.
+  # Passes --force in the upgrade with this revision number. Give it with --set, and not in a file.
   forceAtRevision: 0
 # Token issuers by name, as in the section `issuers` of the definitions. A removed one stays trusted unless
 # `apply.prune` is set. To remove the last one, set {}.

@@ -111,9 +111,8 @@ def test_an_open_cluster_needs_no_secret_and_stopping_all_pods_removes_no_node()
     assert "kind: Job" not in render({"replicas": 0})
 
 
-def test_force_lasts_for_one_revision_and_the_last_issuer_is_pruned():
-    assert '"--prune","--force"]' in render({"issuers": {}, "apply": {"prune": True, "forceAtRevision": 1}})
-    assert '"--prune"]' in render({"issuers": {}, "apply": {"prune": True, "forceAtRevision": 2}})
+def test_the_last_issuer_is_pruned():
+    assert '"--prune"]' in render({"issuers": {}, "apply": {"prune": True}})
 
 
 @pytest.mark.parametrize(
@@ -128,6 +127,8 @@ def test_force_lasts_for_one_revision_and_the_last_issuer_is_pruned():
             "signs only nodes",
         ),
         ({"archive": {"url": "file:///archive"}}, "all pods share"),
+        ({"apply": {"forceAtRevision": 1}}, "a later upgrade or install"),
+        ({"apply": {"forceAtRevision": 5}}, "a later upgrade or install"),
         ({"replicas": None}, "replicas"),
         ({"archive": {"keep": "1month"}}, "keep"),
         ({"shards": 2, "kafkaExternal": {"addresses": ["a:1", "a:2", "a:9"]}}, "a:2 needs port 1002"),

@@ -39,6 +39,9 @@
 {{- if and (hasPrefix "file:" $v.archive.url) (not $v.extraVolumeMounts) }}
 {{- fail "an archive in a directory needs a volume that all pods share; set extraVolumes and extraVolumeMounts" }}
 {{- end }}
+{{- if or (gt (int $v.apply.forceAtRevision) .Release.Revision) (eq (int $v.apply.forceAtRevision) 1) }}
+{{- fail (printf "apply.forceAtRevision could force a later upgrade or install; this is revision %d, so correct or remove it" .Release.Revision) }}
+{{- end }}
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (include "plait.name" .) }}
 {{- $args := (first .spec.template.spec.containers).args }}
 {{- $wasOpen := not (join " " $args | contains "--admin-password-file") }}
@@ -48,7 +51,7 @@
 {{- $changesSecret := ne (join " " $args | contains "--cluster-secret-file") (hasKey (include "plait.secrets" $ | fromYaml) "secret") }}
 {{- $skipsMode := and $wasOpen (not $v.insecure) (ne $v.peerTlsMode "accept") }}
 {{- if and .status.replicas $v.replicas (or $changesSecret $skipsMode) }}
-{{- fail "restarted pods could not reach the others; see \"Secure an open cluster\" in docs/operations/kubernetes.md" }}
+{{- fail "this change of insecure or secrets.cluster would cut restarted pods off from the others; nothing was changed. Set replicas to 0 first; see \"Secure an open cluster\" in docs/operations/kubernetes.md" }}
 {{- end }}
 {{- range $args }}
 {{- if and (hasPrefix "--initial=" .) (ne (splitList "," . | len) (int $v.initialReplicas)) }}
