@@ -1,6 +1,7 @@
 """Measures tiered topics against local ones, with three nodes, Kafka clients and MinIO on loopback."""
 
 import argparse
+import fcntl
 import os
 import socket
 import sys
@@ -38,18 +39,28 @@ class Delay:
     def _accept(self):
         while True:
             ends = self._listener.accept()[0], socket.create_connection(self._target)
-            for pair in ends, ends[::-1]:
-                Thread(target=self._copy, args=pair, daemon=True).start()
+            for each in ends:
+                each.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            Thread(target=self._requests, args=ends, daemon=True).start()
+            Thread(target=self._responses, args=ends, daemon=True).start()
 
-    def _copy(self, source, target):
-        target.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        data = bytearray(1 << 20)
+    def _requests(self, client, store):
         with suppress(OSError):
-            while size := source.recv_into(data):
+            while data := client.recv(1 << 16):
                 if data.startswith((b"GET /", b"PUT /")):
                     time.sleep(self.delay_s)
-                target.sendall(memoryview(data)[:size])
-            target.shutdown(socket.SHUT_WR)
+                store.sendall(data)
+            store.shutdown(socket.SHUT_WR)
+
+    def _responses(self, client, store):
+        """A copy would take CPU time from what is measured."""
+        output, into = os.pipe()
+        fcntl.fcntl(into, fcntl.F_SETPIPE_SZ, 1 << 20)
+        with suppress(OSError), open(output), open(into, "w"):
+            while size := os.splice(store.fileno(), into, 1 << 20):
+                while size:
+                    size -= os.splice(output, client.fileno(), size)
+            client.shutdown(socket.SHUT_WR)
 
 
 class Site:
@@ -75,6 +86,8 @@ class Site:
 
     def replace_node(self, node_id):
         """Return the time from the start of a new node until the old one has left."""
+        time.sleep(10)  # for the nodes to delete their unneeded files
+        os.sync()
         began_s, nodes = time.perf_counter(), self.client.cluster_status()["nodes"]
         flags = [
             f"--{each}=127.0.0.1:{port}"
