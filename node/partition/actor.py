@@ -378,6 +378,7 @@ class Partition(Actor):
         self.dispatcher.clear_cache()  # cached batches may not match the restored state
         self.fetches.fail(NotLeader(f"this replica of {self.name} is behind; fetch from the leader"))
         self.retention.release_pending = True
+        self.schedule_turn()
 
     def live_entries(self) -> Sequence[Range]:
         live = self.state.live_entries()
