@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import OrderedDict, deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import msgspec
@@ -31,6 +31,7 @@ WAIT_MS, FAILING_WAIT_MS = 4_000, 100
 RETRY_MS = 500
 WARN_MS = UNREAD_MS = 10_000
 
+Decode = Callable[[bytes], list[Any]]
 _logger = structlog.get_logger("plait.archive")
 
 
@@ -80,20 +81,36 @@ class ArchiveCache:
         useful = min(self._latencies_ns, default=0) // (LATENCY_MS_PER_DOWNLOAD * NS_PER_MS) - 1
         return len(self._running) < min(useful, DOWNLOADS_MAX) and 2 * self._unread_bytes < CACHE_BYTES
 
-    def get(self, cluster_id: str, part: Span | Extent, decode: Callable[[bytes], list[Any]]) -> Download:
-        """Start a download, unless the blob is cached, on its way or has just failed."""
+    def __contains__(self, blob: Blob) -> bool:
+        return blob in self._running or blob in self._ended
+
+    def get(self, cluster_id: str, part: Span | Extent, decode: Decode, later: Sequence[Extent] = ()) -> Download:
+        """Start a download, unless the blob is cached, on its way or has just failed.
+
+        The same request takes those of `later` that follow it in its pack.
+        """
         if (found := self._running.get(blob := part.blob)) is not None:
             return found
         found, now_ns = self._ended.get(blob), self._clock.monotonic_ns()
         if found is not None and (found.items is not None or now_ns < found.time_ns + RETRY_MS * NS_PER_MS):
             self._ended.move_to_end(blob)
             return found
-        name = f"{self._store.url if self._store else ''}/{cluster_id}/packs/{blob.pack}"
-        new = self._running[blob] = Download(
-            name, f"offsets {part.first} to {part.end - 1}", now_ns, self._evict(blob).cause if found else ""
-        )
-        self._resize(new, blob.size_bytes)
-        self._tasks.spawn("archive/download", self._download, new, cluster_id, blob, decode)
+        run = {blob: self._begin(cluster_id, part, self._evict(blob).cause if found else "")}
+        for each in () if found or 2 * self._unread_bytes >= CACHE_BYTES else later:
+            if each.blob in self or (each.blob.pack, each.blob.start) != (
+                blob.pack,
+                blob.start + blob.stored_bytes,
+            ):
+                break
+            run[blob := each.blob] = self._begin(cluster_id, each, "")
+        self._tasks.spawn("archive/download", self._download, run, cluster_id, decode)
+        return run[part.blob]
+
+    def _begin(self, cluster_id: str, part: Span | Extent, cause: str) -> Download:
+        name = f"{self._store.url if self._store else ''}/{cluster_id}/packs/{part.blob.pack}"
+        offsets = f"offsets {part.first} to {part.end - 1}"
+        new = self._running[part.blob] = Download(name, offsets, self._clock.monotonic_ns(), cause)
+        self._resize(new, part.blob.size_bytes)
         return new
 
     def mark_read(self, download: Download) -> None:
@@ -135,18 +152,27 @@ class ArchiveCache:
             raise Unavailable(f"archived records cannot be read: {cause}; try again", reason=ARCHIVE)
         return download.items
 
-    async def _download(
-        self, new: Download, cluster_id: str, blob: Blob, decode: Callable[[bytes], list[Any]]
-    ) -> None:
+    async def _download(self, run: dict[Blob, Download], cluster_id: str, decode: Decode) -> None:
+        first = next(iter(run.values()))
         try:
             if self._store is None:
-                raise OSError(f"this node needs --archive for {new.name}")
+                raise OSError(f"this node needs --archive for {first.name}")
             async with self._slots:
-                new.items, new.cause = decode(await self._store.read(cluster_id, blob)), ""
-            self.downloaded_bytes += blob.stored_bytes
-            self._latencies_ns.append(self._clock.monotonic_ns() - new.time_ns)
+                decoded = list(map(decode, await self._store.read(cluster_id, list(run))))
+            for new, items in zip(run.values(), decoded, strict=True):
+                new.items, new.cause = items, ""
+            self.downloaded_bytes += sum(each.stored_bytes for each in run)
+            self._latencies_ns.append(self._clock.monotonic_ns() - first.time_ns)
         except (OSError, msgspec.DecodeError) as error:
-            self._fail(new, str(error))
+            if len(run) > 1:  # one blob's damage must not keep readers from its neighbours
+                for blob, new in run.items():
+                    self._tasks.spawn("archive/download", self._download, {blob: new}, cluster_id, decode)
+                return
+            self._fail(first, str(error))
+        for blob, new in run.items():
+            self._finish(blob, new)
+
+    def _finish(self, blob: Blob, new: Download) -> None:
         new.time_ns = self._clock.monotonic_ns()
         self._resize(new, BLOB_BYTES + (blob.size_bytes + ITEM_BYTES * len(new.items) if new.items else 0))
         if 2 * self._unread_bytes >= CACHE_BYTES:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import takewhile
 from operator import attrgetter
@@ -20,6 +20,8 @@ from replication.machine.interface import Entry
 from replication.storage.log import GroupLog
 
 AHEAD_EXTENTS = 12
+REQUEST_EXTENTS = 5
+"""A sequential reader downloads this many at once, because a request costs more CPU time than one extent."""
 _END = attrgetter("end")
 
 
@@ -101,13 +103,14 @@ class TieredLog:
                 return listed
             cache.mark_read(listed)
             blob = extents[at := bisect_right(extents, max(offset, tier.start), key=_END)].blob
-            download = known[blob] = known.get(blob) or cache.get(span.cluster_id, extents[at], decode)
+            later = extents[at + 1 : at + REQUEST_EXTENTS] if at and extents[at - 1].blob in cache else ()
+            download = known[blob] = known.get(blob) or cache.get(span.cluster_id, extents[at], decode, later)
             if (entries := download.items) is None:
                 return download
             if not download.is_read:
                 cache.mark_read(download)
                 for each in takewhile(lambda _: cache.may_read_ahead, self._next_extents(extents, at)):
-                    cache.get(span.cluster_id, each, decode)
+                    cache.get(span.cluster_id, extents[each], decode, extents[each + 1 : each + REQUEST_EXTENTS])
             first = end = bisect_right(entries, offset, key=_end_of)
             while end < len(entries) and (max_bytes > 0 or end == first):
                 max_bytes, end = max_bytes - len(entries[end].payload), end + 1
@@ -116,12 +119,12 @@ class TieredLog:
             offset = extents[at].end  # its last records were deleted before it was copied
         return []
 
-    def _next_extents(self, extents: list[Extent], at: int) -> list[Extent]:
-        """Return what a reader needs next, if it came from a neighbouring extent."""
+    def _next_extents(self, extents: list[Extent], at: int) -> Sequence[int]:
+        """Return the indexes that a reader needs next, if it came from a neighbouring extent."""
         if at and self._cache.leave(extents[at - 1].blob):
-            return extents[at + 1 : at + 1 + AHEAD_EXTENTS]
+            return range(at + 1, len(extents))[:AHEAD_EXTENTS]
         if at + 1 < len(extents) and self._cache.leave(extents[at + 1].blob):
-            return [each for each in reversed(extents[:at][-AHEAD_EXTENTS:]) if each.end > self._state.tier.start]
+            return [n for n in reversed(range(at)[-AHEAD_EXTENTS:]) if extents[n].end > self._state.tier.start]
         return []
 
 

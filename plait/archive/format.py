@@ -11,6 +11,7 @@ from hashlib import sha256
 import zstandard
 from msgspec import Struct, msgpack
 from msgspec.structs import replace
+from xxhash import xxh3_128_digest
 
 from plait.archive.errors import BackupInvalid
 from plait.backup_protocol.operations import Omitted, Part
@@ -102,6 +103,11 @@ def digest_of(data: bytes) -> bytes:
     return sha256(data).digest()[:DIGEST_BYTES]
 
 
+def checksum_of(data: bytes) -> bytes:
+    """Replaces the digest of a tiered topic's blobs, which are often read and never looked up by content."""
+    return xxh3_128_digest(data)
+
+
 def numbered(number: int) -> str:
     """Return the name of a checkpoint, with which the names of its new packs begin."""
     return f"{number:0{NUMBER_DIGITS}}"
@@ -134,7 +140,7 @@ class Codec:
             data = nonce + AESGCM(self._key_of(name)).encrypt(nonce, data, None)
         return data
 
-    def decode(self, name: str, data: bytes, size_bytes: int | None = None) -> bytes:
+    def decode(self, name: str, data: bytes | memoryview, size_bytes: int | None = None) -> bytes:
         try:
             if self._key:
                 from cryptography.hazmat.primitives.ciphers.aead import AESGCM

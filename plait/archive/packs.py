@@ -7,7 +7,7 @@ from random import Random
 import trio
 
 from plait.archive.errors import Damaged
-from plait.archive.format import digest_of, numbered
+from plait.archive.format import checksum_of, digest_of, numbered
 from plait.archive.reader import Archive
 from plait.archive.tasks import for_each
 from plait.backup_protocol.tiers import Blob
@@ -44,7 +44,9 @@ class PackWriter:
         pack += (stored := self._archive.codec.encode(name, data))
         if len(pack) >= PACK_BYTES:
             self.close(owner)
-        return Blob(name, len(pack) - len(stored), len(stored), len(data), digest_of(data))
+        return Blob(
+            name, len(pack) - len(stored), len(stored), len(data), (checksum_of if owner else digest_of)(data)
+        )
 
     def close(self, owner: int) -> None:
         if owner in self._open:

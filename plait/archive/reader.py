@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cache, cached_property
 
@@ -18,6 +18,7 @@ from plait.archive.format import (
     Delta,
     Index,
     SavedPart,
+    checksum_of,
     digest_of,
     format_time,
     numbered,
@@ -118,23 +119,34 @@ class Archive:
         return extents, [f"{e.finding} ({place}, before offset {ends[pack]})" for pack, e in damage.items()]
 
     async def read(self, blob: Blob) -> bytes:
-        def decode(stored: bytes) -> bytes | str:
-            with suppress(ValueError):
-                if digest_of(data := self.codec.decode(blob.pack, stored, blob.size_bytes)) == blob.digest:
-                    return data
-            return "is truncated" if len(stored) < blob.stored_bytes else "was changed"
+        return (await self.read_adjacent([blob]))[0]
 
-        name = f"{self.packs}/{blob.pack}"
+    async def read_adjacent(self, blobs: Sequence[Blob]) -> list[bytes]:
+        """Read consecutive blobs of one pack with one request."""
+        pack, start, size_bytes = blobs[0].pack, blobs[0].start, sum(each.stored_bytes for each in blobs)
+
+        def decode(stored: bytes | memoryview) -> list[bytes] | str:
+            with suppress(ValueError):
+                return [self._verified(each, memoryview(stored)[each.start - start :]) for each in blobs]
+            return "is truncated" if len(stored) < size_bytes else "was changed"
+
+        name = f"{self.packs}/{pack}"
         try:
-            found = await self.store.read_with(decode, name, blob.start, blob.stored_bytes)
+            found = await self.store.read_with(decode, name, start, size_bytes)
         except StoreFailed:  # as for a range that begins after the end
             with suppress(StoreFailed):
-                if damage := self.incomplete([blob], await self.store.sizes(self.packs, blob.pack[:-1])):
-                    raise damage[blob.pack] from None
+                if damage := self.incomplete(blobs, await self.store.sizes(self.packs, pack[:-1])):
+                    raise damage[pack] from None
             raise
-        if not isinstance(found, bytes):
+        if not isinstance(found, list):
             raise self._damaged(name, found or "is missing")
         return found
+
+    def _verified(self, blob: Blob, stored: memoryview) -> bytes:
+        data = self.codec.decode(blob.pack, stored[: blob.stored_bytes], blob.size_bytes)
+        if blob.digest != checksum_of(data) and blob.digest != digest_of(data):
+            raise ValueError
+        return data
 
     async def read_all(self, blobs: Iterable[Blob]) -> bytes:
         return b"".join([await self.read(each) for each in blobs])
@@ -158,9 +170,9 @@ class StoredBlobs:
         self.url, self._key = url, key
         self._open_store = cache(open_store)
 
-    async def read(self, cluster_id: str, blob: Blob) -> bytes:
+    async def read(self, cluster_id: str, blobs: Sequence[Blob]) -> list[bytes]:
         try:
-            return await Archive(self._open_store(self.url), cluster_id, self._key).read(blob)
+            return await Archive(self._open_store(self.url), cluster_id, self._key).read_adjacent(blobs)
         except Damaged as error:
             raise OSError(error.finding) from None
         except StoreFailed as error:

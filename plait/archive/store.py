@@ -31,7 +31,7 @@ class Backend(Protocol):
     def create(self, name: str, data: bytes) -> None:
         """Store the whole object durably, or fail if the name is taken."""
 
-    def read(self, name: str, start: int, size_bytes: int | None) -> bytes: ...
+    def read(self, name: str, start: int, size_bytes: int | None) -> bytes | memoryview: ...
     def sizes(self, folder: str, after: str) -> dict[str, int]: ...
     def folders(self) -> list[str]: ...
     def delete(self, name: str) -> None: ...
@@ -60,7 +60,7 @@ class Store:
         return await self.read_with(bytes, name, start, size_bytes)
 
     async def read_with(
-        self, decode: Callable[[bytes], T], name: str, start: int, size_bytes: int | None
+        self, decode: Callable[[bytes | memoryview], T], name: str, start: int, size_bytes: int | None
     ) -> T | None:
         """Like `read`, and decode the bytes in the same thread."""
 
@@ -182,10 +182,10 @@ class _ObjectStore:
     def create(self, name: str, data: bytes) -> None:
         self._store.put(name, data, mode="create", use_multipart=False)
 
-    def read(self, name: str, start: int, size_bytes: int | None) -> bytes:
+    def read(self, name: str, start: int, size_bytes: int | None) -> memoryview:
         if size_bytes is None:
-            return bytes(self._store.get(name).bytes())
-        return bytes(self._store.get_range(name, start=start, length=size_bytes))
+            return memoryview(self._store.get(name).bytes())
+        return memoryview(self._store.get_range(name, start=start, length=size_bytes))
 
     def sizes(self, folder: str, after: str) -> dict[str, int]:
         chunks = self._store.list(folder, offset=f"{folder}/{after}" if after else None, chunk_size=1_000)

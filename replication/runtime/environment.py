@@ -195,8 +195,8 @@ class ObjectStore(Protocol):
 
     url: str
 
-    async def read(self, cluster_id: str, blob: Blob) -> bytes:
-        """Return the verified bytes. Raises OSError, which names the object."""
+    async def read(self, cluster_id: str, blobs: Sequence[Blob]) -> list[bytes]:
+        """Return the verified bytes of adjacent blobs. Raises OSError, which names the object."""
 
 
 async def no_download(url: str) -> bytes:

@@ -114,7 +114,7 @@ class Cuts(BrokerService):
         if self._store is None:
             return f"node {self._metadata.node_id} has no --archive"
         try:
-            await self._store.read(span.cluster_id, span.blob)
+            await self._store.read(span.cluster_id, [span.blob])
         except OSError as error:
             return f"on node {self._metadata.node_id}, {error}"
         return ""

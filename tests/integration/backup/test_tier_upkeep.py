@@ -145,3 +145,24 @@ async def test_a_subscription_in_more_partitions_than_the_cache_holds_downloads_
         assert 800_000 < cache.downloaded_bytes < 1_000_000
         await trio.sleep(60)
         assert cache._size_bytes <= 300_000
+
+
+@pytest.mark.parametrize("is_damaged", [False, True])
+@in_virtual_time
+async def test_neighbouring_extents_share_a_request_but_not_their_damage(plait_broker, is_damaged):
+    async with plait_broker.connect() as client:
+        site, topic = Site(client, plait_broker.objects), await client.topic("log", local_retention_ms=1)
+        for text in (texts := site.texts(6, 300_000)):
+            await topic.publish(text)
+        await site.write(1)
+        sizes, get, found = [], site.objects.read, []
+        site.objects.read = lambda name, start, size: sizes.append(size) or get(name, start, size)
+        if is_damaged:
+            name = max(site.objects, key=lambda each: len(site.objects[each]))
+            site.objects[name] = site.objects[name][:-100_000] + bytes(100) + site.objects[name][-99_900:]
+        with trio.move_on_after(10):
+            async with topic.read(from_="beginning") as reader:
+                async for each in reader:
+                    found += [each.value.decode()]
+        assert found == texts[: 6 - is_damaged]
+        assert is_damaged or sum(each > 100_000 for each in sizes) == 2
