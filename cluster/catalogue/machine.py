@@ -169,6 +169,10 @@ class Catalogue:
         """Return the topic and partition number of a Raft group."""
         return self._topics.partition_of(group)
 
+    @property
+    def topic_count(self) -> int:
+        return self._topics.count
+
     def topics(self, kind: Kind | None = None) -> Iterator[Topic]:
         """Iterate over topics and queues in creation order, including internal topics."""
         return self._topics.all(kind)

@@ -101,6 +101,10 @@ class Topics:
     def get(self, name: str) -> Topic | None:
         return self._by_name.get(name)
 
+    @property
+    def count(self) -> int:
+        return len(self._by_name)
+
     def by_id(self, topic_id: int) -> Topic | None:
         return self._topics.get(topic_id)
 

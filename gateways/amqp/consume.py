@@ -7,6 +7,7 @@ from gateways.amqp.channel import Channel, Handlers
 from gateways.amqp.consume_queue import Gets, QueueConsumer
 from gateways.amqp.consumers import Consumer, Consumers
 from gateways.amqp.errors import AmqpError, Code
+from gateways.amqp.exclusive_queues import ExclusiveOwner
 from gateways.amqp.queues import find_queue
 from gateways.amqp.reply_to import REPLY_QUEUE, ReplyConsumer
 from gateways.amqp.stream_consumer import StreamConsumer
@@ -34,11 +35,18 @@ async def _new_consumer(channel: Channel, method: methods.BasicConsume) -> Consu
 
 
 async def _consume(channel: Channel, method: methods.BasicConsume) -> None:
-    consumer = await _new_consumer(channel, method)
+    name = channel.queue_name(method.queue)
+    deferred = channel.session.state(ExclusiveOwner).unused(name) if method.no_ack else None
+    consumer = QueueConsumer(channel, method, name, False) if deferred else await _new_consumer(channel, method)
     if channel.closed:
         return
     consumer.consumers.add(consumer)
-    await consumer.start()
+    if method.no_ack and isinstance(consumer, QueueConsumer):
+        consumer.receive_directly()
+    if deferred:
+        deferred.consumer = consumer
+    else:
+        await consumer.start()
     if not method.no_wait:
         channel.send(methods.BasicConsumeOk(consumer.tag))
     consumer.active = not channel.closed

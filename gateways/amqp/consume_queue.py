@@ -11,7 +11,8 @@ from gateways.amqp.channel import Channel, ChannelState
 from gateways.amqp.consume_unacked import Item
 from gateways.amqp.consumers import PREFETCH_GROWN_MAX, Consumer, Consumers, integer_argument
 from gateways.amqp.errors import AmqpError, Code
-from gateways.amqp.message import envelope_of
+from gateways.amqp.exclusive_queues import ExclusiveOwner
+from gateways.amqp.message import envelope_from, envelope_of
 from gateways.amqp.queues import locked
 from gateways.amqp.scope import Scope
 from node.broker import Attachment, ConsumerOptions, LeasedRun, ReceivedRecords, ReceiveOptions
@@ -38,6 +39,16 @@ class QueueConsumer(Consumer):
         self._auto_acks: dict[Promise[None], None] = {}
         self._paused = self._throttled = self._stopped = False
         self._error: PlaitError | None = None
+        self._end_direct: Callable[[], object] | None = None
+
+    def receive_directly(self) -> None:
+        self._end_direct = self.channel.broker.declared.receive_directly(self.queue, self._write_now)
+
+    def _write_now(self, value: bytes | None, key: bytes | None, headers: bytes) -> bool:
+        if has_room := self.room > 0:
+            envelope = envelope_from(headers, key, self.queue)
+            self.write([(envelope.route, envelope.properties, value or b"", 0)])
+        return has_room
 
     async def start(self) -> None:
         client = self.channel.session.client
@@ -83,6 +94,10 @@ class QueueConsumer(Consumer):
     def stop(self) -> Promise[Any] | None:
         self._stopped = True
         self._waiting.clear()
+        if self._end_direct is not None:
+            self._end_direct()
+            self._end_direct = None
+            self.channel.session.state(ExclusiveOwner).on_stopped(self)
         if self._attachment is None or self._error is not None:
             return None
         # With `keep`, settlements that are still on their way remain valid.
@@ -118,7 +133,7 @@ class QueueConsumer(Consumer):
         queue, size_bytes = self.queue, 0
         messages: list[tuple[bytes, bytes, bytes, int]] = []
         for record in records:
-            envelope, body = envelope_of(record, queue), record.value or b""
+            envelope, body = envelope_from(record.packed_headers, record.key, queue), record.value or b""
             properties = (
                 envelope.properties if deliveries == 1 else with_delivery_count(envelope.properties, deliveries)
             )

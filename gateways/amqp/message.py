@@ -66,9 +66,12 @@ def read_incoming(properties: bytes) -> Incoming:
 
 def envelope_of(record: Record, queue: str) -> Envelope:
     """Translate a record, published through any protocol, that is delivered from `queue`."""
-    headers = record.packed_headers
-    cached = len(headers) <= CACHED_BYTES_MAX and record.key is None
-    return (_cached_envelope if cached else _envelope)(headers, record.key, queue)
+    return envelope_from(record.packed_headers, record.key, queue)
+
+
+def envelope_from(headers: bytes, key: bytes | None, queue: str) -> Envelope:
+    is_cached = len(headers) <= CACHED_BYTES_MAX and key is None
+    return (_cached_envelope if is_cached else _envelope)(headers, key, queue)
 
 
 def header_bytes(value: Any) -> bytes | None:

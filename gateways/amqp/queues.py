@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import partial
 
 from cluster.model.features import LEVEL_7
@@ -10,24 +10,16 @@ from cluster.model.rules import queue_rules
 from gateways.amqp import methods
 from gateways.amqp.channel import Channel, Handlers
 from gateways.amqp.errors import AmqpError, Code
+from gateways.amqp.exclusive_queues import Deferred, ExclusiveOwner
 from gateways.amqp.reply_to import is_reply_queue, random_token, reply_consumer_exists
 from gateways.amqp.scope import Scope
-from gateways.amqp.session import SessionState
 from node.broker import QueueStatus
 from plait.wire.errors import AlreadyExists, InUse, NotFound, SettingInvalid, Unavailable
 from plait.wire.queue_arguments import Declaration, declared_arguments, parse_declaration
-from replication.runtime.promise import Promise
 
 COUNT_MAX = 2**32 - 1
 DECLARE_ATTEMPTS = 5
 """How often a declaration is tried while other clients create and delete a queue of the same name."""
-
-
-class _ExclusiveOwner(SessionState):
-    """Deletes the connection's exclusive queues when it closes."""
-
-    def close(self) -> Promise[None]:
-        return self.session.broker.declared.release(self.session.client)
 
 
 async def find_queue(scope: Scope, name: str, *, touch: bool = False, exact: bool = True) -> QueueStatus | None:
@@ -47,7 +39,20 @@ def locked(scope: Scope, name: str) -> AmqpError:
     )
 
 
-async def _declare(channel: Channel, method: methods.QueueDeclare) -> None:
+def _declare(channel: Channel, method: methods.QueueDeclare) -> Awaitable[None] | None:
+    if method.exclusive and not (method.queue or method.passive or method.arguments):
+        name, owner = (
+            channel.broker.declared.temporary_name(random_token(channel)),
+            channel.session.state(ExclusiveOwner),
+        )
+        create = partial(find_or_create, channel, name, method, owner.register)
+        if owner.defer(name, Deferred(create, method.auto_delete)):
+            _confirm_declaration(channel, method, name, 0, 0)
+            return None
+    return _declare_in_catalogue(channel, method)
+
+
+async def _declare_in_catalogue(channel: Channel, method: methods.QueueDeclare) -> None:
     if is_reply_queue(method.queue):
         name, counts = method.queue, (0, 1)
         if not await reply_consumer_exists(channel, name):
@@ -60,17 +65,18 @@ async def _declare(channel: Channel, method: methods.QueueDeclare) -> None:
         counts = found.ready, found.consumers
     else:
         name = channel.queue_name(method.queue) if method.queue else f"amq.gen-{random_token(channel)}"
-        owner = partial(_register_owner, channel) if method.exclusive else None
+        owner = channel.session.state(ExclusiveOwner).register if method.exclusive else None
         found = await find_or_create(channel, name, method, owner)
         counts = (0, 0) if found is None else (found.ready, found.consumers)
+    _confirm_declaration(channel, method, name, *counts)
+
+
+def _confirm_declaration(
+    channel: Channel, method: methods.QueueDeclare, name: str, ready: int, consumers: int
+) -> None:
     channel.last_queue = name
     if not method.no_wait:
-        channel.send(methods.QueueDeclareOk(name, min(counts[0], COUNT_MAX), counts[1]))
-
-
-def _register_owner(channel: Channel) -> str:
-    channel.session.state(_ExclusiveOwner)
-    return channel.broker.declared.register_owner(channel.client)
+        channel.send(methods.QueueDeclareOk(name, min(ready, COUNT_MAX), consumers))
 
 
 async def find_or_create(
@@ -119,7 +125,11 @@ async def _create(scope: Scope, name: str, declaration: Declaration, owner: Call
 
 
 async def _delete(channel: Channel, method: methods.QueueDelete) -> None:
-    found = await delete_queue(channel, channel.queue_name(method.queue), method.if_unused, method.if_empty)
+    name, owner, found = channel.queue_name(method.queue), channel.session.state(ExclusiveOwner), None
+    if owner.unused(name):
+        owner.forget(name)
+    else:
+        found = await delete_queue(channel, name, method.if_unused, method.if_empty)
     if not method.no_wait:
         channel.send(methods.QueueDeleteOk(min(found.ready, COUNT_MAX) if found else 0))
 

@@ -15,7 +15,6 @@ from node.broker.consume.consumer_groups import GroupAssignment
 from node.broker.consume.consumers import ConsumerOptions
 from node.broker.consume.receive_types import RECEIVE_RECORDS_MAX, ReceivedRecords, ReceiveOptions
 from node.broker.exchanges.admin import BindingInfo, ExchangeInfo
-from node.broker.exchanges.publisher import is_queue_full
 from node.broker.facade import Broker
 from node.broker.kafka.topic_logs import FetchOptions, PartitionFetch
 from node.broker.redis.glob import compile_glob
@@ -56,6 +55,7 @@ from node.partition.mailbox import Published
 from node.partition.reading.fetch import Fetched, Located
 from node.routing.accumulator import is_buffer_full
 from node.routing.failover import through_failover
+from node.routing.fanout import is_queue_full
 from node.routing.publish_forwarder import FlowControl
 from node.state.redrive import NO_LIMIT, TARGET_DELETED, RedriveSpec, TaskRecord
 

@@ -37,6 +37,7 @@ from node.broker.consume.subscriptions import TopicSubscriptions
 from node.broker.exchanges.admin import ExchangeAdmin
 from node.broker.exchanges.direct_replies import DirectReplies
 from node.broker.exchanges.publisher import ExchangePublisher
+from node.broker.exchanges.temporary_queues import TemporaryQueues
 from node.broker.kafka.classic_groups import ClassicGroupService
 from node.broker.kafka.consumer_groups import KafkaGroups
 from node.broker.kafka.share_groups import ShareGroups
@@ -121,7 +122,8 @@ class Broker:
         self.queues = QueueAdmin(context)
         self.publisher = Publisher(context, forwarder, partitioner)
         self.exchanges = ExchangeAdmin(context, visibility, exclusives)
-        self.exchange_publisher = ExchangePublisher(context, forwarder)
+        self.temporary = TemporaryQueues(context)
+        self.exchange_publisher = ExchangePublisher(context, forwarder, self.temporary)
         self.policies = PolicyAdmin(context, visibility)
         self.pubsub = PubSub(context)
         self.reader = Reader(context)

@@ -17,6 +17,8 @@ T = TypeVar("T")
 class TopicMissing(NotFound):
     """This node's catalogue lacks the topic, queue or partition, possibly because it is behind."""
 
+    key = ""
+
 
 class SubscriptionMissing(NotFound):
     """This node's catalogue lacks the shared subscription, possibly because it is behind."""
@@ -33,7 +35,7 @@ class NameResolver:
         """Look up a name locally. Raises NotFound, or WrongKind if `kind` is given and differs."""
         topic = self._metadata.resolve(name)
         if topic is None or topic.internal:
-            raise TopicMissing(f"there is no topic or queue {name!r}; nothing was done: create it first")
+            raise _missing(name)
         if kind and topic.kind != kind:
             raise WrongKind(f"{topic.name} is a {topic.kind}; this needs a {kind}; nothing was done")
         return topic
@@ -41,7 +43,7 @@ class NameResolver:
     async def find_or_refresh(self, name: str, kind: str = "") -> Topic:
         """Look up a name like `find`, but bring the local catalogue up to date if the name is unknown."""
         if self._metadata.resolve(name) is None:
-            await self._metadata.read_barrier()
+            await self._metadata.read_barrier(name)
         return self.find(name, kind)
 
     def raft_group(self, name: str, partition: int, kind: str) -> int:
@@ -59,13 +61,21 @@ class NameResolver:
         promise = request()
         if isinstance(promise.error, (TopicMissing, SubscriptionMissing)):
             caller: Promise[None] = Promise()
-            retried = spawn(self._tasks, "broker/retry", self._retry(request, caller))
+            retried = spawn(
+                self._tasks, "broker/retry", self._retry(request, caller, getattr(promise.error, "key", ""))
+            )
             retried.when_abandoned(caller.abandon)
             return retried
         return promise
 
-    async def _retry(self, request: Callable[[], Promise[T]], caller: Promise[None]) -> T:
-        await self._metadata.read_barrier()
+    async def _retry(self, request: Callable[[], Promise[T]], caller: Promise[None], key: str) -> T:
+        await self._metadata.read_barrier(key)
         promise = request()
         caller.when_abandoned(promise.abandon)
         return await promise.wait()
+
+
+def _missing(name: str) -> TopicMissing:
+    error = TopicMissing(f"there is no topic or queue {name!r}; nothing was done: create it first")
+    error.key = name
+    return error

@@ -46,9 +46,9 @@ class Topology(BrokerService):
         self._groups = groups
         self._announcements = announcements
 
-    def refresh(self) -> Promise[None]:
+    def refresh(self, name: str = "") -> Promise[None]:
         """Bring the local catalogue up to date."""
-        return self._spawn("refresh", self._metadata.read_barrier())
+        return self._spawn("refresh", self._metadata.read_barrier(name))
 
     async def through_election(self, attempt: Callable[[], Awaitable[T]]) -> T:
         """Repeat an idempotent request while the catalogue elects a leader, unless this node lacks a majority."""

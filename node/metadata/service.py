@@ -7,7 +7,7 @@ callers read their own writes.
 from __future__ import annotations
 
 import heapq
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from hashlib import sha256
 from typing import Any
@@ -55,7 +55,7 @@ from replication.peers.join import Join
 from replication.peers.peers import Peers
 from replication.runtime.actor import Host
 from replication.runtime.environment import Environment
-from replication.runtime.promise import Promise, spawn
+from replication.runtime.promise import Promise, resolved, spawn
 
 _logger = structlog.get_logger("plait.node")
 
@@ -86,6 +86,8 @@ class Metadata:
         self.node_id = node_id
         self.incarnation = 0
         self.has_archive = environment.objects is not None
+        self.create_deferred: Callable[[str], Awaitable[None]] = lambda name: resolved(None).wait()
+        """Adds a temporary queue of this name to the catalogue, if a connection has one."""
         self.on_change: Callable[[Result | None], None] = lambda result: None
         """Called with the result of each catalogue change, or with None after a snapshot is installed."""
         self.on_role_change: Callable[[], None] = lambda: None
@@ -173,6 +175,7 @@ class Metadata:
         self, name: str, settings: dict[str, Any], record_limit_bytes: int, expected: Expected | None = None
     ) -> Topic:
         """Change the settings of a topic or queue. Raises PlaitError."""
+        await self.create_deferred(name)
         known = self.catalogue.topic(name)
         if known is not None:
             changed = settings_changed(known.kind, known.declared, settings, record_limit_bytes)
@@ -187,6 +190,7 @@ class Metadata:
 
     async def delete(self, name: str, topic_id: int) -> Topic:
         """Delete a topic or queue. If `topic_id` is nonzero, only if it has that id. Raises PlaitError."""
+        await self.create_deferred(name)
         topic = await self.submit(DeleteTopic(name, topic_id, self._clock.wall_ms()))
         assert isinstance(topic, Topic)
         return topic
@@ -247,11 +251,13 @@ class Metadata:
         topic = self.catalogue.topic(pinned.name)
         return topic if topic is not None and topic.topic_id == pinned.topic_id else None
 
-    async def read_barrier(self) -> None:
+    async def read_barrier(self, name: str = "") -> None:
         """Wait until the local catalogue has every change committed before this call (a linearizable read).
 
-        Raises NotLeader or Unavailable if that cannot be confirmed.
+        Pass the `name` that will be looked up. Raises NotLeader or Unavailable if that cannot be confirmed.
         """
+        if name:
+            await self.create_deferred(name)
         began_ns = self._clock.monotonic_ns()
         await (self._catch_up(leader) if (leader := self._remote_leader()) else self.replica.read_index().wait())
         self._current_ns = max(self._current_ns, began_ns)

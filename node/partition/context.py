@@ -59,7 +59,7 @@ class DeadLetterRouter(Protocol):
     async def current_route(self, queue: str) -> Route:
         """Bring the catalogue up to date, and return the queue's settings. Raises PlaitError."""
 
-    def match(self, queue: str, exchange: str, routing_keys: Sequence[str], headers: Headers) -> list[Topic]:
+    async def match(self, queue: str, exchange: str, routing_keys: Sequence[str], headers: Headers) -> list[Topic]:
         """Route a message from an exchange in the queue's namespace."""
 
     def leads_to(self, source: Topic, queue: str) -> bool:

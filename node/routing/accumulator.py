@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import Any, Protocol
 
 from cluster.catalogue.cluster_settings import limits_of
 from cluster.catalogue.machine import Catalogue
@@ -32,7 +32,7 @@ from node.routing.publish_forwarder import (
     unknown_outcome_error,
 )
 from node.routing.rpc_client import RpcClient
-from plait.wire.batch import BatchBuilder, read_header
+from plait.wire.batch import BatchBuilder, BatchHeader, read_header
 from plait.wire.errors import BadRequest, BatchInvalid, NotFound, Overloaded, PlaitError
 from replication.runtime.actor import Actor
 from replication.runtime.environment import NS_PER_MS
@@ -57,12 +57,34 @@ class WaitingMessage(Promise[int]):
 
     __slots__ = ("arrived_ns", "body", "client", "flow", "headers", "key", "size_bytes")
     arrived_ns: int
-    body: bytes | None
-    client: str
-    flow: FlowControl | None
-    key: bytes | None
-    headers: bytes
-    size_bytes: int
+
+    def __init__(
+        self,
+        client: str,
+        body: bytes | None,
+        key: bytes | None,
+        headers: bytes,
+        size_bytes: int,
+        flow: FlowControl | None,
+    ) -> None:
+        """`size_bytes` is the size of the key, body and encoded headers, which must be valid."""
+        Promise.__init__(self)
+        self.client, self.body, self.key, self.headers = client, body, key, headers
+        self.size_bytes, self.flow = size_bytes, flow
+
+    def copy(self) -> WaitingMessage:
+        return WaitingMessage(self.client, self.body, self.key, self.headers, self.size_bytes, self.flow)
+
+
+class SharedBatch(Protocol):
+    """One round of a fanout (fanout.py)."""
+
+    batch: bytes
+    header: BatchHeader
+    sent_ns: int
+
+    def copies_for(self, accumulator: Accumulator) -> list[WaitingMessage]: ...
+    def on_stored(self, accumulator: Accumulator) -> bool: ...
 
 
 class Accumulator(Actor):
@@ -85,19 +107,8 @@ class Accumulator(Actor):
         self._busy = False
         self._sent_ns = 0  # when the last batch was sent; stands in for the arrival time of later messages
 
-    def add(
-        self,
-        client: str,
-        value: bytes | None,
-        key: bytes | None,
-        headers: bytes,
-        size_bytes: int,
-        flow: FlowControl | None,
-    ) -> WaitingMessage:
-        """Queue a valid record. `size_bytes` is the size of its key, value and encoded headers."""
-        message = WaitingMessage()
-        message.body, message.key, message.headers, message.size_bytes = value, key, headers, size_bytes
-        message.client, message.flow = client, flow
+    def put(self, message: WaitingMessage) -> None:
+        client, flow = message.client, message.flow
         if not self._busy:
             self._busy, self._sent_ns = True, self.host.clock.monotonic_ns()
             self.post(None, always=True)
@@ -108,13 +119,30 @@ class Accumulator(Actor):
                 flow.on_wait(too_many_waiting_error(self._partition_name), message)
             elif waiting is not None:
                 message.reject(too_many_waiting_error(self._partition_name))
-                return message
+                return
         if waiting is None:
             waiting = self._waiting[client] = deque()
         waiting.append(message)
         self._waiting_count += 1
-        self._waiting_bytes += size_bytes
-        return message
+        self._waiting_bytes += message.size_bytes
+
+    def put_shared(self, shared: SharedBatch) -> None:
+        """Send a fanout's batch as it is. If it must wait or is refused, go on with copies of its messages."""
+        if self._version != self._owner.catalogue.version:
+            self._update_limits()
+        if self._busy or shared.header.count > self._records_max or len(shared.batch) > self._bytes_max:
+            for message in shared.copies_for(self):
+                self.put(message)
+            return
+        self._busy, self._sent_ns = True, shared.sent_ns
+        pending = self._send(
+            shared.batch, shared.header, lambda error: self._on_stall(shared.copies_for(self), error)
+        )
+        pending.promise.then(partial(self._on_shared_result, shared, not pending.wait_ms))
+
+    def _on_shared_result(self, shared: SharedBatch, probed: bool, sent: Promise[Published]) -> None:
+        is_stored = sent.error is None and shared.on_stored(self)
+        self._on_result([] if is_stored else shared.copies_for(self), probed, sent)
 
     def handle(self, _: list[Any]) -> None:
         """Send the next batch."""
@@ -122,19 +150,18 @@ class Accumulator(Actor):
             self._update_limits()
         messages = self._parts.pop() if self._parts else self._take()
         self._sent_ns = self.host.clock.monotonic_ns()
-        builder = BatchBuilder(self.host.clock.wall_ms())
-        append, timestamp_ms = builder.append, builder.base_timestamp_ms
-        for message in messages:
-            append(message.body, message.key, message.headers, timestamp_ms)
-        batch = builder.build()
+        batch = build_batch(messages, self.host.clock.wall_ms())
+        pending = self._send(batch, read_header(batch), partial(self._on_stall, messages))
+        pending.promise.then(partial(self._on_result, messages, not pending.wait_ms))
+
+    def _send(self, batch: bytes, header: BatchHeader, on_stall: Callable[[PlaitError], None]) -> PendingPublish:
         # A batch must not wait for room in a blocking queue that has room for a part of it.
-        probes = len(messages) > 1 and self._blocks
-        client, wait_ms = f"accumulator/{self._group}", 0 if probes else PUBLISH_WAIT_MS
-        pending = PendingPublish(batch, len(batch), read_header(batch), client, self._sent_ns, wait_ms)
+        wait_ms = 0 if header.count > 1 and self._blocks else PUBLISH_WAIT_MS
+        pending = PendingPublish(batch, len(batch), header, f"accumulator/{self._group}", self._sent_ns, wait_ms)
         pending.kind = BatchKind.DIVISIBLE if self._rejection is None else BatchKind.REJECTED
-        self._in_flight, pending.on_stall = pending, partial(self._on_stall, messages)
+        self._in_flight, pending.on_stall = pending, on_stall
         self._owner.forwarder.send(self._group, self._partition_name, pending)
-        pending.promise.then(partial(self._on_result, messages, probes))
+        return pending
 
     def _update_limits(self) -> None:
         """Keep batches within the native limits, since admission would let a larger batch overshoot them."""
@@ -273,6 +300,13 @@ class Accumulator(Actor):
                 oldest.flow.on_wait(error, oldest)
 
 
+def build_batch(messages: list[WaitingMessage], timestamp_ms: int) -> bytes:
+    builder = BatchBuilder(timestamp_ms)
+    for message in messages:
+        builder.append(message.body, message.key, message.headers, timestamp_ms)
+    return builder.build()
+
+
 def too_many_waiting_error(place: str) -> Overloaded:
     return Overloaded(
         f"too many messages are waiting for {place}; the message was not stored: "
@@ -321,6 +355,9 @@ class Accumulators:
         self.batch_bytes = min(BATCH_BYTES, max_batch_bytes)
         self._by_group: dict[int, Accumulator] = {}
         self._sweep_at = 64
+
+    def __contains__(self, group: int) -> bool:
+        return group in self._by_group
 
     def of(self, topic: Topic, partition: int) -> Accumulator:
         group = topic.groups[partition]

@@ -69,7 +69,7 @@ async def describe(call: Call, vhost: str, name: str) -> Json:
     scope = await call.scope(vhost)
     view = scope.broker.topology.listed(name)
     if view is None:
-        await scope.broker.topology.refresh().wait()
+        await scope.broker.topology.refresh(name).wait()
         view = scope.broker.topology.listed(name)
     if view is None:
         raise not_found()

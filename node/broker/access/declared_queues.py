@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
+
 from msgspec.structs import replace
 
 from node.broker.access.guard import GuardedService
+from node.broker.access.meter import MeteredService
 from node.broker.admin.declared_queues import QueueStatus
 from node.broker.exchanges.direct_replies import Deliver
+from node.broker.exchanges.temporary_queues import Receive, node_of_queue
+from plait.wire.quotas import CONSUME_RATE
 from replication.runtime.promise import Promise
 
 
-class SessionDeclaredQueues(GuardedService):
+class SessionDeclaredQueues(MeteredService):
     def status(
         self, name: str, client: str, touch: bool = False, exact: bool = True
     ) -> Promise[QueueStatus | None]:
@@ -23,6 +28,32 @@ class SessionDeclaredQueues(GuardedService):
         key = self._guard.key("configure", name)
         self._guard.log("delete", key, routine=self._guard.is_temporary(key))
         return self._broker.declared.delete(key, topic_id, if_empty)
+
+    def temporary_name(self, token: str) -> str:
+        self._guard.require_login()
+        return self._broker.temporary.name(token)
+
+    def defer(self, name: str, create: Callable[[], Awaitable[None]]) -> bool:
+        """Only a queue that the user may create, and that no quota counts, is deferred."""
+        key = self._guard.visible_key(name)
+        self._guard.require_host()
+        is_free = (
+            self._guard.may(key, "create")
+            and self._guard.may(key, "configure")
+            and self._meter.is_unlimited("queues")
+        )
+        return is_free and self._broker.temporary.defer(key, create)
+
+    def forget_deferred(self, name: str) -> None:
+        self._broker.temporary.forget(self._guard.names.qualify(name))
+
+    def receive_directly(self, name: str, receive: Receive) -> Callable[[], object] | None:
+        """Register the first consumer of the client's temporary queue, and return the function that ends this."""
+        key, receivers = self._guard.key("read", name), self._broker.temporary.receivers
+        if key in receivers or not node_of_queue(key):
+            return None
+        receivers[key] = lambda *message: self._meter.is_unlimited(CONSUME_RATE) and receive(*message)
+        return lambda: receivers.pop(key)
 
     def register_owner(self, client: str) -> str:
         """Return the value of the `exclusive` setting for a client's queues. Call `release` when it leaves."""

@@ -14,6 +14,7 @@ from node.broker.auth.rights import Right
 from node.broker.exchanges.admin import BindingInfo, ExchangeInfo
 from node.broker.exchanges.publisher import Destinations, Plan
 from node.broker.exchanges.routing import existing, find_destinations, find_exchange
+from node.broker.exchanges.temporary_queues import node_of_queue
 from node.broker.facade import Broker
 from node.routing.publish_forwarder import FlowControl
 from plait.wire.batch import read_headers
@@ -204,8 +205,9 @@ class SessionExchanges(MeteredService):
         routing_keys = [routing_key, *more_keys]
         if exchange == DEFAULT_EXCHANGE:
             keys = {self._default_destination(name): None for name in routing_keys}
-            found = Destinations(existing(self._catalogue, list(keys)))
-            if len(found.topics) < len(keys) and not is_current:
+            deferred = [key for key in keys if node_of_queue(key) and self._catalogue.topic(key) is None]
+            found = Destinations(existing(self._catalogue, list(keys)), deferred=deferred)
+            if len(found.topics) + len(deferred) < len(keys) and not is_current:
                 return None
         elif (routed := self._route(exchange, routing_keys, headers)) is not None:
             found = routed

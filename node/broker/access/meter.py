@@ -81,6 +81,12 @@ class Meter:
         self._usage.connections.subtract(self._connected)
         self._connected = ()
 
+    def is_unlimited(self, *quotas: str) -> bool:
+        """Return whether the session has none of these quotas. Test controls must see everything."""
+        holders = self._holders("") if self.limits else ()
+        limits = [self._usage.table.limit(each, quota) for each in holders for quota in quotas]
+        return self._broker.new_meter is None and limits.count(None) == len(limits)
+
     # Publishing
 
     def publish(self, key: str, size_bytes: int, store: Callable[[], Promise[T]]) -> Promise[T]:
@@ -96,7 +102,7 @@ class Meter:
 
         A destination that may not grow fails the publish, but the others get their copies.
         """
-        keys = [target.partitions[0].topic.name for target in plan.targets]
+        keys = [target.name for target in plan.targets]
         refusals = list(map(self._refusal, keys))
         error = next(filter(None, refusals), None)
         if error is not None:

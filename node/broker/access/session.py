@@ -78,7 +78,7 @@ class BrokerSession:
         self.issuers = SessionIssuers(broker, guard)
         self.users = SessionUsers(broker, guard)
         self.queues = SessionQueues(broker, guard)
-        self.declared = SessionDeclaredQueues(broker, guard)
+        self.declared = SessionDeclaredQueues(broker, guard, meter)
         self.keys = SessionKeys(broker, guard)
         self.replies = SessionReplies(broker, guard)
         self.subscriptions = SessionSubscriptions(broker, guard)

@@ -76,9 +76,9 @@ class SessionTopology(GuardedService):
     def through_election(self, attempt: Callable[[], Awaitable[T]]) -> Awaitable[T]:
         return self._broker.topology.through_election(attempt)
 
-    def refresh(self) -> Promise[None]:
+    def refresh(self, name: str = "") -> Promise[None]:
         self._guard.require_login()
-        return self._broker.topology.refresh()
+        return self._broker.topology.refresh(self._guard.names.qualify(name))
 
     def topic(self, name: str, right: Right = "any") -> TopicView | None:
         """Look up a topic or queue. Raises PermissionDenied, whether or not it exists."""

@@ -66,6 +66,7 @@ class DeclaredQueues(BrokerService):
         clock, pause_ms = self._clock, DELETION_POLL_MS
         until_ns = clock.monotonic_ns() + DELETION_WAIT_MS * 1_000_000
         check_features(LEVEL_6, self._catalogue.features)
+        await self._metadata.create_deferred(name)
         own = self._exclusives.owner_id(client)
         while clock.monotonic_ns() < until_ns:
             if _owner_of(self._catalogue.topic(name)) != own:  # a deletion of its own queue waits for this node

@@ -153,5 +153,5 @@ class QueueAdmin(BrokerService):
         return found
 
     async def _queue(self, name: str) -> Topic:
-        await self._metadata.read_barrier()
+        await self._metadata.read_barrier(name)
         return self._resolver.find(name, "queue")

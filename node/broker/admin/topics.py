@@ -72,6 +72,8 @@ class TopicAdmin(BrokerService):
     @spawned("create")
     async def create(self, kind: str, name: str, settings: dict[str, Any], user: str = "") -> TopicInfo:
         """Create a topic or queue that `user` owns. Repeating the call is an error only if the settings differ."""
+        if not settings.get("exclusive"):  # or the name would be taken from its connection
+            await self._metadata.create_deferred(name)
         was_known, started_ms = self._catalogue.topic(name) is not None, self._clock.wall_ms()
         topic = await self._add_to_catalogue(kind, name, settings, user)
         is_new = not was_known and topic.created_ms >= started_ms
@@ -92,7 +94,7 @@ class TopicAdmin(BrokerService):
 
         With `available`, a partition without a leader has a `failure`, instead of failing the request.
         """
-        await self._metadata.read_barrier()
+        await self._metadata.read_barrier(name)
         topic = self._resolver.find(name)
         stats = self._local_stats(topic) if local else await self._leader_stats(topic, available)
         warning = missing_dead_letter(self._catalogue, topic.settings)
@@ -108,7 +110,7 @@ class TopicAdmin(BrokerService):
     @spawned("resize")
     async def resize(self, name: str, partitions: int, replicas: int) -> TopicInfo:
         """Add partitions or change the replica count; 0 keeps a value. Replicas move in the background."""
-        await self._metadata.read_barrier()
+        await self._metadata.read_barrier(name)
         topic = self._resolver.find(name)
         if topic.kind == "topic" and partitions > len(topic.groups):
             settings_from("topic", {"partitions": partitions, **({"replicas": replicas} if replicas else {})})
@@ -210,7 +212,7 @@ class TopicAdmin(BrokerService):
     @spawned("subscriptions")
     async def subscriptions(self, name: str, available: bool = False) -> list[SubscriptionInfo]:
         """List the subscriptions of a topic or queue, with lag or backlog from the leaders."""
-        await self._metadata.read_barrier()
+        await self._metadata.read_barrier(name)
         topic = self._resolver.find(name)
         stats = await self._leader_stats(topic, available)
         stored: dict[str, dict[int, int]] = {}

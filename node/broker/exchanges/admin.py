@@ -86,7 +86,7 @@ class ExchangeAdmin(BrokerService):
             exists = self._definitions.exchanges.bindings.has(Binding(host, *fields))
             return None if exists else Bind(host, *fields, 0)
 
-        return self._spawn("bind", self._change(namespace, command))
+        return self._spawn("bind", self._change(namespace, command, binding.destination))
 
     def is_bound(self, namespace: str, binding: BindingInfo) -> bool:
         host = self._definitions.hosts.name_of(namespace)
@@ -100,7 +100,7 @@ class ExchangeAdmin(BrokerService):
             self._check_owner(binding, client)
             return Unbind(host, *fields, 0)
 
-        return self._spawn("unbind", self._remove(namespace, command))
+        return self._spawn("unbind", self._remove(namespace, command, binding.destination))
 
     def configure_fanout(
         self, namespace: str, name: str, queue: str, create: bool, attributes: Mapping[str, str | None]
@@ -159,17 +159,22 @@ class ExchangeAdmin(BrokerService):
             await self._metadata.read_barrier()
         return self._definitions.hosts.name_of(namespace)
 
-    async def _change(self, namespace: str, command_for: Callable[[str], Definition | None]) -> None:
+    async def _change(
+        self, namespace: str, command_for: Callable[[str], Definition | None], queue: str = ""
+    ) -> None:
         """`command_for` returns None if nothing would change, so that redeclaring writes no log entry."""
+        await self._metadata.create_deferred(queue)
         command = command_for(await self._host(namespace))
         check_features(LEVEL_6, self._catalogue.features)
         if command is not None:
             await self._metadata.submit_nowait(command).wait()
         await self._visibility.wait()
 
-    async def _remove(self, namespace: str, command_for: Callable[[str], DeleteExchange | Unbind]) -> None:
+    async def _remove(
+        self, namespace: str, command_for: Callable[[str], DeleteExchange | Unbind], queue: str = ""
+    ) -> None:
         with suppress(NotFound):
-            await self._change(namespace, command_for)
+            await self._change(namespace, command_for, queue)
 
 
 def _exchange_info(found: Exchange) -> ExchangeInfo:

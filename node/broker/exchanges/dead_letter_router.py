@@ -10,6 +10,7 @@ from cluster.exchanges.binding import Binding
 from cluster.exchanges.table import DEFAULT_EXCHANGE
 from cluster.model.topic_settings import QueueSettings
 from node.broker.exchanges.routing import find_destinations, find_exchange
+from node.broker.exchanges.temporary_queues import node_of_queue
 from node.broker.namespace import EXCHANGE_NAMESPACE, Namespace
 from node.metadata.service import Metadata
 from node.state.routed_dead_letters import Route
@@ -36,8 +37,11 @@ class CatalogueRouter:
         name = exchange_owner(self._catalogue, queue)[1]
         return Route(settings.dead_letter_exchange, settings.dead_letter_routing_key, name)
 
-    def match(self, queue: str, exchange: str, routing_keys: Sequence[str], headers: Headers) -> list[Topic]:
+    async def match(self, queue: str, exchange: str, routing_keys: Sequence[str], headers: Headers) -> list[Topic]:
         namespace = exchange_owner(self._catalogue, queue)[0]
+        for name in filter(node_of_queue, () if exchange else routing_keys):
+            if self._catalogue.topic(key := _names(self._catalogue, namespace).qualify(name)) is None:
+                await self._metadata.read_barrier(key)
         found = find_destinations(self._catalogue, namespace, exchange, routing_keys, dict(headers))
         return [] if found is None else found.topics
 

@@ -3,33 +3,40 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import NamedTuple
 from zlib import crc32
 
 from cluster.catalogue.topics import Topic
 from cluster.model.topic_settings import record_limit_bytes
+from node.broker.exchanges.temporary_queues import TemporaryQueues, node_of_queue
+from node.broker.exchanges.temporary_sender import TemporarySender
 from node.broker.service import BrokerContext, BrokerService
 from node.routing.accumulator import (
     WAITING_BYTES_MAX,
     WAITING_MESSAGE_BYTES,
     Accumulator,
     Accumulators,
+    WaitingMessage,
     too_many_waiting_error,
 )
+from node.routing.fanout import QUEUES_MIN, Fanout, total_stored
 from node.routing.publish_forwarder import FlowControl, PublishForwarder, retry_delay_ns
 from plait.wire.batch import packed_headers, read_headers
 from plait.wire.batch.builder import Headers
 from plait.wire.batch.checks import NO_KEY, check_header_count, too_large
 from plait.wire.batch.varint import read_varint, varint
-from plait.wire.errors import BadRequest, BatchInvalid, OutcomeUnknown, PlaitError
+from plait.wire.errors import BadRequest, BatchInvalid, PlaitError
 from plait.wire.headers.delivery import DELAY, TIME_MS_MAX, read_delivery
 from plait.wire.headers.routing import EXCHANGE, EXCHANGE_DELAY, ROUTING_KEY
 from plait.wire.partitioning import partition_for_key
-from replication.runtime.promise import Promise, all_of, rejected, resolved
+from replication.runtime.promise import Promise, rejected, resolved
 
 HEADERS_CACHED = 512
 """Maximum distinct header blocks that a node remembers as valid."""
 CACHED_HEADER_BYTES_MAX = 1_024
+FANOUTS_CACHED = 64
+Put = Callable[[WaitingMessage], None]
 
 
 class Destinations(NamedTuple):
@@ -39,10 +46,14 @@ class Destinations(NamedTuple):
     """The keys of those that the message reached through a delayed exchange."""
     reads_headers: bool = False
     """Whether other headers could give other destinations."""
+    deferred: Sequence[str] = ()
+    """The keys of temporary queues that the catalogue lacks."""
 
 
 class Target(NamedTuple):
-    partitions: list[Accumulator]
+    name: str
+    is_queue: bool
+    partitions: list[Put]
     record_limit_bytes: int
     needs_key: bool
     delayed: bool
@@ -56,8 +67,10 @@ class Plan(NamedTuple):
     """The headers that record the exchange and routing key."""
     packed_route_headers: bytes
     """Their encoding, without the count."""
-    only: Accumulator | None
-    """Set in the common case: one destination, with one partition, that needs no key and no delay."""
+    only: Put | None
+    """Set for one destination or a wide fanout, if each has one partition and needs no key and no delay."""
+    limit_bytes: int
+    """The lowest record limit of the targets."""
 
 
 Deferred = Callable[[], Promise[int]]
@@ -73,10 +86,13 @@ class _Held(NamedTuple):
 class ExchangePublisher(BrokerService):
     """Publishes single messages (`Broker.exchange_publisher`). A session's `exchanges.publish` routes them."""
 
-    def __init__(self, context: BrokerContext, forwarder: PublishForwarder) -> None:
+    def __init__(self, context: BrokerContext, forwarder: PublishForwarder, temporary: TemporaryQueues) -> None:
         super().__init__(context)
         self._clock = forwarder.host.clock
         self._accumulators = Accumulators(forwarder, context.rpc, self._catalogue, context.limits.max_batch_bytes)
+        self._temporary = TemporarySender(context, temporary, self._accumulators)
+        self._fanouts: dict[tuple[Accumulator, ...], Fanout] = {}
+        self._collecting: dict[str, Fanout] = {}
         self._valid_headers: dict[bytes, bytes] = {}
         self.held: dict[str, list[_Held]] = {}
         """By client, the messages that wait for the catalogue to catch up."""
@@ -85,22 +101,44 @@ class ExchangePublisher(BrokerService):
 
     def plan(self, destinations: Destinations, exchange: str, routing_key: str | None) -> Plan:
         """`routing_key` is None if it is the name of the only destination."""
+        topics, sender = destinations.topics, self._temporary
+        names = (each.name for each in topics)
+        temporary = {each for each in names if (each in sender.waiting if exchange else node_of_queue(each))}
         targets = [
             Target(
-                [self._accumulators.of(topic, partition) for partition in range(len(topic.groups))],
+                topic.name,
+                topic.kind == "queue",
+                [partial(sender.put, topic.name)]
+                if topic.name in temporary
+                else [self._accumulators.of(topic, partition).put for partition in range(len(topic.groups))],
                 record_limit_bytes(topic.settings, self._limits.max_record_bytes),
                 "compact" in getattr(topic.settings, "cleanup", ""),
                 topic.name in destinations.delayed,
             )
-            for topic in destinations.topics
+            for topic in topics
         ]
+        for key in destinations.deferred:
+            targets.append(
+                Target(key, True, [partial(sender.put, key)], self._limits.max_record_bytes, False, False)
+            )
         headers = [(EXCHANGE, exchange.encode())] if exchange else []
         if routing_key is not None:
             headers.append((ROUTING_KEY, routing_key.encode(errors="surrogateescape")))
-        first = targets[0] if len(targets) == 1 else None
-        is_simple = first is not None and len(first.partitions) == 1 and not (first.needs_key or first.delayed)
-        only = targets[0].partitions[0] if is_simple else None
-        return Plan(targets, tuple(headers), packed_headers(headers)[1:], only)
+        only = None
+        if all(len(each.partitions) == 1 and not (each.needs_key or each.delayed) for each in targets):
+            if len(targets) == 1:
+                only = targets[0].partitions[0]
+            elif len(targets) >= QUEUES_MIN and not (temporary or destinations.deferred):
+                only = self._fanout(tuple(self._accumulators.of(each, 0) for each in topics)).put
+        limit_bytes = min([each.record_limit_bytes for each in targets], default=0)
+        return Plan(targets, tuple(headers), packed_headers(headers)[1:], only, limit_bytes)
+
+    def _fanout(self, queues: tuple[Accumulator, ...]) -> Fanout:
+        if queues not in self._fanouts:
+            if len(self._fanouts) >= FANOUTS_CACHED:
+                self._fanouts.clear()
+            self._fanouts[queues] = Fanout(queues, self._collecting)
+        return self._fanouts[queues]
 
     def publish(
         self,
@@ -112,7 +150,7 @@ class ExchangePublisher(BrokerService):
         flow: FlowControl | None = None,
     ) -> Promise[int]:
         """Store a copy in each target. Raises PlaitError, and stores nothing, if any copy is invalid."""
-        targets, route_headers, packed_route_headers, only = plan
+        targets, route_headers, packed_route_headers, only, limit_bytes = plan
         if not targets:
             return resolved(0)
         packed = self._valid_headers.get(headers) if type(headers) is bytes else None
@@ -123,26 +161,31 @@ class ExchangePublisher(BrokerService):
             count, start = (packed[0] >> 1, 1) if packed[0] < 0x80 else read_varint(packed, 0)
             packed = varint(count + len(route_headers)) + packed[start:] + packed_route_headers
         size_bytes = content_bytes + len(packed)
-        if only is not None and size_bytes <= targets[0].record_limit_bytes:
-            return only.add(client, value, key, packed, size_bytes, flow)
+        if size_bytes > limit_bytes:
+            raise too_large("message", size_bytes, limit_bytes)
+        if client in self._collecting and self._collecting[client].put != only:
+            self._collecting[client].send()
+        if only is not None:
+            only(message := WaitingMessage(client, value, key, packed, size_bytes, flow))
+            return message
         delayed = packed
-        for partitions, limit_bytes, needs_key, is_delayed in targets:
-            if size_bytes > limit_bytes:
-                raise too_large("message", size_bytes, limit_bytes)
+        for name, is_queue, _, _, needs_key, is_delayed in targets:
             if needs_key and key is None:
-                raise BatchInvalid(f"the message for {partitions[0].topic.name} {NO_KEY}; nothing was stored")
+                raise BatchInvalid(f"the message for {name} {NO_KEY}; nothing was stored")
             if is_delayed:
                 delayed = _with_delay(packed) if delayed is packed else delayed
-                if delayed is not packed and partitions[0].topic.kind != "queue":
+                if delayed is not packed and not is_queue:
                     raise BadRequest(
-                        f"{partitions[0].topic.name} is a topic, which cannot delay messages; nothing was stored: "
+                        f"{name} is a topic, which cannot delay messages; nothing was stored: "
                         f"bind a queue, or omit {EXCHANGE_DELAY}"
                     )
         copies: list[Promise[int]] = []
-        for partitions, _, _, is_delayed in targets:
-            accumulator = partitions[0 if len(partitions) == 1 else _partition(key, client, len(partitions))]
-            copies.append(accumulator.add(client, value, key, delayed if is_delayed else packed, size_bytes, flow))
-        return copies[0] if len(copies) == 1 else _total(copies)
+        for _, _, partitions, _, _, is_delayed in targets:
+            copies.append(
+                copy := WaitingMessage(client, value, key, delayed if is_delayed else packed, size_bytes, flow)
+            )
+            partitions[0 if len(partitions) == 1 else _partition(key, client, len(partitions))](copy)
+        return copies[0] if len(copies) == 1 else total_stored(copies)
 
     def publish_each(
         self, exchange: str, copies: Sequence[tuple[Topic, bytes, Headers]], client: str
@@ -228,27 +271,3 @@ def _with_delay(packed: bytes) -> bytes:
     if not delay.isdigit() or len(delay) > len(str(TIME_MS_MAX)) or not 0 < int(delay) <= TIME_MS_MAX:
         return packed
     return packed_headers([(DELAY, delay), *headers])
-
-
-def is_queue_full(error: Exception) -> bool:
-    """Return whether every destination that did not store a message refused it by its overflow policy."""
-    return isinstance(error, PlaitError) and error.reason == "backlog"
-
-
-def _total(copies: list[Promise[int]]) -> Promise[int]:
-    """Resolve to the number of stored copies, or reject. A retry after a partial failure is unsafe."""
-
-    def count(_: None) -> int:
-        stored = sum(copy.value or 0 for copy in copies)
-        errors = [copy.error for copy in copies if copy.error is not None]
-        error = next((each for each in errors if not is_queue_full(each)), errors[0] if errors else None)
-        if error is None:
-            return stored
-        if stored or any(isinstance(each, OutcomeUnknown) for each in errors):
-            message = f"{stored} of {len(copies)} destinations confirmed the message. One that did not: {error}"
-            if is_queue_full(error):
-                raise OutcomeUnknown(message, stored=stored, reason="backlog")
-            raise OutcomeUnknown(message, stored=stored)
-        raise error
-
-    return all_of(copies).map(count)

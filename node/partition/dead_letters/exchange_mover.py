@@ -141,7 +141,7 @@ class ExchangeMover:
             offset = entry.first
             while offset <= entry.last:
                 for record in await read_records(self._source, offset, min(entry.last, offset + MOVE_RECORDS)):
-                    choice = self._targets(route, entry, record)
+                    choice = await self._targets(route, entry, record)
                     if waits and choice == [[], False]:
                         if choices:
                             return choices
@@ -158,11 +158,13 @@ class ExchangeMover:
                         await trio.lowlevel.checkpoint()
         return choices
 
-    def _targets(self, route: Route, entry: OutboxEntry, record: Record) -> list[Any]:
+    async def _targets(self, route: Route, entry: OutboxEntry, record: Record) -> list[Any]:
         queue, headers = self._origin.queue, record.headers
         counts = death_counts(headers, route, queue, REASONS[entry.reason], entry.log_time_ms)
         deaths = [(name, value.encode()) for name, value in first_and_last_deaths(counts).items()]
-        matches = self._router.match(queue, route.exchange, routing_keys(headers, route), [*headers, *deaths])
+        matches = await self._router.match(
+            queue, route.exchange, routing_keys(headers, route), [*headers, *deaths]
+        )
         cycle = cycle_queues(counts)
         targets = sorted(each.groups[0] for each in matches if each.name not in cycle)
         return [targets, bool(matches) and not targets]

@@ -113,3 +113,18 @@ def test_consistent_hash_refuses_invalid_arguments_and_weights(channel, argument
 
     with pytest.raises(pika.exceptions.ChannelClosedByBroker, match=f"406.*{text}"):
         declare_and_bind()
+
+
+def test_a_wide_fanout_keeps_order_and_each_queues_limit(channel):
+    full = {"x-max-length": 5, "x-overflow": "reject-publish"}
+    for number in range(9):
+        channel.queue_declare(f"q{number}", arguments=None if number else full)
+        channel.queue_bind(f"q{number}", "amq.fanout")
+    for number in range(30):
+        channel.basic_publish("amq.fanout" if number % 10 else "", "q1", b"%d" % number)
+    counts = [channel.queue_declare(f"q{number}", passive=True).method.message_count for number in range(3)]
+    assert counts == [5, 30, 27]
+    assert [int(channel.basic_get("q1")[2]) for _ in range(30)] == [*range(30)]
+    channel.confirm_delivery()
+    with pytest.raises(pika.exceptions.NackError):
+        channel.basic_publish("amq.fanout", "", b"refused by one")

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from node.broker.exchanges.publisher import is_queue_full
 from node.partition.mailbox import Published
+from node.routing.fanout import QUEUES_MIN, is_queue_full
 from plait.wire.batch import BatchBuilder
 from plait.wire.errors import Closed, PlaitError
 from plait.wire.queue_arguments import parse_declaration
@@ -153,6 +153,29 @@ class Fanout(_Publishing):
         self.reached("refused message counted")
         if full.discarded() > dropped + 3:
             self.broken(f"full: it counts {full.discarded()} discards, but dropped {dropped + 3} messages")
+
+
+class WideFanout(_Publishing):
+    """Like `Fanout`, with enough queues to share batches. Some messages take another route to the first queue."""
+
+    def __init__(self, world: GatewayWorld) -> None:
+        super().__init__(world)
+        for number in range(QUEUES_MIN - 1):
+            self.declare(f"copy-{number}", {})
+        self.declare("slow", {"max_publish_records_per_s": self.random.choice((None, 100))})
+
+    def send(self, client: Client) -> Sent:
+        flow = (ACKNOWLEDGED, UNACKNOWLEDGED, None)[client.number]
+        if client.random.random() < 0.1:
+            client.route(["copy-0"], client.next_value(), (), flow)
+        value = client.next_value()
+        return Sent(client, [value], client.route([*self.logs], value, (), flow), flow is not None)
+
+    async def finish(self, client: Client) -> None:
+        for name in self.logs:
+            self.check_outcomes(name)
+        if counts := {each.promise.value for each in self.sent} - {None, QUEUES_MIN}:
+            self.broken(f"publishes reported {counts} copies")
 
 
 class OrderedBatches(_Publishing):

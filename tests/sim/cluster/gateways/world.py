@@ -30,12 +30,13 @@ from tests.sim.cluster.gateways.passwords import Passwords
 from tests.sim.cluster.gateways.pending_starts import PendingStarts
 from tests.sim.cluster.gateways.policies import Policies
 from tests.sim.cluster.gateways.priority_upgrade import PriorityUpgrade
-from tests.sim.cluster.gateways.publishing import Fanout, MergedPublishes, OrderedBatches
+from tests.sim.cluster.gateways.publishing import Fanout, MergedPublishes, OrderedBatches, WideFanout
 from tests.sim.cluster.gateways.quotas import Quotas
 from tests.sim.cluster.gateways.redis_groups import RedisGroups
 from tests.sim.cluster.gateways.rights import Rights
 from tests.sim.cluster.gateways.share_groups import ShareGroups
 from tests.sim.cluster.gateways.strings import Strings
+from tests.sim.cluster.gateways.temporary_queues import TemporaryQueues
 from tests.sim.cluster.gateways.tiers import Tiers
 from tests.sim.cluster.gateways.workload import Client, Workload, until
 from tests.sim.cluster.plan import Plan
@@ -58,6 +59,8 @@ WORKLOADS = {
     "policies": Policies,
     "priority upgrade": PriorityUpgrade,
     "quotas": Quotas,
+    "wide fanout": WideFanout,
+    "temporary queues": TemporaryQueues,
     "rights": Rights,
     "share groups": ShareGroups,
     "pending starts": PendingStarts,

@@ -1,0 +1,74 @@
+"""A connection's exclusive queues, including the temporary ones that are not in the catalogue yet."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+
+from msgspec import Struct
+
+from gateways.amqp import methods
+from gateways.amqp.consumers import Consumer
+from gateways.amqp.session import Session, SessionState
+from plait.wire.errors import PlaitError
+from replication.runtime.promise import Promise
+
+
+class Deferred(Struct):
+    create: Callable[[], Awaitable[object]]
+    auto_delete: bool
+    consumer: Consumer | None = None
+    """It starts once the queue is created."""
+    has_begun: bool = False
+
+
+class ExclusiveOwner(SessionState):
+    def __init__(self, session: Session) -> None:
+        super().__init__(session)
+        self._queues = session.broker.declared
+        self._deferred: dict[str, Deferred] = {}
+
+    def register(self) -> str:
+        return self._queues.register_owner(self.session.client)
+
+    def defer(self, name: str, queue: Deferred) -> bool:
+        if is_deferred := self._queues.defer(name, partial(self._create, name, queue)):
+            self._deferred[name] = queue
+        return is_deferred
+
+    def unused(self, name: str) -> Deferred | None:
+        """Return a queue that only this connection knows of, and that has no consumer."""
+        queue = self._deferred.get(name)
+        return None if queue is None or queue.has_begun or queue.consumer else queue
+
+    def on_stopped(self, consumer: Consumer) -> None:
+        if (queue := self._deferred.get(consumer.queue)) is not None and not queue.has_begun:
+            queue.consumer = None
+            if queue.auto_delete:
+                self.forget(consumer.queue)
+
+    def forget(self, name: str) -> None:
+        self._deferred.pop(name, None)
+        self._queues.forget_deferred(name)
+
+    async def _create(self, name: str, queue: Deferred) -> None:
+        queue.has_begun = True
+        try:
+            if name in self._deferred:
+                await queue.create()
+        except Exception as error:  # `explain` logs a bug, which closes only this connection
+            if isinstance(error, PlaitError) and error.retriable:
+                raise
+            self.session.fail(error, methods.QueueDeclare)
+        if queue.consumer is not None and name in self._deferred:
+            try:
+                await queue.consumer.start()
+                queue.consumer.poll()
+            except Exception as error:  # as if basic.consume had failed
+                queue.consumer.channel.fail(error, methods.BasicConsume)
+        self.forget(name)
+
+    def close(self) -> Promise[None]:
+        for name in list(self._deferred):
+            self.forget(name)
+        return self._queues.release(self.session.client)

@@ -1,0 +1,138 @@
+"""Temporary queues: exclusive queues that the broker names. See docs/decisions/0023-temporary-queues.md.
+
+One enters the catalogue when a request needs it there, or within a second. Until a message has had to wait in it,
+messages go straight to its consumer. The name ends with the number of that consumer's node.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Awaitable, Callable
+from itertools import takewhile
+from typing import Any
+
+from msgspec import Struct, msgpack
+
+from cluster.catalogue.topics import TOPICS_MAX
+from cluster.model.features import LEVEL_8
+from cluster.model.topic_settings import QueueSettings, Settings
+from node.broker.service import BrokerContext, BrokerService
+from node.partition.consuming.orphaned_leases import SILENT_MS
+from plait.wire.errors import OutcomeUnknown, Unavailable
+from plait.wire.headers.delivery import ONCE, TTL
+from replication.peers.channels import Response
+from replication.runtime.environment import NS_PER_MS
+from replication.runtime.promise import Promise, resolved
+
+CHANNEL = "temporary-queues"
+DEFER_MS = 500
+DEFERRED_MAX = 256
+_NAME = re.compile(r"amq\.gen-[\w-]{22}-([0-9]{1,9})\Z")
+_NEEDS_PARTITION = re.compile("|".join(map(re.escape, sorted(ONCE - {TTL}))).encode())
+_PLAIN = QueueSettings()
+
+Receive = Callable[[bytes | None, bytes | None, bytes], bool]
+"""Delivers a value, key and encoded headers at once, or returns False."""
+
+
+def node_of_queue(key: str) -> int:
+    """Return the node of a temporary queue, or 0 for any other name."""
+    return int(found[1]) if (found := _NAME.search(key)) else 0
+
+
+class _Deferred(Struct):
+    create: Callable[[], Awaitable[None]]
+    attempt: Promise[None] | None = None
+
+
+class TemporaryQueues(BrokerService):
+    """The side of the node that has the queues' connections (`Broker.temporary`)."""
+
+    def __init__(self, context: BrokerContext) -> None:
+        super().__init__(context)
+        self.receivers: dict[str, Receive] = {}
+        self._deferred: dict[str, _Deferred] = {}
+        self._has_timer = False
+        self._answers: dict[int, tuple[int, dict[int, int]]] = {}
+        """By node: the number of its oldest unanswered call, and the results since."""
+        self._changed_ns = {0: self._clock.monotonic_ns()}  # when a node went up or down; 0 for the start
+        self._peers.on_node.append(lambda node, _: self._changed_ns.update({node: self._clock.monotonic_ns()}))
+        self._peers.serve(CHANNEL, self._serve)
+        self._metadata.create_deferred = self._create_anywhere
+
+    def name(self, token: str) -> str:
+        """`token` has 22 characters. An older node could not reach a temporary queue."""
+        return f"amq.gen-{token}" + (f"-{self._metadata.node_id}" if self._catalogue.features >= LEVEL_8 else "")
+
+    def defer(self, key: str, create: Callable[[], Awaitable[None]]) -> bool:
+        """Call `create` later, and again while it fails. Return False if the caller must create the queue now."""
+        is_full = len(self._deferred) >= DEFERRED_MAX or 2 * self._catalogue.topic_count > TOPICS_MAX
+        if is_full or not node_of_queue(key) or self._catalogue.definitions.policies.overlay(key, _PLAIN):
+            return False
+        self._deferred[key] = _Deferred(create)
+        if not self._has_timer:
+            self._has_timer = True
+            self._tasks.spawn("temporary queues", self._create_lasting)
+        return True
+
+    def forget(self, key: str) -> None:
+        self._deferred.pop(key, None)
+
+    async def _create_lasting(self) -> None:
+        while keys := list(self._deferred):
+            await self._clock.sleep_ms(DEFER_MS)
+            for key in keys:
+                self._create(key)
+        self._has_timer = False
+
+    def _create(self, key: str) -> Promise[None]:
+        if (deferred := self._deferred.get(key)) is None:
+            return resolved(None)
+        if deferred.attempt is None or deferred.attempt.error:
+            deferred.attempt = self._spawn("create temporary", deferred.create())
+        return deferred.attempt
+
+    async def _create_anywhere(self, key: str) -> None:
+        if (node := node_of_queue(key)) == self._metadata.node_id:
+            await self._create(key).wait()
+        elif node and self._catalogue.topic(key) is None and not self.is_lost(node):
+            try:
+                await self._peers.call(node, CHANNEL, [key]).wait()
+            except OutcomeUnknown:
+                raise Unavailable(f"node {node}, which has {key}, did not answer; try again") from None
+
+    def is_lost(self, node: int) -> bool:
+        """Return whether a node's temporary queues have ended with it."""
+        silent_ns = self._clock.monotonic_ns() - self._changed_ns.get(node, self._changed_ns[0])
+        return not self._peers.is_up(node) and (self._peers.has_exited(node) or silent_ns > SILENT_MS * NS_PER_MS)
+
+    def deliver(self, queue: str, value: bytes | None, key: bytes | None, headers: bytes) -> bool:
+        """Pass a message to the consumer, if the queue's partition would do nothing else with it."""
+        if (receive := self.receivers.get(queue)) is None or _NEEDS_PARTITION.search(headers):
+            return False
+        topic = self._catalogue.topic(queue)
+        if topic is None or (partition := self._replicas.partition_of(topic.groups[0])) is None:
+            return queue in self._deferred and receive(value, key, headers)
+        is_used = partition.publishes.proposed_next or len(partition.dispatcher.ids()) > 1
+        if is_used or topic.overlay or _holds_back(topic.settings) or not receive(value, key, headers):
+            return False
+        partition.dispatcher.delivered_records += 1
+        return True
+
+    def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
+        if len(head) == 1:
+            return self._create(head[0]).map(lambda _: ([], ()))
+        (queue, number, oldest), (floor, answers) = head, self._answers.get(node, (0, {}))
+        self._answers[node] = (floor := max(floor, oldest)), answers
+        for answered in list(takewhile(floor.__gt__, answers)):
+            del answers[answered]
+        if number >= floor and number not in answers:
+            answers[number] = len([*takewhile(lambda each: self.deliver(queue, *each), msgpack.decode(payload))])
+        return resolved(([answers.get(number, 0)], ()))
+
+
+def _holds_back(settings: Settings) -> bool:
+    """An administrator may have changed them."""
+    return not isinstance(settings, QueueSettings) or bool(
+        settings.paused or settings.delay_ms or settings.max_deliver_records_per_s
+    )
