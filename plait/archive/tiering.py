@@ -30,7 +30,7 @@ PARTS_IN_FLIGHT = READS_IN_FLIGHT = 4
 class Tiering:
     def __init__(self, cluster: Cluster, archive: Archive, packs: PackWriter, bad_packs: set[str]) -> None:
         self._cluster, self._archive, self._packs, self._bad_packs = cluster, archive, packs, bad_packs
-        self._uncopied: dict[Span, str] = {}  # damaged; tried again after the next expiry
+        self._uncopied: dict[Span, Extent] = {}  # where a copy failed
         self.problem = ""
         """Why the last checkpoint left records on the nodes, or in the packs of a restore's source."""
 
@@ -83,7 +83,6 @@ class Tiering:
 
     async def needed(self, index: Index) -> tuple[set[str], list[str]]:
         """Return the packs that tiers and offers may need, and the damage to tiers that a listing shows."""
-        self._uncopied.clear()
         packs, damage, sizes = set[str](), list[str](), self._packs.sizes
 
         async def add(saved: SavedPart, span: Span) -> None:
@@ -128,19 +127,18 @@ class Tiering:
         for span in (each for each in saved.spans if not self._is_own(saved, each)):
             if trio.current_time() > until_s or len(copies) == OFFER_SPANS_MAX:
                 break
-            if span in self._uncopied:
-                self.problem = self._uncopied[span]
-                continue
-            source, group = self._archive.of_cluster(span.cluster_id), saved.part.group
+            source, group, extents = self._archive.of_cluster(span.cluster_id), saved.part.group, []
             try:
-                extents = [
-                    replace(each, blob=await self._packs.add(await source.read(each.blob), group))
-                    for each in await source.extents(span, saved.tier.start)
-                ]
+                if (failed := self._uncopied.get(span)) and failed.end > saved.tier.start:
+                    await source.read(failed.blob)  # first, or each checkpoint would repeat the copy up to it
+                for each in await source.extents(span, saved.tier.start):
+                    self._uncopied[span] = each
+                    extents.append(replace(each, blob=await self._packs.add(await source.read(each.blob), group)))
+                self._uncopied.pop(span, None)
                 copies.append(await self._new_span(saved, span.first, extents))
             except (Damaged, StoreFailed) as error:
-                self.problem = f"restored records of {saved.part.name!r} were not copied: {error.message}"
-                self._uncopied |= {span: self.problem} if isinstance(error, Damaged) else {}
+                cause = f"{error.finding}; put it back" if isinstance(error, Damaged) else error.message
+                self.problem = f"restored records of {saved.part.name!r} were not copied: {cause}"
         return copies
 
     async def _new_span(self, saved: SavedPart, first: int, extents: list[Extent]) -> Span:

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from msgspec import DecodeError, msgpack
 
-from plait.archive.errors import BackupInvalid, Damaged
+from plait.archive.errors import BackupInvalid, Damaged, abridged
 from plait.archive.format import FORMAT, Checkpoint, Index, SavedPart, format_time
 from plait.archive.reader import Archive
 from plait.archive.tasks import for_each
@@ -169,7 +169,9 @@ class ArchivedBackup:
                 ):  # every checkpoint needs the object, so a refusal would leave no way to restore
                     self._tier_damage += found
                 elif found:
-                    raise Damaged(found[0], "put it back, or restore into a cluster that has the same --archive")
+                    raise Damaged(
+                        abridged(found), "put it back, or restore into a cluster that has the same --archive"
+                    )
                 else:
                     await for_each((each.blob for each in extents), partial(read, archive), READS_IN_FLIGHT)
 

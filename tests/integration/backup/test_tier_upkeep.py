@@ -115,7 +115,7 @@ async def test_a_lost_object_does_not_prevent_a_restore_of_the_rest(plait_broker
         await site.write()
         await topic.publish("recent")
         backup = await site.write(1)
-        del site.objects[max(site.objects, key=lambda each: len(site.objects[each]))]
+        lost = site.objects.pop(name := max(site.objects, key=lambda each: len(site.objects[each])))
         with pytest.raises(Damaged, match="the same --archive"):
             await backup.verify()
         target = await site.cluster.run(DescribeTarget(with_entries=True))
@@ -123,6 +123,11 @@ async def test_a_lost_object_does_not_prevent_a_restore_of_the_rest(plait_broker
         await restore.only(backup, {"test.log": "test.copy"})
         assert "is missing (test.log/0, before offset 100)" in restore.warnings[0]
         assert await read(await client.topic("copy"), 100) == ["recent"]
+        await site.write()
+        assert "were not copied" in (await client.cluster_status())["archives"][0]["error"]
+        site.objects[name] = lost
+        await site.write()
+        assert "were not copied" not in (await client.cluster_status())["archives"][0]["error"]
 
 
 @in_virtual_time
