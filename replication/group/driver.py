@@ -525,6 +525,8 @@ class Group(Actor):
         )
         if role_changed or needs_alarm or self._can_apply(core):
             self.post(_POLL, always=True)
+        elif core.spare_due is not None:
+            self._set_alarm()
 
     def _dispatch_output(self, core: RaftCore) -> bool:
         """Send the Raft core's messages and start its background work. Return whether the role state changed."""

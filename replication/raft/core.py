@@ -109,6 +109,8 @@ class RaftCore:
         "role",
         "sequence_floor",
         "settings",
+        "spare",
+        "spare_due",
         "stable_index",
         "term",
         "throttled",
@@ -202,6 +204,9 @@ class RaftCore:
 
         Numbering for new members starts here, so late responses from a re-added member are recognized as stale.
         """
+        self.spare: Progress | None = None
+        self.spare_due: tuple[int, int] | None = None
+        """By this time, this index must commit without the spare follower (spare.py)."""
         self.first_of_term = 0
         self.heartbeat_due_ns: int | None = None
         self.heartbeat_index = 0
@@ -243,6 +248,8 @@ class RaftCore:
             return None  # no followers to send heartbeats to
         if self.transferring_to and self.heartbeat_due_ns is not None:
             return min(self.heartbeat_due_ns, self.transfer_ns)
+        if self.spare_due is not None and self.heartbeat_due_ns is not None:
+            return min(self.heartbeat_due_ns, self.spare_due[0])
         return self.heartbeat_due_ns
 
     # ---- inputs
@@ -535,6 +542,7 @@ class RaftCore:
             return
         self._output.lost_reads += self.reads.drop()
         self.progress.clear()
+        self.spare = self.spare_due = None
         self.uncommitted.clear()
         self.uncommitted_bytes = 0
         self.transferring_to = 0

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from plait.wire.errors import Unavailable
 from replication.machine.interface import KIND_NOOP, Entry, Role
-from replication.raft import conf_change, elections, quiescence
+from replication.raft import conf_change, elections, quiescence, spare
 from replication.raft.log import last_possible_match
 from replication.raft.messages import (
     Append,
@@ -53,6 +53,7 @@ def become_leader(core: RaftCore, now_ns: int) -> None:
 def sync_progress(core: RaftCore, now_ns: int) -> None:
     """Start tracking replication to new members, and stop tracking removed ones."""
     members = core.membership.members()
+    spare.end(core)
     for replica in [replica for replica in core.progress if replica not in members]:
         core.sequence_floor = max(core.sequence_floor, core.progress.pop(replica).sequence)
     for replica, node in members.items():
@@ -84,6 +85,8 @@ def advance_commit(core: RaftCore, now_ns: int) -> None:
         return
     core.commit_to(index)
     core.dirty |= core.settings.pushes_commit
+    if core.spare_due is not None and index >= core.spare_due[1]:
+        core.spare_due, core.dirty = None, True
     while core.uncommitted and core.uncommitted[0][0] <= index:
         core.uncommitted_bytes -= core.uncommitted.pop(0)[1]
     conf_change.committed(core, now_ns)
@@ -93,6 +96,8 @@ def tick(core: RaftCore, now_ns: int) -> None:
     """Send heartbeats, retry unanswered messages, and step down if no quorum is active."""
     if core.transferring_to and now_ns >= core.transfer_ns:
         core.transferring_to = 0  # the transfer timed out
+    if core.spare_due is not None and now_ns >= core.spare_due[0]:
+        spare.end(core)
     if core.heartbeat_due_ns is None or now_ns < core.heartbeat_due_ns:
         return
     previous_ns = core.heartbeat_due_ns - core.settings.beat_ms * NS_PER_MS
@@ -100,6 +105,7 @@ def tick(core: RaftCore, now_ns: int) -> None:
         progress.silent_beats = 0 if progress.heard_ns >= previous_ns else progress.silent_beats + 1
     core.heartbeat_due_ns = now_ns + core.settings.beat_ms * NS_PER_MS
     previous_index, core.heartbeat_index = core.heartbeat_index, core.log.last_index
+    spare.on_heartbeat(core, core.heartbeat_index - previous_index)
     if not _quorum_is_active(core, now_ns):
         core.become_follower(now_ns, core.term, 0)
         return
@@ -149,6 +155,7 @@ def transfer(core: RaftCore, now_ns: int, target: int) -> None:
             f"cannot transfer leadership: replica {target} is down, damaged or too far behind; try again"
         )
     quiescence.mark_active(core, now_ns)
+    spare.end(core)
     core.transferring_to = target
     core.transfer_ns = now_ns + core.settings.election_ms * NS_PER_MS
     _maybe_send_timeout_now(core, progress)
@@ -207,6 +214,8 @@ def flush(core: RaftCore) -> None:
         batches: dict[int, Sequence[Entry] | None] = {}
         last_index = core.log.last_index
         for progress in core.progress.values():
+            if progress is core.spare and spare.may_wait(core, progress, last_index):
+                continue
             if (
                 progress.next <= last_index
                 or progress.needs_probe

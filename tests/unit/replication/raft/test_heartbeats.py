@@ -5,7 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 
 from replication.machine.interface import Proposal
-from replication.raft.messages import AppendResponse, Heartbeat
+from replication.raft.messages import Append, AppendResponse, Heartbeat
+from replication.raft.spare import BUSY_ENTRIES, LATE_NS
 from tests.unit.replication.raft.damage_helpers import leading
 
 
@@ -58,3 +59,33 @@ def test_heartbeats_are_repeated_while_a_read_waits():
     core.read_index(core.now_ns)
     core.take()  # the heartbeats for the read are lost
     assert list(next_heartbeats(core)) == [2, 3]
+
+
+def with_spare():
+    core, _ = leading()
+    for _ in range(BUSY_ENTRIES):
+        propose(core, acknowledged_by=[2, 3])
+    propose(core, acknowledged_by=[2])
+    next_heartbeats(core)
+    return core
+
+
+def sent_entries(core):
+    return {each.target: len(each.entries) for each in core.take().messages if isinstance(each, Append)}
+
+
+def test_a_busy_leader_sends_the_slower_follower_one_batch_per_heartbeat():
+    core = with_spare()
+    for _ in range(3):
+        assert propose(core, acknowledged_by=[2]) == core.commit
+    core.tick(core.next_deadline_ns())
+    assert sent_entries(core) == {3: 3}
+
+
+def test_a_late_commit_brings_in_the_spare_follower():
+    core = with_spare()
+    index = propose(core)
+    assert (core.commit, core.next_deadline_ns()) == (index - 1, core.now_ns + LATE_NS)
+    core.tick(core.next_deadline_ns())
+    assert sent_entries(core) == {3: 1}
+    assert propose(core, acknowledged_by=[3]) == core.commit
