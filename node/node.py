@@ -470,7 +470,7 @@ class Node:
         self.handover = ControlledShutdown(
             self._environment.clock, self.peers, lambda: list(self.groups.opened.values())
         )
-        self._announcements = Announcements(host, self.peers, catalogue, self.groups.opened.get)
+        self._announcements = Announcements(host, self.peers, catalogue, self.groups.find)
         self._disk_alarms = DiskAlarms(self.peers, self.pressure, self._space_changed, self._other_hosts)
         outages, tasks = metadata.outages, self._environment.tasks
         offers = LeadershipOffers(

@@ -7,7 +7,8 @@ is deleted or moved away fails its pending requests before its data is removed.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 
 import structlog
@@ -47,6 +48,7 @@ from node.coordinator.registry import CoordinatorRegistry
 from node.partition.actor import Partition
 from node.partition.context import PartitionContext
 from node.partition.counters import TrafficCounters
+from node.partition.idle_queue import is_empty, may_idle
 from node.partition.mailbox import NodesChanged, SubscriptionsChanged
 from node.partition.publish import Publish
 from node.raft_groups.command_replica import CommandReplica
@@ -61,6 +63,8 @@ from replication.runtime.promise import Promise, rejected
 
 OPEN_SLICE = 16
 """Number of topics or partitions processed before yielding to the event loop."""
+LAZY_TOPICS_MIN = 256
+"""A single node that starts with this many leaves its empty queues closed until they are needed."""
 LEADER_WAIT_MS = 5_000
 """How long topic creation waits for the partitions to elect leaders."""
 PENDING_CHANGES_MAX = 10_000
@@ -89,6 +93,9 @@ class Replicas:
         self.archive = context.archive
         self._topics: dict[int, _LocalTopic] = {}  # by topic id
         self._by_group: dict[int, Partition] = {}
+        self._unopened: dict[int, Topic] = {}  # by group
+        self._requested: set[int] = set()  # of those
+        groups.on_missing = self._request
         self.on_assignment: Callable[[int], None] = lambda group: None
         """Called with the id of a Raft group whose replica placement has changed."""
         self.coordinators = CoordinatorRegistry(
@@ -103,7 +110,7 @@ class Replicas:
         self.string_replica: StringReplica | None = None
         self.on_closed: Sequence[Callable[[int], None]] = ()
         """Callbacks that receive the Raft group id of each partition of a deleted topic."""
-        self._pending_changes: deque[Result | None] = deque()
+        self._pending_changes: deque[Result | Topic | None] = deque()
         self._has_changes = trio.Event()
         self._changed = trio.Event()
         """Set, and replaced, when a topic was opened or closed."""
@@ -116,7 +123,8 @@ class Replicas:
 
         In a single-node cluster, also wait until each replica is serving or has failed.
         """
-        await self._reconcile_all()
+        is_large = self._catalogue.topic_count >= LAZY_TOPICS_MIN and self._context.tap is None
+        await self._reconcile_all(is_lazy=is_large and self._context.alone())
         for group_id, _ in self.groups.stored_replicas():
             if group_id and self._catalogue.partition_of(group_id) is None:
                 # Never delete data because metadata is missing: the catalogue may be stale.
@@ -148,7 +156,11 @@ class Replicas:
                 if count % OPEN_SLICE == 0:
                     await trio.lowlevel.checkpoint()
 
-    async def _apply_change(self, result: Result | None) -> None:
+    async def _apply_change(self, result: Result | Topic | None) -> None:
+        if isinstance(result, Topic):
+            if (topic := self._catalogue.topic_by_id(result.topic_id)) is not None:
+                await self._open(topic)
+            return
         if result is None:
             await self._reconcile_all()
             return
@@ -178,15 +190,17 @@ class Replicas:
             case RemoveNode():
                 await self._nodes_changed()
 
-    async def _reconcile_all(self) -> None:
+    async def _reconcile_all(self, is_lazy: bool = False) -> None:
         for number, topic in enumerate(list(self._catalogue.topics())):
-            if self._catalogue.topic_by_id(topic.topic_id) is not None:  # it may have been deleted since
+            if is_lazy and may_idle(topic) and await self._leave_closed(topic.groups[0]):
+                self._unopened[topic.groups[0]] = topic
+            elif self._catalogue.topic_by_id(topic.topic_id) is not None:  # it may have been deleted since
                 await self._open(topic)
             if number % OPEN_SLICE == 0:
                 await trio.lowlevel.checkpoint()
-        for local in list(self._topics.values()):
-            if self._catalogue.topic_is_deleted(local.topic.topic_id):
-                self._close(local.topic)
+        for topic in [*(local.topic for local in self._topics.values()), *self._unopened.values()]:
+            if self._catalogue.topic_is_deleted(topic.topic_id):
+                self._close(topic)
         for group_id, replica in self.groups.stored_replicas():
             if self._is_removed(group_id, replica):
                 self.groups.drop(group_id, replica)
@@ -194,6 +208,41 @@ class Replicas:
         self._subscriptions_changed(dict(enumerate(self.all_partitions())))
         for group_id in list(self._catalogue.assignments.unsettled):
             self.on_assignment(group_id)  # resume reassignments that arrived in a snapshot
+
+    # Unopened queues
+
+    async def _leave_closed(self, group_id: int) -> bool:
+        assignment = self._catalogue.assignment(group_id)
+        replica = assignment and assignment.replica_on(self.groups.node_id)
+        if not replica or group_id in self._catalogue.assignments.unsettled:
+            return False
+        if is_idle := await is_empty(log := self.groups.log_of(group_id, replica.replica)):
+            log.retain(())
+            log.on_damage = lambda _: self._request(group_id)
+        return is_idle
+
+    def _request(self, group_id: int) -> None:
+        """Begin to open a queue. Meanwhile requests are retried, as during an election."""
+        if group_id in self._unopened and group_id not in self._requested:
+            self._requested.add(group_id)
+            self._pending_changes.append(self._unopened[group_id])
+            self._has_changes.set()
+
+    async def open_idle(self, topics: Iterable[Topic] | None = None) -> None:
+        """Open these queues, or all, for a report on them. A few at a time, so that clients' queues come first."""
+        left = (
+            [*self._unopened.values()] if topics is None else [e for e in topics if e.groups[0] in self._unopened]
+        )
+        for some in (left[at : at + 4 * OPEN_SLICE] for at in range(0, len(left), 4 * OPEN_SLICE)):
+            for topic in some:
+                self._request(topic.groups[0])
+            for topic in some:
+                with suppress(NotFound, Unavailable):
+                    await self.wait_opened(topic)
+
+    def _forget_unopened(self, topic: Topic) -> None:
+        self._unopened.pop(topic.groups[0], None)
+        self._requested.discard(topic.groups[0])
 
     # Topics
 
@@ -210,6 +259,8 @@ class Replicas:
 
     def partition_of(self, group_id: int) -> Partition | None:
         """Return this node's replica of a partition, or None if none is open."""
+        if self._unopened:
+            self._request(group_id)
         return self._by_group.get(group_id)
 
     def coordinator(self, group_id: int) -> Coordinator | None:
@@ -242,6 +293,7 @@ class Replicas:
         partition = self._by_group.get(group_id)
         if partition is not None:
             return partition.failure is None
+        self._request(group_id)
         replica = self._command_replica(group_id)
         return replica is not None and replica.ready
 
@@ -287,6 +339,7 @@ class Replicas:
         Raises NotFound if the topic is deleted meanwhile, and Unavailable after LEADER_WAIT_MS.
         """
         count = len(topic.groups)
+        self._request(topic.groups[0])
         while not (local := self._topics.get(topic.topic_id)) or local.opened < count or not local.ready.is_set():
             if self._catalogue.topic_is_deleted(topic.topic_id):
                 raise _deleted_error(topic)
@@ -327,6 +380,7 @@ class Replicas:
             if self._context.alone():  # election is immediate, so let requests wait instead of failing
                 self._context.tasks.spawn(f"{topic.name}/settle", self._wait_ready, local)
             else:
+                self._forget_unopened(topic)
                 local.ready = set_and_share(local.ready)
         self._notify_change()
 
@@ -425,11 +479,13 @@ class Replicas:
     async def _wait_ready(self, local: _LocalTopic) -> None:
         for partition in list(local.partitions.values()):
             await partition.settled.wait()
+        self._forget_unopened(local.topic)
         local.ready = set_and_share(local.ready)
 
     def _close(self, topic: Topic) -> None:
         """Close a deleted topic: fail its pending requests, then delete its data."""
         local = self._topics.pop(topic.topic_id, None)
+        self._forget_unopened(topic)
         for partition in list(local.partitions.values()) if local is not None else ():
             state = partition.state
             for name, shared in state.shared.items():
@@ -455,12 +511,17 @@ class Replicas:
     # Notifying partitions
 
     async def _policies_changed(self) -> None:
+        for group_id, old in self._unopened.items():
+            if (topic := self._catalogue.topic_by_id(old.topic_id)) is not None and not may_idle(topic):
+                self._request(group_id)
         for number, topic_id in enumerate(list(self._topics), 1):
             self.apply_settings(topic_id)
             if number % OPEN_SLICE == 0:
                 await trio.lowlevel.checkpoint()
 
     async def _nodes_changed(self) -> None:
+        for group_id in () if self._context.alone() else self._unopened:
+            self._request(group_id)
         for number, partition in enumerate(self.all_partitions()):
             if partition.holds_leases and not partition.stopped:
                 partition.post(NodesChanged(), always=True)

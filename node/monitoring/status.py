@@ -125,6 +125,7 @@ class StatusService:
             return self._cached
 
     async def _count(self) -> dict[str, Any]:
+        await self._replicas.open_idle()
         replicas, partitions, lagging = ReplicaSum(), PartitionSum(), list[Group]()
         now_ns = self._clock.monotonic_ns()
         led: dict[int, CaughtUp] = {}

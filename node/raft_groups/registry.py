@@ -81,11 +81,18 @@ class GroupRegistry:
             self._replicas[group] = (*self.replicas_of(group), replica)
         self.opened: dict[int, Group] = {}
         """The open replicas, by group id."""
+        self.on_missing: Callable[[int], None] = lambda group: None
         self.gate = ApplyGate()
         self.is_being_copied: Callable[[int], bool] = lambda group: False
         """Returns whether a backup still reads a group's log, which `drop` then leaves to `drop_postponed`."""
         self._postponed: dict[tuple[int, int], None] = {}
         self.leadership_log = LeadershipLog(alone=lambda: not peers.nodes_known())
+
+    def find(self, group: int) -> Group | None:
+        """Return an open replica. An idle one that is still closed begins to open."""
+        if (found := self.opened.get(group)) is None:
+            self.on_missing(group)
+        return found
 
     def stored_replicas(self) -> list[tuple[int, int]]:
         """Return (Raft group id, replica id) of each log on disk. Original replicas report INITIAL_REPLICA."""

@@ -96,6 +96,7 @@ class TopicAdmin(BrokerService):
         """
         await self._metadata.read_barrier(name)
         topic = self._resolver.find(name)
+        await self._replicas.open_idle([topic])
         stats = self._local_stats(topic) if local else await self._leader_stats(topic, available)
         warning = missing_dead_letter(self._catalogue, topic.settings)
         shared = QUEUE_SUBSCRIPTION if topic.kind == "queue" else None
@@ -191,6 +192,7 @@ class TopicAdmin(BrokerService):
 
     async def _describe_page(self, topics: list[Topic]) -> list[TopicInfo]:
         """A partition's figures stay unknown if it has no replica here and its leader does not answer in time."""
+        await self._replicas.open_idle(topics)
         replicas, is_up = self._metadata.leader_hints.nodes_of, self._peers.is_up
         pending = {
             group: self._rpc.call(group, DescribeRpc())

@@ -66,6 +66,7 @@ class Cuts(BrokerService):
     async def take(self, request: TakeCut) -> Cut:
         """The caller decides whether the result's omitted partitions are acceptable."""
         check_majority(self._metadata)
+        await self._replicas.open_idle()
         until_ns = self._clock.monotonic_ns() + ATTEMPTS_MS * NS_PER_MS
         wait_ms, retry_ms = WAIT_MS, RETRY_MS
         while True:

@@ -92,6 +92,7 @@ class LeaderReports:
     async def partitions(self, offsets: Mapping[int, Iterable[int]]) -> dict[int, PartitionReport]:
         """Report partitions by Raft group, with the ages of the records at `offsets`."""
         reports = {}
+        await self._replicas.open_idle()
         async for partition in in_slices(self._clock, self._replicas.all_partitions()):
             if partition.failure is not None or not self._leads(partition.group):
                 continue

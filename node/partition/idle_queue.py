@@ -1,0 +1,37 @@
+"""Recognizes the queues that a starting node need not open, because nothing happens in them without a request."""
+
+from __future__ import annotations
+
+from cluster.catalogue.topics import Topic
+from cluster.model.topic_settings import QueueSettings
+from node.state.machine import PartitionState
+from replication.machine.interface import KIND_MEMBERSHIP, KIND_NOOP
+from replication.raft.envelope import unwrap
+from replication.storage.log import GroupLog
+
+LOG_BYTES_MAX = 16 << 10
+"""An unopened queue takes no snapshot, so the entries after its last one stay on disk."""
+
+
+def may_idle(topic: Topic) -> bool:
+    if not isinstance(settings := topic.settings, QueueSettings) or len(topic.groups) > 1 or topic.restore:
+        return False
+    return not (settings.exclusive or settings.auto_delete or settings.expires_ms)
+
+
+async def is_empty(log: GroupLog) -> bool:
+    """Replay the log of a queue's only replica. Without messages, it has no TTL, delay, lease or dead letter."""
+    try:
+        entries = await log.read(log.first_index, LOG_BYTES_MAX)
+        is_whole = log.snapshot_index + len(entries) == log.last_index
+        if log.damages or not is_whole or (log.snapshot_row and log.snapshot_row.state_bytes > LOG_BYTES_MAX):
+            return False
+        state = PartitionState(is_queue=True)
+        if (snapshot := await log.load_snapshot()) is not None:
+            state.restore(bytes(unwrap(snapshot[2])[1]))
+        for entry in entries:
+            if entry.kind not in (KIND_NOOP, KIND_MEMBERSHIP):
+                state.apply(entry)
+    except Exception:  # opening the replica fences it, and reports the cause
+        return False
+    return state.start_offset == state.next_offset and not (state.imported.is_active or state.usage.expired)
