@@ -8,16 +8,19 @@ from node.structures.run_map import RunMap
 class BodySizes:
     """Sizes by offset. A record without an entry counts as empty."""
 
-    __slots__ = ("records", "runs", "total_bytes")
+    __slots__ = ("largest_bytes", "records", "runs", "total_bytes")
 
     def __init__(self) -> None:
         self.runs: RunMap[int] = RunMap()
         self.records = 0
         self.total_bytes = 0
+        self.largest_bytes = 0
+        """An upper bound."""
 
     def add(self, first: int, last: int, size_bytes: int) -> None:
         """Give each of the records first..last, which have no size yet, `size_bytes`."""
         self.runs.assign(first, last, size_bytes)
+        self.largest_bytes = max(self.largest_bytes if self.records else 0, size_bytes)
         self.records += last - first + 1
         self.total_bytes += (last - first + 1) * size_bytes
 

@@ -262,6 +262,7 @@ class LengthLimiter:
             budget = ENTRY_RANGES_MAX
             while budget > 0 and limit.is_exceeded_by(records, size_bytes):
                 surplus = 1 if limit.records is None else max(1, records - limit.records)
+                surplus = max(surplus, self._least_surplus(size_bytes))
                 if not (chosen := selector.choose(surplus, end, budget)):
                     break
                 for first, last in chosen:
@@ -272,6 +273,13 @@ class LengthLimiter:
                 break
             commands.append(self._eviction(ranges, dead_letters=limit.overflow == "dead-letter"))
         return commands
+
+    def _least_surplus(self, size_bytes: int) -> int:
+        """Return how many records must go even if they are the largest, so that none goes that would fit."""
+        if self.limit is None or self.limit.size_bytes is None:
+            return 0
+        largest_bytes = max(1, self._shared.window.attributes.sizes.largest_bytes, self._proposed.largest_bytes)
+        return (size_bytes - self.limit.size_bytes) // largest_bytes
 
     def _eviction(self, reserved: list[Range], *, dead_letters: bool) -> QueuedCommand:
         self._shared.evicting += count_offsets(reserved)

@@ -24,8 +24,8 @@ from plait.wire.batch.records import iterate_run
 from plait.wire.errors import PlaitError
 from replication.runtime.promise import Promise
 
-STEP_RECORDS = ENTRY_RANGES_MAX
-"""Records that one command measures."""
+STEP_RECORDS = 10 * ENTRY_RANGES_MAX
+"""Records that are measured at once."""
 RETRY_MS = 500
 
 
@@ -63,8 +63,9 @@ async def backfill_sizes(
             runs = [[*each, round(sizes.total_bytes / sizes.records)] for each in wanted]
         else:
             runs = await measure_bodies(source, wanted)
-        if runs:
-            await commit(runs)
+        async with trio.open_nursery() as nursery:
+            for at in range(0, len(runs), ENTRY_RANGES_MAX):
+                nursery.start_soon(commit, runs[at : at + ENTRY_RANGES_MAX])
         await trio.lowlevel.checkpoint()
         first = last + 1
 
