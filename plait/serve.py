@@ -40,7 +40,9 @@ MMAP_THRESHOLD_BYTES = 32 << 20
 TRIM_THRESHOLD_BYTES = 64 << 20
 """Free memory that malloc keeps at the top of the heap instead of returning it to the OS."""
 GC_THRESHOLD_OBJECTS = 50_000
-"""Net allocations between garbage collections. The broker creates few reference cycles."""
+"""Net allocations between garbage collections. Closed connections and deleted queues are cycles."""
+SMALL_HEAP_BLOCKS = 1_000_000
+"""A full collection of a larger heap would stall the node, so it stays rare."""
 M_TRIM_THRESHOLD = -1
 M_MMAP_THRESHOLD = -3
 """glibc's parameter numbers for mallopt(3)."""
@@ -144,7 +146,14 @@ def _report_errors(settings: Settings, work: Callable[[], int | None]) -> int:
 def _enable_gc() -> None:
     """Enable garbage collection, exempting the long-lived objects created during startup."""
     gc.freeze()
-    gc.set_threshold(GC_THRESHOLD_OBJECTS, 20, 100)
+    small_blocks = sys.getallocatedblocks() + SMALL_HEAP_BLOCKS
+
+    def pace(phase: str, _: object) -> None:
+        if phase == "stop":
+            gc.set_threshold(GC_THRESHOLD_OBJECTS, 1, 1 if sys.getallocatedblocks() < small_blocks else 1_000)
+
+    pace("stop", None)
+    gc.callbacks.append(pace)
     gc.enable()
 
 

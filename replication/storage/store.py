@@ -43,6 +43,8 @@ __all__ = ["Pressure", "StorageFailed", "StorageLocked", "StorageSettings", "Sto
 _logger = structlog.get_logger("plait.storage")
 
 LOCK = "lock"
+DELETED_IDS_MAX = 10_000
+"""They are kept only for an assertion."""
 RECOVERY_FLUSH_DELAY_MS = 2_000
 """Delay before flushing a large WAL after a restart, so that Raft groups can start and provide snapshots."""
 
@@ -237,6 +239,9 @@ class Store:
         """
         log = self._deleting[group] = self._logs.pop(group)
         log.deleted = True
+        log.source = log.on_damage = log.fail_over = log.compact_entry = None  # the log is kept until a flush
+        if len(self._deleted) >= DELETED_IDS_MAX:
+            self._deleted.clear()
         self._deleted[group] = None
         self._installs.forget(log)
 
