@@ -13,6 +13,7 @@ class Counters(ListenerCounters):
     publishes: int = 0
     publish_bytes: int = 0
     fetches: int = 0
+    long_polls_now: int = 0
     deliveries: int = 0
     """Number of DELIVER frames sent to consumers."""
     records_delivered: int = 0

@@ -218,7 +218,8 @@ class Session:
         self.broker.close()
         self.publishing.abandon()
         self.consumers.detach_all()
-        pending, self._pending = self._pending, {}
+        self.counters.long_polls_now -= self.long_polls
+        pending, self._pending, self.long_polls = self._pending, {}, 0
         for promise in pending.values():
             promise.abandon()
 
@@ -258,6 +259,7 @@ class Session:
         self._pending[number] = promise
         if long_poll:
             self.long_polls += 1
+            self.counters.long_polls_now += 1
             self.polls[correlation] = promise
 
         def done(promise: Promise[T]) -> None:
@@ -265,6 +267,7 @@ class Session:
                 return  # the session has closed
             if long_poll:
                 self.long_polls -= 1
+                self.counters.long_polls_now -= 1
                 self.polls.pop(correlation, None)
             try:
                 if promise.error is not None:

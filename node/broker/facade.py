@@ -96,8 +96,7 @@ class Broker:
         )
         self.exclusives = exclusives
         self.replies = DirectReplies(context.peers, metadata.node_id)
-        self.topology = topology
-        self.siblings = siblings
+        self.topology, self.siblings = topology, siblings
         self.subscriptions = TopicSubscriptions(context)
         self.overview = ClusterOverview(context, self.access.audit)
         self.usage = QuotaUsage(context, self.overview, limits_reached)

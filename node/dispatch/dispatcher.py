@@ -14,6 +14,7 @@ import structlog
 from msgspec import Struct, field
 from msgspec.structs import replace
 
+from cluster.model.features import LEVEL_6
 from node.delivery.lease_owners import is_connection, is_node_owner
 from node.delivery.record_state import RETURNED
 from node.delivery.subscription import LeaseItem, SharedSubscription
@@ -137,6 +138,17 @@ class Dispatcher:
                 return True
         return False
 
+    def may_choose(self, proposed_next: int) -> bool:
+        """Return False if `choose` would certainly find no record."""
+        for pool in self._pools.values():
+            window = pool.shared.window
+            if pool.consumers and (window.end < proposed_next or window.ready.count or pool.selector.is_limited):
+                return True
+        return False
+
+    def needs_turn(self, proposed_next: int) -> bool:
+        return bool(self._timed_out or self._held_back) or self.may_choose(proposed_next)
+
     def add(
         self,
         consumer: Consumer,
@@ -186,11 +198,11 @@ class Dispatcher:
         if (consumer := self.find(consumer_id)) is not None:
             self._timed_out[consumer_id] = consumer
 
-    def report_timeouts(self, *, enabled: bool) -> None:
+    def report_timeouts(self, features: Callable[[], int]) -> None:
         """Report lease timeouts to consumers as an empty delivery, so that unresponsive ones can be paused."""
         while self._timed_out:
             _, consumer = self._timed_out.popitem()
-            if enabled and not consumer.detached:
+            if features() >= LEVEL_6 and not consumer.detached:
                 consumer.deliver([])
 
     def resume(self) -> None:

@@ -9,7 +9,7 @@ from typing import Any, Protocol
 from cluster.admission.outcomes import Evict
 from cluster.admission.partition import PartitionAdmission
 from cluster.catalogue.topics import Topic
-from cluster.model.features import LEVEL_6, check_features
+from cluster.model.features import check_features
 from cluster.model.topic_settings import QueueSettings, Settings
 from node.delivery.record_state import EXCUSED
 from node.delivery.subscription import Settled, SharedSubscription
@@ -87,6 +87,7 @@ class LeaderReplica(Protocol):
     def subscription_sync(self) -> SubscriptionSync: ...
     def log_time_ms(self, now_ns: int) -> int: ...
     def read_index(self) -> Promise[int]: ...
+    def refusal(self) -> PlaitError: ...
     def when_confirmed(self, message: Fetch | Locate, respond: Callable[[], None]) -> None: ...
     def schedule_turn(self) -> None: ...
     def advance_alarm(self, deadlines_ns: Sequence[int | None], not_before_ns: int = 0) -> None: ...
@@ -234,7 +235,7 @@ class PartitionLeader:
                 self._submit(message, now_ns)
             else:
                 only_proposes = False
-                if ack_delay.acks and type(message) is not Poll:
+                if ack_delay.acks and type(message) not in (Poll, Alarm):
                     ack_delay.end()
                 self._handle_message(message, now_ns)
         if (receives := self._receives) is not None:
@@ -259,7 +260,9 @@ class PartitionLeader:
         self._lifecycle.poll()
         if self._state.topic_subscriptions or self._state.subscriptions_changed:
             self._replica.subscription_sync.poll()
-        if self._publishes.proposals or self.proposals.commands or self._dispatcher:
+        dispatcher, publishes = self._dispatcher, self._publishes
+        has_work = dispatcher.needs_turn(publishes.proposed_next) if self._receives is None else dispatcher
+        if has_work or publishes.proposals or self.proposals.commands:
             self._replica.schedule_turn()
         else:
             self.set_alarm(now_ns)
@@ -441,7 +444,7 @@ class PartitionLeader:
 
     def _grant(self) -> bool:
         """Lease records to consumers. Return whether the work limit was reached, so more may be available."""
-        self._dispatcher.report_timeouts(enabled=self._context.features() >= LEVEL_6)
+        self._dispatcher.report_timeouts(self._context.features)
         leases, soft_leases = self._policy.grant(
             self._dispatcher, self._publishes, self._state, self._replica.topic.settings
         )
@@ -463,8 +466,8 @@ class PartitionLeader:
 
     def _on_alarm(self, now_ns: int) -> None:
         log_time_ms = self._publishes.log_time_ms
-        for request in self._fetches.pop_expired(now_ns):
-            self._replica.when_confirmed(request, partial(self._fetches.time_out, request))
+        if expired := self._fetches.pop_expired(now_ns):
+            self._replica.read_index().then(partial(self._time_out, expired))
         self._publishes.tick(now_ns)
         self._expiry.expire(log_time_ms)
         if self._orphans.next_ms is not None and self._orphans.next_ms <= log_time_ms:
@@ -481,6 +484,13 @@ class PartitionLeader:
             self._queue_retention.check(log_time_ms)
             if self._replica.cleaner is not None:
                 self._replica.cleaner.poll(log_time_ms)
+
+    def _time_out(self, expired: list[Fetch], confirmed: Promise[int]) -> None:
+        for request in expired:
+            if confirmed.error is not None or self._stopped:
+                request.promise.reject(confirmed.error or self._replica.refusal())
+            else:
+                self._fetches.time_out(request)
 
     def _grace_until_ns(self) -> int:
         """Return when deletion by age resumes, if the oldest record is from before a jump of the clock, or 0."""

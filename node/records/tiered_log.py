@@ -58,6 +58,10 @@ class TieredLog:
         found = self._find(offset, max_bytes)
         return None if isinstance(found, Download) else found or None
 
+    def read_nowait(self, offset: int, max_bytes: int) -> list[Entry] | None:
+        is_local = offset >= self._state.tier.end
+        return (self._log.read_nowait if is_local else self.cached_from_offset)(offset, max_bytes)
+
     async def read_from_offset(self, offset: int, max_bytes: int) -> list[Entry]:
         """Raises Unavailable if a download fails, and what the log raises."""
         arrived: dict[Blob, Download] = {}  # other downloads may evict them before this task runs

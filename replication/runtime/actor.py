@@ -104,6 +104,7 @@ class Host:
         self._turn = turn or Turn()
         self._idle = False  # whether the task is waiting and no run of the ready actors is arranged
         self._wake_ns: int | None = None  # when the waiting task wakes by itself
+        self._timer: trio.CancelScope | None = None
         self._on_failure = on_failure
         self._ready: deque[Actor] = deque()
         self._alarms: list[_Alarm] = []  # heap; a cancelled alarm has None as its actor
@@ -135,7 +136,13 @@ class Host:
         actor.alarm_ns = deadline_ns
         heapq.heappush(self._alarms, alarm)
         if self._wake_ns is None or deadline_ns < self._wake_ns:
-            self._wake.set()
+            self._wake_at(deadline_ns)
+
+    def _wake_at(self, deadline_ns: int) -> None:
+        """Waking the task to set its timer would cost a pass through trio."""
+        self._wake_ns = deadline_ns
+        if self._timer is not None:
+            self._timer.relative_deadline = min(TIMER_S_MAX, max(deadline_ns - self.clock.monotonic_ns(), 0) / 1e9)
 
     def cancel_alarm(self, actor: Actor) -> None:
         alarm = self._alarm_of.pop(actor, None)
@@ -157,7 +164,7 @@ class Host:
                     self._run_ready()
                 await self._wait_for_work()
         finally:
-            self._idle = False
+            self._idle, self._timer = False, None
 
     def _run_ready(self) -> None:
         """Run the ready actors, then those that they make ready. Leave the rest to the task if that takes long."""
@@ -179,14 +186,15 @@ class Host:
         self._idle = True
 
     async def _wait_for_work(self) -> None:
-        if self._wake.is_set() or not self._alarms:
-            self._wake_ns = None
+        self._wake_ns = None
+        if self._wake.is_set():
             await self._wake.wait()
             return
-        self._wake_ns = self._alarms[0][0]
-        remaining_ns = self._wake_ns - self.clock.monotonic_ns()
-        with trio.move_on_after(min(TIMER_S_MAX, max(remaining_ns, 0) / 1e9)):
+        with trio.CancelScope() as self._timer:
+            if self._alarms:
+                self._wake_at(self._alarms[0][0])
             await self._wake.wait()
+        self._timer = None
 
     def _fire_alarms(self) -> None:
         now_ns = self.clock.monotonic_ns() if self._alarms else 0

@@ -53,6 +53,9 @@ class File(Protocol):
     def pread(self, size_bytes: int, position: int) -> bytes:
         """Read `size_bytes` at `position`, or fewer at the end of the file. Raises OSError."""
 
+    def pread_cached(self, size_bytes: int, position: int) -> bytes:
+        """Read exactly `size_bytes` without waiting for the disk. Raises OSError if that is not possible."""
+
     def pwrite(self, parts: Sequence[Buffer], position: int) -> None:
         """Write all parts consecutively. After an OSError, an unknown prefix has been written."""
 

@@ -89,8 +89,8 @@ class Poller:
             self._queue(work, done)
 
     def _run_or_queue(self, work: Work, done: Done) -> None:
-        """Save the handoff to the thread if recent work was fast and the node has nothing else to do."""
-        if self._mean_write_s < FAST_S_MAX and not self._trio_is_busy() and not self._selector.select(0):
+        """Save the handoff to the thread if recent work was fast and the node has little else to do."""
+        if self._mean_write_s < FAST_S_MAX and not self._trio_is_busy() and len(self._selector.select(0)) < 2:
             self._may_block = False
             done(self._timed(work))
         else:

@@ -9,9 +9,10 @@ import os
 import socket
 import threading
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import cache
+from typing import Any
 
 from replication.runtime.environment import Buffer
 
@@ -19,6 +20,7 @@ UNSUPPORTED = frozenset({errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, errno.EN
 """Errors with which a file system declines a call that it does not implement."""
 ZEROS_BYTES = 1 << 20
 """Size of each write that fills a file on a system without posix_fallocate."""
+RWF_NOWAIT = 8
 PS_INTERVAL_S = 1.0
 PS_TIMEOUT_S = 10.0
 
@@ -119,6 +121,29 @@ class PsSampler:
 
 
 _ps_sampler = cache(PsSampler)
+
+
+@cache
+def cached_reader() -> Callable[[int, int, int], bytes | None]:
+    """Return a `pread` that uses only the page cache. Some Linux builds of Python lack `os.RWF_NOWAIT`."""
+    import ctypes
+
+    if (preadv2 := getattr(ctypes.PyDLL(None), "preadv64v2", None)) is None:
+        return lambda *_: None
+    preadv2.argtypes = ctypes.c_int, ctypes.c_void_p, ctypes.c_int, ctypes.c_int64, ctypes.c_int
+    vector: Any = ctypes.c_char_p * 2  # the layout of struct iovec
+
+    allocate = ctypes.PYFUNCTYPE(ctypes.py_object, ctypes.c_char_p, ctypes.c_ssize_t)(
+        ("PyBytes_FromStringAndSize", ctypes.pythonapi)
+    )
+
+    def read(descriptor: int, size_bytes: int, position: int) -> bytes | None:
+        data: bytes = allocate(None, size_bytes)  # zeroing a buffer would cost as much as the read
+        return (
+            data if preadv2(descriptor, vector(data, size_bytes), 1, position, RWF_NOWAIT) == size_bytes else None
+        )
+
+    return read
 
 
 def release_memory(collect: bool) -> None:

@@ -74,6 +74,11 @@ class RealFile:
             read_bytes += len(part)
         return b"".join(parts)
 
+    def pread_cached(self, size_bytes: int, position: int) -> bytes:
+        if (data := portable.cached_reader()(self._descriptor, size_bytes, position)) is None:
+            raise BlockingIOError
+        return data
+
     def bypass_cache(self) -> None:
         if portable.set_direct(self._descriptor, direct=True):
             self._direct_buffer = mmap.mmap(-1, DIRECT_BUFFER_BYTES)

@@ -314,6 +314,14 @@ class GroupLog:
             return None
         return self.tail.from_offset(offset, max_bytes)
 
+    def read_nowait(self, offset: int, max_bytes: int) -> list[Entry] | None:
+        """Like `cached_from_offset`, but also from the page cache."""
+        entries = self.cached_from_offset(offset, max_bytes)
+        if entries is not None or self.damages or (extent := self.extents.find_offset(offset, 0)) is None:
+            return entries
+        entries = self._segments.cached_offset(extent.part, offset, max_bytes, extent.first)
+        return [entry for entry in entries if entry.index <= extent.last] or None
+
     async def read_from_offset(self, offset: int, max_bytes: int) -> list[Entry]:
         """Read entries like `cached_from_offset`, falling back to disk.
 

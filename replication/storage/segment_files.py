@@ -1,13 +1,15 @@
 """Registry of a node's segment files, with cached file handles and sparse indexes.
 
-All reads run on one thread queue, so the caches need no locks.
+The caches need no locks: one thread queue changes them, and the event loop reads them only while that is idle.
 """
 
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
+from contextlib import suppress
 from functools import partial
+from typing import TypeVar
 
 from plait.wire.errors import NotFound
 from replication.machine.interface import Entry
@@ -32,6 +34,8 @@ INDEX_POINTS_MAX = 1_000_000
 CHECK_BYTES = 1 << 20
 """Bytes per read when rechecking recorded damage."""
 THREAD_QUEUE = "segments"
+LOOP_BYTES_MAX, LOOP_ENTRIES_MAX = 2 << 20, 256
+T = TypeVar("T")
 
 
 class SegmentFile:
@@ -67,7 +71,7 @@ class SegmentFiles:
         self.last_number = 0
         self._open: OrderedDict[int, File] = OrderedDict()
         self._indexes: OrderedDict[tuple[int, ...], SparseIndex] = OrderedDict()
-        self._points = 0
+        self._points = self._jobs = 0
 
     def load(self, number: int) -> SegmentFile | None:
         """Load a segment file's table of contents (blocking). Return None if it is damaged."""
@@ -115,6 +119,32 @@ class SegmentFiles:
         read = partial(PartReader.from_offset, offset=offset, max_bytes=max_bytes, first_index=first_index)
         return await self._read(part, read)
 
+    def cached_offset(self, part: Part, offset: int, max_bytes: int, first_index: int) -> list[Entry]:
+        """Like `read_offset`, on the event loop. Return [] if that would wait, take long or find damage."""
+        file, handle = self.files.get(part.number), self._open.get(part.number)
+        points = self._indexes.get((part.number, *part.key))
+        if self._jobs or file is None or handle is None or points is None:
+            return []
+        max_bytes = min(max_bytes, LOOP_BYTES_MAX)
+        if max_bytes * part.entries > LOOP_ENTRIES_MAX * part.stored_bytes:
+            return []
+
+        def pread(size_bytes: int, position: int) -> bytes:
+            with suppress(OSError):
+                return handle.pread_cached(size_bytes, position) if size_bytes <= LOOP_BYTES_MAX else b""
+            return b""
+
+        with suppress(CorruptEntries):
+            return PartReader(pread, file.salt_seed, part, points).from_offset(offset, max_bytes, first_index)
+        return []
+
+    async def _in_thread(self, work: Callable[[], T]) -> T:
+        self._jobs += 1
+        try:
+            return await self._tasks.offload(THREAD_QUEUE, work)
+        finally:
+            self._jobs -= 1
+
     def is_readable(self, part: Part, first_index: int, last_index: int) -> bool:
         """Return whether all entries in the index range are readable (blocking; for recovery only)."""
         file = self.files[part.number]
@@ -138,13 +168,13 @@ class SegmentFiles:
         """Delete these retired files, except those being read; return how many were deleted. Raises OSError."""
         removed = [number for number, file in self.retired.items() if number in numbers and not file.pins]
         if removed:
-            await self._tasks.offload(THREAD_QUEUE, partial(self._remove, removed))
+            await self._in_thread(partial(self._remove, removed))
             for number in removed:
                 del self.retired[number]
         return len(removed)
 
     async def close(self) -> None:
-        await self._tasks.offload(THREAD_QUEUE, self._close_all)
+        await self._in_thread(self._close_all)
 
     async def _read(self, part: Part, read: partial[list[Entry]]) -> list[Entry]:
         file = self.files.get(part.number) or self.retired.get(part.number)
@@ -152,7 +182,7 @@ class SegmentFiles:
             raise NotFound("the Raft group and its files were deleted; nothing was read")
         file.pins += 1
         try:
-            return await self._tasks.offload(THREAD_QUEUE, partial(self._read_part, file, part, read))
+            return await self._in_thread(partial(self._read_part, file, part, read))
         finally:
             file.pins -= 1
 
@@ -162,7 +192,7 @@ class SegmentFiles:
             points = self._index(handle, file, part)
         except OSError as error:
             raise CorruptEntries(part.position, f"the disk refuses: {error}", part.first_index, part.last_index)
-        entries: list[Entry] = read(PartReader(handle, file.salt_seed, part, points))
+        entries: list[Entry] = read(PartReader(handle.pread, file.salt_seed, part, points))
         return entries
 
     def _handle(self, number: int) -> File:

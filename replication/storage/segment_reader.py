@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections.abc import Callable
 
 from replication.machine.interface import Entry
 from replication.runtime.crc import crc32c
-from replication.runtime.environment import File
 from replication.storage.segments import UINT64, Part, SparseIndex
 from replication.storage.wal_format import POINTER, RECORD_BYTES, SECTOR_BYTES, EntryRow, decode_entry
 
@@ -29,8 +29,8 @@ class CorruptEntries(Exception):
 class PartReader:
     """Reads one Raft group's section of an open segment file."""
 
-    def __init__(self, file: File, seed: int, part: Part, points: SparseIndex) -> None:
-        self._file = file
+    def __init__(self, pread: Callable[[int, int], bytes], seed: int, part: Part, points: SparseIndex) -> None:
+        self._pread = pread
         self._seed = seed
         self._part = part
         self._points = points
@@ -95,7 +95,7 @@ class PartReader:
     def _wal_payload(self, position: int, size_bytes: int, index: int) -> memoryview:
         """Read a payload from the file's WAL blocks, which lie before all parts."""
         try:
-            return memoryview(self._file.pread(size_bytes, position))
+            return memoryview(self._pread(size_bytes, position))
         except OSError as error:
             raise CorruptEntries(position, f"the disk refuses to read ({error})", index, index)
 
@@ -111,7 +111,7 @@ class PartReader:
         size = max(min(self._read_ahead_bytes, self._part.end - position), size_bytes)
         while True:
             try:
-                self._window = memoryview(self._file.pread(size, position))
+                self._window = memoryview(self._pread(size, position))
                 break
             except OSError as error:
                 if size == size_bytes:

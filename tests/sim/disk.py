@@ -45,6 +45,13 @@ class SimFile:
             raise OSError(errno.EIO, "unreadable sector", self._name)
         return self._inode.seen.read(size_bytes, position)
 
+    def pread_cached(self, size_bytes: int, position: int) -> bytes:
+        """See environment.File. About a third of all reads miss the cache."""
+        self._check_open()
+        if position % 3 == 1 or self._inode.fails_reading(size_bytes, position):
+            raise BlockingIOError
+        return self._inode.seen.read(size_bytes, position)
+
     def pwrite(self, parts: Sequence[Buffer], position: int) -> None:
         """See environment.File."""
         self._check_open()

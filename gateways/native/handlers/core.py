@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 
 from gateways.native.fetch import Fetch
 from gateways.native.handlers.declaration import handles
+from gateways.native.limits import IDLE_FETCH_MS, IDLE_FETCHES_PER_S
 from gateways.native.session import Session
 from node.broker import Fetched, GroupAssignment, Located
 from plait.wire import Buffer
@@ -125,7 +126,10 @@ def fetch(session: Session, request: core.Fetch | FetchMatching, _: memoryview) 
     limits = session.limits
     session.check_long_poll("fetch")
     limit_bytes = min(request.max_bytes, limits.fetch_bytes_max, session.broker.limits.max_batch_bytes)
-    wait_ms = min(request.wait_ms, limits.fetch_wait_ms_max)
+    idle_ms = (
+        session.counters.long_polls_now * 1_000 // IDLE_FETCHES_PER_S if request.wait_ms >= IDLE_FETCH_MS else 0
+    )
+    wait_ms = min(max(request.wait_ms, idle_ms), limits.fetch_wait_ms_max)
 
     def read_batches(offset: int, max_bytes: int, wait_ms: int) -> Promise[Fetched]:
         return session.broker.reader.fetch(

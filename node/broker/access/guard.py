@@ -17,6 +17,7 @@ from node.broker.access.localize import localize
 from node.broker.auth.access_control import AccessControl
 from node.broker.auth.rights import CONFIGURE, DENIED_BY, Right, decide
 from node.broker.consume.attachment import Attachment
+from node.broker.exchanges.temporary_queues import node_of_queue
 from node.broker.facade import Broker
 from node.broker.namespace import Namespace
 from plait.wire.errors import AuthenticationFailed, InUse, PermissionDenied, PlaitError
@@ -262,9 +263,8 @@ class Guard:
 
     def is_temporary(self, key: str) -> bool:
         """Return whether a queue belongs to a connection, so that changes to it are routine."""
-        return (queue := self.catalogue.topic(key)) is not None and bool(
-            getattr(queue.settings, "exclusive", None)
-        )
+        queue = self.catalogue.topic(key)
+        return bool(getattr(queue.settings, "exclusive", None) if queue else node_of_queue(key))
 
     def may(self, key: str, *rights: Right) -> bool:
         """Return whether the user has one of `rights` on a queue or topic."""

@@ -106,7 +106,11 @@ class DeliveryPolicy:
         self, dispatcher: Dispatcher, publishes: PublishHandler, state: PartitionState, settings: Settings
     ) -> tuple[list[QueuedCommand], list[SoftLease]]:
         dispatcher.now_ms, dispatcher.retry_ms = publishes.log_time_ms, None
-        if not dispatcher or not (allowance := self.allowance()):
+        if (
+            not dispatcher
+            or not (allowance := self.allowance())
+            or not dispatcher.may_choose(publishes.proposed_next)
+        ):
             return [], []
         softly = self.soft and dispatcher.soft.is_open
         next_offset = state.next_offset if softly else publishes.leasable_next

@@ -25,6 +25,8 @@ from replication.runtime.promise import Promise
 
 WAITING_FETCHES = 20_000
 """Maximum long-poll fetches waiting at one partition."""
+CROWD_FETCHES, CROWD_STEP_NS = 100, 100_000_000
+"""Above this number, long polls end together, at this interval, and share a check of the leadership."""
 FETCH_BYTES_MAX = 8 << 20
 """Maximum bytes that one fetch returns, unless its first batch alone is larger."""
 STRIP_BYTES = 1 << 20
@@ -148,7 +150,10 @@ class FetchHandler:
             )
         else:
             self._number += 1
-            heapq.heappush(self._waiting, (now_ns + request.wait_ms * 1_000_000, self._number, request))
+            due_ns = now_ns + request.wait_ms * 1_000_000
+            if len(self._waiting) >= CROWD_FETCHES and request.wait_ms >= 1_000:
+                due_ns += -due_ns % CROWD_STEP_NS
+            heapq.heappush(self._waiting, (due_ns, self._number, request))
 
     def wake(self) -> None:
         """Serve the waiting fetches that now have records."""
@@ -216,7 +221,7 @@ class FetchHandler:
             return
         max_bytes = min(request.max_bytes, FETCH_BYTES_MAX)
         compacted = request.offset < self._state.compaction.end
-        entries = None if compacted else self._log.cached_from_offset(request.offset, max_bytes)
+        entries = None if compacted else self._log.read_nowait(request.offset, max_bytes)
         end = self.end_offset(request.uncommitted)
         if entries is None:
             # Fix the end offset now: an uncommitted entry may be overwritten during the read.

@@ -47,11 +47,11 @@ class ClusterTargets:
     """Time from a consumer's death until all its messages are redelivered."""
     scale_mib: float = 300
     """Memory per node with 10,000 idle queues, each of which has been used."""
-    scale_restart_s: float = 10
+    scale_restart_s: float = 3
     """CPU time of a node with those queues to restart after an interrupted stop."""
     scale_waiting_s: float = 3
     """Time from killing a node until one of its queues accepts a publish that was waiting."""
-    scale_all_s: float = 20
+    scale_all_s: float = 10
     """Time from killing a node until every queue has accepted a publish."""
 
 

@@ -62,6 +62,8 @@ class MemoryLog:
     def cached_from_offset(self, offset: int, max_bytes: int) -> list[Entry] | None:
         return None if offset < self.hot_from else self._from(offset, max_bytes)
 
+    read_nowait = cached_from_offset
+
     async def read_from_offset(self, offset: int, max_bytes: int) -> list[Entry]:
         self.reads += 1
         if self.damaged:

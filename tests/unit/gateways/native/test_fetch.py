@@ -133,3 +133,11 @@ def test_disconnect_cancels_queued_fetches() -> None:
     give(last_fetch(talk, 5, 0).promise, SOMETHING)
     assert len(asked(talk)) == 5
     assert talk.heard() == []
+
+
+def test_a_crowd_of_idle_fetches_waits_longer():
+    talk = talking()
+    talk.say(*fetches(2, 4_001, wait_ms=5_000), *fetches(5_000, 1, wait_ms=4_999))
+    assert [asked(talk)[at][2] for at in (2_000, 4_000, 4_001)] == [5_000, 10_000, 4_999]
+    talk.session.close()
+    assert talk.session.counters.long_polls_now == 0

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import weakref
 from dataclasses import replace
 from pathlib import Path
 from random import Random
@@ -12,6 +13,7 @@ import pytest
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
+from plait.wire.errors import StorageDamaged
 from replication.machine.interface import KIND_MEMBERSHIP, Checkpoint, Entry, Steps
 from replication.runtime.real import real_environment
 from replication.storage.damage import Damage, StorageFailed, StorageLocked
@@ -598,3 +600,29 @@ async def test_hung_disk_is_reported_and_its_backlog_is_limited(autojump_clock: 
             disk.hung = False
         assert await watch(4) == (True, "none")
         assert await watch(2) == (False, "none")
+
+
+async def test_a_deleted_log_does_not_keep_its_replica_in_memory(autojump_clock):
+    async with opened(new_disk()) as store:
+        (log := store.create(1)).attach(Source())
+        source = weakref.ref(log.source)
+        await append(log, batches(1, 2))
+        await delete(store, 1)
+        assert source() is None
+
+
+async def test_a_read_from_the_page_cache_leaves_damage_to_the_thread(tmp_path, nursery):
+    store = await Store.open(real_environment(str(tmp_path), nursery), TINY)
+    nursery.start_soon(store.run)
+    await append(log := store.create(1), entries := batches(1, 3))
+    await log.snapshot_now()
+    offset = entries[0].base_offset
+    assert (
+        plain(await log.read_from_offset(offset, 1_000)) == plain(log.read_nowait(offset, 1_000)) == plain(entries)
+    )
+    (file,) = (tmp_path / "segments").glob("*.seg")
+    file.write_bytes(file.read_bytes().replace(entries[0].payload, b"?" * 100))
+    assert log.read_nowait(offset, 1_000) is None
+    with pytest.raises(StorageDamaged):
+        await log.read_from_offset(offset, 1_000)
+    await store.close()
