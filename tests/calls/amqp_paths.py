@@ -58,19 +58,19 @@ def _request_and_reply(cluster, name, reply_queue):
         yield repeat(20, request)
 
 
-@request_path(calls_max=1850)
+@request_path(calls_max=1030)
 def amqp_reply_queue(cluster):
     yield from _request_and_reply(
         cluster, "amqp-requests", lambda channel: channel.queue_declare("", exclusive=True).method.queue
     )
 
 
-@request_path(calls_max=1050)
+@request_path(calls_max=1030)
 def amqp_direct_reply(cluster):
     yield from _request_and_reply(cluster, "amqp-direct-requests", lambda _: DIRECT_REPLY_TO)
 
 
-@request_path(calls_max=3300, tasks_max=13)
+@request_path(calls_max=390, tasks_max=4)
 def amqp_temporary_queue(cluster):
     with open_channel(cluster) as channel:
 
@@ -82,7 +82,7 @@ def amqp_temporary_queue(cluster):
         yield repeat(10, request)
 
 
-@request_path(calls_max=280)
+@request_path(calls_max=255)
 def amqp_fanout_per_queue(cluster):
     queues = 20
     with open_channel(cluster) as channel:

@@ -38,7 +38,7 @@ def native_spread(cluster):
     yield from _publishers(cluster, [f"native-spread-{n}" for n in range(CONNECTIONS)])
 
 
-@request_path(calls_max=1080)
+@request_path(calls_max=1010)
 def native_publish_deliver_ack(cluster):
     with connect(cluster) as client, (queue := client.queue("native-ack")).consume() as consumer:
 
