@@ -31,6 +31,7 @@ from cluster.transactions.table import (
     TransactionTable,
     finishing_error,
 )
+from node.clock.monitor import DOWNTIME_MS
 from node.raft_groups.command_replica import CommandReplica
 from plait.wire.errors import NotFound
 from replication.group.driver import Group
@@ -40,6 +41,7 @@ from replication.runtime.promise import Promise
 
 FINISH_WAIT_MS = 3_000
 """How long the response to a commit or abort waits for the participants to apply it."""
+CLOCK_GRACE_MS = 60_000
 MARKER_RETRY_MS = 200
 """Delay before a failed marker or abort is retried."""
 
@@ -208,6 +210,8 @@ class TransactionCoordinator(Actor):
             self._respond(key)
         else:
             left_ms = transaction.began_ms + transaction.timeout_ms - self._wall_ms()
+            if left_ms < -DOWNTIME_MS:  # the nodes may be following a jump of their clocks, one after another
+                left_ms = CLOCK_GRACE_MS
             left_ms = min(left_ms, transaction.timeout_ms)  # the previous leader's clock may have been ahead
             self._timeouts.set(name, now_ns + max(0, left_ms) * NS_PER_MS)
 

@@ -38,6 +38,7 @@ REGRESSIONS = {
     "queues-634": "a pause was answered as done though the partition's leader had not been reached",
     "queues-2358": "the harness took a delivery that had waited in a client for one behind the dead letter",
     "brokers-1744": "the checker took a dead letter that had arrived for one that its queue must not show",
+    "tiering-95": "a new coordinator that had not yet followed a jump of all clocks timed a transaction out",
     "gateways-79": "a new leader whose clock was an hour ahead stored a forwarded retry a second time",
 }
 """Name of the plan, and what it showed."""
