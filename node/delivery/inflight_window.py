@@ -7,7 +7,8 @@ are derived from them. To keep these consistent, change a record's state by call
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from bisect import bisect_left
+from collections.abc import Iterable, Iterator, Sequence
 
 from node.delivery.attributes import NO_ATTRIBUTES, AttributeIndex
 from node.delivery.lease_index import Lease, LeaseIndex
@@ -517,17 +518,22 @@ class InflightWindow:
         if self.end < offset:
             self.enter(self.end, offset - 1, UNDELIVERED)
 
-    def set_size(self, first: int, last: int, size_bytes: int) -> None:
-        """Give a body size to the stored records in first..last that are unsettled and have none."""
+    def set_sizes(self, runs: Sequence[Sequence[int]], last: int) -> None:
+        """Apply sorted (first, last, body size) runs to the unsettled records up to `last` that have no size."""
         if last >= self.end:
             self.fill_to(last + 1)
             self.end = last + 1
-        for low, high, state in self.states.within(first, last):
+        lasts = [run[1] for run in runs]
+        for low, high, state in self.states.within(runs[0][0], last):
             sizes = self.own_attributes().sizes
+            before_bytes = sizes.total_bytes
             for start, stop in subtract([(low, high)], [run[:2] for run in sizes.runs.within(low, high)]):
-                sizes.add(start, stop, size_bytes)
-                if state.kind == RETURNED:
-                    self.ready_bytes += (stop - start + 1) * size_bytes
+                for first, run_last, size_bytes in runs[bisect_left(lasts, start) :]:
+                    if first > stop:
+                        break
+                    sizes.add(max(first, start), min(run_last, stop), size_bytes)
+            if state.kind == RETURNED:
+                self.ready_bytes += sizes.total_bytes - before_bytes
 
     def lower_end(self) -> None:
         """Move `end` back over trailing UNDELIVERED records, so that equal states have equal snapshots."""

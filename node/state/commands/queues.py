@@ -125,14 +125,14 @@ def evict(
 
 
 def _set_sizes_cost(costs: Costs, subscription: str, runs: Ranges) -> int:
-    return sum(costs(subscription, first, last) for first, last, _ in runs)
+    return len(runs) + costs(subscription, runs[0][0], runs[-1][1]) - 1 if runs else 0
 
 
 @command(16, since=7, cost=_set_sizes_cost)
 def set_sizes(state: State, _: int, log_time_ms: int, subscription: str, runs: Ranges, /) -> None:
-    """Record body sizes, as (first, last, bytes of each), for the records that are unsettled and have none."""
-    for first, last, size_bytes in runs:
-        state.shared[subscription].window.set_size(first, min(last, state.next_offset - 1), size_bytes)
+    """Record body sizes, as sorted (first, last, bytes of each), for the unsettled records that have none."""
+    if runs:
+        state.shared[subscription].window.set_sizes(runs, min(runs[-1][1], state.next_offset - 1))
 
 
 def _surplus(

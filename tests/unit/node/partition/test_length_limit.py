@@ -18,7 +18,9 @@ from node.partition.mailbox import Alarm, ConsumersGone, Submit
 from node.partition.publish import BatchKind, Publish
 from node.records.entries import KIND_BATCH, decode_commands, read_attributes
 from node.state.commands.priorities import finish_priorities
+from node.state.commands.queues import evict, set_sizes
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
+from node.structures.run_map import RunMap
 from plait.wire.batch import BatchBuilder, read_header
 from plait.wire.queue_arguments import AMQP_PRIORITY, parse_declaration
 from tests.partition_commands import Command
@@ -208,3 +210,23 @@ def test_a_new_leader_does_not_wait_for_a_cancelled_single_active_consumer():
     queue.submit(Command.ACK, [first])
     queue.commit()
     assert not queue.window.cancelled
+
+
+@given(st.lists(st.dictionaries(st.integers(0, 11), st.integers(1, 2)), max_size=3), st.sets(st.integers(0, 9)))
+@settings(max_examples=30)
+def test_a_late_size_counts_once_and_only_for_a_stored_record(rounds, evicted):
+    queue, expected = AmqpQueue({}), {}
+    queue.publish([1] * 10)
+    queue.commit()
+    commands = [evict(QUEUE_SUBSCRIPTION, [(each, each)], False) for each in evicted]
+    for sizes in rounds:
+        runs = RunMap()
+        for offset, size_bytes in sizes.items():
+            runs.assign(offset, offset, size_bytes)
+        commands.append(set_sizes(QUEUE_SUBSCRIPTION, list(runs)))
+        expected = {offset: sizes[offset] for offset in sizes.keys() - evicted - {10, 11}} | expected
+    for command in commands:
+        queue.partition.post(Submit(command))
+        queue.commit()
+    assert list(map(queue.window.attributes.sizes.runs.get, range(12))) == list(map(expected.get, range(12)))
+    assert queue.window.ready_bytes == sum(expected.values())
