@@ -304,7 +304,8 @@ class RaftCore:
                 reason="uncommitted",
                 retry_after_ms=RETRY_AFTER_MS,
             )
-        quiescence.mark_active(self, now_ns)
+        if self.progress:
+            quiescence.on_request(self, now_ns)
         first = self.log.last_index + 1
         term = self.term
         entries = [
@@ -342,7 +343,7 @@ class RaftCore:
                 retry_after_ms=RETRY_AFTER_MS,
             )
         if self.progress:
-            quiescence.mark_active(self, now_ns)
+            quiescence.on_request(self, now_ns)
         return self.reads.add()
 
     @_input

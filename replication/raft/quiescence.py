@@ -47,6 +47,18 @@ def mark_active(core: RaftCore, now_ns: int) -> None:
             progress.asleep = False
 
 
+def on_request(core: RaftCore, now_ns: int) -> None:
+    """Like `mark_active`, for a leader that is about to send to every follower.
+
+    If it was quiesced, those messages replace the first heartbeat and start the idle interval. A lone request
+    then costs two rounds of messages instead of four.
+    """
+    was_asleep = core.asleep
+    mark_active(core, now_ns)
+    if was_asleep:
+        core.heartbeat_due_ns, core.idle_heartbeats = now_ns + core.settings.beat_ms * NS_PER_MS, 1
+
+
 def wake(core: RaftCore, now_ns: int) -> None:
     """Leave quiescence and restart the timers."""
     core.asleep = False

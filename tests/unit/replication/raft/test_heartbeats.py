@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from replication.machine.interface import Proposal
-from replication.raft.messages import Append, AppendResponse, Heartbeat
+from replication.raft.messages import Append, AppendResponse, Heartbeat, Quiesce
 from replication.raft.spare import BUSY_ENTRIES, LATE_NS
 from tests.unit.replication.raft.damage_helpers import leading
 
@@ -59,6 +59,17 @@ def test_heartbeats_are_repeated_while_a_read_waits():
     core.read_index(core.now_ns)
     core.take()  # the heartbeats for the read are lost
     assert list(next_heartbeats(core)) == [2, 3]
+
+
+def test_a_lone_request_to_a_quiesced_group_needs_no_heartbeat():
+    core, _ = leading()
+    propose(core, acknowledged_by=[2, 3])
+    for acknowledged_by, expected in ([2, 3], Quiesce), ([2], Heartbeat):
+        core.asleep = True
+        core.applied(core.now_ns, propose(core, acknowledged_by))
+        assert core.next_deadline_ns() == core.now_ns + core.settings.beat_ms * 1_000_000
+        core.tick(core.heartbeat_due_ns)
+        assert [type(each) for each in core.take().messages] == [expected] * 2
 
 
 def with_spare():
