@@ -8,8 +8,9 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable, Collection, Mapping
-from dataclasses import dataclass, field, fields
+from dataclasses import Field, dataclass, field, fields
 from difflib import get_close_matches
+from functools import cache
 from typing import Any, Literal
 
 from cluster.model.features import (
@@ -355,7 +356,12 @@ def check_kind(kind: str) -> Kind:
 
 def known_settings(kind: Kind) -> list[str]:
     """Return the setting names of a topic or queue in declaration order."""
-    return [each.name for each in fields(_CLASSES[kind])]
+    return list(_fields(_CLASSES[kind]))
+
+
+@cache
+def _fields(settings: type) -> dict[Any, Field[Any]]:
+    return {each.name: each for each in fields(settings)}
 
 
 def settings_from(kind: str, mapping: Mapping[str, Any], record_limit_bytes: int = RECORD_BYTES_MAX) -> Settings:
@@ -366,12 +372,12 @@ def settings_from(kind: str, mapping: Mapping[str, Any], record_limit_bytes: int
     """
     checked_kind = check_kind(kind)
     cls = _CLASSES[checked_kind]
-    checks: dict[str, Check] = {each.name: each.metadata["check"] for each in fields(cls)}
+    declared = _fields(cls)
     values: dict[str, Any] = {}
     for name, value in mapping.items():
-        if name not in checks:
+        if name not in declared:
             raise SettingInvalid(_unknown(checked_kind, name))
-        values[name] = checks[name](name, value)
+        values[name] = declared[name].metadata["check"](name, value)
     settings = cls(**values)
     _check_consistency(settings, record_limit_bytes)
     return settings
@@ -421,9 +427,10 @@ def feature_of_settings(kind: str, mapping: Mapping[str, Any]) -> int:
     return max(declared, feature_of_partitions(mapping.get("partitions")))
 
 
-def declared_feature(settings: type[Any], names: Collection[object]) -> int:
+def declared_feature(settings: type, names: Collection[object]) -> int:
     """Return the highest `since` level that a settings dataclass declares for the fields in `names`."""
-    levels: list[int] = [each.metadata["since"] for each in fields(settings) if each.name in names]
+    declared = _fields(settings)
+    levels: list[int] = [declared[name].metadata["since"] for name in names if name in declared]
     return max(levels, default=FIRST_FEATURE)
 
 

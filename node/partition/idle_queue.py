@@ -5,7 +5,7 @@ from __future__ import annotations
 from cluster.catalogue.topics import Topic
 from cluster.model.topic_settings import QueueSettings
 from node.state.machine import PartitionState
-from replication.machine.interface import KIND_MEMBERSHIP, KIND_NOOP
+from replication.machine.interface import KIND_MEMBERSHIP, KIND_NOOP, run_steps
 from replication.raft.envelope import unwrap
 from replication.storage.log import GroupLog
 
@@ -26,9 +26,10 @@ async def is_empty(log: GroupLog) -> bool:
         is_whole = log.snapshot_index + len(entries) == log.last_index
         if log.damages or not is_whole or (log.snapshot_row and log.snapshot_row.state_bytes > LOG_BYTES_MAX):
             return False
-        state = PartitionState(is_queue=True)
-        if (snapshot := await log.load_snapshot()) is not None:
-            state.restore(bytes(unwrap(snapshot[2])[1]))
+        if (snapshot := await log.load_snapshot()) is None:
+            state = PartitionState(is_queue=True)
+        else:
+            state = run_steps(PartitionState.restored(bytes(unwrap(snapshot[2])[1])))
         for entry in entries:
             if entry.kind not in (KIND_NOOP, KIND_MEMBERSHIP):
                 state.apply(entry)

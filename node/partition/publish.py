@@ -120,6 +120,40 @@ class Publish(Struct):
 class PublishHandler:
     """Tracks a partition's publishes from arrival to commit."""
 
+    __slots__ = (
+        "_admission",
+        "_by_forward_id",
+        "_in_flight",
+        "_name",
+        "_newest_expiry_ms",
+        "_partition",
+        "_producers",
+        "_state",
+        "_unleasable",
+        "_waiting",
+        "appends",
+        "cluster_is_restoring",
+        "evict",
+        "features",
+        "has_spare_memory",
+        "is_importing",
+        "is_in_grace_period",
+        "is_loading",
+        "length",
+        "log_time_ms",
+        "may_drop_from",
+        "needs_keys",
+        "on_refused",
+        "proposals",
+        "proposed_next",
+        "read_index",
+        "settings",
+        "stamps_append_time",
+        "stream_ids",
+        "term",
+        "traffic",
+    )
+
     def __init__(
         self,
         name: str,

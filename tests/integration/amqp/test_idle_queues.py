@@ -37,3 +37,20 @@ def test_unopened_queues_serve_every_request_and_delay_no_timer(tmp_path):
         ends = {each.name: each.details["partitions_detail"][0]["end"] for each in client.list()}
         assert (ends["q9"], "q4" in ends) == (1, False)
         assert led() > LAZY_TOPICS_MIN
+
+
+def test_messages_of_a_queue_that_opened_late_survive_flushes_and_a_crash(tmp_path):
+    flags, bodies = ("--storage-wal-file-bytes", "1MiB"), [b"%d" % each + bytes(50_000) for each in range(100)]
+    with running_broker(tmp_path, *flags) as broker, broker.connect() as connection:
+        channel = connection.channel()
+        for number in range(LAZY_TOPICS_MIN):
+            channel.queue_declare(f"q{number}", durable=True)
+    for name in "q0", "q1":  # the second stays closed during the first one's flushes
+        with running_broker(tmp_path, *flags) as broker, broker.connect() as connection:
+            (channel := connection.channel()).confirm_delivery()
+            publish(channel, name, *bodies)
+            wait_until(lambda: len(list(tmp_path.rglob("*.wal"))) == 1)
+    with running_broker(tmp_path, *flags) as broker, broker.connect() as connection:
+        channel = connection.channel()
+        for name in "q0", "q1":
+            assert [channel.basic_get(name)[2] for _ in bodies] == bodies
