@@ -109,7 +109,7 @@ async def find_queue(session: BrokerSession, name: str, current: bool = False) -
     """Find a queue, and update the catalogue first if it is unknown or `current` is set. Raises AwsError."""
     queue = None if current else lookup(session, name)
     if queue is None:
-        await session.topology.refresh().wait()
+        await session.topology.refresh(name).wait()
         queue = lookup(session, name)
     if queue is None:
         raise no_such_queue()

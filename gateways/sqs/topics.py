@@ -41,7 +41,7 @@ async def find_any(session: BrokerSession, name: str, current: bool = False) -> 
     """Like `find_queue`, but also find topics and their shared subscriptions."""
     queue = None if current else lookup_any(session, name)
     if queue is None:
-        await session.topology.refresh().wait()
+        await session.topology.refresh(name).wait()
         queue = lookup_any(session, name)
     if queue is None:
         raise no_such_queue()

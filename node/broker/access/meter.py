@@ -15,7 +15,7 @@ from typing import TypeVar
 from cluster.catalogue.quotas import Holder
 from node.broker.access.guard import Guard, GuardedService
 from node.broker.consume.attachment import Attachment
-from node.broker.exchanges.publisher import Plan
+from node.broker.exchanges.publisher import Plan, lowest_limit_bytes
 from node.broker.facade import Broker
 from node.broker.quotas.rates import Rate
 from plait.wire.batch import packed_headers
@@ -81,10 +81,10 @@ class Meter:
         self._usage.connections.subtract(self._connected)
         self._connected = ()
 
-    def is_unlimited(self, *quotas: str) -> bool:
-        """Return whether the session has none of these quotas. Test controls must see everything."""
+    def is_unlimited(self, quota: str) -> bool:
+        """Return whether the session is free of this quota. Test controls must see everything."""
         holders = self._holders("") if self.limits else ()
-        limits = [self._usage.table.limit(each, quota) for each in holders for quota in quotas]
+        limits = [self._usage.table.limit(each, quota) for each in holders]
         return self._broker.new_meter is None and limits.count(None) == len(limits)
 
     # Publishing
@@ -107,7 +107,7 @@ class Meter:
         error = next(filter(None, refusals), None)
         if error is not None:
             kept = [target for target, refusal in zip(plan.targets, refusals, strict=True) if refusal is None]
-            plan = plan._replace(targets=kept, only=None)
+            plan = plan._replace(targets=kept, only=None, limit_bytes=lowest_limit_bytes(kept))
         stored = self._pace(keys or [""], size_bytes + MESSAGE_BYTES, partial(store, plan))
         return stored if error is None else stored.and_then(lambda _: rejected(error))
 

@@ -70,7 +70,10 @@ class Plan(NamedTuple):
     only: Put | None
     """Set for one destination or a wide fanout, if each has one partition and needs no key and no delay."""
     limit_bytes: int
-    """The lowest record limit of the targets."""
+
+
+def lowest_limit_bytes(targets: list[Target]) -> int:
+    return min([each.record_limit_bytes for each in targets], default=0)
 
 
 Deferred = Callable[[], Promise[int]]
@@ -130,8 +133,7 @@ class ExchangePublisher(BrokerService):
                 only = targets[0].partitions[0]
             elif len(targets) >= QUEUES_MIN and not (temporary or destinations.deferred):
                 only = self._fanout(tuple(self._accumulators.of(each, 0) for each in topics)).put
-        limit_bytes = min([each.record_limit_bytes for each in targets], default=0)
-        return Plan(targets, tuple(headers), packed_headers(headers)[1:], only, limit_bytes)
+        return Plan(targets, tuple(headers), packed_headers(headers)[1:], only, lowest_limit_bytes(targets))
 
     def _fanout(self, queues: tuple[Accumulator, ...]) -> Fanout:
         if queues not in self._fanouts:

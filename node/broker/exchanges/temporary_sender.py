@@ -10,7 +10,15 @@ from msgspec import msgpack
 
 from node.broker.exchanges.temporary_queues import CHANNEL, TemporaryQueues, node_of_queue
 from node.broker.service import BrokerContext, BrokerService
-from node.routing.accumulator import BATCH_BYTES, BATCH_RECORDS, Accumulators, WaitingMessage
+from node.routing.accumulator import (
+    BATCH_BYTES,
+    BATCH_RECORDS,
+    WAITING_BYTES_MAX,
+    WAITING_MESSAGE_BYTES,
+    Accumulators,
+    WaitingMessage,
+    too_many_waiting_error,
+)
 from plait.wire.errors import PlaitError
 
 RETRY_MS = 100
@@ -21,19 +29,30 @@ class TemporarySender(BrokerService):
         super().__init__(context)
         self._queues, self._accumulators = queues, accumulators
         self.waiting: dict[str, deque[WaitingMessage]] = {}
+        self._waiting_bytes: dict[str, int] = {}
         self._number = self._metadata.incarnation << 40
         self._unanswered: dict[int, dict[int, None]] = {}  # by node
 
     def put(self, queue: str, message: WaitingMessage) -> None:
         if queue in self.waiting:
-            self.waiting[queue].append(message)
+            self._wait(queue, message)
         elif (topic := self._catalogue.topic(queue)) is not None and topic.groups[0] in self._accumulators:
             self._accumulators.of(topic, 0).put(message)
         elif self._queues.deliver(queue, message.body, message.key, message.headers):
             message.resolve(1)
         else:
             self.waiting[queue] = deque([message])
+            self._waiting_bytes[queue] = _held_bytes(message)
             self._tasks.spawn("temporary queue", self._send, queue, self.waiting[queue])
+
+    def _wait(self, queue: str, message: WaitingMessage) -> None:
+        if self._waiting_bytes[queue] > WAITING_BYTES_MAX:
+            if message.flow is None:
+                message.reject(too_many_waiting_error(queue))
+                return
+            message.flow.on_wait(too_many_waiting_error(queue), message)
+        self.waiting[queue].append(message)
+        self._waiting_bytes[queue] += _held_bytes(message)
 
     async def _send(self, queue: str, waiting: deque[WaitingMessage]) -> None:
         node = node_of_queue(queue)
@@ -49,6 +68,7 @@ class TemporarySender(BrokerService):
                     each.reject(error)
                 await self._clock.sleep_ms(RETRY_MS)
         topic = self._catalogue.topic(queue)
+        del self._waiting_bytes[queue]
         for each in (each for each in self.waiting.pop(queue) if not each.done):
             self._accumulators.of(topic, 0).put(each) if topic else each.resolve(0)
 
@@ -67,6 +87,11 @@ class TemporarySender(BrokerService):
                 break
             await self._clock.sleep_ms(RETRY_MS)
         del unanswered[number]
-        for _ in sent[:taken]:
+        for message in sent[:taken]:
+            self._waiting_bytes[queue] -= _held_bytes(message)
             waiting.popleft().resolve(int(taken is not None))
         return taken == len(sent)
+
+
+def _held_bytes(message: WaitingMessage) -> int:
+    return message.size_bytes + WAITING_MESSAGE_BYTES

@@ -3,8 +3,9 @@
 import pika
 import pytest
 
-from tests.integration.amqp.broker import wait_until
+from tests.integration.amqp.broker import AmqpBroker, wait_until
 from tests.integration.amqp.queues_helpers import exists, publish, refusal
+from tests.integration.sqs import broker as sqs
 
 
 class Owner:
@@ -92,3 +93,12 @@ def test_a_new_queue_is_locked(connection, other, method, more):
     assert refusal(other.connection, lambda channel: getattr(channel, method)(owner.name, *more))[0] == 405
     publish(other, owner.name, b"1")
     assert owner.receive(1) == [b"1"]
+
+
+def test_an_sqs_client_finds_a_new_queue(tmp_path):
+    with sqs.running_broker(tmp_path, "--amqp", "127.0.0.1:0") as node:
+        client = node.client()
+        with AmqpBroker(node.process, node.ready, node.log).connect() as connection:
+            owner = Owner(connection)
+            client.send_message(QueueUrl=client.get_queue_url(QueueName=owner.name)["QueueUrl"], MessageBody="1")
+            assert owner.receive(1) == [b"1"]
