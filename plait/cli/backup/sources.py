@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import AsyncIterator, Container
+from collections.abc import AsyncIterator, Container, Sequence
 from contextlib import suppress
 from functools import partial
 from hashlib import sha256
@@ -47,6 +47,9 @@ class DirectoryBackup:
 
     async def share_tiers(self, cluster: Cluster) -> None:
         """A directory has a copy of every record."""
+
+    async def has_lost_tiers(self, sections: Sequence[Section]) -> bool:
+        return False
 
     def warnings(self, cluster_id: str, names: Container[str]) -> list[str]:
         return []
@@ -130,6 +133,11 @@ class ArchivedBackup:
                     samples[span.cluster_id] = span
         causes = [await cluster.run(FindUnreadable(each)) for each in samples.values()]
         self._is_shared = not any(causes)
+
+    async def has_lost_tiers(self, sections: Sequence[Section]) -> bool:
+        """Return whether the checkpoint has expired, which frees tiered records that the restore does not read."""
+        shares = self._is_shared and any(self.partitions[each.name, each.partition].spans for each in sections)
+        return shares and self.checkpoint.number not in await self._archive.numbers(self.checkpoint.number)
 
     def warnings(self, cluster_id: str, names: Container[str]) -> list[str]:
         parts = (each for each in self._index.values() if self._is_shared and each.part.name in names)

@@ -110,6 +110,23 @@ async def test_a_restored_topic_outlives_its_source(plait_broker):
 
 
 @in_virtual_time
+async def test_a_restore_fails_if_its_checkpoint_expires_before_its_first_write(plait_broker):
+    async with tiered(plait_broker) as (client, site, topic, texts):
+        await site.write()
+        await (backup := await site.write(1)).share_tiers(site.cluster)
+        await topic.publish("later")
+        await settled_bytes(site)
+        loader = Loader(site.cluster, backup, "single", {"test.log": "test.copy"})
+        await loader.put_entry(backup.topics["test.log"])
+        with pytest.raises(Damaged, match="has expired"):
+            await loader.put_messages(loader.sections)
+        target = await site.cluster.run(DescribeTarget(with_entries=True))
+        restore = Restore(site.cluster, target, "", allow_anonymous=False, pause_expiry=False)
+        await restore.only(await site.write(), {"test.log": "test.copy"})
+        assert await read(await client.topic("copy")) == [*texts, "later"]
+
+
+@in_virtual_time
 async def test_a_lost_object_does_not_prevent_a_restore_of_the_rest(plait_broker):
     async with tiered(plait_broker) as (client, site, topic, _):
         await site.write()

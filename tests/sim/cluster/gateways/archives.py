@@ -48,6 +48,7 @@ class Archives(KafkaTransactions):
         self._confirmed = set()
         self._confirmed_before = {}  # by the time of a cut
         self._copies = {}  # the backup from which each copy of a queue is being restored
+        self._abandoned = Counter()  # by node, the copies whose checkpoints have expired
 
     async def run(self, client) -> None:
         async with trio.open_nursery() as nursery:
@@ -144,7 +145,8 @@ class Archives(KafkaTransactions):
 
     async def _restore(self, client) -> None:
         await trio.sleep(client.random.uniform(0, 6))
-        if (name := f"copy-{client.life.box.name}") not in self._copies:
+        node = client.life.box.name
+        if (name := f"copy-{node}" + "-next" * self._abandoned[node]) not in self._copies:
             self._copies[name] = (await self._backups())[1]
         await self._load(client, name)
 
@@ -162,7 +164,7 @@ class Archives(KafkaTransactions):
 
     async def finish(self, client) -> None:
         await super().finish(client)
-        for name in self._copies:
+        for name in list(self._copies):
             await surely(client, partial(self._load, client, name))
         await surely(
             client, Archiver(self._cluster(client), SimStore(self._objects), SETTINGS, client.random).write

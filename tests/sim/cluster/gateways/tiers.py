@@ -10,7 +10,9 @@ from node.broker.consume.receive_types import ReceiveOptions
 from node.delivery.lease_owners import COUNTED_REQUEST
 from node.partition.retention.topic_retention import RELEASE_INTERVAL_MS
 from plait.archive.archiver import Archiver
-from plait.archive.reader import StoredBlobs
+from plait.archive.errors import Damaged
+from plait.archive.reader import StoredBlobs, archives_in
+from plait.backup_protocol.operations import DropTopic
 from plait.cli.backup.loader import Loader
 from plait.wire.batch import iterate, iterate_run
 from plait.wire.errors import AlreadyExists, OffsetOutOfRange, Unavailable
@@ -111,6 +113,18 @@ class Tiers(Archives):
     async def _load(self, client, name) -> None:
         """Each attempt decides anew whether to leave the tiered records in the archive."""
         cluster, backup = self._cluster(client), copy(self._copies[name])
+        (backup._archive,) = await archives_in(SimStore(self._objects), b"")
+        try:
+            await self._load_from(cluster, backup, name)
+        except Damaged:
+            if backup.checkpoint.number in await backup._archive.numbers():
+                raise
+            source = Loader(cluster, backup, "single").source_of(KEPT)
+            await cluster.run(DropTopic(name, source))
+            self._copies.pop(name, None)
+            self._abandoned[client.life.box.name] += 1
+
+    async def _load_from(self, cluster, backup, name) -> None:
         await backup.share_tiers(cluster)
         loader = Loader(cluster, backup, "single", {KEPT: name})
         with suppress(AlreadyExists):  # an earlier attempt has finished
