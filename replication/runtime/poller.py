@@ -23,7 +23,10 @@ LINGER_S = 0.003
 """How long the poller waits for more input before it returns to trio."""
 FAST_S_MAX = 0.002
 """Writes may run on the event loop only while their moving average is below this."""
+HANDOFF_S = 0.0006
+"""Below this, they do so while input waits: the thread and its smaller batches would cost a busy node more."""
 AVERAGED_WRITES = 8
+BUSY_SOCKETS = 4
 
 Work = Callable[[], None]
 Done = Callable[[Exception | None], None]
@@ -90,7 +93,9 @@ class Poller:
 
     def _run_or_queue(self, work: Work, done: Done) -> None:
         """Save the handoff to the thread if recent work was fast and the node has little else to do."""
-        if self._mean_write_s < FAST_S_MAX and not self._trio_is_busy() and len(self._selector.select(0)) < 2:
+        mean_s = self._mean_write_s
+        is_cheaper = mean_s < HANDOFF_S or (mean_s < FAST_S_MAX and len(self._selector.select(0)) < 2)
+        if is_cheaper and not self._trio_is_busy():
             self._may_block = False
             done(self._timed(work))
         else:
@@ -154,10 +159,21 @@ class Poller:
             with self.turn:
                 for key, _ in ready:
                     key.data()
+                if len(ready) >= BUSY_SOCKETS:
+                    self._read_others({key.fd for key, _ in ready}, until_s)
             self._may_block = False
             if not self._dedicated or time.monotonic() > until_s or self._trio_is_busy():
                 return
             ready = self._selector.select(LINGER_S)
+
+    def _read_others(self, read: set[int], until_s: float) -> None:
+        """Let the sockets that have become ready meanwhile share the turn's Raft rounds and its sync."""
+        while time.monotonic() < until_s:
+            if not (others := [key for key, _ in self._selector.select(0) if key.fd not in read]):
+                return
+            for key in others:
+                read.add(key.fd)
+                key.data()
 
     def _trio_is_busy(self) -> bool:
         return self.trio_waits > 0 or bool(self._runnable.tasks)

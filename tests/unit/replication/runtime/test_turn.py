@@ -70,6 +70,33 @@ async def test_callback_error_is_raised_in_the_reading_task(environment):
         assert await far.receive_some() == b"y"
 
 
+async def test_a_busy_turn_takes_late_sockets_but_reads_none_twice(environment, monkeypatch):
+    monkeypatch.setattr(poller, "HOLD_S", 60)
+    pairs, events = [await connect(environment) for _ in range(poller.BUSY_SOCKETS + 1)], []
+
+    def on_data(data):
+        if not events:
+            environment.turn.defer(Stage.WAL, lambda: events.append("sync"))
+        events.append(data)
+        if len(events) == poller.BUSY_SOCKETS:
+            pairs[0][0].send_nowait(b"again")
+            pairs[-1][0].send_nowait(b"late")
+        elif data == b"again":
+            reading.cancel_scope.cancel()
+        return True
+
+    async with trio.open_nursery() as reading:
+        for _, far in pairs:
+            reading.start_soon(far.receive_each, on_data)
+        await trio.testing.wait_all_tasks_blocked()
+        for near, _ in pairs[:-1]:
+            near.send_nowait(b"first")
+    for near, far in pairs:
+        await near.aclose()
+        await far.aclose()
+    assert events == [b"first"] * poller.BUSY_SOCKETS + [b"late", "sync", b"again"]
+
+
 async def test_only_brief_work_after_fast_work_runs_on_the_event_loop(environment, monkeypatch):
     now_s = 1.0
     monkeypatch.setattr(poller, "time", type("Clock", (), {"monotonic": lambda: now_s}))
