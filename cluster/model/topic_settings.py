@@ -356,7 +356,7 @@ def check_kind(kind: str) -> Kind:
 
 def known_settings(kind: Kind) -> list[str]:
     """Return the setting names of a topic or queue in declaration order."""
-    return list(_fields(_CLASSES[kind]))
+    return [each.name for each in fields(_CLASSES[kind])]
 
 
 @cache
@@ -371,14 +371,14 @@ def settings_from(kind: str, mapping: Mapping[str, Any], record_limit_bytes: int
     name or an invalid value.
     """
     checked_kind = check_kind(kind)
-    cls = _CLASSES[checked_kind]
+    cls: type = _CLASSES[checked_kind]
     declared = _fields(cls)
     values: dict[str, Any] = {}
     for name, value in mapping.items():
         if name not in declared:
             raise SettingInvalid(_unknown(checked_kind, name))
         values[name] = declared[name].metadata["check"](name, value)
-    settings = cls(**values)
+    settings: Settings = cls(**values)
     _check_consistency(settings, record_limit_bytes)
     return settings
 
