@@ -128,15 +128,9 @@ class Loader:
             progress.advance(left_bytes)
 
         if await self._backup.has_lost_tiers(sections):  # from here on, the loading topics protect those records
-            raise await self._expired()
+            raise Damaged("the checkpoint has expired")
         with Progress("messages", sum(each.size_bytes for each in sections), "bytes") as progress:
             await _for_each_section(sections, load)
-
-    async def _expired(self) -> Damaged:
-        if self._scope == "single":  # frees the names
-            drops = [DropTopic(new, self.source_of(old)) for old, new in self._names.items()]
-            await for_each(drops, self._cluster.run, REQUESTS_IN_FLIGHT)
-        return Damaged("the checkpoint has expired since the restore began", "choose a later one")
 
     async def finish(self, pause_expiry: bool) -> list[str]:
         """Open the queues and topics for publishes. Return those whose expiry stays paused."""

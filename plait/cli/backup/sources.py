@@ -137,7 +137,10 @@ class ArchivedBackup:
     async def has_lost_tiers(self, sections: Sequence[Section]) -> bool:
         """Return whether the checkpoint has expired, which frees tiered records that the restore does not read."""
         shares = self._is_shared and any(self.partitions[each.name, each.partition].spans for each in sections)
-        return shares and self.checkpoint.number not in await self._archive.numbers(self.checkpoint.number)
+        return shares and await self.has_expired()
+
+    async def has_expired(self) -> bool:
+        return self.checkpoint.number not in await self._archive.numbers(self.checkpoint.number)
 
     def warnings(self, cluster_id: str, names: Container[str]) -> list[str]:
         parts = (each for each in self._index.values() if self._is_shared and each.part.name in names)

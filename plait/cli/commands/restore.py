@@ -15,7 +15,7 @@ from cyclopts import Parameter
 from msgspec.structs import replace
 
 from plait import Client
-from plait.archive.errors import BackupInvalid, StoreFailed, abridged
+from plait.archive.errors import BackupInvalid, Damaged, StoreFailed, abridged
 from plait.archive.location import check_url, is_url, read_key
 from plait.archive.reader import Archive, archives_in, only_one
 from plait.archive.store import Store
@@ -162,13 +162,9 @@ class _Checkpoints:
             begun = target.markers or [target.loading[each] for each in loading]
         numbers = [n for each in begun if (n := checkpoint_number(archive.cluster_id, each)) and n != PROMOTING]
         if numbers and numbers[0] not in await archive.numbers(numbers[0]):
+            advice = _after_expiry(loading if choices.only else ())
             raise BackupInvalid(
-                f"an interrupted restore needs checkpoint {numbers[0]}, which has expired; "
-                + (
-                    f"delete {abridged(loading)}, which it was loading"
-                    if choices.only and loading
-                    else "start a new cluster"
-                )
+                f"an interrupted restore needs checkpoint {numbers[0]}, which has expired; {advice}"
             )
         number = next(iter(numbers), None) if choices.checkpoint is None else choices.checkpoint
         checkpoint = await (archive.choose(self._time_ms) if number is None else archive.checkpoint(number))
@@ -212,14 +208,32 @@ async def _restore(
             manifest = (await standby.promote(restoring, await source.archive(target))).manifest
         else:
             backup = await source.open(target) if isinstance(source, _Checkpoints) else source
-            manifest = backup.manifest
-            if names := select(backup, choices.only, choices.new_name, restoring.existing):
-                manifest = _narrowed(backup, await restoring.only(backup, names))
-            else:
-                await restoring.everything(backup)
+            manifest = await _load(restoring, backup, choices)
     except PlaitError as error:
         raise (_incomplete(error) if restoring.has_written else error) from None
     _print_outcome(options, restoring, manifest)
+
+
+async def _load(restoring: Restore, backup: Backup, choices: Choices) -> Manifest:
+    names = select(backup, choices.only, choices.new_name, restoring.existing)
+    try:
+        if names:
+            return _narrowed(backup, await restoring.only(backup, names))
+        await restoring.everything(backup)
+    except Damaged:
+        if not (isinstance(backup, ArchivedBackup) and await backup.has_expired()):
+            raise
+        target = await restoring.cluster.run(DescribeTarget())
+        loading = sorted(target.loading.keys() & names.values())
+        first = f"{_after_expiry(loading)}, and " if loading or target.markers else ""
+        raise BackupInvalid(
+            f"checkpoint {backup.checkpoint.number} expired during the restore; {first}choose a later checkpoint"
+        ) from None
+    return backup.manifest
+
+
+def _after_expiry(loading: Sequence[str]) -> str:
+    return f"delete {abridged(loading)}, which it was loading" if loading else "start a new cluster"
 
 
 def _narrowed(backup: Backup, names: Collection[str]) -> Manifest:

@@ -14,7 +14,7 @@ from urllib.request import urlopen
 import pytest
 
 import plait
-from plait.backup_protocol.operations import PutPage
+from plait.backup_protocol.operations import PutPage, PutTopic
 from plait.wire.errors import StorageFull
 from tests.integration.amqp.broker import ROOT, wait_until
 from tests.integration.auth.logins import ADMIN, password_flags
@@ -88,6 +88,22 @@ def wait_for_checkpoint(client):
     """Wait for one that began after this call."""
     before = archive_of(client)["checkpoint"]
     wait_until(lambda: archive_of(client)["checkpoint"] > before + 1)
+
+
+def test_a_checkpoint_that_expires_during_a_restore_is_not_called_damage(
+    client, write, restore, tmp_path, monkeypatch
+):
+    client.queue("jobs").publish(b"one")
+    write()
+    before_operation(monkeypatch, PutTopic, 1, lambda: [each.unlink() for each in tmp_path.rglob("0000000001*")])
+    error = restore("--only", "jobs", "--as", "copy", code=1)
+    assert (
+        "checkpoint 1 expired during the restore; delete copy, which it was loading, and choose a later" in error
+    )
+    client.delete("copy")
+    write()
+    restore("--only", "jobs", "--as", "copy")
+    assert values(client, "copy") == [b"one"]
 
 
 def test_purge_is_undone_and_nothing_is_overwritten(client, write, restore, cli, url, monkeypatch):

@@ -120,6 +120,7 @@ async def test_a_restore_fails_if_its_checkpoint_expires_before_its_first_write(
         await loader.put_entry(backup.topics["test.log"])
         with pytest.raises(Damaged, match="has expired"):
             await loader.put_messages(loader.sections)
+        await client.delete("copy")
         target = await site.cluster.run(DescribeTarget(with_entries=True))
         restore = Restore(site.cluster, target, "", allow_anonymous=False, pause_expiry=False)
         await restore.only(await site.write(), {"test.log": "test.copy"})
