@@ -35,12 +35,12 @@ class InputBudget:
 class HeldInput:
     """One connection's part of the budget."""
 
-    __slots__ = ("_budget", "_size_bytes", "_size_bytes_max")
+    __slots__ = ("_budget", "_size_bytes", "size_bytes_max")
 
     def __init__(self, budget: InputBudget, size_bytes_max: int) -> None:
         self._budget = budget
         self._size_bytes = 0
-        self._size_bytes_max = size_bytes_max
+        self.size_bytes_max = size_bytes_max
 
     def update(self, size_bytes: int) -> bool:
         """Record what the connection holds now, and return whether it must stop reading. Close it with 0."""
@@ -48,5 +48,5 @@ class HeldInput:
         budget.held_bytes += size_bytes - self._size_bytes
         self._size_bytes = size_bytes
         return size_bytes > CONNECTION_BYTES_MIN and (
-            size_bytes > self._size_bytes_max or 0 < budget.memory_bytes_max < budget.held_bytes * HELD_SHARE
+            size_bytes > self.size_bytes_max or 0 < budget.memory_bytes_max < budget.held_bytes * HELD_SHARE
         )

@@ -20,6 +20,7 @@ from gateways.amqp.limits import (
     HELD_BYTES_MAX,
     LOGIN_BYTES_MAX,
     RESPONSE_BYTES_MAX,
+    STALLED_BYTES_MAX,
     TICK_S,
 )
 from gateways.amqp.other_protocols import refusal
@@ -129,6 +130,8 @@ class Session:
         self._states: dict[type[SessionState], SessionState] = {}
         self._held_bytes = self._pauses = 0
         self._held = HeldInput(node.pressure.input, HELD_BYTES_MAX)
+        self._is_stalled = False
+        """Whether the connection held much at the last tick, and has released nothing since."""
         self._output_bytes_max = 0
         self._exclusive: trio.CancelScope | None = None
         self._blocked: dict[object, None] = {}
@@ -214,6 +217,13 @@ class Session:
         if self._throttle is not None and self.product == IMPATIENT_CLIENT and self._pause.is_full:
             self._throttle.overflow_bytes = OVERFLOW_BYTES_PER_TICK
             self.proceed()
+        if self._blocked or self._held_bytes <= HELD_BYTES_MAX // 2:
+            self._held.size_bytes_max, self._is_stalled = HELD_BYTES_MAX, False
+        elif self._is_stalled:
+            self._held.size_bytes_max = STALLED_BYTES_MAX
+            self._adjust()
+        else:
+            self._is_stalled = True
         self._since_heartbeat_s += TICK_S
         if self.established and 0 < self.heartbeat_timeout_s / 4 <= self._since_heartbeat_s:
             self._since_heartbeat_s = 0.0
@@ -318,6 +328,7 @@ class Session:
 
     def unhold(self, size_bytes: int) -> None:
         self._held_bytes -= size_bytes
+        self._is_stalled = False
         self._held.update(self._held_bytes)
         if self.reading_paused and self._held_bytes <= HELD_BYTES_MAX // 2:
             self._adjust()

@@ -42,6 +42,26 @@ def test_replies_and_exclusive_queues_across_nodes(tmp_path):
         serving.queue_declare("mine", exclusive=True)
 
 
+@pytest.mark.parametrize("name", ["", "named"])
+def test_large_replies_for_a_paused_node_do_not_hold_up_others(tmp_path, name):
+    with three_brokers(tmp_path) as brokers, brokers[0].connect() as server, brokers[2].connect() as owner:
+        channel, serving = owner.channel(), server.channel()
+        far = channel.queue_declare(name, exclusive=True).method.queue
+        near = serving.queue_declare("near", exclusive=True).method.queue
+        received, answers, bodies = [], [], [b"%d" % each + bytes(100_000) for each in range(300)]
+        channel.basic_consume(far, lambda *each: received.append(each[3]), auto_ack=True)
+        serving.basic_consume(near, lambda *each: answers.append(each[3]), auto_ack=True)
+        brokers[2].process.send_signal(signal.SIGSTOP)
+        try:
+            publish(serving, far, *bodies)
+            publish(serving, near, b"answer")
+            wait_until(lambda: server.process_data_events() or answers)
+        finally:
+            brokers[2].process.send_signal(signal.SIGCONT)
+        wait_until(lambda: owner.process_data_events(0.1) or len(received) >= len(bodies))
+        assert received == bodies
+
+
 @pytest.mark.parametrize("how", [signal.SIGKILL, signal.SIGSTOP])
 def test_a_catalogue_election_closes_no_connection(tmp_path, how):
     steps = [
