@@ -36,6 +36,8 @@ from tests.chaos.report import QUIET, Report
 
 ROUND_FAULTS = 25
 """Faults between two checks."""
+ROUND_S = 120.0
+"""A longer round starts no more faults. Its consumers fall behind on purpose, and the check must drain that."""
 SERVICE_S = 45.0
 """Timeout for every partition to accept a publish after a fault is healed."""
 POLL_S = 0.02
@@ -142,7 +144,8 @@ class Chaos:
             await self._served(trio.current_time(), "the beginning of a round")
             await self._measure(QUIET, partial(trio.sleep, QUIET_S))
             until = min(self._faults, self._struck + self._round_faults)
-            while self._struck < until:
+            until_s = trio.current_time() + ROUND_S
+            while self._struck < until and trio.current_time() < until_s:
                 await trio.sleep(self._random.uniform(0, CALM_S_MAX))
                 await self._strike(until)
             events.say(f"{self._struck} faults; checking round {report.rounds}")
