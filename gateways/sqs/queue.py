@@ -105,7 +105,12 @@ def lookup(session: BrokerSession, name: str) -> SqsQueue | None:
     return _queue(session, view) if view is not None and view.kind == "queue" else None
 
 
-async def find_queue(session: BrokerSession, name: str, current: bool = False) -> SqsQueue:
+async def find_queue(
+    session: BrokerSession,
+    name: str,
+    current: bool = False,
+    lookup: Callable[[BrokerSession, str], SqsQueue | None] = lookup,
+) -> SqsQueue:
     """Find a queue, and update the catalogue first if it is unknown or `current` is set. Raises AwsError."""
     queue = None if current else lookup(session, name)
     if queue is None:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from cluster.model.topic_settings import QueueSettings, TopicSettings
 from gateways.sqs.errors import AwsError
-from gateways.sqs.queue import SqsQueue, lookup, no_such_queue
+from gateways.sqs.queue import SqsQueue, find_queue, lookup
 from node.broker import BrokerSession, TopicView
 
 SEPARATOR = ":"
@@ -39,13 +39,7 @@ def lookup_any(session: BrokerSession, name: str) -> SqsQueue | None:
 
 async def find_any(session: BrokerSession, name: str, current: bool = False) -> SqsQueue:
     """Like `find_queue`, but also find topics and their shared subscriptions."""
-    queue = None if current else lookup_any(session, name)
-    if queue is None:
-        await session.topology.refresh(name).wait()
-        queue = lookup_any(session, name)
-    if queue is None:
-        raise no_such_queue()
-    return queue
+    return await find_queue(session, name, current, lookup_any)
 
 
 def parent_topic(session: BrokerSession, name: str) -> tuple[TopicView, str] | None:

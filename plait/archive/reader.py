@@ -43,6 +43,9 @@ class Archive:
         names = await self.store.sizes(self.checkpoints, numbered(first - 1) if first else "")
         return sorted(int(name) for name in names if len(name) == NUMBER_DIGITS and name.isdecimal())
 
+    async def has_expired(self, number: int) -> bool:
+        return number not in await self.numbers(number)
+
     async def checkpoint(self, number: int) -> Checkpoint:
         name = f"{self.checkpoints}/{numbered(number)}"
         if (data := await self.store.read(name)) is None:

@@ -140,7 +140,7 @@ class ArchivedBackup:
         return shares and await self.has_expired()
 
     async def has_expired(self) -> bool:
-        return self.checkpoint.number not in await self._archive.numbers(self.checkpoint.number)
+        return await self._archive.has_expired(self.checkpoint.number)
 
     def warnings(self, cluster_id: str, names: Container[str]) -> list[str]:
         parts = (each for each in self._index.values() if self._is_shared and each.part.name in names)

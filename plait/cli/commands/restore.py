@@ -161,7 +161,7 @@ class _Checkpoints:
             loading = _matching(target.loading, names, target)
             begun = target.markers or [target.loading[each] for each in loading]
         numbers = [n for each in begun if (n := checkpoint_number(archive.cluster_id, each)) and n != PROMOTING]
-        if numbers and numbers[0] not in await archive.numbers(numbers[0]):
+        if numbers and await archive.has_expired(numbers[0]):
             advice = _after_expiry(loading if choices.only else ())
             raise BackupInvalid(
                 f"an interrupted restore needs checkpoint {numbers[0]}, which has expired; {advice}"

@@ -188,6 +188,22 @@ async def test_a_full_storage_quota_refuses_publishes_until_messages_are_consume
 
 
 @secured
+async def test_the_size_limit_of_a_queue_over_its_quota_does_not_apply_to_other_copies(site):
+    alice, bob = await site.user("alice", **ALL), await site.user("bob", **ALL)
+    await site.admin.set_quota("user", "alice", stored_bytes=100)
+    full, other = await alice.queue("full", max_record_bytes=2_000), await bob.queue("other")
+    exchange = await bob.exchange("x", "fanout")
+    await exchange.bind(await bob.queue("full"))
+    await exchange.bind(other)
+    await full.publish(KB)
+    await trio.sleep(3)
+    with refused("user_quota_stored_bytes"):
+        await exchange.publish(KB * 3)
+    async with other.consume() as messages:
+        assert (await anext(messages)).value == KB * 3
+
+
+@secured
 async def test_only_administrators_set_valid_quotas(site):
     alice = await site.user("alice", **ALL)
     with denied(match="change quotas"):

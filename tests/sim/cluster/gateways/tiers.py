@@ -117,7 +117,7 @@ class Tiers(Archives):
         try:
             await self._load_from(cluster, backup, name)
         except Damaged:
-            if backup.checkpoint.number in await backup._archive.numbers():
+            if not await backup.has_expired():
                 raise
             source = Loader(cluster, backup, "single").source_of(KEPT)
             await cluster.run(DropTopic(name, source))
