@@ -198,8 +198,8 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True):
     advertise_native: Annotated[
         str,
         Meta(
-            description="Address advertised to clients, if different from --native",
-            extra={"shape": "HOST:PORT"},
+            description="Address advertised to clients; 0.0.0.0 and [::] are not advertised",
+            extra={"shape": "HOST:PORT", "default": "the --native address"},
         ),
     ] = ""
     peer: Annotated[
@@ -212,8 +212,8 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True):
     advertise_peer: Annotated[
         str,
         Meta(
-            description="Address advertised to other nodes, if different from --peer",
-            extra={"shape": "HOST:PORT"},
+            description="Address advertised to other nodes",
+            extra={"shape": "HOST:PORT", "default": "the --peer address"},
         ),
     ] = ""
     join: Annotated[
@@ -257,7 +257,7 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True):
     http: Annotated[
         str,
         Meta(
-            description='Listen address for the web console, health checks and metrics, or "off"',
+            description='Listen address for the web console, HTTP API, health checks and metrics, or "off"',
             extra={"shape": "HOST:PORT", "default": "the --native port + 2"},
         ),
     ] = ""
@@ -286,7 +286,7 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True):
         ),
     ] = ""
     cluster_secret_file: Annotated[
-        str, Meta(description="File containing the cluster secret", extra={"shape": "FILE"})
+        str, Meta(description="File with the cluster secret, read at startup", extra={"shape": "FILE"})
     ] = ""
     previous_cluster_secret_file: Annotated[
         str, Meta(description="File with the old cluster secret, valid during a rotation", extra={"shape": "FILE"})
@@ -357,7 +357,7 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True):
         ),
     ] = None
     connections_max: Annotated[
-        int, Meta(ge=1, description="Client connection limit; lowered to fit the file descriptor limit")
+        int, Meta(ge=1, description="Limit on clients of all protocols; lowered to fit the file descriptor limit")
     ] = 20_000
     heartbeat_timeout_s: Annotated[
         int,
@@ -365,8 +365,7 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True):
             ge=0,
             le=86_400,
             description=(
-                "Disconnect a client that negotiated heartbeats and is silent for this long; 0 disables the "
-                "timeout"
+                "Disconnect a native client that negotiated heartbeats and is silent for this long; 0 disables it"
             ),
             extra={"unit": "seconds", "shape": "DURATION"},
         ),
@@ -392,7 +391,7 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True):
         Meta(
             ge=1,
             le=1 << 32,
-            description="Time between checkpoints",
+            description="Time between the archive's checkpoints",
             extra={"unit": "seconds", "shape": "DURATION"},
         ),
     ] = 60
@@ -401,7 +400,7 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True):
         Meta(
             ge=1,
             le=1 << 32,
-            description="Age at which checkpoints are deleted",
+            description="Age at which the archive's checkpoints are deleted",
             extra={"unit": "seconds", "shape": "DURATION"},
         ),
     ] = 7 * 86_400
@@ -418,7 +417,7 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True):
     testing_definitions: Annotated[
         str,
         Meta(
-            description="TOML file of queues, topics and exchanges to create at start and after each reset",
+            description="TOML file of queues, topics and exchanges that --testing creates at start and on reset",
             extra={"shape": "FILE"},
         ),
     ] = ""
