@@ -39,6 +39,7 @@ HTTP_ABOVE_NATIVE = 2
 """Offset of the default HTTP port from the native port."""
 
 SHARDS_MAX = 64
+RECORD_BYTES_MAX = 64 << 20
 
 CHOICE_ALIASES = {"warn": "warning"}
 
@@ -350,7 +351,7 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True):
         ),
     ] = False
     max_record_bytes: Annotated[
-        Annotated[int, Meta(ge=1, le=64 << 20)] | None,
+        Annotated[int, Meta(ge=1, le=RECORD_BYTES_MAX)] | None,
         Meta(
             description="Maximum record size",
             extra={"unit": "bytes", "shape": "SIZE", "default": "1MiB, or 17MiB with another protocol"},
