@@ -1,8 +1,8 @@
-"""Apply the rules in code.py to the source, and check the metrics page."""
+"""Apply the rules in code.py to the source."""
 
 from __future__ import annotations
 
-from tests.tidy import code, metrics, repository
+from tests.tidy import code, repository
 from tests.tidy.repository import fail_on, text_of
 
 
@@ -21,8 +21,3 @@ def test_source_follows_the_rules():
         if name.startswith(repository.SERVER_PACKAGES) and name not in code.REAL_ENVIRONMENT:
             violations += code.environment_bypasses(name, text)
     fail_on(violations)
-
-
-def test_metrics_page_is_up_to_date():
-    page = text_of(metrics.PAGE)
-    assert page == metrics.updated(page), f"{metrics.PAGE} is not up to date: run scripts/metrics"

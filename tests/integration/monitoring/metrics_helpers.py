@@ -11,7 +11,7 @@ from node.monitoring.collector import MetricsCollector
 from node.node import Node
 from replication.runtime.environment import Environment
 from replication.runtime.real import RealClock
-from tests.tidy.metrics import PREFIX
+from tests.manual.metrics import PREFIX
 
 Figures = dict[tuple[str, ...], float]
 

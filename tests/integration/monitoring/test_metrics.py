@@ -14,7 +14,7 @@ from replication.runtime.real import RealClock
 from tests.integration.clusters import retrying, running_cluster, until
 from tests.integration.monitoring.metrics_helpers import Figures, figures_of, metrics_of
 from tests.integration.nodes import batch_of, consume, running_node
-from tests.tidy.metrics import all_metrics
+from tests.manual.metrics import all_metrics
 
 
 class EagerClock(RealClock):

@@ -7,7 +7,7 @@ import subprocess
 import pytest
 import yaml
 
-from tests.tidy.metrics import PREFIX, all_metrics
+from tests.manual.metrics import PREFIX, all_metrics
 from tests.unit.deploy.monitoring_helpers import FOLDER, PAGE
 
 

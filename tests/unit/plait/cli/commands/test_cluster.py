@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-
 import pytest
 
 from cluster.catalogue.cluster_settings import SharedSettings
@@ -11,7 +9,6 @@ from plait import SettingInvalid
 from plait.cli.commands.cluster import _format_uptime, parse_settings, setting_row, split_settings
 
 KNOWN = SharedSettings().describe()
-PAGE = Path(__file__).resolve().parents[5] / "docs/reference/settings.md"
 
 
 def test_values_accept_optional_units() -> None:
@@ -47,13 +44,6 @@ def test_overridden_settings_are_starred() -> None:
     assert (shown["min_free_bytes"]["value"], shown["min_free_bytes"]["default"]) == ("1GiB *", "256MiB")
     assert "unless overridden by --storage-min-free-bytes" in shown["min_free_bytes"]["description"]
     assert (shown["moves"]["value"], shown["max_backlog_bytes"]["value"]) == ("4 *", "none")
-
-
-def test_docs_list_every_cluster_setting() -> None:
-    text = PAGE.read_text()
-    for each in map(setting_row, KNOWN):
-        line = f"| `{each['name']}` | {each['default']} | {each['unit']} | {each['description']}. |"
-        assert line in text, f"docs/reference/settings.md must have: {line}"
 
 
 def test_uptime_shows_its_two_largest_units():
