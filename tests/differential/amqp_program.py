@@ -1,7 +1,7 @@
 """A seeded random AMQP program that keeps small queues at their limits.
 
 Each step is a method of `Client` with its arguments. The program looks at what RabbitMQ has delivered, to avoid
-steps whose outcome depends on timing there, and the differences that docs/guides/amqp.md lists.
+steps whose outcome depends on timing there, and the differences that docs/reference/amqp.md lists.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Seeded histories of Kafka admin requests. A step is a method of `AdminProgram` with its arguments.
 
-They leave out what Plait accepts and Kafka refuses (docs/guides/kafka.md). A config that would remove records
+They leave out what Plait accepts and Kafka refuses (docs/reference/kafka.md). A config that would remove records
 appears only in requests that must not apply it, because the two brokers remove records at different times.
 """
 

@@ -42,7 +42,7 @@ def history(seed: int, length: int = 80) -> list[Command]:
 
 
 def _known_difference(words: list[str]) -> bool:
-    """See the table of differences in docs/guides/redis.md."""
+    """See the table of differences in docs/reference/redis.md."""
     if words[0] == "XACKDEL" and "IDS" in words:
         return any(word in ODD_ARGUMENTS and word != "0" for word in words[words.index("IDS") + 2 :])
     return words[0] == "XREADGROUP" and f"{TOP}-{TOP}" in words

@@ -1,4 +1,4 @@
-"""Compares Plait queues with RabbitMQ. Intended differences are in docs/guides/rabbitmq-and-redis.md."""
+"""Compares Plait queues with RabbitMQ. Intended differences are in docs/reference/rabbitmq-and-redis.md."""
 
 from __future__ import annotations
 

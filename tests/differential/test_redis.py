@@ -1,4 +1,4 @@
-"""Compares Plait queues with Redis Streams consumer groups. See docs/guides/rabbitmq-and-redis.md."""
+"""Compares Plait queues with Redis Streams consumer groups. See docs/reference/rabbitmq-and-redis.md."""
 
 from __future__ import annotations
 

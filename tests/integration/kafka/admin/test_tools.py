@@ -40,7 +40,7 @@ def tools(cluster, tmp_path):
 
 
 def test_the_guide_and_these_tests_name_every_tool():
-    guide, tests = (ROOT / "docs/guides/kafka-tools.md").read_text(), (ROOT / __file__).read_text()
+    guide, tests = (ROOT / "docs/reference/kafka-tools.md").read_text(), (ROOT / __file__).read_text()
     assert [name for name in CLASSES if f"`kafka-{name}`" not in guide or f'"{name}' not in tests] == []
 
 
