@@ -22,8 +22,9 @@ _COMMAND = re.compile(r"^\s*(?:\$ )?(?:[A-Z_]+=\S+ +)*plait(?P<words>(?: +[a-z][
 _LINK = re.compile(r"\[(?P<label>[^\]]*)\]\((?P<target>[^)\s]+)\)")
 _HEADING = re.compile(r"^#{1,6} +(.+)$", re.M)
 
-_SECTION = re.compile(r"## (Unreleased|\d+\.\d+\.\d+ - \d{4}-\d{2}-\d{2})")
-_PART = re.compile(r"### (Added|Changed|Deprecated|Removed|Fixed|Security)")
+_RELEASE = re.compile(r"## (?P<name>\d+\.\d+\.\d+(?: \([0-9a-f]{7,}\))?) - (?P<date>Unreleased|\d{4}-\d{2}-\d{2})")
+_ACTIONS = "### Required actions"
+_KIND_OF_CHANGE = re.compile(r"### (Added|Changed|Deprecated|Removed|Fixed)")
 
 # The patterns are split so that this file does not match them.
 _MACHINE_PATH = re.compile(
@@ -100,8 +101,9 @@ def changelog_errors(name: str, text: str) -> Iterator[str]:
     """Report deviations from this changelog format.
 
     # Changelog
-    ## Unreleased               or  ## 1.2.0 - 2026-11-30
-    ### Added                   or Changed, Deprecated, Removed, Fixed, Security; may be left out
+    ## 1.2.0 - 2026-11-30       or 1.2.0 - Unreleased; or 1.2.0 (COMMIT) - ..., if releases share a version
+    ### Required actions        always first, even if it says "None."
+    ### Kafka                   a protocol or area
     - What users will notice, as a sentence.
     """
     lines = text.splitlines()
@@ -114,15 +116,27 @@ def changelog_errors(name: str, text: str) -> Iterator[str]:
         if item and not lines[number - 2].endswith("."):
             yield f"{name}:{number - 1}: an entry must end with a full stop"
         item = number if line.startswith("- ") else 0
-        if line.startswith("### ") and not _PART.fullmatch(line):
-            yield f"{name}:{number}: '{line}': use Added, Changed, Deprecated, Removed, Fixed or Security"
-        elif line.startswith("## ") and not _SECTION.fullmatch(line):
-            yield f"{name}:{number}: '{line}': write '## Unreleased' or '## 1.2.3 - 2026-01-31'"
-    sections = [line for line in lines if line.startswith("## ")]
-    if not sections:
-        yield f"{name}: has no section: write '## Unreleased'"
-    if "## Unreleased" in sections[1:]:
-        yield f"{name}: only the first section may be 'Unreleased'"
+        if _KIND_OF_CHANGE.fullmatch(line):
+            yield f"{name}:{number}: '{line}': group the entries by protocol or area"
+    yield from _release_errors(name, lines)
+
+
+def _release_errors(name: str, lines: list[str]) -> Iterator[str]:
+    headings = [(number, line) for number, line in enumerate(lines, start=1) if line.startswith("## ")]
+    if not headings:
+        yield f"{name}: has no release: write '## 1.2.3 - Unreleased'"
+    seen: set[str] = set()
+    for number, line in headings:
+        if next(filter(None, lines[number:]), "") != _ACTIONS:
+            yield f"{name}:{number}: a release must begin with '{_ACTIONS}'"
+        if not (release := _RELEASE.fullmatch(line)):
+            yield f"{name}:{number}: '{line}': write '## 1.2.3 - Unreleased' or '## 1.2.3 - 2026-01-31'"
+            continue
+        if seen and release["date"] == "Unreleased":
+            yield f"{name}:{number}: only the first release may be 'Unreleased'"
+        if release["name"] in seen:
+            yield f"{name}:{number}: two releases are called {release['name']}: add the commit in parentheses"
+        seen.add(release["name"])
 
 
 def nonportable_references(name: str, text: str) -> Iterator[str]:

@@ -146,14 +146,20 @@ def test_anchors_drop_markup_number_repeats_and_skip_code_blocks():
 
 GOOD_CHANGELOG = """# Changelog
 
-## Unreleased
+## 0.2.0 - Unreleased
 
-### Added
+### Required actions
+
+None.
+
+### Kafka
 
 - A thing that users
   will notice.
 
-## 0.1.0 - 2026-01-31
+## 0.1.0 (abc1234) - 2026-01-31
+
+### Required actions
 
 - The first one.
 """
@@ -167,12 +173,15 @@ def test_valid_changelog_passes():
     ("right", "wrong"),
     [
         ("# Changelog", "Changes"),
-        ("## Unreleased", "## Next"),
-        ("### Added", "### News"),
+        ("## 0.2.0 - Unreleased", "## Unreleased"),
+        ("### Required actions", "### SDK\n\n### Required actions"),
+        ("### Required actions", ""),
+        ("### Kafka", "### Added"),
         ("notice.", "notice"),
         ("The first one.", "The first one"),
-        ("0.1.0 - 2026-01-31", "0.1.0"),
-        ("## 0.1.0 - 2026-01-31", "## Unreleased"),
+        (" - 2026-01-31", ""),
+        ("2026-01-31", "Unreleased"),
+        ("0.1.0 (abc1234)", "0.2.0"),
         (GOOD_CHANGELOG, "# Changelog\n"),
     ],
 )
