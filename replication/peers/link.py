@@ -127,6 +127,9 @@ class PeerLink(Actor):
                 self.post(None)
             self._unreachable[group] = None
 
+    def can_call(self) -> bool:
+        return self.connections[BULK] is not None
+
     def call(
         self, channel: str, head: list[Any], payload: Sequence[Buffer], timeout_ms: int
     ) -> Promise[ReceivedResponse]:

@@ -15,6 +15,7 @@ from node.monitoring.partition_health import LISTED_UNHEALTHY
 from node.monitoring.status import CACHE_MS, CHANNEL
 from plait.cli.commands.node import _warning
 from replication.group.driver import Group
+from replication.peers.link import PeerLink
 from replication.runtime.promise import rejected, resolved
 from tests.integration.clusters import POLL_S, WAIT_S, Cluster, running_cluster, until
 
@@ -138,6 +139,18 @@ async def test_changes_to_a_partition_without_a_leader_warn(tmp_path: Path) -> N
         assert "the change of replicas is deferred while node 3 is down" in warnings
         status = await client.cluster_status() | {"deferral": ""}
         assert "partitions without a leader cannot move" in _warning(status, 3, "leaving")
+
+
+async def test_status_lists_a_killed_nodes_partitions_before_it_is_marked_down(tmp_path, monkeypatch):
+    async with running_cluster(tmp_path) as cluster, plait.connect(cluster.addresses.split(",")[0]) as client:
+        await client.queue("jobs", partitions=3)
+        await status_when(client, lambda found: not found["unhealthy"])
+        with monkeypatch.context() as patch:
+            patch.setattr(PeerLink, "mark_down", lambda *_: None)
+            await cluster.kill(3)
+            status = await client.cluster_status()
+        assert status["missing_nodes"] == [3]
+        assert all(problems(status, f"jobs/{partition}") for partition in range(3))
 
 
 @pytest.mark.parametrize("is_mixed", [False, pytest.param(True, marks=pytest.mark.verify)])
