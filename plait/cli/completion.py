@@ -1,54 +1,58 @@
-"""`plait completion`: print a shell's completion script."""
+"""`plait completion`: print a shell's completion script, and answer its requests.
+
+The scripts only pass on the typed line. Those that cyclopts generates parse it themselves, and differ.
+"""
 
 from __future__ import annotations
 
+import os
 import re
+import shlex
 from collections.abc import Callable
+from contextlib import redirect_stdout, suppress
 from inspect import Parameter as Argument
 from inspect import Signature
+from io import StringIO
 from pathlib import Path
 from typing import Annotated, Literal
 
 from cyclopts import App, Parameter
 
-from plait.cli.app import build
+from plait.cli.app import COMPLETE, build, move_global_flags
 from plait.cli.common.options import DEFAULT_OPTIONS, Options
 from plait.config.settings import fields
 
-_BASH_WHOLE_WORDS = r"""
-_plait_whole_words() {  # bash splits --server=HOST:PORT and orders:eu at each = and :
-  local -a words=()
-  local i
-  for ((i = 0; i <= COMP_CWORD; i++)); do
-    if ((i > 1)) && [[ ${COMP_WORDS[i]} =~ ^:+$ || ${COMP_WORDS[i - 1]} =~ ^:+$ ]]; then
-      words[${#words[@]} - 1]+=${COMP_WORDS[i]}
-    elif ((i == COMP_CWORD)) || [[ ${COMP_WORDS[i]} != = || ${COMP_WORDS[i - 1]} != --* ]]; then
-      words+=("${COMP_WORDS[i]}")
-    fi
-  done
-  local COMP_WORDS=("${words[@]}") COMP_CWORD=$((${#words[@]} - 1))
-  local typed=${words[COMP_CWORD]}
-  COMP_WORDS[COMP_CWORD]=${typed//[\\\'\"]/}
-  _plait "$@"
-  COMPREPLY=("${COMPREPLY[@]#"${typed%"$2"}"}")  # bash replaces only $2, the part after the last colon
+_SCRIPTS = {
+    "bash": r"""_plait() {
+  local rest
+  COMPREPLY=()
+  while IFS= read -r rest; do
+    COMPREPLY+=("$2$rest")
+  done < <("${1/#\~/$HOME}" completion bash --line="${COMP_LINE:0:COMP_POINT}" 2>/dev/null)
 }
-complete -o default -F _plait_whole_words plait"""
-# The generated script only defines a function. This makes it work when it is sourced, or autoloaded as _plait.
-_ZSH_ENTRY = """
-_plait_or_files() {{
-  local inserting=$compstate[insert]
-  {function} "$@"
-  compstate[insert]=$inserting  # describing an argument that has no choices turns insertion off
-  (( compstate[nmatches] )) && return
+complete -o default -F _plait plait""",
+    "zsh": r"""#compdef plait
+_plait_words() {
+  local typed="${words[1,CURRENT-1]} $QIPREFIX$PREFIX"
+  local -a found=(${(f)"$(${~words[1]} completion zsh --line="$typed" 2>/dev/null)"})
+  (( $#found )) && _describe plait found && return
   compset -P 1 '--*='
   _files
-}}
-compdef _plait_or_files plait
-[[ $funcstack[1] != _plait ]] || _plait_or_files "$@"
-"""
+}
+compdef _plait_words plait
+[[ $funcstack[1] != _plait ]] || _plait_words""",
+    "fish": r"""function __plait_words
+    set -g __plait_found (plait completion fish --line=(commandline -cp | string collect) 2>/dev/null)
+    set -q __plait_found[1]
+end
+complete -c plait -n __plait_words -f -a '$__plait_found'
+""",
+}
 
 
-def completion(shell: Literal["bash", "zsh", "fish"], /) -> None:
+def completion(
+    shell: Literal["bash", "zsh", "fish"], /, *, line: Annotated[str, Parameter(show=False)] = ""
+) -> None:
     """Print the completion script.
 
     Parameters
@@ -56,12 +60,44 @@ def completion(shell: Literal["bash", "zsh", "fish"], /) -> None:
     shell
         The shell to print it for.
     """
-    script = build_for_completion().generate_completion(shell=shell)
-    print(script)
-    if shell == "bash":
-        print(_BASH_WHOLE_WORDS)
-    if shell == "zsh" and (function := re.search(r"^(\w+)\(\) \{", script, re.MULTILINE)):
-        print(_ZSH_ENTRY.format(function=function[1]))
+    if not line:
+        print(_SCRIPTS[shell])
+        return
+    (_, *before, typed), is_quoted = _split(line.replace("\\\n", ""))
+    for word, text in _candidates([os.path.expandvars(each) for each in before], typed):
+        rest = word.removeprefix(typed)  # bash splits words at = and :, and replaces only the last part
+        if shell == "fish":
+            print(word, text, sep="\t")
+        elif shell == "zsh":
+            print(re.sub(r"[:\\]", r"\\\g<0>", word) + (text and f":{text}"))
+        elif not is_quoted:
+            print(re.sub(r"[^\w@%+=:,./-]", r"\\\g<0>", rest))
+        elif not re.search(r"""['"$`\\!]""", rest):
+            print(rest)
+
+
+def _split(line: str) -> tuple[list[str], bool]:
+    """Return the words, of which the last may be empty, and whether the line ends inside quotes."""
+    for quote in ("", "'", '"'):
+        with suppress(ValueError):
+            return [word.removesuffix("\0") for word in shlex.split(f"{line}\0{quote}")], bool(quote)
+    raise AssertionError("one of the quotes closes any line")
+
+
+def _candidates(before: list[str], typed: str) -> list[tuple[str, str]]:
+    """Return the commands, flags and values that start with `typed`, with their descriptions."""
+    app = build_for_completion()
+    _, *before, _ = move_global_flags([COMPLETE, *before, typed])
+    commands, apps, rest = app.parse_commands(before)
+    is_value = rest and re.fullmatch(r"--(?!json)[\w-]+", rest[-1])
+    if not is_value and any(not name.startswith("-") for name in apps[-1]):
+        before = list(commands)  # cyclopts offers no command after a flag
+    os.environ["CYCLOPTS_COMPLETION_WORDS"] = "\x1f".join([*before, typed, ""])  # asks for more than names
+    with redirect_stdout(StringIO()) as output:
+        app([COMPLETE])
+    flag = typed[: typed.find("=") + 1] if typed.startswith("--") else ""
+    rows = [(flag + row).partition("\t") for row in output.getvalue().split("\n") if row[:1] not in "\x1f"]
+    return [(word, text) for word, _, text in rows if word.startswith(typed)]
 
 
 def build_for_completion() -> App:

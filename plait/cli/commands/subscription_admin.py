@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 from plait import Client
+from plait.cli.common.completers import SubscriptionName, TopicName
 from plait.cli.common.options import DEFAULT_OPTIONS, Flag, Options
 from plait.cli.common.output import emit
 from plait.cli.common.session import confirm, connected, with_client
 
 
 @connected
-async def pause(client: Client, topic: str, name: str, /, *, options: Options = DEFAULT_OPTIONS) -> None:
+async def pause(
+    client: Client, topic: TopicName, name: SubscriptionName, /, *, options: Options = DEFAULT_OPTIONS
+) -> None:
     """Stop the deliveries of a shared subscription. Its backlog grows, within the topic's retention.
 
     Parameters
@@ -24,7 +27,9 @@ async def pause(client: Client, topic: str, name: str, /, *, options: Options = 
 
 
 @connected
-async def resume(client: Client, topic: str, name: str, /, *, options: Options = DEFAULT_OPTIONS) -> None:
+async def resume(
+    client: Client, topic: TopicName, name: SubscriptionName, /, *, options: Options = DEFAULT_OPTIONS
+) -> None:
     """Resume the deliveries of a paused shared subscription.
 
     Parameters
@@ -38,7 +43,9 @@ async def resume(client: Client, topic: str, name: str, /, *, options: Options =
     emit(options, {"resumed": name}, f"resumed subscription {name} of topic {topic}")
 
 
-def purge(topic: str, name: str, /, *, yes: Flag = False, options: Options = DEFAULT_OPTIONS) -> int:
+def purge(
+    topic: TopicName, name: SubscriptionName, /, *, yes: Flag = False, options: Options = DEFAULT_OPTIONS
+) -> int:
     """Skip a shared subscription's backlog, including leased messages. They stay in the topic.
 
     Parameters

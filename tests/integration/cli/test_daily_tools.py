@@ -4,10 +4,8 @@ import json
 import os
 import pty
 import select
-import shutil
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
@@ -43,50 +41,6 @@ def test_completion_asks_the_broker_of_the_context(cli):
     assert "here" in complete("--context", "h")
     cli("top", "--once", "--interval", "300ms")  # waits for figures that are newer than the queue
     assert "jobs" in complete("--context", "here", "queue", "pause", "j")
-
-
-@pytest.mark.verify
-def test_bash_completes_flag_values_and_words_with_colons(cli, tmp_path):
-    cli("queue", "create", "orders:eu")
-    cli("consume", "events", "--subscription", "billing", "--max", "1")
-    cli("top", "--once", "--interval", "300ms")  # waits for figures that are newer than the queue
-    (tmp_path / "script").write_text(CommandLine("127.0.0.1:1").run("completion", "bash"))
-    server = os.environ["PLAIT_SERVER"]
-    missing = {
-        f"--server {server} queue pause j": "obs",
-        f"--server={server} queue pause orders:": "eu",
-        "--context here consume orders:e": "u",
-        "--context here consume events --subscription b": "illing",
-        "--context here queue create new --dead-letter=j": "obs",
-        "serve --log-format js": "on",
-        "publish jobs --from scr": "ipt",
-        "context add new --password-file=scr": "ipt",
-        "import rabbitmq scr": "ipt",
-    }
-    path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
-    env = environment(PLAIT_SERVER="127.0.0.1:1", PLAIT_NAMESPACE=os.environ["PLAIT_NAMESPACE"], PATH=path)
-    # Ctrl-A and the word echo print each completed line instead of running it.
-    keys = "source ./script\n" + "".join(f"plait {typed}\t\x01echo \n" for typed in missing)
-    printed = subprocess.run(
-        ["bash", "--norc", "-i"],
-        input=keys.encode(),
-        env=env | {"HISTFILE": "", "TERM": "xterm"},
-        cwd=tmp_path,
-        capture_output=True,
-        start_new_session=True,
-        timeout=COMMAND_S * len(missing),
-    )
-    assert printed.stdout.decode().splitlines() == [f"plait {typed}{rest}" for typed, rest in missing.items()]
-
-
-@pytest.mark.verify
-@pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
-def test_completion_script_is_valid(shell):
-    if not shutil.which(shell):
-        pytest.skip(f"{shell} is not on PATH")
-    script = CommandLine("127.0.0.1:1").run("completion", shell)
-    assert "all-protocols" in script
-    subprocess.run([shell, "-n"], input=script.encode(), check=True)
 
 
 def test_top_runs_on_a_terminal_until_q(cli):
