@@ -30,9 +30,11 @@ pytestmark = pytest.mark.skipif(not shutil.which("openssl"), reason="deploy/make
 @pytest.fixture(scope="module")
 def secrets(tmp_path_factory):
     folder = tmp_path_factory.mktemp("secrets")
+    kept = set()
     for _ in ("create", "renew"):
         subprocess.run([ROOT / "deploy/make-secrets", folder, "127.0.0.1", "*.plait-nodes.shop.svc"], check=True)
-    (folder / "cluster-secret").write_text("sixteen characters")
+        kept |= {(folder / name).read_text() for name in ("admin-password", "cluster-secret", "archive-key")}
+    assert len(kept) == 3
     return folder
 
 
@@ -81,7 +83,7 @@ def kubernetes(secrets):
 
 
 def systemd(secrets):
-    text = (ROOT / "deploy/systemd/plait-secure.toml").read_text()
+    text = (ROOT / "deploy/systemd/plait-secure.toml").read_text().replace("#archive", "archive")
     (secrets / "plait.toml").write_text(text.replace('"/etc/plait', f'"{secrets}'))
     return load(["--config", str(secrets / "plait.toml")], {}), {}
 
