@@ -1,4 +1,4 @@
-"""The structure of a definitions file (docs/operations/definitions.md)."""
+"""The structure of a definitions file (docs/reference/definitions.md)."""
 
 from __future__ import annotations
 

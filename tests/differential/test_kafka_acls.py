@@ -47,7 +47,7 @@ ALSO_GIVEN_BY = {
     "transactional_id describe": ("write",),
     "cluster idempotent_write": ("read", "write"),
 }
-"""The operations on topics, besides All, with which Plait may allow more (docs/operations/permissions.md)."""
+"""The operations on topics, besides All, with which Plait may allow more (docs/reference/permissions.md)."""
 
 
 @pytest.fixture(scope="module")

@@ -12,7 +12,7 @@ NOTES = {
     "advertise_kafka": "By default, `0.0.0.0` and `[::]` are replaced by the host of `--advertise-peer`, or else "
     "by the machine's name.",
     "kafka_internal": "It ignores `--advertise-kafka`.",
-    "sqs_region": "See [Regions](../guides/sqs.md#regions).",
+    "sqs_region": "See [Regions](sqs.md#regions).",
     "sqs_cooldowns": "For tests: each node knows only its own requests.",
     "rabbitmq_api": "See [RabbitMQ's API](../guides/rabbitmq-api.md).",
     "data": "Only one broker can use it at a time.",
@@ -30,12 +30,12 @@ NOTES = {
     "admin_password_file": "See [Users](../operations/users.md).",
     "insecure": "See [Network exposure](../operations/security.md#network-exposure).",
     "max_record_bytes": "See [Limits](limits.md#messages).",
-    "connections_max": "See [Connection limits](../operations/monitoring.md#connection-limits).",
-    "heartbeat_timeout_s": "See [Dead clients](../operations/monitoring.md#dead-clients).",
+    "connections_max": "See [Connection limits](cluster.md#connection-limits).",
+    "heartbeat_timeout_s": "See [Dead clients](cluster.md#dead-clients).",
     "archive": "See [Archives](../operations/archive.md).",
     "testing": "See [Test controls](../guides/testing.md#other-languages).",
     "storage.wal_file_bytes": "From 1 MiB to 1 GiB.",
-    "log.format": "See [Logging](../operations/logging.md).",
+    "log.format": "See [Logging](logging.md).",
     "log.level": "`warn` also works.",
 }
 """What the page adds to a node setting's help text."""

@@ -1,4 +1,4 @@
-"""Backpressure as producers see it through any node. See docs/guides/backpressure.md."""
+"""Backpressure as producers see it through any node. See docs/reference/backpressure.md."""
 
 from __future__ import annotations
 

@@ -50,6 +50,15 @@ def test_example_tests_pass(tmp_path: Path) -> None:
     assert finished.returncode == 0, finished.stdout + finished.stderr
 
 
+def test_the_first_application_passes_its_test(tmp_path):
+    text = (ROOT / "docs/build-an-application.md").read_text(encoding="utf-8")
+    worker, _, subscription, test = re.findall(r"^```py\w*\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
+    (tmp_path / "tasks.py").write_text(worker + subscription)
+    (tmp_path / "test_tasks.py").write_text(test)
+    finished = run_pytest(tmp_path)
+    assert "1 passed" in finished.stdout, finished.stdout + finished.stderr
+
+
 def run_as_program(source: str, broker: PlaitBroker) -> None:
     """Run a block against the test broker. It may use top-level await or define main()."""
     namespace = "" if "127.0.0.1:9092" in source else broker.namespace  # Kafka clients cannot choose one

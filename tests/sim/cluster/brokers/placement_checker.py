@@ -8,7 +8,7 @@
 - Voters are spread over racks too. The catalogue survives the loss of any rack if it can.
 - No disk holds data of a replica that is not assigned to it.
 
-The rules come from docs/operations/clustering.md, independently of cluster/placement/rebalance.py.
+The rules come from docs/reference/cluster.md, independently of cluster/placement/rebalance.py.
 """
 
 from __future__ import annotations

@@ -1,0 +1,49 @@
+"""The manual's size, and the site that is built from it."""
+
+import json
+import re
+
+import pytest
+
+from tests.manual import site
+from tests.tidy import repository
+from tests.tidy.repository import ROOT, text_of
+
+PAGES = [name for name in repository.pages() if name.startswith("docs/") or "/" not in name]
+FOR_LOOKING_UP = ("docs/reference/", "docs/internals/", "docs/decisions/")
+
+
+def test_the_manual_stays_short():
+    words = {name: len(text_of(name).split()) for name in PAGES}
+    assert {name: count for name, count in words.items() if count > 3_500} == {}
+    read = [name for name in PAGES if name.startswith(("README", "docs/")) and not name.startswith(FOR_LOOKING_UP)]
+    assert sum(words[name] for name in read) <= 45_000
+
+
+def test_the_contents_list_every_page():
+    tables = site.CONTENTS, "docs/decisions/README.md"
+    listed = {each for table in tables for each in site.targets(table, text_of(table))}
+    assert set(PAGES) - listed == {"README.md", site.CONTENTS}
+
+
+@pytest.mark.slow
+def test_every_page_is_rendered_and_searchable(tmp_path):
+    assert site.build(ROOT, tmp_path) == 0
+    index = json.loads((tmp_path / "site/search.json").read_text())
+    searchable = {each["location"].partition("#")[0] for each in index["items"]}
+    for name in (name.replace("README", "index").removesuffix("md") + "html" for name in PAGES):
+        assert name in searchable
+        html = re.sub(r"<pre>.*?</pre>", "", (tmp_path / "site" / name).read_text(), flags=re.S)
+        assert not re.findall(r"^ *(?:\||- |\d\. |```).*", html, re.M), (
+            f"{name} has Markdown that is shown as text"
+        )
+        assert not re.findall(r'<(?:script|link|img)[^>]*"https?://[^"]*', html), f"{name} loads from another host"
+
+
+@pytest.mark.parametrize("target", ["missing.md", "../README.md#missing"])
+def test_a_broken_link_fails_the_build(tmp_path, capfd, target):
+    (tmp_path / "docs").mkdir()
+    (tmp_path / "README.md").write_text(f"# Plait\n\n[Manual]({site.CONTENTS})\n")
+    (tmp_path / site.CONTENTS).write_text(f"# Manual\n\n[Gone]({target})\n")
+    assert site.build(tmp_path, tmp_path / "build") != 0
+    assert "does not exist" in capfd.readouterr().err
