@@ -23,6 +23,7 @@ from plait.config.exit_codes import print_error
 from plait.config.values import BOOLEANS, format_duration, format_size, is_none, parse_duration_ms, parse_size
 from plait.wire.native.requests.core import Change
 from plait.wire.plural import plural
+from plait.wire.queue_arguments import given_arguments
 
 dead_letter_logger.addHandler(logging.NullHandler())  # the CLI prints its own warning
 broker_logger.addHandler(warnings.WarningPrinter())
@@ -115,6 +116,13 @@ async def describe(client: Client, options: Options, kind: Kind, name: str) -> N
         row["source"] = source or kind
     print_table(settings, ("setting", "value", *(["source"] if found.setting_sources else ())), f"{kind} {name}")
     print()
+    if declared := given_arguments(found.settings.get("attributes")):
+        rows = [
+            {"argument": key, "declared": json.dumps(value, ensure_ascii=False, default=str)}
+            for key, value in declared.items()
+        ]
+        print_table(rows, ("argument", "declared"), "AMQP declaration")
+        print()
     print_table(partitions := _partitions(found), PARTITION_COLUMNS[kind])
     if tiered := [each for each in partitions if "archived_bytes" in each]:
         print()
