@@ -225,10 +225,10 @@ tests:
   - interval: 1m
     input_series:
       - {series: 'plait_queue_stuck{job="plait",instance="a",queue="jobs",reason="no_consumers"}', values: 1x60}
-      - {series: 'plait_queue_consumed_records_total{job="plait",instance="a",queue="jobs"}', values: 7x60}
+      - {series: 'plait_queue_acked_records_total{job="plait",instance="a",queue="jobs"}', values: 7x60}
       - {series: 'plait_queue_stuck{job="plait",instance="a",queue="held",reason="paused"}', values: 1x60}
       - {series: 'plait_queue_stuck{job="plait",instance="a",queue="busy",reason="prefetch_full"}', values: 1x60}
-      - {series: 'plait_queue_consumed_records_total{job="plait",instance="a",queue="busy"}', values: 0+9x60}
+      - {series: 'plait_queue_acked_records_total{job="plait",instance="a",queue="busy"}', values: 0+9x60}
     alert_rule_test:
       - alertname: PlaitQueueStuck
         eval_time: 16m
@@ -241,11 +241,11 @@ tests:
   - interval: 1m
     input_series:
       - {series: 'plait_subscription_stuck{job="plait",instance="a",topic="t",subscription="jobs",kind="stream",reason="no_consumers"}', values: 1x60}
-      - {series: 'plait_subscription_consumed_records_total{job="plait",instance="a",topic="t",subscription="jobs",kind="stream"}', values: 7x60}
+      - {series: 'plait_subscription_acked_records_total{job="plait",instance="a",topic="t",subscription="jobs",kind="stream"}', values: 7x60}
       - {series: 'plait_subscription_stuck{job="plait",instance="a",topic="t",subscription="held",kind="stream",reason="paused"}', values: 1x60}
       - {series: 'plait_subscription_stuck{job="plait",instance="a",topic="t",subscription="alone",kind="stream",reason="no_members"}', values: 1x60}
       - {series: 'plait_subscription_stuck{job="plait",instance="a",topic="t",subscription="busy",kind="stream",reason="prefetch_full"}', values: 1x60}
-      - {series: 'plait_subscription_consumed_records_total{job="plait",instance="a",topic="t",subscription="busy",kind="stream"}', values: 0+9x60}
+      - {series: 'plait_subscription_acked_records_total{job="plait",instance="a",topic="t",subscription="busy",kind="stream"}', values: 0+9x60}
     alert_rule_test:
       - alertname: PlaitSubscriptionStuck
         eval_time: 16m

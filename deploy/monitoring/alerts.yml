@@ -144,7 +144,7 @@ groups:
       - alert: PlaitQueueStuck
         expr: |
           max by (job, queue, reason) (plait_queue_stuck{reason!~"paused|restoring|expiry_paused|delayed|rate_limited|backpressure|dead_letters|retry_delay"})
-          unless on (job, queue) rate(plait_queue_consumed_records_total[5m]) > 0
+          unless on (job, queue) rate(plait_queue_acked_records_total[5m]) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -154,7 +154,7 @@ groups:
       - alert: PlaitSubscriptionStuck
         expr: |
           max by (job, topic, subscription, kind, reason) (plait_subscription_stuck{reason!~"paused|restoring|expiry_paused|delayed|rate_limited|backpressure|no_members"})
-          unless on (job, topic, subscription, kind) rate(plait_subscription_consumed_records_total[5m]) > 0
+          unless on (job, topic, subscription, kind) rate(plait_subscription_acked_records_total[5m]) > 0
         for: 15m
         labels: {severity: warning}
         annotations:

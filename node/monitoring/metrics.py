@@ -144,6 +144,7 @@ class BacklogMetrics(NamedTuple):
     leased: Metric
     consumers: Metric
     consumed: Metric
+    acked: Metric
     stuck: Metric
     dead_letters: Metric
 
@@ -159,6 +160,7 @@ def _backlog_metrics(noun: str, backlog: str, labels: tuple[str, ...]) -> Backlo
         metric("leased_records", f"the {noun}'s delivered, unacknowledged records."),
         metric("consumers", f"consumers of the {noun}."),
         metric("consumed_records_total", f"records that have left the {noun}'s {backlog}."),
+        metric("acked_records_total", f"records that the {noun}'s consumers have acknowledged or committed."),
         metric("stuck", f"1 for each reason why the {noun} does not deliver.", "reason"),
         metric("waiting_dead_letter_records", f"the {noun}'s dead letters that have not reached their queue."),
     )

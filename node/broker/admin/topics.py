@@ -17,7 +17,7 @@ from cluster.model.topic_settings import QueueSettings, settings_from
 from node.broker.catalogue_visibility import CatalogueVisibility
 from node.broker.consume.subscriptions import TopicSubscriptions
 from node.broker.overview.collector import ClusterOverview
-from node.broker.overview.stuck import explain, explain_stats, with_purpose
+from node.broker.overview.stuck import MAY_DELAY, explain, explain_stats, with_purpose
 from node.broker.quotas.admin import QuotaAdmin
 from node.broker.results import Stuck, SubscriptionInfo, TopicInfo
 from node.broker.service import BrokerContext, BrokerService, spawned
@@ -242,7 +242,9 @@ class TopicAdmin(BrokerService):
     async def _with_purpose(self, topic: Topic, reasons: list[Stuck]) -> list[Stuck]:
         if topic.kind != "queue" or all(each.code != "no_consumers" for each in reasons):
             return reasons
-        return with_purpose(reasons, (await self._overview.dead_letter_queues.codes()).get(topic.name, ""))
+        purpose = (await self._overview.dead_letter_queues.codes()).get(topic.name, "")
+        acked = await self._overview.acked(topic.name) if purpose == MAY_DELAY else None
+        return with_purpose(reasons, purpose, acked)
 
     async def _stream_groups(self, topic: Topic) -> list[SubscriptionInfo]:
         if topic.kind != "topic" or len(topic.groups) > 1 or self._catalogue.features < LEVEL_6:

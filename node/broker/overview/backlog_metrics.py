@@ -55,6 +55,7 @@ def _put_rows(page: Page, family: metrics.BacklogMetrics, rows: list[Row]) -> No
         _put(page, family.leased, found.leased, *labels)
         _put(page, family.consumers, found.consumers, *labels)
         _put(page, family.consumed, found.consumed, *labels)
+        _put(page, family.acked, found.acked, *labels)
         _put(page, family.dead_letters, found.dead_letters, *labels)
         for code in dict.fromkeys(reason.code for reason in found.stuck):
             page.put(family.stuck, 1, *labels, code)

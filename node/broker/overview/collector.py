@@ -143,6 +143,10 @@ class ClusterOverview(BrokerService):
         found = await self._ask(self._peers.nodes_up(), "readers", topic_id, list[str])
         return {name for names in found.values() for name in names}
 
+    async def acked(self, name: str) -> int | None:
+        recent = await self.recent(PEER_TIMEOUT_MS)
+        return next((each.acked for each in recent[0].destinations if each.name == name), None) if recent else None
+
     async def unread(self, topic: str) -> dict[str, list[Stuck]]:
         """Return why the groups and stream subscriptions of a topic are not read, from a recent overview."""
         recent = await self.recent(PEER_TIMEOUT_MS)

@@ -78,7 +78,7 @@ def build_destination(
         paused=paused,
         unavailable_partitions=len(reports) - len(present),
         under_replicated_partitions=sum([each.under_replicated for each in present]),
-        stuck=with_purpose(rows[0].stuck, purpose) if is_queue else explain(codes),
+        stuck=with_purpose(rows[0].stuck, purpose, rows[0].acked) if is_queue else explain(codes),
         subscriptions=[] if is_queue else rows,
         archived_bytes=sum([each.archived_bytes for each in present]),
         is_dead_letter_queue=purpose == DEAD_LETTERS,

@@ -38,6 +38,12 @@ _RECOVER = "Start the nodes that `plait cluster status` shows as missing. If the
 _UNLESS_DELAY = (
     "Start a consumer, unless the queue only delays messages: they are dead-lettered when their TTL ends."
 )
+_DELAY_QUEUE = Stuck(
+    "delayed",
+    "Delay queue: messages wait here until their TTL ends, and then go to the dead-letter target.",
+    "Wait until they expire. If this is a work queue, start a consumer.",
+    "info",
+)
 _RESUME = "Resume the subscription to deliver them."
 _STALLED = f"{STALLED_MS // 1000} s"
 _STALLS = frozenset({"prefetch_full", "blocked_group", "unacknowledged", "redelivering", "open_transaction"})
@@ -209,13 +215,14 @@ def explain(codes: Iterable[str], consumers: int = 0) -> list[Stuck]:
     return reasons
 
 
-def with_purpose(reasons: list[Stuck], purpose: str) -> list[Stuck]:
+def with_purpose(reasons: list[Stuck], purpose: str, acked: int | None) -> list[Stuck]:
     """Replace "no_consumers" in a queue that needs none. `purpose` is its code from `DeadLetterQueues`, or ""."""
     if not purpose:
         return reasons
-    if purpose == MAY_DELAY:
+    if purpose == MAY_DELAY and acked:  # a work queue that has lost its consumers
         return [replace(each, advice=_UNLESS_DELAY) if each.code == "no_consumers" else each for each in reasons]
-    return [explain([purpose])[0] if each.code == "no_consumers" else each for each in reasons]
+    reason = _DELAY_QUEUE if purpose == MAY_DELAY else explain([purpose])[0]
+    return [reason if each.code == "no_consumers" else each for each in reasons]
 
 
 def is_paused(topic: Topic) -> bool:

@@ -143,5 +143,23 @@ async def test_an_unbound_queue_dead_letters_under_its_own_name(plait_broker):
         await bound(client, app, "reports", "report")
         await bound(client, app, "dead", "delay")
         await client.queue("delay", dead_letter_exchange="app", message_ttl_ms=3_600_000, expired="dead-letter")
-        await expect(client, reports="no_consumers", dead="dead_letters", delay="no_consumers")
-        assert "unless the queue only delays" in (await client.describe("delay")).stuck[0]["advice"]
+        await expect(client, reports="no_consumers", dead="dead_letters", delay="delayed")
+
+
+@in_virtual_time
+async def test_a_delay_queue_gets_no_warning_unless_it_has_had_consumers(plait_broker):
+    async def reasons():
+        await trio.sleep(120)
+        (row,) = [each for each in await client.overview("queue") if each["name"] == "delay"]
+        (described,) = (await client.describe("delay")).stuck
+        assert codes(row["stuck"]) == [described["code"]]
+        return described
+
+    async with plait_broker.connect() as client:
+        await client.queue("due")
+        delay = await client.queue("delay", dead_letter="due", message_ttl_ms=3_600_000, expired="dead-letter")
+        await delay.publish_many([b"job"] * 2)
+        assert (await reasons()).items() >= {"code": "delayed", "severity": "info"}.items()
+        await (await delay.receive(1))[0].ack()
+        assert (found := await reasons())["code"] == "no_consumers"
+        assert "unless the queue only delays" in found["advice"]
