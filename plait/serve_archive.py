@@ -1,26 +1,32 @@
-"""`plait serve --archive`: runs the archiver process while no reachable node with a lower id would."""
+"""`plait serve --archive`: runs the archiver while no reachable node with a lower id would, and restores."""
 
 from __future__ import annotations
 
 import socket
 import sys
+import time
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
 import structlog
 import trio
-from msgspec import msgpack
+from msgspec import convert, msgpack, to_builtins
 
 from cluster.model.features import LEVEL_8
+from node.monitoring.health import STOPPING
 from node.node import Node
 from plait.archive.archiver import ArchiveSettings, report
 from plait.archive.errors import BackupInvalid
 from plait.archive.location import check_url, read_key
 from plait.archive.pipe import Pipe
+from plait.archive.reader import Archive
+from plait.archive.store import Store
 from plait.backup_protocol.operations import Cluster, ReportArchive, decode_operation
+from plait.backup_protocol.restores import RestoreJob, RestoreRequest, RestoreSource
 from plait.config.settings import Settings, SettingsError
 from plait.wire import Buffer
-from plait.wire.errors import PlaitError
+from plait.wire.errors import InUse, PlaitError, Unavailable
 from replication.peers.channels import Response
 from replication.runtime.promise import Promise, resolved
 
@@ -30,6 +36,9 @@ POLL_S = 1
 ASK_MS = 5_000
 RESTART_S_MAX = 30
 SEND_BUFFER_BYTES = 2 << 20
+RESTORES_KEPT = 20
+LISTING_S = 30
+"""Minimum time between two searches for the oldest checkpoint, each of which lists them all."""
 
 _logger = structlog.get_logger("plait.archive")
 
@@ -42,12 +51,19 @@ def archive_settings(settings: Settings) -> ArchiveSettings:
     return ArchiveSettings(url, key, settings.archive_interval * 1_000, settings.archive_keep * 1_000)
 
 
+async def serve_archive(settings: ArchiveSettings, node: Node) -> None:
+    async with trio.open_nursery() as nursery:
+        node.broker.archive.restores.serve(_Restores(node, settings, nursery).serve)
+        await ArchiverSupervisor(node, settings).run()
+
+
 class ArchiverSupervisor:
     """Two archivers can overlap for a moment. The archive then fences one."""
 
     def __init__(self, node: Node, settings: ArchiveSettings) -> None:
         self._node = node
         self._settings = settings
+        self._child = _Child(node, "archiver", "plait.archive.child", settings.url)
         node.peers.serve(CHANNEL, self._serve)
 
     async def run(self) -> None:
@@ -56,7 +72,7 @@ class ArchiverSupervisor:
             await self._wait_until(is_responsible=True)
             if failure := await self._run_while_responsible():
                 status = ReportArchive(settings.url, "archive", settings.interval_ms)
-                await report(Cluster(self._execute), status, failure, None)
+                await report(Cluster(self._child.execute), status, failure, None)
                 await trio.sleep(min(settings.interval_ms / 1_000, RESTART_S_MAX))
 
     def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
@@ -88,10 +104,7 @@ class ArchiverSupervisor:
 
         async def run_process() -> None:
             nonlocal failure
-            try:
-                failure = await self._run_process()
-            except OSError as error:
-                failure = f"the archiver process cannot start: {error}"
+            failure = await self._child.run(self._settings)
             nursery.cancel_scope.cancel()
 
         async with trio.open_nursery() as nursery:
@@ -100,28 +113,102 @@ class ArchiverSupervisor:
             nursery.cancel_scope.cancel()
         return failure
 
-    async def _run_process(self) -> str:
+
+class _Restores:
+    """Runs one restore at a time, in a child process, so that decoding it does not block the event loop."""
+
+    def __init__(self, node: Node, settings: ArchiveSettings, nursery: trio.Nursery) -> None:
+        self._node = node
+        self._settings = settings
+        self._nursery = nursery
+        self._source = RestoreSource(settings.url, settings.keep_ms, [])
+        self._is_listing = False
+
+    def serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
+        if self._node.health.stage == STOPPING:
+            raise Unavailable(f"node {self._node.node_id} is stopping; try again")
+        if head[0] == "describe" and not self._is_listing:
+            self._is_listing = True
+            self._nursery.start_soon(self._find_oldest)
+        result = self._start(convert(head[1], RestoreRequest)) if head[0] == "start" else self._source
+        return resolved(([to_builtins(result)], []))
+
+    def _start(self, request: RestoreRequest) -> RestoreJob:
+        jobs = self._source.restores
+        if not jobs or jobs[0].state != "running":
+            jobs[:] = [RestoreJob(request, time.time_ns() // 1_000_000), *jobs[: RESTORES_KEPT - 1]]
+            self._nursery.start_soon(self._restore, jobs[0])
+        elif jobs[0].request != request:
+            raise InUse(f"{jobs[0].request.new_name!r} is being restored; wait until that has ended")
+        return jobs[0]
+
+    async def _restore(self, job: RestoreJob) -> None:
+        def update(report: Buffer) -> None:
+            nonlocal job
+            self._source.restores[0] = job = msgpack.decode(report, type=RestoreJob)
+
+        child = _Child(self._node, "restore", "plait.cli.restore_child", self._settings.url, update)
+        failure = await child.run((self._settings, job))
+        if job.state == "running":
+            job.state, job.error = "failed", f"{failure}; repeat the restore to resume it"
+        _logger.info("restore ended", name=job.request.new_name, state=job.state, error=job.error)
+
+    async def _find_oldest(self) -> None:
+        source = self._source
+        try:
+            store = await trio.to_thread.run_sync(Store, source.url, abandon_on_cancel=True)
+            archive = Archive(store, self._node.broker.cluster_id, self._settings.key)
+            numbers = await archive.numbers()
+            source.oldest_ms = (await archive.checkpoint(numbers[0])).time_ms if numbers else None
+            source.error = ""
+        except PlaitError as error:
+            source.oldest_ms, source.error = None, error.message
+        await trio.sleep(LISTING_S if source.oldest_ms else POLL_S)
+        self._is_listing = False
+
+
+class _Child:
+    """A process that sends backup operations to this node. Its frames with the number 0 are reports."""
+
+    def __init__(
+        self, node: Node, name: str, module: str, url: str, on_report: Callable[[Buffer], None] = lambda _: None
+    ) -> None:
+        self._node = node
+        self._name, self._module, self._url = name, module, url
+        self._on_report = on_report
+
+    async def run(self, arguments: object) -> str:
+        """Return why the process failed, or ""."""
+        try:
+            return await self._run_process(arguments)
+        except OSError as error:
+            return f"the {self._name} process cannot start: {error}"
+
+    async def _run_process(self, arguments: object) -> str:
         ours, theirs = socket.socketpair()
         with theirs, trio.socket.from_stdlib_socket(ours) as own:
             own.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SEND_BUFFER_BYTES)
-            command = [sys.executable, "-P", "-m", "plait.archive.child"]
+            command = [sys.executable, "-P", "-m", self._module]
             process = await trio.lowlevel.open_process(command, stdin=theirs, start_new_session=True)
             try:
                 theirs.close()
-                _logger.info("archiver started", archive=self._settings.url, pid=process.pid)
-                return await self._answer_all(Pipe(trio.SocketStream(own)))
+                _logger.info(f"{self._name} started", archive=self._url, pid=process.pid)
+                return await self._answer_all(Pipe(trio.SocketStream(own)), arguments)
             finally:
                 process.kill()
                 with trio.move_on_after(POLL_S, shield=True):
                     await process.wait()
 
-    async def _answer_all(self, pipe: Pipe) -> str:
-        failure = "the archiver process ended unexpectedly"
+    async def _answer_all(self, pipe: Pipe, arguments: object) -> str:
+        failure = f"the {self._name} process ended unexpectedly"
         async with trio.open_nursery() as nursery:
             with suppress(trio.BrokenResourceError):
-                await pipe.send(0, False, msgpack.encode(self._settings))
+                await pipe.send(0, False, msgpack.encode(arguments))
                 while not (frame := await pipe.receive())[1]:
-                    nursery.start_soon(self._answer, pipe, frame[0], frame[2])
+                    if frame[0]:
+                        nursery.start_soon(self._answer, pipe, frame[0], frame[2])
+                    else:
+                        self._on_report(frame[2])
                 failure = frame[2].decode()
             nursery.cancel_scope.cancel()
         return failure
@@ -129,9 +216,9 @@ class ArchiverSupervisor:
     async def _answer(self, pipe: Pipe, number: int, operation: Buffer) -> None:
         with suppress(trio.BrokenResourceError):
             try:
-                await pipe.send(number, False, await self._execute(operation))
+                await pipe.send(number, False, await self.execute(operation))
             except PlaitError as error:
                 await pipe.send(number, True, msgpack.encode([error.code, error.message]))
 
-    async def _execute(self, operation: Buffer) -> Buffer:
+    async def execute(self, operation: Buffer) -> Buffer:
         return await self._node.broker.archive.run(decode_operation(operation)).wait()

@@ -143,10 +143,10 @@ def _set_up_archive(settings: Settings) -> tuple[Callable[[Node], Awaitable[None
     if not settings.archive:
         return (lambda node: node.removed.wait()), None
     from plait.archive.reader import StoredBlobs
-    from plait.serve_archive import ArchiverSupervisor, archive_settings
+    from plait.serve_archive import archive_settings, serve_archive
 
     checked = archive_settings(settings)
-    return (lambda node: ArchiverSupervisor(node, checked).run()), StoredBlobs(checked.url, checked.key)
+    return partial(serve_archive, checked), StoredBlobs(checked.url, checked.key)
 
 
 def _set_up_testing(settings: Settings, environment: Environment, health: Health) -> Testing | None:

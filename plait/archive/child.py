@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import os
 import socket
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from itertools import count
 from random import Random
@@ -46,18 +47,25 @@ class _Broker:
         os._exit(0)  # a thread may be in a long upload
 
 
-async def main() -> None:
+async def run_child(work: Callable[[Cluster, Pipe, bytearray], Awaitable[None]]) -> None:
+    """Run `work` with the broker's first frame, and send its error, or an empty one, as the last frame."""
     pipe = Pipe(trio.SocketStream(trio.socket.from_stdlib_socket(socket.socket(fileno=0))))
     with suppress(trio.BrokenResourceError):
-        settings, broker = msgpack.decode((await pipe.receive())[2], type=ArchiveSettings), _Broker(pipe)
+        arguments, broker, failure = (await pipe.receive())[2], _Broker(pipe), ""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(broker.receive)
             try:
-                await Archiver(Cluster(broker.call), Store(settings.url), settings, Random()).follow()
+                await work(Cluster(broker.call), pipe, arguments)
             except PlaitError as error:
-                with suppress(trio.BrokenResourceError):
-                    await pipe.send(0, True, error.message.encode(errors="replace"))
+                failure = error.message
+            with suppress(trio.BrokenResourceError):
+                await pipe.send(0, True, failure.encode(errors="replace"))
+
+
+async def _archive(cluster: Cluster, pipe: Pipe, arguments: bytearray) -> None:
+    settings = msgpack.decode(arguments, type=ArchiveSettings)
+    await Archiver(cluster, Store(settings.url), settings, Random()).follow()
 
 
 if __name__ == "__main__":
-    trio.run(main)
+    trio.run(run_child, _archive)

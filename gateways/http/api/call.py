@@ -12,6 +12,7 @@ from gateways.common.http.messages import HttpRequest
 from gateways.http.api.validation import explain
 from gateways.http.history import History
 from node.broker import BrokerSession, TopicView
+from node.broker.access.denials import Denials
 from plait.wire.errors import BadRequest, NotFound
 from replication.runtime.environment import Environment
 
@@ -55,6 +56,10 @@ class Call(Struct, frozen=True):
     def client(self) -> str:
         """The publisher's name, by which the broker shares capacity under backpressure."""
         return f"http/{self.http.peer_host}"
+
+    @property
+    def denials(self) -> Denials:
+        return Denials(self.broker)
 
     def query(self, shape: type[T]) -> T:
         assert shape is self.endpoint.request, "the route must declare the query for the OpenAPI description"

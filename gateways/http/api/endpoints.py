@@ -9,6 +9,7 @@ from cluster.policies.policy import Policy
 from gateways.http.api import (
     accounts,
     actions,
+    archive,
     browse,
     charts,
     connections,
@@ -29,6 +30,7 @@ from node.broker.exchanges.admin import ExchangeInfo
 from node.broker.overview.results import ConnectionInfo
 from node.broker.quotas.admin import QuotaInfo
 from node.broker.results import ClusterStatus
+from plait.backup_protocol.restores import RestoreJob, RestoreRequest
 
 QUEUE = "queues/{queue}"
 TOPIC = "topics/{topic}"
@@ -42,6 +44,11 @@ _TABLE: list[tuple[Any, ...]] = [
     ("GET", "overview", resources.overview, "Get the totals", responses.Totals),
     ("GET", "overview/history", charts.overview, _HISTORY, Points),
     ("GET", "nodes", resources.nodes, "Get the status of all nodes", ClusterStatus),
+    ("GET", "denied", resources.denied, "List what the user may not do", responses.Denied),
+    ("GET", "archive", archive.describe, "Describe the archive and its restores", archive.Archive),
+    ("POST", "archive/restores", archive.restore, "Start to restore a queue or topic", RestoreJob, RestoreRequest),
+    ("POST", "archive/resume-expiry", archive.resume_expiry, "Resume expiry, if a restore has paused it", Empty,
+     archive.ResumeExpiry),
     ("GET", "connections", connections.search, "List client connections", page(ConnectionInfo), ListQuery),
     ("POST", "connections/close", connections.close, "Close a connection", Empty, connections.CloseConnection),
     *(

@@ -32,6 +32,7 @@ async def delete(call: Call, name: str) -> Json:
 async def describe(call: Call, name: str) -> Json:
     row = await find_group(call, name)
     members, error = await try_detail(call, _members(call, name)) if row["members"] else ([], None)
+    row["denied"] = call.denials.group(name, row["topics"])
     return row | {"members_detail": members, "detail_error": error}
 
 

@@ -42,6 +42,10 @@ async def overview(call: Call) -> Json:
     }
 
 
+async def denied(call: Call) -> Json:
+    return {"denied": call.denials.general()}
+
+
 async def nodes(call: Call) -> object:
     return await call.broker.cluster.status().wait()
 
@@ -62,6 +66,7 @@ async def destination(call: Call, name: str, *, kind: str) -> Json:
         row["paused"] = info.settings["paused"]
     return _with_subscriptions(row, await call.broker.overview.get().wait()) | {
         "rights": call.broker.topology.rights(name),
+        "denied": call.denials.destination(kind, name),
         "settings": info and info.settings,
         "setting_sources": info and (info.setting_sources or {}),
         "partitions_detail": info and info.partitions_detail,
@@ -92,6 +97,7 @@ async def subscription(call: Call, topic: str, name: str) -> Json:
     row = await find_subscription(call, topic, name)
     infos, error = await try_detail(call, call.broker.admin.subscriptions(topic, available=True).wait())
     same = (each for each in infos or () if (each.subscription, each.kind) == (name, row["kind"]))
+    row["denied"] = call.denials.subscription(topic, name)
     rights = call.broker.topology.rights(topic)
     return row | {"topic": topic, "rights": rights, "detail": next(same, None), "detail_error": error}
 
@@ -104,7 +110,12 @@ async def exchange(call: Call, name: str) -> Json:
     service = call.broker.exchanges
     info = await service.describe(name, local=True).wait()
     bindings = await service.bindings(name, local=True).wait() if service.may(name, "read") else None
-    return asdict(info) | {"bindings": bindings, "rights": [each for each in RIGHTS if service.may(name, each)]}
+    return asdict(info) | {
+        "bindings": bindings,
+        "rights": [each for each in RIGHTS if service.may(name, each)],
+        "denied": call.denials.exchange(name),
+        "unbind_denied": call.denials.unbind(bindings or []),
+    }
 
 
 def _lists_all_subscriptions(found: Overview) -> bool:

@@ -97,7 +97,13 @@ class Points(Struct):
     points: list[Point]
 
 
-_DETAIL = {"time_ms": int, "detail_error": Error | None}
+class Denied(Struct):
+    """For each action that the user may not take, the reason."""
+
+    denied: dict[str, str]
+
+
+_DETAIL = {"denied": dict[str, str], "time_ms": int, "detail_error": Error | None}
 Destination = _variant("Destination", overview.Destination, subscriptions_complete=bool)
 DestinationDetail = _variant(
     "DestinationDetail",
@@ -116,7 +122,14 @@ SubscriptionDetail = _variant(
 Group = _variant("Group", overview.Group, "offsets")
 Member = _variant("Member", results.GroupMember, assignment=dict[str, list[int]])
 GroupDetail = _variant("GroupDetail", overview.Group, members_detail=list[Member] | None, **_DETAIL)  # type: ignore[valid-type]  # built at run time
-ExchangeDetail = _variant("ExchangeDetail", ExchangeInfo, bindings=list[BindingInfo] | None, rights=list[str])
+ExchangeDetail = _variant(
+    "ExchangeDetail",
+    ExchangeInfo,
+    bindings=list[BindingInfo] | None,
+    rights=list[str],
+    denied=dict[str, str],
+    unbind_denied=list[str],
+)
 User = _variant("User", UserPermissions)
 Client = _variant("Client", overview.ConnectionInfo, "consumers")
 Consumer = _variant("Consumer", Client, prefetch=int | None, ids=list[str])

@@ -38,6 +38,7 @@ class Binding(Params, frozen=True):
 
 class Bindings(Struct, frozen=True):
     bindings: list[BindingInfo]
+    unbind_denied: list[str]
 
 
 class PolicyKind(Params, frozen=True):
@@ -80,7 +81,8 @@ async def unbind(call: Call) -> Json:
 
 async def bindings_to(call: Call, name: str, *, kind: str) -> Bindings:
     await call.find(kind, name)
-    return Bindings([*call.broker.exchanges.find_bindings(None, "queue", name)])
+    found = [*call.broker.exchanges.find_bindings(None, "queue", name)]
+    return Bindings(found, call.denials.unbind(found))
 
 
 async def policies(call: Call) -> Json:

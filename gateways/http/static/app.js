@@ -7,6 +7,7 @@ import { html, render, useErrorBoundary } from "./lib/preact.js";
 import { useResource } from "./lib/requests.js";
 import { address, useRoute } from "./lib/router.js";
 import { currentTheme, setTheme } from "./lib/theme.js";
+import { Archive } from "./pages/archive.js";
 import { Audit } from "./pages/audit.js";
 import { Connections } from "./pages/connections.js";
 import { Exchange, Exchanges } from "./pages/exchanges.js";
@@ -39,6 +40,7 @@ const PAGES = new Map([
   ["exchanges/*", Exchange],
   ["connections", Connections],
   ["nodes", Nodes],
+  ["archive", Archive],
   ["policies", Policies],
   ["users", Users],
   ["users/*", User],

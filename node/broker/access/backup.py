@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from node.broker.access.guard import GuardedService
 from node.broker.backup.entries import Definitions, Page
+from node.broker.results import ArchiveStatus
 from node.partition.backup.exporter import ExportedPage
 from plait.backup_protocol.operations import (
     AdvanceRestore,
@@ -12,6 +13,7 @@ from plait.backup_protocol.operations import (
     TakeCut,
     decode_operation,
 )
+from plait.backup_protocol.restores import RestoreJob, RestoreRequest, RestoreSource
 from plait.wire import Buffer
 from replication.runtime.promise import Promise
 
@@ -19,8 +21,24 @@ from replication.runtime.promise import Promise
 class SessionBackup(GuardedService):
     """Covers all namespaces, whichever the session uses."""
 
-    def run(self, encoded: Buffer) -> Promise[Buffer]:
+    def require_access(self) -> None:
         self._guard.require_administrator("back up or restore the cluster")
+
+    def archives(self, now_ms: int) -> list[ArchiveStatus]:
+        self.require_access()
+        catalogue = self._guard.catalogue
+        return [ArchiveStatus(**each) for each in catalogue.archives.describe(now_ms, catalogue.is_restoring)]
+
+    async def restore_source(self) -> RestoreSource | None:
+        self.require_access()
+        return await self._broker.archive.restores.describe()
+
+    async def start_restore(self, request: RestoreRequest) -> RestoreJob:
+        self._guard.administer("restore from the archive", request.new_name, of=request.name, at_ms=request.at_ms)
+        return await self._broker.archive.restores.start(request)
+
+    def run(self, encoded: Buffer) -> Promise[Buffer]:
+        self.require_access()
         match operation := decode_operation(encoded):
             case TakeCut():
                 self._guard.log("back up the cluster", "", routine=operation.known_version >= 0)

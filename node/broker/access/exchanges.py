@@ -246,13 +246,17 @@ class SessionExchanges(MeteredService):
             guard.check_acl("topic", "write", key)
         return key
 
-    def _authorized(self, action: str, binding: BindingInfo) -> BindingInfo:
-        """Check and log a change of a binding, and return it with a destination queue's key."""
+    def check_binding(self, binding: BindingInfo) -> BindingInfo:
+        """Check a change of a binding, and return it with a destination queue's key."""
         self.require("read", binding.source)
         if binding.to == "queue":
             binding = replace(binding, destination=self._guard.key("write", binding.destination))
         else:
             self.require("write", binding.destination)
+        return binding
+
+    def _authorized(self, action: str, binding: BindingInfo) -> BindingInfo:
+        binding = self.check_binding(binding)
         is_routine = binding.to == "queue" and self._guard.is_temporary(binding.destination)
         self._guard.log(
             action, binding.source, namespace=self._namespace, destination=binding.destination, routine=is_routine

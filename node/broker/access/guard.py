@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from struct import Struct
 from typing import Any, NoReturn, TypeVar
 
@@ -61,6 +61,7 @@ class Guard:
         self._polls: dict[Promise[Any], str] = {}
         self._attachments: dict[Attachment, tuple[str, str]] = {}
         self._host_is_gone = False
+        self._is_dry_run = False
         self._follow_host()
 
     @property
@@ -219,6 +220,13 @@ class Guard:
         if not self.may(key, right):
             self._refuse_name(right, key)
 
+    def require_some(self, right: Right, anywhere: bool = False) -> None:
+        """Check that the user has `right` on some name in the session's namespace, or in any."""
+        key = self.names.qualify("name")
+        is_elsewhere = anywhere and any(each == right for _, each in self._control.rules(self.user))
+        if not (is_elsewhere or self.may_share(right, key)):
+            self.refuse(f"{right} permission on any name in {self._describe_namespace(key)}")
+
     def require_login(self) -> None:
         if not self.user and self._control.enforced():
             self.refuse("login")
@@ -309,12 +317,25 @@ class Guard:
         if self.user and self.catalogue.definitions.users.get(self.user) is None:
             raise AuthenticationFailed(f"user {self.user!r} was deleted; connect as another user")
         if self.user:
-            self._control.check_current()
+            if not self._is_dry_run:
+                self._control.check_current()
             reason = f"user {self.user!r} has no {missing}; {advice}"
         else:
             reason = "this cluster requires a login; connect with a user and password"
-        self._control.audit.denied(self.who, f"no {missing}", *asked)
+        if not self._is_dry_run:
+            self._control.audit.denied(self.who, f"no {missing}", *asked)
         raise PermissionDenied(reason, reason=resource) if resource else PermissionDenied(reason)
+
+    def why_refused(self, check: Callable[[], object]) -> str:
+        """Return the message with which a check refuses, or "". This is not audited, and needs no quorum."""
+        self._is_dry_run = True
+        try:
+            check()
+        except PlaitError as error:
+            return error.message
+        finally:
+            self._is_dry_run = False
+        return ""
 
     def localized(self, promise: Promise[T]) -> Promise[T]:
         """Return a promise of the same result with the client's names in place of keys."""

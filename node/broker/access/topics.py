@@ -65,8 +65,11 @@ class SessionAdmin(GuardedService):
         guard.log("change settings", key, settings={name: f"{value!s:.100}" for name, value in settings.items()})
         return guard.localized(self._broker.admin.change(key, settings, expected))
 
+    def delete_key(self, name: str) -> str:
+        return self._guard.key("delete_any" if self._guard.acl("cluster", "delete") else "delete", name)
+
     def delete(self, name: str, topic_id: int = 0) -> Promise[None]:
-        key = self._guard.key("delete_any" if self._guard.acl("cluster", "delete") else "delete", name)
+        key = self.delete_key(name)
         self._guard.log("delete", key)
         return self._broker.admin.delete(key, topic_id)
 
@@ -92,9 +95,13 @@ class SessionAdmin(GuardedService):
 
 
 class SessionQueues(GuardedService):
-    def purge(self, name: str, leased: bool, before: dict[int, int] | None, topic_id: int) -> Promise[int]:
+    def purge_key(self, name: str) -> str:
         key = self._guard.key("read", name)
         self._guard.check_acl("topic", "delete", key)
+        return key
+
+    def purge(self, name: str, leased: bool, before: dict[int, int] | None, topic_id: int) -> Promise[int]:
+        key = self.purge_key(name)
         self._guard.log("purge", key)
         return self._broker.queues.purge(key, leased, before, topic_id)
 
@@ -145,6 +152,12 @@ class SessionQueues(GuardedService):
 
 
 class SessionSubscriptions(GuardedService):
+    def read_keys(self, topic: str, name: str) -> tuple[str, str]:
+        return self._guard.key("read", topic), self._guard.group_key(name)
+
+    def configure_keys(self, topic: str, name: str, operation: str) -> tuple[str, str]:
+        return self._guard.key("configure", topic), self._guard.subscription_key(name, operation)
+
     def subscribe(self, topic: str, name: str, settings: dict[str, Any]) -> Promise[SubscriptionInfo]:
         guard = self._guard
         key, name = guard.key("read", topic), guard.group_key(name)
@@ -166,27 +179,27 @@ class SessionSubscriptions(GuardedService):
 
     def change(self, topic: str, name: str, settings: dict[str, Any]) -> Promise[SubscriptionInfo]:
         guard = self._guard
-        key, name = guard.key("configure", topic), guard.subscription_key(name, "alter_configs")
+        key, name = self.configure_keys(topic, name, "alter_configs")
         settings = guard.names.qualify_settings(settings)
         _require_dead_letter(guard, key, settings)
         guard.log("change subscription", key, subscription=name)
         return guard.localized(self._broker.subscriptions.change(key, name, settings))
 
     def unsubscribe(self, topic: str, name: str, shared: bool) -> Promise[None]:
-        key, name = self._guard.key("configure", topic), self._guard.subscription_key(name, "delete")
+        key, name = self.configure_keys(topic, name, "delete")
         self._guard.log("delete subscription", key, subscription=name)
         return self._broker.subscriptions.unsubscribe(key, name, shared)
 
     def seek(
         self, topic: str, name: str, shared: bool, partition: int, start: str | int, start_ms: int | None
     ) -> Promise[list[tuple[int, int]]]:
-        key, name = self._guard.key("read", topic), self._guard.group_key(name)
+        key, name = self.read_keys(topic, name)
         self._guard.log("seek", key, subscription=name)
         return self._broker.subscriptions.seek(key, name, shared, partition, start, start_ms)
 
     async def reset_offsets(self, topic: str, name: str, offsets: list[tuple[int, int]]) -> None:
         """Set the (partition, offset) pairs of a group without members. Raises PlaitError."""
-        key, name = self._guard.key("read", topic), self._guard.group_key(name)
+        key, name = self.read_keys(topic, name)
         self._guard.log("reset offsets", key, group=name)
         # Unlike a seek, a commit is refused if a member has joined. The seek then moves readers that never join.
         await self._broker.offsets.commit(name, key, offsets).wait()

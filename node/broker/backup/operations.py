@@ -14,6 +14,7 @@ from cluster.model.features import LEVEL_8
 from node.broker.backup.cuts import Cuts
 from node.broker.backup.entries import BackupEntries, check_majority
 from node.broker.backup.partitions import PartitionTransfers
+from node.broker.backup.restores import ArchiveRestores
 from node.broker.catalogue_visibility import CatalogueVisibility
 from node.broker.service import BrokerContext, BrokerService, spawned
 from node.rpc.partition import IdempotentCommandRpc
@@ -36,6 +37,7 @@ class BackupOperations(BrokerService):
         visibility: CatalogueVisibility,
     ) -> None:
         super().__init__(context)
+        self.restores = ArchiveRestores(context)
         self._cuts = cuts
         self._entries = entries
         self._transfers = transfers

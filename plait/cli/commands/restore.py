@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Collection, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from datetime import UTC, datetime
 from fnmatch import fnmatchcase
 from functools import partial
 from pathlib import Path
@@ -19,7 +20,8 @@ from plait.archive.errors import BackupInvalid, Damaged, StoreFailed, abridged
 from plait.archive.location import check_url, is_url, read_key
 from plait.archive.reader import Archive, archives_in, only_one
 from plait.archive.store import Store
-from plait.backup_protocol.operations import DescribeTarget, Target
+from plait.backup_protocol.operations import Cluster, DescribeTarget, Target
+from plait.backup_protocol.restores import RestoreJob
 from plait.cli.backup import standby
 from plait.cli.backup.command import (
     NO_NAMESPACE,
@@ -113,7 +115,7 @@ def restore(
         return run_connected(options, partial(_resume_expiry, options, choices.only))
     try:
         source = (
-            _Checkpoints(directory, choices)
+            _Checkpoints(directory, read_key(choices.key_file), choices)
             if is_url(directory)
             else DirectoryBackup(Path(expand_home(directory)))
         )
@@ -136,9 +138,9 @@ def restore(
 class _Checkpoints:
     """Chooses the cluster in an archive, and its checkpoint."""
 
-    def __init__(self, url: str, choices: Choices) -> None:
+    def __init__(self, url: str, key: bytes, choices: Choices) -> None:
         self._time_ms = None if choices.at is None else round(parse_past_time(choices.at).timestamp() * 1_000)
-        self._store, self._key = Store(check_url(url)), read_key(choices.key_file)
+        self._store, self._key = Store(check_url(url)), key
         self._choices = choices
         self._is_fixed = False
         with suppress(ValueError):
@@ -192,8 +194,7 @@ async def _restore(
     options: Options, source: _Checkpoints | DirectoryBackup, choices: Choices, client: Client
 ) -> None:
     cluster = cluster_of(client)
-    if not (target := await cluster.run(DescribeTarget(with_entries=True))).is_upgraded:
-        raise Unavailable(NOT_UPGRADED)
+    target = await _target(cluster)
     by_default = isinstance(source, _Checkpoints) or bool(choices.only)
     pauses = by_default if choices.pause_expiry is None else choices.pause_expiry
     restoring = Restore(cluster, target, client.user, allow_anonymous=choices.allow_anonymous, pause_expiry=pauses)
@@ -212,6 +213,27 @@ async def _restore(
     except PlaitError as error:
         raise (_incomplete(error) if restoring.has_written else error) from None
     _print_outcome(options, restoring, manifest)
+
+
+async def restore_for_node(cluster: Cluster, url: str, key: bytes, job: RestoreJob) -> None:
+    """Do what --only, --as and --at do, and put the outcome into `job`. Raises PlaitError."""
+    request, target = job.request, await _target(cluster)
+    at = None if request.at_ms is None else datetime.fromtimestamp(request.at_ms / 1_000, UTC).isoformat()
+    choices = Choices(at=at, only=(request.name,), new_name=request.new_name)
+    restoring = Restore(cluster, target, "", allow_anonymous=False, pause_expiry=True)
+    try:
+        backup = await _Checkpoints(url, key, choices).open(target)
+        manifest = await _load(restoring, backup, choices)
+    except PlaitError as error:
+        raise (_incomplete(error) if restoring.has_written else error) from None
+    job.messages, job.checkpoint_ms = manifest.counts["message"], backup.checkpoint.time_ms
+    job.warnings = restoring.warnings + [f"it lacks the latest messages of {each}" for each in manifest.omitted]
+
+
+async def _target(cluster: Cluster) -> Target:
+    if not (target := await cluster.run(DescribeTarget(with_entries=True))).is_upgraded:
+        raise Unavailable(NOT_UPGRADED)
+    return target
 
 
 async def _load(restoring: Restore, backup: Backup, choices: Choices) -> Manifest:

@@ -6,8 +6,8 @@ Tables use rich on a terminal. Files and pipes get plain aligned columns, withou
 from __future__ import annotations
 
 import sys
-from collections.abc import Mapping, Sequence
-from typing import Any, TextIO
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, ClassVar, TextIO
 
 import msgspec
 
@@ -99,10 +99,15 @@ def _is_number(value: Any) -> bool:
 class Progress:
     """A progress bar on stderr, shown only if stderr is a terminal."""
 
+    listener: ClassVar[Callable[[str, float], None] | None] = None
+    """If set, it gets the label and the completed fraction, and no bar is shown."""
+
     def __init__(self, label: str, total: int | None, unit: str = "records", quiet: bool = False) -> None:
         self._bar: Any = None
         self._task: Any = None
-        if quiet or not sys.stderr.isatty():
+        self._label, self._total, self._done = label, total, 0.0
+        self.advance(0)
+        if quiet or Progress.listener or not sys.stderr.isatty():
             return
         from rich.console import Console
         from rich.progress import BarColumn, DownloadColumn, MofNCompleteColumn, TextColumn, TimeElapsedColumn
@@ -115,6 +120,9 @@ class Progress:
         self._bar.start()
 
     def advance(self, count: float) -> None:
+        if Progress.listener and self._total:
+            self._done += count
+            Progress.listener(self._label, self._done / self._total)
         if self._bar is not None:
             self._bar.advance(self._task, count)
 

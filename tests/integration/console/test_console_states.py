@@ -6,7 +6,8 @@ from playwright.sync_api import expect
 
 import plait.blocking
 from tests.integration.brokers import NODES, Brokers
-from tests.integration.console.pages import button, link, notice, row, stat, visit
+from tests.integration.console.pages import act, button, link, notice, row, stat, visit
+from tests.integration.http.client import Api, wait_for_checkpoint
 from tests.integration.secured import running
 
 pytestmark = pytest.mark.verify
@@ -37,15 +38,44 @@ def test_login_permissions_and_logout(page, tmp_path):
         link(page, "orders").click()
         expect(button(page, "Publish")).to_be_enabled()
         expect(button(page, "Purge")).to_be_disabled()
-        link(page, "Messages").click()
+        page.get_by_text("Why some actions are disabled").click()
+        expect(page.locator("dt:text-is('Purge') + dd")).to_contain_text("has no read permission on 'orders'")
+        expect(page.locator(".tabs [aria-disabled]")).to_have_text(["Messages", "In flight"])
+        page.goto(f"{page.url}?tab=messages")
         expect(notice(page, "Permission denied")).to_be_visible()
 
         button(page, "Log out").click()
         log_in(page, "ann", PASSWORD)
-        visit(page, "Nodes")
+        for section, action in {"Queues": "Create queue", "Policies": "Create policy"}.items():
+            visit(page, section)
+            expect(button(page, action)).to_be_disabled()
+        expect(page.locator(".sidebar [aria-disabled]")).to_have_text(["Nodes", "Archive", "Users", "Audit log"])
+        page.goto(f"http://{broker.address('http')}/#/nodes")
         expect(notice(page, "Permission denied")).to_be_visible()
         admin.delete_user("ann")
         expect(button(page, "Log in")).to_be_visible()
+
+
+def test_restore_from_the_archive(page, tmp_path):
+    flags = "--http", "127.0.0.1:0", "--archive", (tmp_path / "archive").as_uri(), "--archive-interval", "1s"
+    with running(tmp_path, *flags) as broker, plait.blocking.connect(broker.address()) as client:
+        client.queue("orders").publish_many([b"x"] * 3)
+        wait_for_checkpoint(Api(broker.address("http")))
+        page.goto(f"http://{broker.address('http')}/#/archive")
+        expect(stat(page, "Last checkpoint")).to_contain_text("ago")
+        act(page, "Restore", {"Name in the archive": "orders", "Restore as": "orders"})
+        expect(notice(page, "never overwrites")).to_be_visible()
+        button(page, "Cancel").click()
+        names = {"Name in the archive": "orders", "Restore as": "<b>copy"}
+        act(page, "Restore", names | {"Local time": "2001-01-01T12:00:01"})
+        expect(row(page, "Failed")).to_contain_text("no checkpoint before 2001")
+        act(page, "Restore", names)
+        expect(row(page, "Done")).to_contain_text("3 messages")
+        button(page, "Resume expiry").click()
+        button(page.get_by_role("dialog"), "Resume expiry").click()
+        expect(button(page, "Resume expiry")).to_have_count(0)
+        link(page, "<b>copy").click()
+        expect(stat(page, "Backlog")).to_have_text("3")
 
 
 def test_subscription_kind_fits_its_card(page, tmp_path):

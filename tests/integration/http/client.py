@@ -70,3 +70,9 @@ class Api:
         reply = self.request(method, path, body)
         assert reply.status == 200, reply.body
         return reply.body
+
+
+def wait_for_checkpoint(api):
+    """Wait for one that began after this call."""
+    before = api.get_when("archive", lambda found: found["archives"])["archives"][0]["checkpoint"]
+    api.get_when("archive", lambda found: found["archives"][0]["checkpoint"] > before + 1)

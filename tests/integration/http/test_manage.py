@@ -324,3 +324,58 @@ def test_binding_with_an_argument_that_json_lacks_can_be_removed(api, broker, va
     api.post("bindings/delete", **binding)
     assert api.get("exchanges/amq.headers")["bindings"] == []
     api.delete("queues/matched")
+
+
+@pytest.mark.parametrize("right", ["view", "read", "write", "configure"])
+def test_denied_actions_are_those_that_are_refused(api, client, broker, right):
+    name = f"only-{right}"
+    api.post("users", name=name, password=PASSWORD)
+    api.put(f"users/{name}/permissions", **{right: [f"{name}*"]})
+    client.queue(name)
+    client.topic(f"{name}-log").create_subscription("mail")
+    api.post("exchanges", name=name)
+    api.post("bindings", source=name, destination=name)
+    user = log_in(broker, name)
+    requests = {
+        "publish": ("POST", "/messages", {"value": "x"}),
+        "browse": ("GET", "/messages", None),
+        "pause": ("POST", "/pause", {}),
+        "purge": ("POST", "/purge", {}),
+        "edit": ("PATCH", "", {"settings": {"max_deliveries": 5}}),
+        "delete": ("DELETE", "", None),
+    }
+    pages = {
+        f"queues/{name}": [*requests],
+        f"topics/{name}-log/subscriptions/mail": [*requests][1:],
+        f"exchanges/{name}": ["publish", "delete"],
+    }
+    denied = {path: user.get(path)["denied"] for path in (*pages, "denied")}
+    assert not any(api.get(path)["denied"] for path in denied)
+    assert not any(each["refused"] for each in api.get(f"audit?q={name}")["items"])
+    for reason in user.get(f"queues/{name}/bindings")["unbind_denied"]:
+        assert (
+            user.request("POST", "bindings/delete", {"source": name, "destination": name}).body["error"] == reason
+        )
+    for path, actions in pages.items():
+        for action in actions:
+            method, tail, body = requests[action]
+            assert user.request(method, path + tail, body).body.get("error") == denied[path].get(action)
+    for page in ("nodes", "users", "audit", "archive"):
+        assert user.request("GET", page).body["error"] == denied["denied"][page]
+    for kind in ("queue", "topic", "exchange"):
+        status = user.request("POST", f"{kind}s", {"name": f"{name}-{kind}"}).status
+        assert status == (403 if f"create_{kind}" in denied["denied"] else 200)
+
+
+def test_restore_without_an_archive(api):
+    assert api.get("archive")["source"] is None
+    assert "--archive" in api.request("POST", "archive/restores", {"name": "a", "new_name": "b"}).body["error"]
+
+
+def test_the_acked_metric_leaves_out_a_purge(api, client):
+    queue = client.queue("metered")
+    queue.publish_many([b"x"] * 3)
+    queue.receive(1)[0].ack()
+    queue.purge()
+    page = Api(api.address).get_when("/metrics", lambda page: b'consumed_records_total{queue="metered"} 3' in page)
+    assert b'plait_queue_acked_records_total{queue="metered"} 1' in page

@@ -1,18 +1,28 @@
 // The buttons of actions, the open dialog and the last result.
-import { Notice, PageHeader } from "../components/basics.js";
+import { Facts, Notice, PageHeader } from "../components/basics.js";
 import { html, useState } from "../lib/preact.js";
 
+const whyDenied = ({ id }, target) => target?.denied?.[typeof id === "function" ? id(target) : id];
+
+/** The reasons as text, because a keyboard or touch screen does not show the tooltip of a disabled button. */
+export function WhyDisabled({ actions, target }) {
+  const items = actions.map((action) => [action.name, whyDenied(action, target)]);
+  if (!items.some(([, reason]) => reason)) return null;
+  return html`<details class="action muted"><summary>Why some actions are disabled</summary><${Facts} items=${items} /></details>`;
+}
+
 /**
- * An action is { name, Form, right, destructive }. Its button is disabled if `target.rights` lacks `right`.
+ * An action is { id, name, Form, destructive }. Its button is disabled if the API's `target.denied` has a reason
+ * under `id`, which can be a function of the target.
  * The form gets the API path and the object that it acts on, and reports its result to `onDone`.
- * Returns `button(action, path, target)`, `column(actions, path, identity, rights)` for the rows of a table, and
+ * Returns `button(action, path, target)`, `column(actions, path, identity, denied)` for the rows of a table, and
  * `outlet`, which shows the dialog and the result. `identity` lists the fields that tell the rows apart.
  */
 export function useActions() {
   const [open, setOpen] = useState(null);
   const [result, setResult] = useState(null);
   function button(action, path, target, style = "") {
-    const isDenied = action.right && target?.rights && !target.rights.includes(action.right);
+    const reason = whyDenied(action, target);
     function start() {
       setResult(null);
       setOpen({ Form: action.Form, path, target }); // A refresh must not put another row behind the dialog.
@@ -20,19 +30,19 @@ export function useActions() {
     return html`
       <button
         class="action ${style} ${action.destructive ? "bad" : ""}"
-        disabled=${isDenied}
+        disabled=${!!reason}
         onClick=${start}
-        title=${isDenied ? `Needs the ${action.right} permission` : null}
+        title=${reason}
       >
         ${action.name}
       </button>
     `;
   }
-  const column = (actions, path, identity, rights) => ({
+  const column = (actions, path, identity, denied) => ({
     title: "Actions",
     number: true,
     keyOf: (row) => JSON.stringify(identity.map((field) => row[field])),
-    cell: (row) => actions.map((action) => button(action, path, { rights, ...row }, "link")),
+    cell: (row) => actions.map((action) => button(action, path, { denied, ...row }, "link")),
   });
   const onDone = (text, tone = "good") => setResult({ text, tone });
   const outlet = html`
@@ -46,6 +56,7 @@ export function ActionHeader({ title, parent, path, target, actions }) {
   const { button, outlet } = useActions();
   return html`
     <${PageHeader} title=${title} parent=${parent}>${target && actions.map((each) => button(each, path, target))}<//>
+    <${WhyDisabled} actions=${actions} target=${target} />
     ${outlet}
   `;
 }

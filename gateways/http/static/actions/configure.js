@@ -10,7 +10,7 @@ function report(onDone, text, { warnings = [] }) {
 }
 
 /** `type` names the request's schema. `list` is appended to the page's path if that is not the list itself. */
-export function creation(noun, type, { right, list = [] } = {}) {
+export function creation(noun, type, { list = [] } = {}) {
   const name = `Create ${noun}`;
   function Form({ path, onDone, onClose }) {
     async function send(body) {
@@ -19,7 +19,7 @@ export function creation(noun, type, { right, list = [] } = {}) {
     }
     return html`<${SchemaDialog} title=${name} verb="Create" type=${type} action=${send} onClose=${onClose} />`;
   }
-  return { name, Form, right };
+  return { id: `create_${noun}`, name, Form };
 }
 
 /** `settingsOf(target)` is null without a quorum. */
@@ -47,5 +47,5 @@ export function editing(type, settingsOf = (target) => target.settings) {
       <//>
     `;
   }
-  return { name: "Edit", Form, right: "configure" };
+  return { name: "Edit", Form, id: "edit" };
 }

@@ -21,7 +21,7 @@ export function TypeToConfirm({ verb, name, action, onClose, children }) {
 }
 
 /** The action that deletes a page's object and returns to its list. `loses(target)` says what is lost. */
-export function deletion(right, loses, query = () => ({})) {
+export function deletion(loses, query = () => ({})) {
   function Form({ path, target, onClose }) {
     async function send() {
       const { hash } = location;
@@ -34,5 +34,5 @@ export function deletion(right, loses, query = () => ({})) {
       <//>
     `;
   }
-  return { name: "Delete", Form, right, destructive: true };
+  return { name: "Delete", Form, id: "delete", destructive: true };
 }

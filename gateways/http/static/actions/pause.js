@@ -12,7 +12,7 @@ function action(name, endpoint, effect, result) {
       <//>
     `;
   }
-  return { name, Form, right: "configure" };
+  return { name, Form, id: "pause" };
 }
 
 const pause = action(

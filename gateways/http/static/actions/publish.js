@@ -64,4 +64,4 @@ function Form({ path, target, onDone, onClose }) {
   `;
 }
 
-export const publish = { name: "Publish", Form, right: "write" };
+export const publish = { name: "Publish", Form, id: "publish" };

@@ -33,4 +33,4 @@ function Form({ path, target, onDone, onClose }) {
   `;
 }
 
-export const purge = { name: "Purge", Form, right: "read", destructive: true };
+export const purge = { name: "Purge", Form, id: "purge", destructive: true };

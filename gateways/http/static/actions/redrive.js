@@ -24,7 +24,7 @@ function Form({ path, target, onClose }) {
   `;
 }
 
-export const redrive = { name: "Redrive", Form, right: "read" };
+export const redrive = { name: "Redrive", Form, id: "redrive" };
 
 const sum = (numbers) => numbers.reduce((total, number) => total + number, 0);
 
@@ -51,7 +51,7 @@ export function RedriveProgress({ path }) {
         <span>
           <strong>${state === "running" ? "Redrive" : "Last redrive"} ${state}:</strong> ${summary}
         </span>
-        ${state === "running" && html`<button class="push" disabled=${stop.busy}>Stop</button>`}
+        ${state === "running" && html`<button class="action push" disabled=${stop.busy}>Stop</button>`}
       </form>
     <//>
     <${Failure} error=${stop.error} />

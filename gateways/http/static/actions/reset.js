@@ -105,4 +105,4 @@ function Form({ path, target, onDone, onClose }) {
   `;
 }
 
-export const resetOffsets = { name: "Reset offsets", Form };
+export const resetOffsets = { name: "Reset offsets", Form, id: "reset" };

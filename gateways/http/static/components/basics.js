@@ -67,12 +67,22 @@ export const Field = ({ name, hint, children }) => html`
   </label>
 `;
 
+/** A link of a menu. With a `reason`, it is disabled. */
+export const MenuLink = ({ to, isCurrent, reason, children }) =>
+  reason
+    ? html`<a key="disabled" aria-disabled="true" title=${reason}>${children}</a>`
+    : html`<a href=${to} aria-current=${isCurrent ? "page" : null}>${children}</a>`;
+
+const TAB_ACTIONS = { messages: "browse", leases: "browse" };
+
 /** `tabs` maps the values of the page's `tab` parameter to titles. */
-export const Tabs = ({ path, query, tabs, current }) => html`
+export const Tabs = ({ path, query, tabs, current, denied }) => html`
   <nav class="tabs" aria-label="Sections">
     ${Object.entries(tabs).map(
       ([tab, title]) => html`
-        <a href=${href(path, { ...query, tab })} aria-current=${tab === current ? "page" : null}>${title}</a>
+        <${MenuLink} to=${href(path, { ...query, tab })} isCurrent=${tab === current} reason=${denied[TAB_ACTIONS[tab]]}>
+          ${title}
+        <//>
       `,
     )}
   </nav>

@@ -33,7 +33,7 @@ function Bind({ target: { fixed }, onClose }) {
   `;
 }
 
-function Unbind({ target: { rights, ...binding }, onClose }) {
+function Unbind({ target: { denied, ...binding }, onClose }) {
   async function send() {
     await act(["bindings", "delete"], binding);
   }
@@ -48,17 +48,17 @@ function Unbind({ target: { rights, ...binding }, onClose }) {
   `;
 }
 
-/** `fixed` has the binding's fields that name the page's object, on which changes need `right`. */
-export function Bindings({ bindings, fixed, rights, right }) {
+/** `fixed` has the binding's fields that name the page's object. */
+export function Bindings({ bindings, fixed, denied, unbind_denied }) {
   const { button, column, outlet } = useActions();
-  const add = button({ name: "Add binding", Form: Bind, right }, [], { fixed, rights }, "push");
-  const remove = column([{ name: "Unbind", Form: Unbind, right, destructive: true }], [], IDENTITY, rights);
+  const add = button({ name: "Add binding", Form: Bind, id: "bind" }, [], { fixed, denied }, "push");
+  const remove = column([{ name: "Unbind", Form: Unbind, id: "unbind", destructive: true }], [], IDENTITY);
   return html`
     ${outlet}
     <${Card} title="Bindings" tools=${add}>
       <${Table}
         columns=${[...(fixed.source ? DESTINATION : SOURCE), ...ROUTING, remove]}
-        rows=${bindings.slice(0, ROWS_MAX)}
+        rows=${bindings.slice(0, ROWS_MAX).map((each, at) => ({ ...each, denied: { unbind: unbind_denied[at] } }))}
         empty=${fixed.source ? "This exchange has no bindings." : "No bindings from exchanges that you may read in this namespace."}
       />
       ${bindings.length > ROWS_MAX && html`<footer>${ROWS_MAX} of ${count(bindings.length)}</footer>`}
@@ -66,11 +66,11 @@ export function Bindings({ bindings, fixed, rights, right }) {
   `;
 }
 
-export function BindingsTo({ path, target: { name, rights } }) {
+export function BindingsTo({ path, target: { name, denied } }) {
   const fixed = { destination: name, to: "queue" };
   return html`
     <${Loaded} resource=${useResource(apiUrl([...path, "bindings"]))}>
-      ${({ bindings }) => html`<${Bindings} bindings=${bindings} fixed=${fixed} rights=${rights} right="write" />`}
+      ${(found) => html`<${Bindings} ...${found} fixed=${fixed} denied=${denied} />`}
     <//>
   `;
 }

@@ -1,9 +1,9 @@
 // A list that the server searches, sorts and pages, so its cost does not grow with the number of queues.
-import { useActions } from "../actions/actions.js";
+import { useActions, WhyDisabled } from "../actions/actions.js";
 import { apiUrl } from "../lib/api.js";
 import { count } from "../lib/format.js";
 import { html, useEffect, useRef, useState } from "../lib/preact.js";
-import { useResource } from "../lib/requests.js";
+import { useDenied, useResource } from "../lib/requests.js";
 import { currentRoute, setQuery } from "../lib/router.js";
 import { useRowRates } from "../lib/series.js";
 import { PageHeader } from "./basics.js";
@@ -45,8 +45,9 @@ function Pager({ page: { offset, items, total } }) {
   `;
 }
 
-/** The page for the API's list `name`. `rights` are the user's, for the actions that need one. */
-export function ListPage({ name, title, columns, empty, canBeStuck, actions = [], rowActions, identity, rights }) {
+/** The page for the API's list `name`. */
+export function ListPage({ name, title, columns, empty, canBeStuck, actions = [], rowActions, identity }) {
+  const denied = useDenied();
   const { button, column, outlet } = useActions();
   const { q = "", sort, offset, stuck } = currentRoute().query;
   const resource = useResource(apiUrl([name], { q, sort, offset, stuck, limit: PAGE_ROWS }));
@@ -64,14 +65,15 @@ export function ListPage({ name, title, columns, empty, canBeStuck, actions = []
         `
       }
       <${Search} name=${name} value=${q} />
-      ${actions.map((action) => button(action, [name], { rights }, "primary"))}
+      ${actions.map((action) => button(action, [name], { denied }, "primary"))}
     <//>
+    <${WhyDisabled} actions=${actions} target=${{ denied }} />
     ${outlet}
     <${Loaded} resource=${resource}>
       ${(page) => html`
         <section class="card list">
           <${Table}
-            columns=${rowActions ? [...columns, column(rowActions, [name], identity, rights)] : columns}
+            columns=${rowActions ? [...columns, column(rowActions, [name], identity, denied)] : columns}
             rows=${rows}
             empty=${q || stuck || page.total ? `No ${name} match.` : empty}
             complete=${page.complete}

@@ -2,9 +2,10 @@
 import { logOut, OPENAPI_URL } from "../lib/api.js";
 import { label } from "../lib/format.js";
 import { html } from "../lib/preact.js";
+import { useDenied } from "../lib/requests.js";
 import { href } from "../lib/router.js";
 import { currentTheme, setTheme } from "../lib/theme.js";
-import { Field } from "./basics.js";
+import { Field, MenuLink } from "./basics.js";
 
 const SECTIONS = {
   overview: "Overview",
@@ -15,12 +16,12 @@ const SECTIONS = {
   exchanges: "Exchanges",
   connections: "Connections",
   nodes: "Nodes",
+  archive: "Archive",
   policies: "Policies",
   users: "Users",
   quotas: "Quotas",
   audit: "Audit log",
 };
-const FOR_ADMINISTRATORS = ["users", "audit"];
 
 export const Brand = () => html`
   <div class="brand">
@@ -48,16 +49,14 @@ function Namespaces({ names, current, section }) {
 
 export function Sidebar({ session, route: { path, query } }) {
   const section = path[2] ?? path[0] ?? "overview";
-  const sections = Object.entries(SECTIONS).filter(
-    ([name]) => session.administrator || !FOR_ADMINISTRATORS.includes(name),
-  );
+  const denied = useDenied();
   const link = ([name, title]) => html`
-    <a href=${href([name])} aria-current=${name === section ? "page" : null}>${title}</a>
+    <${MenuLink} to=${href([name])} isCurrent=${name === section} reason=${denied[name]}>${title}<//>
   `;
   return html`
     <aside class="sidebar">
       <${Brand} />
-      <nav aria-label="Main">${sections.map(link)}</nav>
+      <nav aria-label="Main">${Object.entries(SECTIONS).map(link)}</nav>
       <footer>
         <${Namespaces} names=${session.namespaces} current=${query.namespace ?? ""} section=${section} />
         <${Field} name="Theme">

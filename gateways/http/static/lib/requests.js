@@ -1,8 +1,9 @@
 // Hooks that load data and submit forms.
-import { DATA_CHANGED, request } from "./api.js";
+import { apiUrl, DATA_CHANGED, request } from "./api.js";
 import { useEffect, useState } from "./preact.js";
 
 const REFRESH_MS = 2000;
+const DENIED_REFRESH_MS = 5000;
 const RETRIED_CODES = ["unreachable", "unavailable", "timed_out"];
 
 /**
@@ -41,6 +42,9 @@ export function useResource(url, { everyMs = REFRESH_MS, refreshOn = DATA_CHANGE
   }, [url]);
   return state.path === path ? state : {};
 }
+
+/** The broker's reasons why the user may not open a page, or take an action that belongs to no one object. */
+export const useDenied = () => useResource(apiUrl(["denied"]), { everyMs: DENIED_REFRESH_MS }).data?.denied ?? {};
 
 /** Returns { submit, busy, error }. `submit` handles a form's event by passing its fields to `action`. */
 export function useSubmit(action) {

@@ -30,7 +30,6 @@ const COLUMNS = [
 
 const create = creation("exchange", "CreateExchange");
 const remove = deletion(
-  "configure",
   ({ bindings }) =>
     `This deletes the exchange and ${bindings ? plural(bindings.length, "binding") : "its bindings"}, and publishing to it fails. Queues keep their messages.`,
 );
@@ -56,12 +55,7 @@ function Details({ exchange }) {
     <${Stats} items=${stats} />
     ${
       bindings
-        ? html`<${Bindings}
-            bindings=${bindings}
-            fixed=${{ source: exchange.name }}
-            rights=${exchange.rights}
-            right="read"
-          />`
+        ? html`<${Bindings} ...${exchange} fixed=${{ source: exchange.name }} />`
         : html`<${Card} title="Bindings"><${Empty}>Listing the bindings needs the read permission.<//><//>`
     }
     ${

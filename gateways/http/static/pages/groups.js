@@ -46,7 +46,6 @@ const OFFSET_COLUMNS = [
 const ACTIONS = [
   resetOffsets,
   deletion(
-    null,
     ({ offsets }) =>
       `This deletes the group's offsets in ${plural(offsets.length, "partition")}. Its members must have left.`,
   ),

@@ -80,7 +80,7 @@ const ARCHIVE_COLUMNS = [
   numberColumn("Interval", "interval_ms", (interval) => duration(interval || null)),
 ];
 
-const Archives = ({ archives }) => html`
+export const Archives = ({ archives }) => html`
   ${archives.map(({ url, error }) => error && html`<${Notice} tone="warning" title=${url}>${error}<//>`)}
   <${Card} title="Archives"><${Table} columns=${ARCHIVE_COLUMNS} rows=${archives} /><//>
 `;

@@ -55,16 +55,18 @@ function Delete({ path, target: { name, operator, definition }, onDone, onClose 
   `;
 }
 
+const id = ({ operator }) => (operator ? "change_operator_policy" : "change_policy");
+
 export const Policies = () => html`
   <${ListPage}
     name="policies"
     title="Policies"
     columns=${COLUMNS}
-    actions=${[{ name: "Create policy", Form: Save }]}
+    actions=${[{ name: "Create policy", Form: Save, id }]}
     identity=${["name", "operator"]}
     rowActions=${[
-      { name: "Edit", Form: Save },
-      { name: "Delete", Form: Delete, destructive: true },
+      { name: "Edit", Form: Save, id },
+      { name: "Delete", Form: Delete, id, destructive: true },
     ]}
     empty="No policies here. A policy sets limits on all queues whose names match a pattern."
   />

@@ -36,7 +36,6 @@ const TABS = {
 const create = creation("queue", "CreateQueue");
 const edit = editing("ChangeQueue");
 const remove = deletion(
-  "configure",
   ({ backlog, consumers }) =>
     `This deletes the queue with ${about(backlog, "message")} and its bindings${consumers ? `, and ends ${plural(consumers, "consumer")}` : ""}.`,
 );
@@ -65,9 +64,9 @@ function Details({ path, queue, tab }) {
   return html`
     <${StuckReasons} reasons=${queue.stuck} />
     <${Failure} error=${queue.detail_error} />
-    ${queue.rights.includes("read") && html`<${RedriveProgress} path=${path} />`}
+    ${!queue.denied.redrive && html`<${RedriveProgress} path=${path} />`}
     <${Stats} items=${stats} />
-    <${Tabs} path=${path} tabs=${TABS} current=${tab} />
+    <${Tabs} path=${path} tabs=${TABS} current=${tab} denied=${queue.denied} />
     ${
       tab === "activity" &&
       html`

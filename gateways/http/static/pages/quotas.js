@@ -6,7 +6,7 @@ import { act } from "../lib/api.js";
 import { count, label, size } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 
-const right = "administrator";
+const id = "change_quotas";
 const holder = ({ kind, name }) =>
   name ? `${kind} ${name}` : kind === "user" ? "the default user" : "the default namespace";
 const ownLimits = ({ limits = {}, inherited = [] }) =>
@@ -80,17 +80,16 @@ function Clear({ path, target, onDone, onClose }) {
   `;
 }
 
-export const Quotas = ({ session }) => html`
+export const Quotas = () => html`
   <${ListPage}
     name="quotas"
     title="Quotas"
     columns=${COLUMNS}
-    rights=${session.administrator ? [right] : []}
-    actions=${[{ name: "Set quotas", Form: Save, right }]}
+    actions=${[{ name: "Set quotas", Form: Save, id }]}
     identity=${["kind", "name"]}
     rowActions=${[
-      { name: "Edit", Form: Save, right },
-      { name: "Clear", Form: Clear, right, destructive: true },
+      { name: "Edit", Form: Save, id },
+      { name: "Clear", Form: Clear, id, destructive: true },
     ]}
     empty="No quotas apply."
   />

@@ -30,7 +30,6 @@ const SHARED_TABS = {
 
 const edit = editing("ChangeSubscription", ({ detail }) => detail?.settings);
 const remove = deletion(
-  "configure",
   ({ backlog }) =>
     `This deletes the subscription's position, with its lag of ${about(backlog, "message")}. The topic keeps its messages.`,
   ({ kind }) => ({ kind }),
@@ -66,7 +65,7 @@ function Details({ path, subscription, tab }) {
     <${StuckReasons} reasons=${subscription.stuck} />
     <${Failure} error=${subscription.detail_error} />
     <${Stats} items=${stats} />
-    ${kind === "shared" && html`<${Tabs} path=${path} query=${{ kind }} tabs=${SHARED_TABS} current=${tab} />`}
+    ${kind === "shared" && html`<${Tabs} path=${path} query=${{ kind }} tabs=${SHARED_TABS} current=${tab} denied=${subscription.denied} />`}
     ${
       tab === "activity" &&
       html`

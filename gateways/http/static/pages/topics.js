@@ -32,10 +32,9 @@ const TABS = { activity: "Activity", messages: "Messages", bindings: "Bindings",
 const create = creation("topic", "CreateTopic");
 const ACTIONS = [
   publish,
-  creation("subscription", "CreateSubscription", { right: "read", list: ["subscriptions"] }),
+  creation("subscription", "CreateSubscription", { list: ["subscriptions"] }),
   editing("ChangeTopic"),
   deletion(
-    "configure",
     ({ records, subscriptions }) =>
       `This deletes the topic with ${about(records, "message")}, ${plural(subscriptions.length, "subscription")} and its bindings.`,
   ),
@@ -91,7 +90,7 @@ function Details({ path, topic, tab }) {
     <${StuckReasons} reasons=${topic.stuck} />
     <${Failure} error=${topic.detail_error} />
     <${Stats} items=${stats} />
-    <${Tabs} path=${path} tabs=${TABS} current=${tab} />
+    <${Tabs} path=${path} tabs=${TABS} current=${tab} denied=${topic.denied} />
     ${
       tab === "activity" &&
       html`

@@ -43,8 +43,7 @@ export const Users = ({ session }) => html`
     name="users"
     title="Users"
     columns=${COLUMNS}
-    rights=${session.administrator ? ["administrator"] : []}
-    actions=${[creation("user", "CreateUser", { right: "administrator" })]}
+    actions=${[creation("user", "CreateUser")]}
     empty="No users yet."
   />
   ${!session.login_required && html`<${Notice} tone="neutral">Authentication is off, so nobody has to log in.<//>`}
@@ -137,7 +136,7 @@ function Disconnect({ path, onDone, onClose }) {
 const ACTIONS = [
   { name: "Edit", Form: Edit },
   { name: "Disconnect", Form: Disconnect },
-  deletion(null, () => "This closes the user's connections, and deletes its permissions and access keys."),
+  deletion(() => "This closes the user's connections, and deletes its permissions and access keys."),
 ];
 
 export function User({ path }) {

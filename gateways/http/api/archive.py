@@ -1,0 +1,55 @@
+"""The state of the continuous backup, and restores from it. Names include their namespace."""
+
+from __future__ import annotations
+
+from msgspec import Struct
+
+from gateways.http.api.call import Call, Json, Params
+from gateways.http.api.lookup import try_detail
+from gateways.http.api.responses import Error
+from node.broker.results import ArchiveStatus
+from plait.backup_protocol.operations import AdvanceRestore, Cluster, DescribeTarget
+from plait.backup_protocol.restores import FullName, RestoreJob, RestoreRequest, RestoreSource
+
+
+class Archive(Struct, frozen=True):
+    """`source` is null if no reachable node has --archive. `loading` and `expiry_paused` need a quorum."""
+
+    archives: list[ArchiveStatus]
+    source: RestoreSource | None
+    loading: list[str] | None
+    expiry_paused: list[str] | None
+    detail_error: Error | None
+
+
+class ResumeExpiry(Params, frozen=True):
+    name: FullName
+
+
+async def describe(call: Call) -> Json:
+    source = await call.broker.backup.restore_source()
+    describing = _cluster(call).run(DescribeTarget())
+    target, error = await try_detail(call, describing)
+    return {
+        "archives": call.broker.backup.archives(call.env.clock.wall_ms()),
+        "source": source,
+        "loading": target and sorted(target.loading),
+        "expiry_paused": target and sorted(target.paused),
+        "detail_error": error,
+    }
+
+
+async def restore(call: Call) -> RestoreJob:
+    call.broker.backup.require_access()
+    return await call.broker.backup.start_restore(call.body(RestoreRequest))
+
+
+async def resume_expiry(call: Call) -> Json:
+    paused = (await _cluster(call).run(DescribeTarget())).paused
+    if (name := call.body(ResumeExpiry).name) in paused:
+        await _cluster(call).run(AdvanceRestore("resumed", [name]))
+    return {}
+
+
+def _cluster(call: Call) -> Cluster:
+    return Cluster(lambda operation: call.broker.backup.run(operation).wait())

@@ -1,0 +1,62 @@
+"""Finds the nodes that have an archive, and has one of them restore a queue or topic."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from msgspec import convert, to_builtins
+
+from node.broker.service import BrokerContext, BrokerService
+from plait.backup_protocol.restores import RestoreJob, RestoreRequest, RestoreSource
+from plait.wire.errors import AlreadyExists, NotFound, PlaitError
+from replication.peers.peers import Handler
+
+CHANNEL = "restores"
+"""Takes ["list"], ["describe"] or ["start", request]. Only a node with an archive serves it."""
+ASK_MS = 2_000
+
+
+class ArchiveRestores(BrokerService):
+    def __init__(self, context: BrokerContext) -> None:
+        super().__init__(context)
+        self._local: Handler | None = None
+
+    def serve(self, handler: Handler) -> None:
+        self._local = handler
+        self._peers.serve(CHANNEL, handler)
+
+    async def describe(self) -> RestoreSource | None:
+        if not (jobs := await self._jobs_by_node()):
+            return None
+        source = convert(await self._ask(min(jobs), "describe"), RestoreSource)
+        source.restores = sorted((job for each in jobs.values() for job in each), key=lambda job: -job.started_ms)
+        return source
+
+    async def start(self, request: RestoreRequest) -> RestoreJob:
+        """All nodes choose the same one, which runs one restore at a time."""
+        if not (jobs := await self._jobs_by_node()):
+            raise NotFound("no reachable node has an archive; start the nodes with --archive URL")
+        busy = [node for node, each in jobs.items() if any(job.state == "running" for job in each)]
+        await self._metadata.read_barrier()
+        found = self._catalogue.topic(request.new_name)
+        if found and not (found.restore and found.restore.source):  # the restore would refuse it too, but later
+            raise AlreadyExists(
+                f"{request.new_name!r} exists, and a restore never overwrites live data; choose another name"
+            )
+        return convert(await self._ask(min(busy or jobs), "start", to_builtins(request)), RestoreJob)
+
+    async def _jobs_by_node(self) -> dict[int, list[RestoreJob]]:
+        """Covers the nodes with this node's archive, or, if it has none, with that of the first that has one."""
+        own, peers = self._metadata.node_id, self._peers
+        calls = {node: peers.call(node, CHANNEL, ["list"], timeout_ms=ASK_MS) for node in peers.nodes_up()}
+        found = {own: convert(await self._ask(own, "list"), RestoreSource)} if self._local else {}
+        for node, call in calls.items():
+            with suppress(PlaitError):
+                found[node] = convert((await call.wait())[0][0], RestoreSource)
+        url = next((each.url for each in found.values()), "")
+        return {node: each.restores for node, each in found.items() if each.url == url}
+
+    async def _ask(self, node: int, *head: object) -> object:
+        if self._local and node == self._metadata.node_id:
+            return (await self._local(node, [*head], memoryview(b"")).wait())[0][0]
+        return (await self._peers.call(node, CHANNEL, [*head], timeout_ms=ASK_MS).wait())[0][0]

@@ -1,0 +1,43 @@
+"""The restores that a node runs from its own archive, as its child process and its peers see them."""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal
+
+from msgspec import Meta, Struct
+
+TIME_MS_MAX = 253_402_300_799_000
+"""The end of the year 9999."""
+FullName = Annotated[str, Meta(min_length=1, max_length=1_000, description="With its namespace: shop.orders.")]
+
+
+class RestoreRequest(Struct, frozen=True, forbid_unknown_fields=True):
+    """Restores a queue or topic from the last checkpoint up to `at_ms`, or from the latest."""
+
+    name: FullName
+    new_name: FullName
+    at_ms: Annotated[int, Meta(ge=0, le=TIME_MS_MAX)] | None = None
+
+
+class RestoreJob(Struct):
+    """`percent` is the progress of the current `step`. `messages` and `checkpoint_ms` are set when it is done."""
+
+    request: RestoreRequest
+    started_ms: int
+    state: Literal["running", "done", "failed"] = "running"
+    step: str = "starting"
+    percent: int = 0
+    messages: int | None = None
+    checkpoint_ms: int | None = None
+    warnings: list[str] = []
+    error: str = ""
+
+
+class RestoreSource(Struct):
+    """The archive of `plait serve --archive`. `error` says why its oldest checkpoint could not be read."""
+
+    url: str
+    keep_ms: int | None
+    restores: list[RestoreJob]
+    oldest_ms: int | None = None
+    error: str = ""

@@ -1,0 +1,46 @@
+"""The process in which a node runs `plait restore --only NAME --as NEW` for the HTTP API."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+import trio
+from msgspec import msgpack
+
+from plait.archive.archiver import ArchiveSettings
+from plait.archive.child import run_child
+from plait.archive.pipe import Pipe
+from plait.backup_protocol.operations import Cluster
+from plait.backup_protocol.restores import RestoreJob
+from plait.cli.commands.restore import restore_for_node
+from plait.cli.common.output import Progress
+from plait.wire.errors import PlaitError
+
+REPORT_S = 0.25
+
+
+async def _restore(cluster: Cluster, pipe: Pipe, arguments: bytearray) -> None:
+    settings, job = msgpack.decode(arguments, type=tuple[ArchiveSettings, RestoreJob])
+
+    def note(label: str, fraction: float) -> None:
+        job.step, job.percent = label, min(100, int(fraction * 100))
+
+    async def report() -> None:
+        with suppress(trio.BrokenResourceError):
+            while job.state == "running":
+                await pipe.send(0, False, msgpack.encode(job))
+                await trio.sleep(REPORT_S)
+            await pipe.send(0, False, msgpack.encode(job))
+
+    Progress.listener = note
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(report)
+        try:
+            await restore_for_node(cluster, settings.url, settings.key, job)
+            job.state = "done"
+        except PlaitError as error:
+            job.state, job.error = "failed", error.message
+
+
+if __name__ == "__main__":
+    trio.run(run_child, _restore)
