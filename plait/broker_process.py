@@ -22,6 +22,8 @@ STOP_TIMEOUT_S = 30.0
 POLL_S = 0.001
 """Interval between checks that the broker is ready. Limits the precision of the measured startup time."""
 PLAIT = (sys.executable, "-m", "plait")
+TESTING_LOGS_VARIABLE = "_PLAIT_TESTING_LOGS"
+"""Names the directory through which the nodes of `plait_cluster` share their clock and faults."""
 
 
 class BrokerFailed(RuntimeError):
@@ -61,7 +63,7 @@ class BrokerProcess:
     def is_running(self) -> bool:
         return not self._has_ended and self.process.poll() is None
 
-    def launch(self, *flags: str, start_new_session: bool = False) -> None:
+    def launch(self, *flags: str, start_new_session: bool = False, process_group: int | None = None) -> None:
         """Start the process without waiting for readiness. `flags` are added for this start."""
         self.folder.mkdir(parents=True, exist_ok=True)
         self.ready_file.unlink(missing_ok=True)
@@ -76,6 +78,7 @@ class BrokerProcess:
                 stderr=log,
                 env=environment(self.variables),
                 start_new_session=start_new_session,
+                process_group=process_group,
             )
             self._has_ended = False
 

@@ -6,7 +6,8 @@ Each test session (or xdist worker) starts one broker on first use, and the brok
 from __future__ import annotations
 
 import os
-import shutil
+import subprocess
+import sys
 import tempfile
 from collections.abc import Generator, Iterator
 from contextlib import contextmanager, suppress
@@ -16,8 +17,8 @@ from typing import Any
 import pytest
 
 from plait.testing import PlaitBroker, PlaitCluster
+from plait.testing.controls import Controls, misnamed_faults, report_lines
 from plait.testing.process import BrokerProcess
-from plait.testing.report import describe
 
 __all__ = ["BrokerProcess", "PlaitBroker", "PlaitCluster"]
 
@@ -28,8 +29,8 @@ DROPPING = ("disconnect", "lose_confirmation")
 MARKED_DROPS_MAX = 20
 """Clients pause before they reconnect, so more would make a large test take minutes."""
 CLIENT_VARIABLES = ("USER", "PASSWORD", "PASSWORD_FILE", "TLS_CA", "TLS_CLIENT_CERT", "TLS_CLIENT_KEY")
-_STATUS = pytest.StashKey[tuple[BrokerProcess, str]]()
-"""Where to ask for the state of a test's broker: a process and a namespace."""
+_CONTROLS = pytest.StashKey[list[Controls]]()
+"""A test's broker, cluster or both."""
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -41,16 +42,18 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     rates = ", ".join(f"{kind}={rate}" for kind, rate in MARKED_FAULTS.items())
-    config.addinivalue_line("markers", f"{MARKER}({rates}, seed=None): inject faults into plait_broker")
+    config.addinivalue_line(
+        "markers", f"{MARKER}({rates}, seed=None): inject faults into plait_broker or plait_cluster"
+    )
 
 
 @pytest.fixture(scope="session")
 def plait_broker_process(pytestconfig: pytest.Config) -> Iterator[BrokerProcess]:
     """The session's broker process. Most tests should use `plait_broker` instead."""
-    with _folder("plait_broker") as folder:
-        broker = BrokerProcess(folder, _start_timeout_s(pytestconfig), {})
-        broker.start()
+    with _janitor("plait_broker") as (folder, group):
+        broker = BrokerProcess(folder, _start_timeout_s(pytestconfig), {}, process_group=group)
         try:
+            broker.start()
             broker.wait_until_ready()
             yield broker
         finally:
@@ -60,33 +63,26 @@ def plait_broker_process(pytestconfig: pytest.Config) -> Iterator[BrokerProcess]
 @pytest.fixture
 def plait_broker(plait_broker_process: BrokerProcess, request: pytest.FixtureRequest) -> Iterator[PlaitBroker]:
     """A running broker with an empty namespace for this test."""
-    process, marker = plait_broker_process, request.node.get_closest_marker(MARKER)
+    process, seed = plait_broker_process, _seed(request)
     process.assert_runs()
-    seeds = (
-        request.config.getoption("plait_seed"),
-        marker and marker.kwargs.get("seed"),
-        int.from_bytes(os.urandom(3)),
-    )
     gateways = process.amqp_address, process.kafka_address, process.sqs_address, process.redis_address
-    seed = next(each for each in seeds if each is not None)
     broker = PlaitBroker(process.address, f"test-{os.urandom(6).hex()}", *gateways, process=process, seed=seed)
-    request.node.stash[_STATUS] = process, broker.namespace
+    request.node.stash.setdefault(_CONTROLS, []).append(broker)
     with _variables(broker.address, broker.namespace):
         yield broker
-    process.assert_runs()
-    process.call("POST", "testing", "reset", namespaces=sorted(broker.used_namespaces))
+    if request.session.exitstatus != pytest.ExitCode.INTERRUPTED:  # Ctrl-C may have come during a restart
+        process.assert_runs()
+        process.call("POST", "testing", "reset", namespaces=sorted(broker.used_namespaces))
 
 
 @pytest.fixture
-def plait_cluster(pytestconfig: pytest.Config) -> Iterator[PlaitCluster]:
+def plait_cluster(request: pytest.FixtureRequest) -> Iterator[PlaitCluster]:
     """A new cluster of three nodes, which this test may kill, restart and isolate."""
-    with _folder("plait_cluster") as folder:
-        cluster = PlaitCluster(folder, _start_timeout_s(pytestconfig))
-        for node in cluster.nodes:
-            node.process.start()
+    with _janitor("plait_cluster") as (folder, group):
+        cluster = PlaitCluster(folder, _start_timeout_s(request.config), _seed(request), group)
         try:
-            for node in cluster.nodes:
-                node.process.wait_until_ready()
+            cluster.restart()
+            request.node.stash.setdefault(_CONTROLS, []).append(cluster)
             with _variables(cluster.address, ""):
                 yield cluster
         finally:
@@ -95,30 +91,57 @@ def plait_cluster(pytestconfig: pytest.Config) -> Iterator[PlaitCluster]:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_call(item: pytest.Item) -> Generator[None]:
-    """Inject the marker's faults once the test's fixtures are set up."""
+    """Inject the marker's faults once the test's fixtures are set up, and check all faults' names afterwards."""
+    __tracebackhide__ = True
+    used = item.stash.setdefault(_CONTROLS, [])
     if (marker := item.get_closest_marker(MARKER)) is not None:
-        broker = getattr(item, "funcargs", {}).get("plait_broker")
-        if broker is None:
-            pytest.fail(f"the marker {MARKER} needs the fixture plait_broker", pytrace=False)
+        if not used:
+            pytest.fail(f"the marker {MARKER} needs the fixture plait_broker or plait_cluster", pytrace=False)
         rates: dict[Any, float] = {**MARKED_FAULTS, **marker.kwargs}
         for kind in sorted(rates.keys() - {"seed"}):
-            broker.inject(kind, rate=rates[kind], times=MARKED_DROPS_MAX if kind in DROPPING else None)
-    return (yield)
+            for each in used:
+                each.inject(kind, rate=rates[kind], times=MARKED_DROPS_MAX if kind in DROPPING else None)
+    try:
+        yield
+    except KeyboardInterrupt:  # there will be no report
+        _clear_faults(used)
+        raise
+    if errors := [error for each in used for error in misnamed_faults(each)]:
+        pytest.fail("\n".join(errors), pytrace=False)
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
     report = yield
-    if report.when == "call" and _STATUS in item.stash:
-        from plait.wire.errors import PlaitError
-
-        process, namespace = item.stash[_STATUS]
-        with suppress(OSError, PlaitError):  # the fixture reports a broker that has ended
-            if report.failed:
-                status = process.call("GET", "testing", "status", namespace=namespace)
-                report.sections.append(("Plait broker", "\n".join(describe(status, namespace))))
-            process.call("DELETE", "testing", "faults")  # before the test's fixtures are torn down
+    if report.when == "call":
+        used = item.stash.get(_CONTROLS, [])
+        for each in used if report.failed else ():
+            with _unless_down():
+                report.sections.append(("Plait broker", "\n".join(report_lines(each))))
+        _clear_faults(used)
+    elif report.when == "teardown":
+        item.stash.get(_CONTROLS, []).clear()  # a plugin may run the test again
     return report
+
+
+def _clear_faults(used: list[Controls]) -> None:
+    """Keep the faults out of the teardown of the test's fixtures."""
+    for each in used:
+        with _unless_down():
+            each.clear_faults()
+
+
+def _unless_down() -> suppress:
+    """The fixture reports a broker that has ended, and a test may leave its cluster without a majority."""
+    from plait.wire.errors import PlaitError
+
+    return suppress(OSError, PlaitError, RuntimeError)
+
+
+def _seed(request: pytest.FixtureRequest) -> int:
+    marker = request.node.get_closest_marker(MARKER)
+    seeds = request.config.getoption("plait_seed"), marker and marker.kwargs.get("seed")
+    return next((each for each in seeds if each is not None), int.from_bytes(os.urandom(3)))
 
 
 def _start_timeout_s(config: pytest.Config) -> float:
@@ -126,16 +149,24 @@ def _start_timeout_s(config: pytest.Config) -> float:
 
 
 @contextmanager
-def _folder(fixture: str) -> Iterator[Path]:
+def _janitor(fixture: str) -> Iterator[tuple[Path, int]]:
+    """Yield a folder and a process group for brokers. Signals to pytest's group, such as Ctrl-C, miss it."""
     from plait.config.platforms import unsupported_platform
+    from plait.testing import janitor
 
     if problem := unsupported_platform():
         pytest.fail(f"the {fixture} fixture needs a local broker, but {problem}", pytrace=False)
-    folder = Path(tempfile.mkdtemp(prefix="plait-tests-"))
+    parent, pipe = tempfile.gettempdir(), subprocess.PIPE
+    command = [sys.executable, "-IS", janitor.__file__, str(os.getpid()), parent]
+    process = subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=pipe, text=True, process_group=0)
     try:
-        yield folder
+        assert process.stdout is not None, "the process was opened with pipes"
+        if created := process.stdout.readline().split():
+            yield Path(parent, created[1]), int(created[0])
     finally:
-        shutil.rmtree(folder, ignore_errors=True)
+        _, errors = process.communicate("done")
+    if not created:
+        pytest.fail(f"the {fixture} fixture could not create a directory in {parent}:\n{errors}", pytrace=False)
 
 
 @contextmanager

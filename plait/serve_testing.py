@@ -5,8 +5,10 @@ from __future__ import annotations
 import os
 import sys
 import tomllib
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 import msgspec
 import trio
@@ -14,10 +16,13 @@ import trio
 from gateways.common.listener import Listener
 from gateways.http.api.testing import TestingApi
 from gateways.http.routes import HttpRoutes
+from node.clock import time_file
 from node.monitoring.health import STOPPING, Health
 from node.testing.contents import Definitions
-from node.testing.controls import Controls, Kept
+from node.testing.controls import Controls
 from node.testing.isolation import IsolatingNetwork
+from node.testing.journal import Journal
+from plait.broker_process import TESTING_LOGS_VARIABLE
 from plait.config.ready import Ready, remove_ready_file
 from plait.config.settings import Settings, SettingsError
 from plait.config.testing import MARKER
@@ -25,6 +30,37 @@ from replication.runtime.environment import Environment
 
 RESPONSE_S = 0.02
 """Time for the response to a restart request to be sent."""
+
+
+class FileLog:
+    """Implements `EventLog`. Appends are atomic, so there is no lock that a paused node could hold."""
+
+    def __init__(self, path: Path, is_shared: bool) -> None:
+        self.is_shared = is_shared
+        self._file = os.open(path, os.O_RDWR | os.O_CREAT | os.O_APPEND, 0o600)
+        self._read_bytes = 0
+
+    def read(self) -> list[list[Any]]:
+        return self._read_until(os.lseek(self._file, 0, os.SEEK_END))
+
+    def append(self, *event: object) -> list[list[Any]]:
+        os.write(self._file, b"\n%b\n" % msgspec.json.encode(event))
+        return self._read_until(os.lseek(self._file, 0, os.SEEK_CUR))
+
+    def truncate(self) -> None:
+        if not self.is_shared:
+            os.ftruncate(self._file, 0)
+            self._read_bytes = 0
+
+    def _read_until(self, end: int) -> list[list[Any]]:
+        events: list[list[Any]] = []
+        if end > self._read_bytes:
+            *lines, unfinished = os.pread(self._file, end - self._read_bytes, self._read_bytes).split(b"\n")
+            self._read_bytes = end - len(unfinished)
+            for line in filter(None, lines):
+                with suppress(msgspec.DecodeError):  # its node was killed during the write
+                    events.append(msgspec.json.decode(line))
+        return events
 
 
 class Testing:
@@ -37,10 +73,18 @@ class Testing:
         kept = self._marker.read_bytes()
         self._marker.write_bytes(b"")
         self.is_restart = bool(kept)
-        state = msgspec.msgpack.decode(kept, type=Kept) if kept else Kept()
-        self.controls = Controls(
-            environment, _read_definitions(settings.testing_definitions), state, self._restart
-        )
+        journal = msgspec.msgpack.decode(kept, type=Journal) if kept else Journal()
+        definitions = _read_definitions(settings.testing_definitions)
+        self.controls = Controls(environment, definitions, journal, self._open_log, self._restart)
+        if self.controls.clock.offset_ms:  # or the node would take the moved time for a clock error
+            Path(settings.data, time_file.NAME).unlink(missing_ok=True)
+
+    def _open_log(self, name: str) -> FileLog:
+        shared = os.environ.get(TESTING_LOGS_VARIABLE)
+        log = FileLog(Path(shared or self._settings.data, f"testing-{name}"), is_shared=bool(shared))
+        if not self.is_restart:
+            log.truncate()
+        return log
 
     def for_peers(self, environment: Environment) -> Environment:
         network = self.controls.peer_network = IsolatingNetwork(environment.network)
@@ -50,18 +94,18 @@ class Testing:
         routes.testing = TestingApi(self.controls, listeners).routes()
         self._routes, self._addresses = routes, ready.addresses
 
-    def _restart(self, kept: Kept) -> None:
+    def _restart(self) -> None:
         self._health.stage, self._routes.broker = STOPPING, None
         remove_ready_file(self._settings)
-        self._tasks.spawn("restart", self._replace_process, kept)
+        self._tasks.spawn("restart", self._replace_process)
 
-    async def _replace_process(self, kept: Kept) -> None:
+    async def _replace_process(self) -> None:
         """Start again on the same ports, without a shutdown, as after a crash."""
         await trio.sleep(RESPONSE_S)
         flags = [f"--{name.replace('_', '-')}={address}" for name, address in self._addresses.items() if address]
         if self._settings.native.endswith(":0") and not self._settings.peer:  # it would be the next port
             flags.append(f"--peer={self._settings.native}")
-        self._marker.write_bytes(msgspec.msgpack.encode(kept))
+        self._marker.write_bytes(msgspec.msgpack.encode(self.controls.journal))
         os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:], *flags])
 
 

@@ -1,5 +1,5 @@
 """What `plait serve --testing` adds to a node: a movable clock, injected faults and a journal of publishes.
 
-None of it is replicated, and a broker without the flag does not import it. docs/guides/testing.md describes the
-behaviour.
+None of it goes through Raft, and a broker without the flag does not import it. docs/reference/pytest-plugin.md
+describes the behaviour.
 """

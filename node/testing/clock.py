@@ -1,17 +1,24 @@
-"""Moves a node's wall clock. Monotonic time is left alone, so connections and Raft notice nothing."""
+"""Moves the nodes' wall clock. Monotonic time is left alone, so connections and Raft notice nothing."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from typing import Any, NamedTuple
 
 from cluster.model.topic_settings import has_dead_letter_target
 from node.clock.cluster_clock import STEP_MS
 from node.node import Node
 from node.partition.actor import Partition
 from node.partition.mailbox import Alarm
-from plait.wire.errors import BadRequest, TimedOut
+from node.testing.event_log import EventLog
+from plait.wire.errors import BadRequest, PlaitError, TimedOut
 from replication.runtime.environment import NS_PER_MS, Clock
+from replication.runtime.promise import resolved
 
+CHANNEL = "testing-clock"
+PEER_MS = 1_000
+"""Timeout for a peer's progress. The request is repeated until the peer responds or is down."""
 SETTLE_MS = 60_000
 """Timeout for the effects of one step."""
 WRITES_MS = 2_000
@@ -21,18 +28,64 @@ EXACT_STEPS = 200
 OFFSET_MS_MAX = 100 * 365 * 86_400_000
 
 
-class MovableClock:
-    """Implements `Clock`."""
+class Progress(NamedTuple):
+    """How far one node has caught up with the time."""
 
-    def __init__(self, system: Clock, offset_ms: int) -> None:
-        self.offset_ms = offset_ms
+    busy: str
+    """A partition that has not, or ""."""
+    deadlines_ms: list[int]
+    """The next deadline of each partition that dead-letters."""
+    led: list[str]
+    followed: list[str]
+
+
+class MovableClock:
+    """Implements `Clock`. Each reading checks the log, so time moves at once on all nodes, even if isolated."""
+
+    def __init__(self, system: Clock, log: EventLog) -> None:
+        self.offset_ms = 0
         self.monotonic_ns = system.monotonic_ns
         self.sleep_until = system.sleep_until
         self.sleep_ms = system.sleep_ms
+        self.log = log
         self._system = system
+        self._node: Node | None = None
+        self._follow(log.read())
+
+    def attach(self, node: Node) -> None:
+        self._node = node
+        if self.log.is_shared:
+            node.clock.set(self.wall_ms())
+            node.clock_monitor.voters = lambda _: []  # a peer's reading from before a step would look wrong
+            node.peers.serve(CHANNEL, lambda _, head, __: resolved((list(_progress(node, head[0])), ())))
 
     def wall_ms(self) -> int:
+        self._follow(self.log.read())
         return self._system.wall_ms() + self.offset_ms
+
+    def move(self, step_ms: int, pauses_delivery: bool) -> None:
+        self._follow(self.log.append(step_ms, pauses_delivery))
+
+    def _follow(self, events: list[list[Any]]) -> None:
+        for step_ms, pauses_delivery in events:
+            self.offset_ms += step_ms
+            if self._node is not None:
+                self._node.clock.set(self._system.wall_ms() + self.offset_ms)
+                for partition in self._node.replicas.all_partitions() if step_ms >= 0 else ():
+                    _step(partition, step_ms, pauses_delivery)
+
+
+def _step(partition: Partition, step_ms: int, pauses_delivery: bool) -> None:
+    if not pauses_delivery:
+        partition.policy.apply_settings(partition.topic.settings)
+        partition.schedule_turn()
+        return
+    partition.policy.paused = True  # a follower may be elected meanwhile
+    partition.retention.next_trim_ns = 0
+    if partition.leader is not None:
+        partition.log_clock.reset()
+        partition.leader.postpone_polls(step_ms)
+        partition.post(Alarm(), always=True)
 
 
 async def advance(node: Node, clock: MovableClock, duration_ms: int) -> None:
@@ -41,35 +94,34 @@ async def advance(node: Node, clock: MovableClock, duration_ms: int) -> None:
     It stops at the deadlines of queues that dead-letter, because a dead letter's next TTL begins there. Nothing is
     delivered meanwhile, since the next step would end the lease before its consumer could answer.
     """
-    if len(node.metadata.catalogue.nodes()) > 1:
-        raise BadRequest("time can be moved only on a single node")
+    if len(node.metadata.catalogue.nodes()) > 1 and not clock.log.is_shared:
+        raise BadRequest("time can be moved only on a single node, or with the plait_cluster fixture")
     if clock.offset_ms + duration_ms > OFFSET_MS_MAX:
         raise BadRequest("time can be moved by at most 100 years")
-    node.clock.status.grace_until_ns = 0  # a restart after an earlier advance looks like a wrong clock
+    node.clock.status.grace_until_ns = 0  # long downtime looks like a wrong clock
     until_ms, steps = clock.offset_ms + duration_ms, 0
     try:
-        await _settle(node, 0)
+        clock.move(0, pauses_delivery=True)
+        deadlines_ms = await _settle(node)
         while (left_ms := until_ms - clock.offset_ms) > 0:
-            deadlines = (_deadline_ms(each) for each in _leaders(node) if _dead_letters(each))
-            next_ms = min((each + 1 - clock.wall_ms() for each in deadlines if each is not None), default=left_ms)
+            next_ms = min(deadlines_ms) + 1 - clock.wall_ms() if deadlines_ms else left_ms
             step_ms = min(left_ms, max(next_ms, 1 if steps < EXACT_STEPS else duration_ms // EXACT_STEPS, 1))
-            clock.offset_ms, steps = clock.offset_ms + step_ms, steps + 1
-            node.clock.set(clock.wall_ms())
-            await _settle(node, step_ms)
+            clock.move(step_ms, pauses_delivery=True)
+            deadlines_ms, steps = await _settle(node), steps + 1
     finally:
-        for partition in node.replicas.all_partitions():
-            partition.policy.apply_settings(partition.topic.settings)
-            partition.schedule_turn()
+        clock.move(0, pauses_delivery=False)
+    await _ask_peers(node, 0)  # makes idle peers read the clock, and so resume delivery
 
 
 async def rewind(node: Node, clock: MovableClock) -> None:
     """Return to the real time, in the way that a node recovers from a wrong clock."""
     if not clock.offset_ms:
         return
-    clock.offset_ms, status = 0, node.clock.status
-    node.clock.set(clock.wall_ms())
+    clock.move(-clock.offset_ms, pauses_delivery=False)
+    clock.log.truncate()
+    status = node.clock.status
 
-    def find_ahead() -> str:
+    async def find_ahead() -> str:
         node.rewind_if_ahead()
         strings = node.replicas.string_replica
         times = node.metadata.catalogue.log_time_ms, strings.state.log_time_ms if strings else 0
@@ -82,10 +134,6 @@ async def rewind(node: Node, clock: MovableClock) -> None:
         status.step_ms = STEP_MS
 
 
-def _leaders(node: Node) -> list[Partition]:
-    return [each for each in node.replicas.all_partitions() if each.leader is not None]
-
-
 def _dead_letters(partition: Partition) -> bool:
     return has_dead_letter_target(partition.topic.settings) or bool(partition.state.topic_subscriptions)
 
@@ -95,28 +143,54 @@ def _deadline_ms(partition: Partition) -> int | None:
     return min((each for each in deadlines if each is not None), default=None)
 
 
-async def _settle(node: Node, step_ms: int) -> None:
+async def _settle(node: Node) -> list[int]:
+    """Wait until every partition that can have a leader has caught up. Return the next dead-letter deadlines."""
     now_ms = node.clock.wall_ms()
-    for partition in _leaders(node):
-        assert partition.leader is not None, "it leads"
-        partition.policy.paused = True
-        partition.log_clock.reset()
-        partition.leader.postpone_polls(step_ms)
-        partition.retention.next_trim_ns = 0
-        partition.post(Alarm(), always=True)
+    nodes: list[Progress] = []
 
-    def find_busy() -> str:
-        busy = ""
-        for each in _leaders(node):
-            if (deadline_ms := _deadline_ms(each)) is not None and deadline_ms <= now_ms:
-                each.post(Alarm(), always=True)
-                busy = each.name
-            is_writing = (each.mailbox_size or len(each.leader.proposals)) if each.leader is not None else False
-            if _moves_dead_letters(each) or (is_writing and node.clock.wall_ms() < now_ms + WRITES_MS):
-                busy = each.name
-        return busy
+    async def find_busy() -> str:
+        for _ in range(2):  # a dead letter may have moved to a node that had already responded
+            nodes[:] = [*await _ask_peers(node, now_ms), _progress(node, now_ms)]
+            led = {name for each in nodes for name in each.led}
+            followers = Counter(name for each in nodes for name in each.followed if name not in led)
+            electing = [name for name, count in followers.items() if 2 * count > len(node.peers.nodes_known()) > 0]
+            if busy := [each.busy for each in nodes if each.busy] + electing:
+                return busy[0]
+        return ""
 
-    await _until_done(node, find_busy, pause_ms=1)
+    await _until_done(node, find_busy, pause_ms=5 if node.peers.nodes_known() else 1)
+    return [deadline_ms for each in nodes for deadline_ms in each.deadlines_ms]
+
+
+async def _ask_peers(node: Node, now_ms: int) -> list[Progress]:
+    found = []
+    for peer in node.peers.nodes_up():
+        try:
+            head, _ = await node.peers.call(peer, CHANNEL, [now_ms], timeout_ms=PEER_MS).wait()
+            found.append(Progress(*head))
+        except PlaitError:
+            found.append(Progress(f"node {peer}", [], [], []))
+    if 2 * len(found) < len(node.peers.nodes_known()):  # this node may just have been reconnected
+        found.append(Progress("a majority of the nodes", [], [], []))
+    return found
+
+
+def _progress(node: Node, now_ms: int) -> Progress:
+    waits_for_writes = node.clock.wall_ms() < now_ms + WRITES_MS
+    busy, deadlines_ms, led, followed = "", [], [], []
+    for each in node.replicas.all_partitions():
+        if each.leader is None:
+            followed.append(each.name)
+            continue
+        led.append(each.name)
+        if (deadline_ms := _deadline_ms(each)) is not None and deadline_ms <= now_ms:
+            each.post(Alarm(), always=True)
+            busy = each.name
+        elif deadline_ms is not None and _dead_letters(each):
+            deadlines_ms.append(deadline_ms)
+        if _moves_dead_letters(each) or (waits_for_writes and (each.mailbox_size or len(each.leader.proposals))):
+            busy = each.name
+    return Progress(busy, deadlines_ms, led, followed)
 
 
 def _moves_dead_letters(partition: Partition) -> bool:
@@ -130,9 +204,9 @@ def _moves_dead_letters(partition: Partition) -> bool:
     )
 
 
-async def _until_done(node: Node, find_busy: Callable[[], str], pause_ms: int) -> None:
+async def _until_done(node: Node, find_busy: Callable[[], Awaitable[str]], pause_ms: int) -> None:
     until_ns = node.clock.monotonic_ns() + SETTLE_MS * NS_PER_MS
-    while busy := find_busy():
+    while busy := await find_busy():
         if node.clock.monotonic_ns() >= until_ns:
             raise TimedOut(f"the time has moved, but {busy} did not catch up within {SETTLE_MS // 1_000} s")
         await node.clock.sleep_ms(pause_ms)

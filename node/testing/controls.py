@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
 from functools import partial
 from typing import Any
 
 import trio
-from msgspec import Struct, field
 
+from cluster.catalogue.machine import Result
 from cluster.catalogue.topics import Topic
 from node.broker.overview.results import Destination
 from node.node import Node
@@ -17,6 +17,7 @@ from node.partition.browse.cursor import PeekQuery
 from node.state.transactions import Transactions
 from node.testing import clock, contents
 from node.testing.duplicates import Duplicates
+from node.testing.event_log import EventLog
 from node.testing.faults import Fault, Faults
 from node.testing.faulty_meter import FaultyMeter
 from node.testing.isolation import IsolatingNetwork
@@ -31,14 +32,6 @@ POLL_MS = 20
 UNACKED_LISTED = 5
 
 
-class Kept(Struct):
-    """What lasts through a restart that a test asks for."""
-
-    offset_ms: int = 0
-    faults: list[Fault] = []
-    journal: Journal = field(default_factory=Journal)
-
-
 class Controls:
     """Implements `Tap`. The node must get `clock` and `peer_network`. Call `start` before clients can connect."""
 
@@ -49,15 +42,18 @@ class Controls:
         self,
         environment: Environment,
         definitions: contents.Definitions,
-        kept: Kept,
-        restart: Callable[[Kept], None],
+        journal: Journal,
+        open_log: Callable[[str], EventLog],
+        restart: Callable[[], None],
     ) -> None:
         """`restart` replaces the process, shortly after it has returned."""
-        self.clock = clock.MovableClock(environment.clock, kept.offset_ms)
-        self.faults = Faults(kept.faults)
-        self.journal = kept.journal
+        self.clock = clock.MovableClock(environment.clock, open_log("clock"))
+        self.faults = Faults(open_log("faults"))
+        self.journal = journal
+        self.restart = restart
+        self._names = open_log("names")
+        """Names that have existed since the last reset. The pytest plugin checks faults against them."""
         self._definitions = definitions
-        self._restart = restart
         self._duplicates = Duplicates(self.faults)
         self._moving_time = trio.Lock()
 
@@ -65,8 +61,31 @@ class Controls:
         self.node = node
         node.broker.new_meter = partial(FaultyMeter, self.faults)
         self._duplicates.install(node.broker)
+        self.clock.attach(node)
+        self._record_names()
         if not is_restart:
             await contents.create(node.broker, self._definitions)
+
+    def _record_names(self) -> None:
+        metadata, temporary = self.node.metadata, self.node.broker.temporary
+        on_change, defer = metadata.on_change, temporary.defer
+
+        def record_change(result: Result | None) -> None:
+            if result is not None and isinstance(result.value, Topic):
+                self._names.append(result.value.name)
+            on_change(result)
+
+        def record_temporary(key: str, create: Callable[[], Awaitable[None]]) -> bool:
+            self._names.append(key)  # it may never enter the catalogue
+            return defer(key, create)
+
+        metadata.on_change = record_change
+        setattr(temporary, "defer", record_temporary)  # noqa: B010
+
+    def inject(self, fault: Fault) -> None:
+        self.faults.add(fault)
+        with suppress(NotFound):  # it may be older than the last reset
+            self._names.append(*self.find(fault.namespace, fault.name))
 
     def before_apply(self, topic: Topic, partition: int, entry: Entry, transactions: Transactions) -> None:
         transactions.on_aborted = partial(self.journal.abort, topic.groups[partition])
@@ -80,17 +99,14 @@ class Controls:
             await clock.advance(self.node, self.clock, duration_ms)
 
     async def reset(self, namespaces: Collection[str] | None) -> None:
-        self.faults.clear()
-        self._duplicates.clear()
+        self.faults.reset()
         await contents.delete(self.node.broker, namespaces)
         async with self._moving_time:
             await clock.rewind(self.node, self.clock)
         self.journal.clear()
+        self._names.truncate()
         if namespaces is None or "" in namespaces:
             await contents.create(self.node.broker, self._definitions)
-
-    def restart(self) -> None:
-        self._restart(Kept(self.clock.offset_ms, self.faults.active, self.journal))
 
     def find(self, namespace: str, name: str) -> list[str]:
         """Return the keys of a name in the namespace and in the default one. Raises NotFound."""

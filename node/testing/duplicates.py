@@ -26,15 +26,10 @@ Commit = Callable[..., Promise[None]]
 
 
 class Duplicates:
+    """Notes requeued records, up to where a reader has had its duplicates, and a Kafka member's lost commits."""
+
     def __init__(self, faults: Faults) -> None:
         self._faults = faults
-        self._requeued: set[tuple[int, str, int]] = set()  # (Raft group, subscription, offset)
-        self._repeated: dict[tuple[Any, ...], int] = {}  # up to which position a reader has had its duplicates
-        self._lost_commits: dict[tuple[str, str], dict[tuple[int, int], int]] = {}  # by (Kafka group, member)
-
-    def clear(self) -> None:
-        for table in (self._requeued, self._repeated, self._lost_commits):
-            table.clear()
 
     def split_ack(self, key: str, group: int, command: list[Any]) -> tuple[list[Any], list[Any]] | None:
         """Return what is left of an ack, and the command that requeues its other records, if there are any."""
@@ -44,8 +39,9 @@ class Duplicates:
         acked, requeued = [], []
         for lease_id, first, last in items:
             for offset in range(first, last + 1):
-                if (group, subscription, offset) not in self._requeued and self._faults.strike("duplicate", key):
-                    self._requeued.add((group, subscription, offset))
+                record = "requeued", group, subscription, offset
+                if not self._faults.noted(record) and self._faults.strike("duplicate", key):
+                    self._faults.note(record, True)
                     requeued.append([lease_id, offset, offset])
                 else:
                     acked.append([lease_id, offset, offset])
@@ -66,9 +62,10 @@ class Duplicates:
             setattr(service, name, partial(wrapper, getattr(service, name)))
 
     def _strike(self, key: str, reader: tuple[Any, ...], position: int) -> bool:
-        if position <= self._repeated.get((key, *reader), 0) or not self._faults.strike("duplicate", key):
+        repeated = "repeated", key, *reader
+        if position <= (self._faults.noted(repeated) or 0) or not self._faults.strike("duplicate", key):
             return False
-        self._repeated[(key, *reader)] = position
+        self._faults.note(repeated, position)
         return True
 
     # The SDK's readers follow a seek.
@@ -99,22 +96,20 @@ class Duplicates:
     def _commit_kafka(
         self, commit: Commit, group: str, member: str, generation: int, instance: Any, offsets: list[GroupOffset]
     ) -> Promise[None]:
-        lost, stored = self._lost_commits.get((group, member), {}), []
+        lost, stored = dict(self._faults.noted(("lost", group, member)) or {}), []
         for each in offsets:
-            topic, place = (
-                self._broker.access.catalogue.topic_by_id(each.topic_id),
-                (each.topic_id, each.partition),
-            )
+            topic = self._broker.access.catalogue.topic_by_id(each.topic_id)
+            place = f"{each.topic_id}/{each.partition}"
             if topic is not None and place in lost:  # it will get these again too
-                self._repeated[topic.name, group, place] = each.offset
+                self._faults.note(("repeated", topic.name, group, place), each.offset)
             elif topic is not None and member and self._strike(topic.name, (group, place), each.offset):
                 lost[place] = each.offset - 1
-                self._lost_commits[group, member] = lost
+                self._faults.note(("lost", group, member), lost)
             stored.append(replace(each, offset=min(each.offset, lost.get(place, each.offset))))
         return commit(group, member, generation, instance, stored)
 
     def _classic_heartbeat(self, heartbeat: Commit, group: str, caller: Caller) -> Promise[None]:
-        if (group, caller.member_id) not in self._lost_commits:
+        if not self._faults.noted(("lost", group, caller.member_id)):
             return heartbeat(group, caller)
         removed = self._broker.classic_groups.leave(group, [(caller.member_id, caller.instance_id)])
         removed.then(partial(self._forget_member, group, caller.member_id))
@@ -123,14 +118,14 @@ class Duplicates:
     def _heartbeat(
         self, heartbeat: Callable[..., Promise[MemberStatus]], request: Heartbeat, match: Any
     ) -> Promise[MemberStatus]:
-        if (request.group, request.member) not in self._lost_commits:
+        if not self._faults.noted(("lost", request.group, request.member)):
             return heartbeat(request, match)
         removed = heartbeat(replace(request, epoch=-1), match)
         removed.then(partial(self._forget_member, request.group, request.member))
         return removed if request.epoch < 0 else removed.and_then(lambda _: heartbeat(request, match))
 
     def _forget_member(self, group: str, member: str, _: object) -> None:
-        self._lost_commits.pop((group, member), None)
+        self._faults.note(("lost", group, member), None)
 
     # Redis
 
@@ -155,6 +150,6 @@ class Duplicates:
         last_id = next((each.last_id for each in groups if each.name == group), 0)
         first = next((each for each in sorted(ids) if each <= last_id and self._strike(key, (group,), each)), None)
         if first is not None:
-            self._repeated[key, group] = last_id
+            self._faults.note(("repeated", key, group), last_id)
             await handle.set_id(first - 1, None)
         return await ack(ids)

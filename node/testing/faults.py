@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from random import Random
-from typing import Annotated, Literal
+from typing import Annotated, Any, Literal
 
-from msgspec import Meta, Struct
+from msgspec import Meta, Struct, convert
+
+from node.testing.event_log import EventLog
 
 Kind = Literal["duplicate", "lose_confirmation", "refuse", "throttle", "disconnect"]
 
@@ -25,13 +28,29 @@ class Fault(Struct, forbid_unknown_fields=True):
 
 
 class Faults:
-    def __init__(self, faults: list[Fault]) -> None:
-        self.active = faults
+    """Every node applies the same events, so they agree on each hit and count it once."""
+
+    def __init__(self, log: EventLog) -> None:
+        self._log = log
+        self._active: list[Fault] = []
         self._randoms: dict[tuple[int, str], Random] = {}
+        self._notes: dict[str, Any] = {}
+
+    @property
+    def active(self) -> list[Fault]:
+        self._apply(self._log.read())
+        return self._active
+
+    def add(self, fault: Fault) -> None:
+        self._submit("add", fault)
 
     def clear(self) -> None:
-        self.active.clear()
-        self._randoms.clear()
+        self._submit("clear")
+
+    def reset(self) -> None:
+        self.clear()
+        self._submit("forget")
+        self._log.truncate()
 
     def has(self, kind: Kind) -> bool:
         return any(fault.kind == kind for fault in self.active)
@@ -41,14 +60,59 @@ class Faults:
 
         Each has its own sequence, so the traffic of the others does not change it.
         """
-        for number, fault in enumerate(self.active):
-            for key in keys if fault.kind == kind and fault.injected != fault.times else ():
-                name = key.removeprefix(f"{fault.namespace}.")  # a test's namespace differs in each run
-                if fault.name not in ("", name):
-                    continue
-                if (number, name) not in self._randoms:
-                    self._randoms[number, name] = Random(f"{fault.seed} {kind} {name}")
-                if self._randoms[number, name].random() < fault.rate:
-                    fault.injected += 1
-                    return fault
+        return self._submit("strike", kind, keys) if self.has(kind) and self._candidates(kind, keys) else None
+
+    def refund(self, fault: Fault) -> None:
+        """Take back a hit that had no effect."""
+        if fault in (active := self.active):
+            self._submit("refund", active.index(fault))
+
+    def note(self, key: tuple[object, ...], value: object) -> None:
+        """Remember a JSON value, for whichever node serves the consumer next."""
+        self._submit("note", repr(key), value)
+
+    def noted(self, key: tuple[object, ...]) -> Any:
+        self._apply(self._log.read())
+        return self._notes.get(repr(key))
+
+    def _submit(self, *event: object) -> Fault | None:
+        return self._apply(self._log.append(*event))
+
+    def _apply(self, events: list[list[Any]]) -> Fault | None:
+        """Return the result of the last strike."""
+        hit = None
+        for event in events:
+            match event:
+                case ["add", fault]:
+                    self._active.append(convert(fault, Fault))
+                case ["strike", kind, keys]:
+                    hit = self._draw(kind, keys)
+                case ["refund", number] if number < len(self._active):
+                    self._active[number].injected -= 1
+                case ["note", key, value]:
+                    self._notes[key] = value
+                case ["clear"]:
+                    self._active, self._randoms = [], {}
+                case ["forget"]:
+                    self._notes = {}
+        return hit
+
+    def _candidates(self, kind: Kind, keys: Sequence[str]) -> list[tuple[int, str]]:
+        """Return (fault number, name). Names lack the test's namespace, which differs in each run."""
+        return [
+            (number, name)
+            for number, fault in enumerate(self._active)
+            if fault.kind == kind and fault.injected != fault.times
+            for key in keys
+            if fault.name in ("", name := key.removeprefix(f"{fault.namespace}."))
+        ]
+
+    def _draw(self, kind: Kind, keys: Sequence[str]) -> Fault | None:
+        for number, name in self._candidates(kind, keys):
+            fault = self._active[number]
+            if (number, name) not in self._randoms:
+                self._randoms[number, name] = Random(f"{fault.seed} {kind} {name}")
+            if self._randoms[number, name].random() < fault.rate:
+                fault.injected += 1
+                return fault
         return None

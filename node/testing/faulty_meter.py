@@ -10,8 +10,8 @@ from node.broker.access.guard import Guard
 from node.broker.access.meter import Meter
 from node.broker.consume.attachment import Attachment
 from node.broker.facade import Broker
-from node.testing.faults import Faults
-from plait.wire.errors import LimitReached, OutcomeUnknown, Unavailable
+from node.testing.faults import Fault, Faults
+from plait.wire.errors import LimitReached, OutcomeUnknown, PlaitError, Unavailable
 from plait.wire.native.pinning import unpinned
 from plait.wire.quotas import NAMESPACE, STORED_BYTES, quota_reason
 from replication.runtime.promise import Promise, rejected, spawn
@@ -62,14 +62,18 @@ class FaultyMeter(Meter):
         if self._is_dropped or self._faults.strike("disconnect", *keys):
             self._drop()
             return rejected(_DISCONNECTED())
-        if self._faults.strike("lose_confirmation", *keys):
-            return spawn(self._broker.tasks, "fault", self._lose(paced()))
+        if fault := self._faults.strike("lose_confirmation", *keys):
+            return spawn(self._broker.tasks, "fault", self._lose(fault, paced()))
         if wait_ms := self._throttle(keys):
             return spawn(self._broker.tasks, "fault", self._clock.sleep_ms(wait_ms)).and_then(lambda _: paced())
         return paced()
 
-    async def _lose(self, stored: Promise[T]) -> T:
-        await stored.wait()
+    async def _lose(self, fault: Fault, stored: Promise[T]) -> T:
+        try:
+            await stored.wait()
+        except PlaitError:  # as during an election: there is no confirmation to lose
+            self._faults.refund(fault)
+            raise
         self._drop()
         await self._clock.sleep_ms(CLOSE_MS)
         raise OutcomeUnknown("an injected fault lost the confirmation; the publish may or may not be stored")

@@ -9,7 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from plait.testing.broker import Duration, wait_until_drained
+from plait.testing.controls import Controls
 from plait.testing.process import LISTENERS, POLL_S, BrokerProcess
 
 if TYPE_CHECKING:
@@ -56,19 +56,25 @@ class ClusterNode:
         self.is_isolated = is_isolated
 
 
-class PlaitCluster:
+class PlaitCluster(Controls):
     """Three nodes that only this test uses. Its clients use the default namespace."""
 
-    def __init__(self, folder: Path, timeout_s: float) -> None:
+    def __init__(self, folder: Path, timeout_s: float, seed: int = 0, process_group: int | None = None) -> None:
         self._reservations: list[socket.socket] = []
         peers = [self._reserve() for _ in range(NODES)]
         self.nodes: list[ClusterNode] = []
         for number, peer in enumerate(peers, 1):
             addresses = {name: self._reserve() for name in LISTENERS} | {"peer": peer}
             process = BrokerProcess(
-                folder / f"node-{number}", timeout_s, addresses, f"--initial={','.join(peers)}"
+                folder / f"node-{number}",
+                timeout_s,
+                addresses,
+                f"--initial={','.join(peers)}",
+                process_group=process_group,
+                shared=folder,
             )
             self.nodes.append(ClusterNode(self, process))
+        super().__init__([each.process for each in self.nodes], "", seed)
         self.address = ",".join(each.address for each in self.nodes)
         self.kafka_address = ",".join(each.kafka_address for each in self.nodes)
         self._timeout_s = timeout_s
@@ -85,6 +91,15 @@ class PlaitCluster:
     def _release_ports(self) -> None:
         for each in self._reservations:
             each.close()
+
+    def restart(self) -> None:
+        """Crash all nodes, and return when they are back on the same ports."""
+        for node in self.nodes:
+            node.kill()
+        for process in self._processes:
+            process.start()
+        for process in self._processes:
+            process.wait_until_ready()
 
     def close(self) -> None:
         for node in self.nodes:
@@ -103,8 +118,12 @@ class PlaitCluster:
         return plait.blocking.connect(self.address, **options)
 
     def reachable(self) -> list[ClusterNode]:
-        """Return the nodes that are neither killed nor isolated."""
-        return [each for each in self.nodes if each.process.is_running and not each.is_isolated]
+        """Return the nodes that are not killed, paused or isolated."""
+        return [
+            each
+            for each in self.nodes
+            if each.process.is_running and not (each.is_isolated or each.process.is_paused)
+        ]
 
     def leader(self, name: str, partition: int = 0) -> ClusterNode:
         """Return the leader of a queue's or topic's partition, after any election. Raises NotFound or TimedOut."""
@@ -123,13 +142,9 @@ class PlaitCluster:
                 time.sleep(POLL_S)
         raise plait.TimedOut(f"partition {partition} of {name} got no leader within {self._timeout_s:g} s")
 
-    def wait_until_drained(self, name: str, timeout_s: Duration = 30, *, ignore_delayed: bool = False) -> None:
-        """Wait until every message is acknowledged or dead-lettered, or fail the test with what is left."""
-        __tracebackhide__ = True
-        wait_until_drained(self._asked(), "", name, timeout_s, ignore_delayed)
-
     def _asked(self) -> BrokerProcess:
         if 2 * len(nodes := self.reachable()) < NODES:
             raise RuntimeError("the cluster has no majority; restart or reconnect a node first")
-        nodes[0].process.wait_until_ready()
+        for node in nodes:  # the time must not move while one compares clocks at its start
+            node.process.wait_until_ready()
         return nodes[0].process

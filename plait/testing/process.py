@@ -8,6 +8,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
@@ -46,12 +47,23 @@ class BrokerProcess:
     sqs_address: str
     redis_address: str
 
-    def __init__(self, folder: Path, timeout_s: float, addresses: Mapping[str, str], *flags: str) -> None:
-        """`addresses` are by listener. The others get free ports."""
+    def __init__(
+        self,
+        folder: Path,
+        timeout_s: float,
+        addresses: Mapping[str, str],
+        *flags: str,
+        process_group: int | None = None,
+        shared: Path | None = None,
+    ) -> None:
+        """`addresses` are by listener. The others get free ports. A cluster's nodes have a `shared` folder."""
+        self._process_group = process_group
+        self._names_file = (shared or folder / "data") / "testing-names"
         self.timeout_s = timeout_s
         flags = ("--testing", "--max-record-bytes=1MiB", *flags)  # AMQP would raise the default size
         program = (sys.executable, "-c", _CHILD, str(os.getpid()))
-        self._broker = broker_process.BrokerProcess(folder, flags, program=program)
+        variables = {broker_process.TESTING_LOGS_VARIABLE: str(shared or "")}
+        self._broker = broker_process.BrokerProcess(folder, flags, variables, program=program)
         self._set_addresses(dict.fromkeys(LISTENERS, "127.0.0.1:0") | dict(addresses))
 
     def _set_addresses(self, addresses: dict[str, str]) -> None:
@@ -65,7 +77,8 @@ class BrokerProcess:
         self.rabbitmq_api_address = addresses["rabbitmq_api"]
 
     def start(self) -> None:
-        self._broker.launch(*(f"--{name.replace('_', '-')}={at}" for name, at in self._addresses.items()))
+        flags = (f"--{name.replace('_', '-')}={at}" for name, at in self._addresses.items())
+        self._broker.launch(*flags, process_group=self._process_group)
         self.process = self._broker.process
 
     def wait_until_ready(self) -> None:
@@ -75,6 +88,21 @@ class BrokerProcess:
     @property
     def is_running(self) -> bool:
         return self.process.poll() is None
+
+    @property
+    def is_paused(self) -> bool:
+        """Whether SIGSTOP has stopped it. On macOS, Python can tell only since 3.13."""
+        with suppress(AttributeError, ChildProcessError):
+            return os.waitid(os.P_PID, self.process.pid, os.WSTOPPED | os.WNOHANG | os.WNOWAIT) is not None
+        return False
+
+    @property
+    def is_serving(self) -> bool:
+        return self.is_running and not self.is_paused and self._broker.ready_file.exists()
+
+    def has_had(self, key: str) -> bool:
+        """Return whether a fault's queue or topic has existed since the last reset. The broker may be down."""
+        return json.dumps(key, ensure_ascii=False).encode() in self._names_file.read_bytes()
 
     def assert_runs(self) -> None:
         """Fail the test, showing the end of the broker's log, if the broker has exited."""

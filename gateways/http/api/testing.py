@@ -1,4 +1,4 @@
-"""The routes of `plait serve --testing`. docs/guides/testing.md describes them."""
+"""The routes of `plait serve --testing`. docs/reference/pytest-plugin.md describes them."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ class TestingApi:
     async def _inject(self, call: Call) -> Json:
         fault = call.body(Fault)
         fault.namespace, fault.injected = call.broker.names.name, 0
-        self._controls.faults.active.append(fault)
+        self._controls.inject(fault)
         return {}
 
     async def _clear_faults(self, call: Call) -> Json:

@@ -66,6 +66,8 @@ def test_a_lost_confirmation_leaves_the_message_stored(plait_broker, client):
 
 
 def test_a_refused_publish_stores_nothing(plait_broker, client):
+    with plait_broker.connect_blocking() as native:
+        native.queue("other")
     plait_broker.inject("refuse", "other")
     plait_broker.inject("refuse", NAME, times=2)
     assert send_until_confirmed(client, "one") == 3

@@ -24,6 +24,34 @@ def test_fails(plait_broker):
     plait_broker.advance_time(1)  # also waits for the dead letter
     plait_broker.wait_until_drained("orders", 0)
 """
+NAMES = """
+import redis
+
+def test_created_later_and_deleted(plait_broker):
+    plait_broker.inject("refuse", "orders")
+    plait_broker.inject("throttle", "app:events", rate=0)
+    with plait_broker.connect_blocking() as client, redis.Redis.from_url(plait_broker.redis_url) as keys:
+        client.queue("orders").delete()
+        keys.xadd("app:events", {"a": "b"})
+        keys.delete("app:events")
+    plait_broker.restart()
+
+def test_misnamed(plait_broker):
+    plait_broker.inject("refuse", "app:events")
+    plait_broker.inject("refuse", "order")
+    plait_broker.clear_faults()
+    with plait_broker.connect_blocking() as client:
+        client.queue("orders")
+"""
+
+
+def test_a_fault_for_a_name_that_never_exists_fails_the_test(tmp_path):
+    (tmp_path / "test_it.py").write_text(NAMES)
+    output = run_pytest(tmp_path).stdout
+    assert "1 failed, 1 passed in" in output, output
+    assert "FAILED test_it.py::test_misnamed" in output
+    for name in "app:events", "order":
+        assert f"a fault was injected for {name!r}, but no queue" in output
 
 
 def test_it_lists_backlogs_unacked_messages_dead_letters_and_the_seed(tmp_path):
