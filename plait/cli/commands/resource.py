@@ -12,7 +12,7 @@ from cyclopts import App
 
 from plait import Client, Description, NotFound, Queue, Topic, WrongKind
 from plait.cli.common import warnings
-from plait.cli.common.completers import TargetName
+from plait.cli.common.completers import QueueName, TopicName
 from plait.cli.common.dry_run import DryRun, preview
 from plait.cli.common.options import DEFAULT_OPTIONS, NOT_GIVEN, Options
 from plait.cli.common.output import emit, print_json, print_line, print_table
@@ -299,7 +299,7 @@ def add_commands(app: App, kind: Kind, *, listed: str, shown: str, example: str)
         return list_all(options, kind)
 
     @app.command(name="describe", help=f"Show a {kind}'s {shown}.")
-    def describe_(name: TargetName, /, *, options: Options = DEFAULT_OPTIONS) -> int:
+    def describe_(name: str, /, *, options: Options = DEFAULT_OPTIONS) -> int:
         """Describe a queue or topic.
 
         Parameters
@@ -311,7 +311,7 @@ def add_commands(app: App, kind: Kind, *, listed: str, shown: str, example: str)
 
     @app.command(name="resize", help=f"Add partitions to a {kind} or change its replication factor.")
     def resize_(
-        name: TargetName,
+        name: str,
         /,
         *,
         partitions: int = 0,
@@ -333,7 +333,7 @@ def add_commands(app: App, kind: Kind, *, listed: str, shown: str, example: str)
 
     @app.command(name="set", help=f"Change a {kind}'s settings, for example: {example}.")
     def set_(
-        name: TargetName,
+        name: str,
         /,
         *settings: str,
         dry_run: DryRun = False,
@@ -351,7 +351,7 @@ def add_commands(app: App, kind: Kind, *, listed: str, shown: str, example: str)
         return change(options, kind, name, settings, dry_run)
 
     @app.command(name="delete", help=f"Delete a {kind} and all its messages.")
-    def delete_(name: TargetName, /, *, options: Options = DEFAULT_OPTIONS) -> int:
+    def delete_(name: str, /, *, options: Options = DEFAULT_OPTIONS) -> int:
         """Delete a queue or topic.
 
         Parameters
@@ -360,6 +360,9 @@ def add_commands(app: App, kind: Kind, *, listed: str, shown: str, example: str)
             Queue or topic name.
         """
         return delete(options, kind, name)
+
+    for command in (describe_, resize_, set_, delete_):  # so that the shell completes only names of this kind
+        command.__annotations__["name"] = QueueName if kind == "queue" else TopicName
 
 
 def change(options: Options, kind: Kind, name: str, texts: Sequence[str], dry_run: bool) -> int:
