@@ -33,8 +33,9 @@ def test_every_page_is_rendered_and_searchable(tmp_path):
     searchable = {each["location"].partition("#")[0] for each in index["items"]}
     for name in (name.replace("README", "index").removesuffix("md") + "html" for name in PAGES):
         assert name in searchable
-        html = re.sub(r"<pre>.*?</pre>", "", (tmp_path / "site" / name).read_text(), flags=re.S)
-        assert not re.findall(r"^ *(?:\||- |\d\. |```).*", html, re.M), (
+        html = (tmp_path / "site" / name).read_text()
+        prose = re.sub(r"<pre>.*?</pre>", "", re.split("</?article", html)[1], flags=re.S)
+        assert not re.findall(r"^ *(?:\||- |\d\. |```).*", prose, re.M), (
             f"{name} has Markdown that is shown as text"
         )
         assert not re.findall(r'<(?:script|link|img)[^>]*"https?://[^"]*', html), f"{name} loads from another host"

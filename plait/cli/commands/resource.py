@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import logging
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Literal
 
 from cyclopts import App
@@ -291,6 +291,16 @@ def format_setting(key: str, value: Any) -> str:
     return format_size(value) if key.endswith("_bytes") else str(value)
 
 
+def _command(app: App, kind: Kind, name: str, text: str) -> Callable[[Callable[..., int]], None]:
+    """Register a command whose first argument the shell completes with the names of one kind."""
+
+    def register(function: Callable[..., int]) -> None:
+        function.__annotations__["name"] = QueueName if kind == "queue" else TopicName
+        app.command(function, name=name, help=text)
+
+    return register
+
+
 def add_commands(app: App, kind: Kind, *, listed: str, shown: str, example: str) -> None:
     """Register the shared commands on the queue or topic app. The keyword arguments are fragments of help text."""
 
@@ -298,7 +308,7 @@ def add_commands(app: App, kind: Kind, *, listed: str, shown: str, example: str)
     def list_(*, options: Options = DEFAULT_OPTIONS) -> int:
         return list_all(options, kind)
 
-    @app.command(name="describe", help=f"Show a {kind}'s {shown}.")
+    @_command(app, kind, "describe", f"Show a {kind}'s {shown}.")
     def describe_(name: str, /, *, options: Options = DEFAULT_OPTIONS) -> int:
         """Describe a queue or topic.
 
@@ -309,7 +319,7 @@ def add_commands(app: App, kind: Kind, *, listed: str, shown: str, example: str)
         """
         return describe(options, kind, name)
 
-    @app.command(name="resize", help=f"Add partitions to a {kind} or change its replication factor.")
+    @_command(app, kind, "resize", f"Add partitions to a {kind} or change its replication factor.")
     def resize_(
         name: str,
         /,
@@ -331,7 +341,7 @@ def add_commands(app: App, kind: Kind, *, listed: str, shown: str, example: str)
         """
         return resize(options, kind, name, partitions, replicas)
 
-    @app.command(name="set", help=f"Change a {kind}'s settings, for example: {example}.")
+    @_command(app, kind, "set", f"Change a {kind}'s settings, for example: {example}.")
     def set_(
         name: str,
         /,
@@ -350,7 +360,7 @@ def add_commands(app: App, kind: Kind, *, listed: str, shown: str, example: str)
         """
         return change(options, kind, name, settings, dry_run)
 
-    @app.command(name="delete", help=f"Delete a {kind} and all its messages.")
+    @_command(app, kind, "delete", f"Delete a {kind} and all its messages.")
     def delete_(name: str, /, *, options: Options = DEFAULT_OPTIONS) -> int:
         """Delete a queue or topic.
 
@@ -360,9 +370,6 @@ def add_commands(app: App, kind: Kind, *, listed: str, shown: str, example: str)
             Queue or topic name.
         """
         return delete(options, kind, name)
-
-    for command in (describe_, resize_, set_, delete_):  # so that the shell completes only names of this kind
-        command.__annotations__["name"] = QueueName if kind == "queue" else TopicName
 
 
 def change(options: Options, kind: Kind, name: str, texts: Sequence[str], dry_run: bool) -> int:
