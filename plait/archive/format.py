@@ -168,7 +168,10 @@ class Codec:
             if not any(key_id):
                 raise BackupInvalid(f"{url} is not encrypted; give no key file, or use a new URL")
             cause = "was encrypted with another key" if self._key else "is encrypted"
-            raise BackupInvalid(f"{url} {cause}; give the key file with which it was written")
+            raise BackupInvalid(
+                f"{url} {cause}; give the key file with which it was written, with --key-file or "
+                "PLAIT_ARCHIVE_KEY_FILE"
+            )
         return msgpack.decode(self.decode(numbered(number), data[start + KEY_ID_BYTES :]), type=Checkpoint)
 
     def _key_of(self, name: str) -> bytes:

@@ -89,7 +89,7 @@ COMMANDS = {
         "Print a shell completion script.\n\n"
         "bash: plait completion bash > ~/.plait.bash, and source that in ~/.bashrc\n\n"
         "zsh: plait completion zsh > ~/.plait.zsh, and source that in ~/.zshrc after compinit\n\n"
-        "fish: plait completion fish > ~/.config/fish/completions/plait.fish",
+        "fish: plait completion fish > ~/.config/fish/completions/plait.fish, after creating that directory",
     ),
 }
 """Where each command is defined, and its help."""

@@ -87,7 +87,7 @@ def misnamed_faults(controls: Controls) -> list[str]:
     """Return an error message for each name that has had a fault, but has never existed."""
     return [
         f"a fault was injected for {name!r}, but no queue, topic or stream had that name during the test; "
-        "for an exchange or SNS topic, name a queue that is bound to it"
+        "for an exchange or SNS topic, name a queue that is bound to it; a Redis channel cannot be named"
         for name in sorted(controls._fault_names - {""})
         if not any(map(controls._processes[0].has_had, (name, f"{controls._namespace}.{name}")))
     ]

@@ -265,6 +265,23 @@ def interval_ms(text: str) -> int | None:
     return min(int(parsed[1]) * _UNIT_S[parsed[2]] * 1_000, QUANTITY_MAX) if parsed else None
 
 
+def inexact_settings(settings: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the declared limit for each setting that can hold only the nearest value."""
+    found = {}
+    for name, value in given_arguments(settings.get("attributes")).items():
+        stored = settings.get(_SETTING_OF.get(name, ""))
+        if name == "x-max-priority":
+            is_nearest = type(value) is int and stored == PRIORITY_MAX < value
+        else:
+            is_nearest = name != "x-delivery-limit" and (value, stored) in (
+                (0, 1),
+                ("reject-publish-dlx", "refuse"),
+            )
+        if is_nearest and type(value) is not bool:
+            found[_SETTING_OF[name]] = value
+    return found
+
+
 def _problem(name: str, value: Any) -> str:
     """Return why an argument is invalid, or "" if it is valid."""
     if name in _INTEGERS:

@@ -244,7 +244,7 @@ class Importer:
                 "user",
                 None,
                 name,
-                "unlike RabbitMQ, Plait lets it log in from any host; delete it unless you need it",
+                "it is imported, and unlike in RabbitMQ can log in from any host; delete it unless you need it",
             )
         if not self._dry_run:
             await self._admin.topology.through_election(lambda: accounts.put_user(self._admin, user))

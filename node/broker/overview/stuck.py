@@ -94,7 +94,7 @@ _REASONS = (
     Stuck(
         "expiry_paused",
         "Expiry paused: since its restore, TTLs, age limits and compaction remove nothing.",
-        "Check the messages, then run `plait restore --resume-expiry`.",
+        "Check the messages, then use the console's Archive page or `plait restore --resume-expiry --only NAME`.",
         "info",
     ),
     Stuck(
@@ -112,7 +112,7 @@ _REASONS = (
         DEAD_LETTERS,
         "Dead letters: this dead-letter queue holds messages that failed or expired elsewhere.",
         "See why with `plait queue peek`. Fix the cause, then send them back with `plait queue redrive`, "
-        "or discard them with `plait queue purge`.",
+        "or discard them with `plait queue purge`. If they come from a delay queue, start a consumer instead.",
         "info",
     ),
     Stuck(

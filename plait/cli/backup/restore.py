@@ -169,11 +169,13 @@ def select(
         found = [each for each in meanings if each in backup.topics][:1]
         found = found or [name for name in backup.topics if any(fnmatchcase(name, each) for each in meanings)]
         if not found:
-            similar = "".join(f" (but has {each!r})" for each in get_close_matches(pattern, backup.topics, 1, 0.5))
+            similar = "".join(
+                f" (did you mean {each!r}?)" for each in get_close_matches(pattern, backup.topics, 1, 0.5)
+            )
             raise NotFound(
                 f"the backup of cluster {backup.manifest.cluster_id} at {backup.manifest.started} has no queue or "
                 f"topic {pattern!r}{similar}; nothing was written. `plait backup --list` shows other times and "
-                "clusters. Only a whole restore brings back Redis strings"
+                "clusters. If it is a Redis string, only a whole restore brings it back"
             )
         for name in found:
             beside = (each for each in new_names if each.partition(".")[0] == name.partition(".")[0])

@@ -121,7 +121,8 @@ def _print_report(report: dict[str, Any], dry_run: bool, prune: bool) -> None:
     print("dry run: " * dry_run + (", ".join(form.format(*each) for each in counts.items()) or "no changes"))
     if unlisted := len(report["unlisted"]):
         advice = "users and namespaces are never pruned" if prune else "see --prune --dry-run"
-        print(f"kept {plural(unlisted, 'item')} that the file does not list; {advice}")
+        first = "/".join(report["unlisted"][0])
+        print_line(f"kept {plural(unlisted, 'item')} that the file does not list, such as {first}; {advice}")
     sys.stdout.flush()
     for each in report["warnings"]:
         print_error(f"warning: {'/'.join(each['place'])}: {each['message']}")

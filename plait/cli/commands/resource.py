@@ -23,7 +23,7 @@ from plait.config.exit_codes import print_error
 from plait.config.values import BOOLEANS, format_duration, format_size, is_none, parse_duration_ms, parse_size
 from plait.wire.native.requests.core import Change
 from plait.wire.plural import plural
-from plait.wire.queue_arguments import given_arguments
+from plait.wire.queue_arguments import given_arguments, inexact_settings
 
 dead_letter_logger.addHandler(logging.NullHandler())  # the CLI prints its own warning
 broker_logger.addHandler(warnings.WarningPrinter())
@@ -109,7 +109,13 @@ async def describe(client: Client, options: Options, kind: Kind, name: str) -> N
     if options.json:
         print_json({**found.details, "subscriptions": subscriptions})
         return
-    settings = [{"setting": key, "value": format_setting(key, value)} for key, value in found.settings.items()]
+    exact = {
+        key: value for key, value in inexact_settings(found.settings).items() if key not in found.setting_sources
+    }
+    settings = [
+        {"setting": key, "value": format_setting(key, exact.get(key, value))}
+        for key, value in found.settings.items()
+    ]
     for row in settings:
         if source := found.setting_sources.get(key := row["setting"]):
             source += f" (without it: {format_setting(key, found.details['declared_settings'][key])})"

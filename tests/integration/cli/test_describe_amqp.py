@@ -19,3 +19,10 @@ def test_limits_are_shown_as_declared(tmp_path, capsys):
     output = capsys.readouterr().out
     for name, value in arguments.items():
         assert re.search(rf"^ *{name} +{json.dumps(value)} *$", output, re.MULTILINE), output
+    for row in (
+        "max_backlog_records +0",
+        "max_priority +200",
+        "overflow +reject-publish-dlx",
+        "message_ttl_ms +0",
+    ):
+        assert re.search(row, output), output

@@ -68,7 +68,7 @@ def test_restore_from_the_archive(page, tmp_path):
         button(page, "Cancel").click()
         names = {"Name in the archive": "orders", "Restore as": "<b>copy"}
         act(page, "Restore", names | {"Local time": "2001-01-01T12:00:01"})
-        expect(row(page, "Failed")).to_contain_text("no checkpoint before 2001")
+        expect(row(page, "Failed")).to_contain_text("no checkpoint before 2001-01-01 12:00:01")
         act(page, "Restore", names)
         expect(row(page, "Done")).to_contain_text("3 messages")
         button(page, "Resume expiry").click()

@@ -37,6 +37,7 @@ async def test_named_dead_letter_queues(plait_broker):
         (reason,) = (await client.describe("dead")).stuck
         assert reason["severity"] == "info"
         assert "redrive" in reason["advice"]
+        assert "from a delay queue, start a consumer" in reason["advice"]
         await jobs.change(dead_letter=None)
         await expect(client, dead="no_consumers")
 

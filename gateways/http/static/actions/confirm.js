@@ -30,7 +30,7 @@ export function deletion(loses, query = () => ({})) {
     }
     return html`
       <${TypeToConfirm} verb="Delete" name=${target.name} action=${send} onClose=${onClose}>
-        <p>${loses(target)} It cannot be undone.</p>
+        <p>${loses(target)} Only a backup or archive can undo it.</p>
       <//>
     `;
   }

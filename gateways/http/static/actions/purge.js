@@ -7,7 +7,7 @@ import { TypeToConfirm } from "./confirm.js";
 export const about = (number, noun) => (number == null ? `all ${noun}s` : `about ${plural(number, noun)}`);
 
 const QueueEffect = ({ target: { backlog, leased } }) => html`
-  <p>This deletes ${about(backlog == null ? null : backlog - leased, "waiting message")} and cannot be undone.</p>
+  <p>This deletes ${about(backlog == null ? null : backlog - leased, "waiting message")}. Only a backup or archive can undo it.</p>
   <label class="inline">
     <input type="checkbox" name="leased" />
     Also delete messages in flight (${count(leased)})

@@ -12,6 +12,7 @@ import { Archives } from "./nodes.js";
 
 const ROWS_MAX = 100;
 const NO_ARCHIVE = "No reachable node has an archive. Start the nodes with --archive URL.";
+const UTC_TIME = /\d{4}-\d\d-\d\dT[\d:.]+Z/g;
 const TONES = { done: "good", failed: "bad" };
 
 function Restore({ path, target: { oldest_ms }, onClose }) {
@@ -42,7 +43,7 @@ const queueLink = (name) => html`<${Link} to=${["queues", name]} query=${{ names
 
 function outcome({ state, step, percent, messages, checkpoint_ms, warnings, error }) {
   if (state === "running") return html`<label>${label(step)}<progress max="100" value=${percent} /></label>`;
-  return error || [`${plural(messages, "message")} as of ${time(checkpoint_ms)}`, ...warnings].join("; ");
+  return error.replace(UTC_TIME, (found) => time(Date.parse(found))) || [`${plural(messages, "message")} as of ${time(checkpoint_ms)}`, ...warnings].join("; ");
 }
 
 const NAME = { title: "Name", cell: (row) => queueLink(row.name) };
