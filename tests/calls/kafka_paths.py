@@ -4,6 +4,7 @@ import time
 from itertools import count
 
 from gateways.kafka.schemas.produce import INIT_PRODUCER_ID
+from node.records.validation import INLINE_PARSE_RECORDS
 from plait.client.publishing.sequencer import with_producer_fields
 from plait.wire.batch import encode_batch
 from tests.calls.measure import repeat, request_path
@@ -11,7 +12,8 @@ from tests.calls.native_paths import connect
 from tests.integration.kafka.producing.produce_helpers import produce
 from tests.integration.kafka.raw import RawClient
 
-RECORDS = 2_000
+RECORDS = INLINE_PARSE_RECORDS + 1
+"""The fewest that a thread checks. If that takes 50 ms, as when profiled, the WAL is sealed meanwhile."""
 
 
 @request_path(calls_max=600, tasks_max=2)
