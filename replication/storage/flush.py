@@ -323,14 +323,12 @@ class Flusher:
         self, captured: list[GroupCapture], through: int
     ) -> tuple[list[SnapshotRow], list[int]]:
         """Write this flush's snapshot file. Return its per-group metadata and the obsolete files' numbers."""
-        carried, old = self._snapshot_files.plan_carry_over()
+        carried, old = self._snapshot_files.plan_carry_over(self._segment_files.groups)
         moving = {row.group for row in carried}
         for item in captured:
             item.keeps_row &= item.log.group not in moving
         groups = {item.log.group for item in captured}
         carried = [row for row in carried if row.group not in groups]
-        stored = self._segment_files.groups() if any(row.deleted for row in carried) else set()
-        carried = [row for row in carried if not self._is_obsolete_tombstone(row, stored)]
         ends = [item.row for item in captured if item.keeps_row]
         ends += [row for row in self._snapshot_files.newest.values() if row.extended and row.group not in groups]
         rewritten = [item for item in captured if not item.keeps_row]
@@ -370,10 +368,6 @@ class Flusher:
                 old = [number for number in old if number != row.number]
         moved = {row.group for row, _ in rows}
         return files.write(through, salt, rows, [row for row in ends if row.group not in moved]), old
-
-    def _is_obsolete_tombstone(self, row: SnapshotRow, stored: set[int]) -> bool:
-        """Return whether `row` is the tombstone of a group that has no data left in any file."""
-        return row.deleted and row.group not in stored and not self._snapshot_files.has_other(row)
 
     # ---- after the commit
 

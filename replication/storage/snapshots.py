@@ -17,9 +17,9 @@ Versions that do not know them take the end from the segments, but cannot tell h
 from __future__ import annotations
 
 import errno
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
-from functools import partial
+from functools import cache, partial
 from struct import Struct
 
 import msgspec
@@ -184,27 +184,35 @@ class SnapshotFiles:
                     found[row.group] = row, state
         return found
 
-    def plan_carry_over(self) -> tuple[list[SnapshotRow], list[int]]:
-        """Return the group snapshots to copy into the next file, and the old files that can then be deleted."""
+    def plan_carry_over(self, in_segments: Callable[[], set[int]]) -> tuple[list[SnapshotRow], list[int]]:
+        """Return the group snapshots to copy into the next file, and the old files that can then be deleted.
+
+        Leaves out the tombstones of groups that have neither an older row nor entries `in_segments`.
+        """
         rows: list[SnapshotRow] = []
         files: list[int] = []
+        stored = cache(lambda: in_segments() | self._with_older_rows())
         # a copied row would look newer than the unreadable file
         remaining = 0 if self.unreadable else CARRY_BYTES_MAX
         for number, found in self.files.items():
             if number in self.unreadable:
                 continue
             current = [row for row in found.values() if self.newest[row.group] is row]
+            below_bytes = max(CARRY_BELOW_BYTES, self.sizes[number] * CARRY_BELOW_PERCENT / 100)
+            if sum(row.size_bytes for row in current if not row.deleted) >= below_bytes:
+                continue
+            current = [row for row in current if not row.deleted or self.unreadable or row.group in stored()]
             size_bytes = sum(row.size_bytes for row in current)
-            share = size_bytes * 100 < CARRY_BELOW_PERCENT * self.sizes[number]
-            if size_bytes <= remaining and (share or size_bytes < CARRY_BELOW_BYTES):
+            if size_bytes <= remaining and size_bytes < below_bytes:
                 remaining -= size_bytes
                 rows += current
                 files.append(number)
         return rows, files
 
-    def has_other(self, row: SnapshotRow) -> bool:
-        """Return whether another snapshot file also has metadata for `row`'s Raft group."""
-        return any(row.group in rows for number, rows in self.files.items() if number != row.number)
+    def _with_older_rows(self) -> set[int]:
+        return {
+            group for rows in self.files.values() for group, row in rows.items() if self.newest[group] is not row
+        }
 
     def write(
         self, number: int, salt: int, rows: Sequence[tuple[SnapshotRow, Buffer]], ends: Sequence[SnapshotRow] = ()

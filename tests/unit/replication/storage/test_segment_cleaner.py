@@ -230,6 +230,24 @@ async def test_deleted_groups_files_are_removed(autojump_clock: MockClock) -> No
         assert store.groups() == [2]
 
 
+async def test_a_snapshot_file_that_is_full_of_tombstones_is_removed(autojump_clock, monkeypatch):
+    monkeypatch.setattr("replication.storage.snapshots.CARRY_BELOW_BYTES", 600)
+    disk = new_disk()
+    async with opened(disk) as store:
+        kept = store.create(1)
+        for first in range(10, 60, 10):
+            for group in range(first, first + 10):
+                await append(store.create(group), batches(1, 1))
+                store.delete(group, lambda error: None)
+            await fill_file(store, kept)
+        for _ in range(2):
+            await fill_file(store, kept)
+        assert list(store._snapshot_files.newest) == [1]
+        assert sum(name.endswith(".snap") for name in disk.names()) == 1
+    async with opened(killed(disk)) as store:
+        assert store.groups() == [1]
+
+
 async def test_files_of_a_group_stay_until_its_deletion_is_durable(autojump_clock: MockClock) -> None:
     disk = new_disk()
     async with opened(disk) as store:
