@@ -158,7 +158,12 @@ def test_a_restore_downloads_tiered_records_only_if_its_nodes_cannot(cluster, ur
             cli("backup", source := tmp_path / "copy", server=cluster)
         if way == "standby":
             with command(target.nodes[0], "restore", source, "--follow"):
-                wait_until(lambda: any(each["checkpoint"] for each in client.cluster_status()["archives"]))
+                wait_until(
+                    lambda: any(
+                        each["role"] == "standby" and each["checkpoint"]
+                        for each in client.cluster_status()["archives"]
+                    )
+                )
         cli(
             "restore",
             source,

@@ -91,6 +91,6 @@ def test_clients_work_on_windows_and_serve_names_the_alternatives(tmp_path, plai
 def test_fixture_on_windows_names_the_alternatives(tmp_path):
     (tmp_path / "test_it.py").write_text("def test_broker(plait_broker): pass\ndef test_other(): pass\n")
     variables = other_systems.environment(tmp_path, other_systems.windows)
-    finished = run_pytest(tmp_path, **variables, PYTEST_ADDOPTS="-s -p no:debugging")
+    finished = run_pytest(tmp_path, **variables | {"PYTEST_ADDOPTS": "-s -p no:debugging"})
     assert "WSL or Docker" in finished.stdout, finished.stderr
     assert "1 passed, 1 error" in finished.stdout
