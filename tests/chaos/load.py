@@ -110,6 +110,7 @@ class Prober(Program):
                 receipt = await self._where.publish(value, partition=self._partition)
             except PlaitError as error:
                 self.reached(error)
+                world.events.note("probe", self.who, error.message)
                 if not error.unknown:
                     book.refused(value)
             else:
