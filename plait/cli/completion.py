@@ -18,7 +18,7 @@ from typing import Annotated, Literal
 
 from cyclopts import App, Parameter
 
-from plait.cli.app import COMPLETE, build, move_global_flags
+from plait.cli.app import COMPLETE, GLOBAL_FLAGS, build, move_global_flags
 from plait.cli.common.options import DEFAULT_OPTIONS, Options
 from plait.config.settings import fields
 
@@ -89,7 +89,7 @@ def _candidates(before: list[str], typed: str) -> list[tuple[str, str]]:
     app = build_for_completion()
     _, *before, _ = move_global_flags([COMPLETE, *before, typed])
     commands, apps, rest = app.parse_commands(before)
-    is_value = rest and re.fullmatch(r"--(?!json)[\w-]+", rest[-1])
+    is_value = rest and re.fullmatch(r"--[\w-]+", rest[-1]) and GLOBAL_FLAGS.get(rest[-1], True)
     if not is_value and any(not name.startswith("-") for name in apps[-1]):
         before = list(commands)  # cyclopts offers no command after a flag
     os.environ["CYCLOPTS_COMPLETION_WORDS"] = "\x1f".join([*before, typed, ""])  # asks for more than names
