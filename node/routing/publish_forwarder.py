@@ -8,7 +8,7 @@ it (node/state/forward_dedup.py). Even a non-idempotent producer therefore sees 
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -223,7 +223,7 @@ class PublishQueue(Actor):
         publishes = [pending for pending in self._pending.values() if pending.client == client]
         for pending in publishes:
             pending.promise.abandon()
-            if pending.attempt is None:
+            if pending.number in self._waiting:
                 self._remove(pending)
                 pending.promise.reject(disconnected_error())
         if not any(pending.attempt is not None for pending in publishes):
@@ -250,7 +250,8 @@ class PublishQueue(Actor):
         self.stop()
         if self._blocked_on is not None:
             self._blocked_on.leave(self)
-        for pending in list(self._pending.values()):
+        while self._pending:
+            pending = next(iter(self._pending.values()))
             pending.attempt = None
             self._remove(pending)
             pending.promise.reject(NotFound(f"{self._partition_name} was deleted; nothing was stored"))
@@ -380,15 +381,17 @@ class PublishQueue(Actor):
     def _in_flight(self) -> int:
         return len(self._pending) - len(self._waiting)
 
+    def _each_waiting(self) -> Iterator[PendingPublish]:
+        """Iterate lazily, because a rejection's callback may publish, and so send or reject the others."""
+        return (pending for pending in list(self._waiting.values()) if pending.number in self._waiting)
+
     def _reject_expired(self) -> None:
         """Reject queued publishes that have waited too long, unless an earlier attempt may have stored them."""
         now_ns = self._forwarder.now_ns()
-        expired = [
-            each for each in self._waiting.values() if not each.maybe_stored and not each.wait_left_ms(now_ns)
-        ]
-        for pending in expired:
-            self._remove(pending)
-            pending.promise.reject(self._full_error())
+        for pending in self._each_waiting():
+            if not pending.maybe_stored and not pending.wait_left_ms(now_ns):
+                self._remove(pending)
+                pending.promise.reject(self._full_error())
 
     def _full_error(self) -> Overloaded:
         return Overloaded(
@@ -455,18 +458,18 @@ class PublishQueue(Actor):
         if isinstance(step, TryNode) and (step.node != forwarder.node_id or local_allowed):
             self._target, self._term = step.node, term if step.node == known else 0
             return True
+        backoff_ms = step.backoff_ms if isinstance(step, Backoff) else 0
+        self.host.alarm(now_ns + backoff_ms * NS_PER_MS, self, None)  # first, so that callbacks send nothing
         self._expire_search(now_ns)
-        if self._waiting:
-            backoff_ms = step.backoff_ms if isinstance(step, Backoff) else 0
-            self.host.alarm(now_ns + backoff_ms * NS_PER_MS, self, None)
-        else:
+        if not self._waiting:
+            self.host.cancel_alarm(self)
             self._search = None
         return False
 
     def _expire_search(self, now_ns: int) -> None:
         """Reject publishes whose leader search has timed out, or all publishes if the partition is deleted."""
         deleted = self._forwarder.is_deleted(self._group)
-        for pending in list(self._waiting.values()):
+        for pending in self._each_waiting():
             started_ns = max(pending.arrived_ns, self._search_started_ns, pending.stalled_ns)
             if deleted:
                 error: PlaitError = NotFound(f"{self._partition_name} was deleted; nothing was stored")
@@ -486,6 +489,7 @@ class PublishQueue(Actor):
             pending.promise.reject(unknown_outcome_error(self._partition_name) if is_unknown else error)
 
     def _remove(self, pending: PendingPublish) -> None:
+        assert pending.attempt is None, "a publish in flight must wait for its result"
         del self._pending[pending.number]
         self._waiting.pop(pending.number, None)
         if not self._pending:  # an emptied dict keeps its table

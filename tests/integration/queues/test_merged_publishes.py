@@ -9,6 +9,7 @@ import plait
 from node.routing.publish_merger import MERGED_RECORDS_MAX, PART_BYTES_MAX, PAUSE_MS
 from plait.client.messages.types import encode_message
 from plait.wire.batch import BatchBuilder, iterate, split
+from replication.machine.interface import Role, RoleChange
 from tests.integration.simulated_cluster import HOSTS, simulate
 
 NOW_MS = 1_800_000_000_000
@@ -181,3 +182,21 @@ def test_delivery_options_apply_to_their_own_messages(run):
         assert sorted((n, after_s > 59) for n, after_s in received) == [(n, n % 2 == 1) for n in range(8)]
 
     run(scenario, "queue", lease_ms=600_000)
+
+
+def test_node_publishes_again_after_a_merged_batch_found_no_leader(run):
+    """The batch's failure releases a later publish while the forwarder is failing others."""
+
+    async def scenario(jobs):
+        partitions = jobs.world.nodes[jobs.leader].replicas.all_partitions()
+        (leader,) = [each for each in partitions if each.name == "jobs/0"]
+        leader.role_changed(RoleChange(leader.group.term, Role.LEADER, ready=False))
+        sent = [jobs.send(n) for n in range(3)]
+        await anyio.sleep(0.001)
+        sent += [jobs.send(1, 1, is_alone=False), jobs.send(3, is_alone=False)]
+        with anyio.fail_after(60):
+            assert await outcomes(sent) == [plait.NotLeader] * 5
+            leader.role_changed(RoleChange(leader.group.term, Role.LEADER, ready=True))
+            assert await outcomes([jobs.send(4)]) == stored([0])
+
+    run(scenario)
