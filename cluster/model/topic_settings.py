@@ -27,7 +27,7 @@ from cluster.model.rules import NO_RULES, Rules, queue_rules, topic_rules
 from plait.wire.errors import NameInvalid, SettingInvalid
 from plait.wire.headers.delivery import PRIORITY_MAX
 from plait.wire.names import NAME_BYTES_MAX
-from plait.wire.setting_limits import DELIVERIES_MAX, QUANTITY_MAX
+from plait.wire.setting_limits import DELIVERIES_MAX, QUANTITY_MAX, RECORD_BYTES_MAX
 from plait.wire.setting_limits import REPLICAS_MAX as REPLICAS_MAX
 
 Kind = Literal["topic", "queue"]
@@ -54,8 +54,6 @@ LEVEL_6_PARTITIONS_MAX = 1_024
 RETENTION_MS_DEFAULT = 7 * 24 * 3_600_000
 TOMBSTONE_MS_DEFAULT = 24 * 3_600_000
 """Default tombstone retention of a compacted topic, as in Kafka."""
-RECORD_BYTES_MAX = 64 * 1_048_576
-"""Highest configurable record size limit."""
 LEASE_MS_DEFAULT = 30_000
 """Default lease duration (visibility timeout)."""
 LEASE_MS_MIN = 10

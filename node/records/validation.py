@@ -15,7 +15,7 @@ import trio
 from msgspec import Struct
 
 from cluster.model.features import LEVEL_6, LEVEL_7
-from cluster.model.topic_settings import RECORD_BYTES_MAX, Settings, record_limit_bytes
+from cluster.model.topic_settings import Settings, record_limit_bytes
 from node.records.decompress import DECODED_BYTES_MAX, decode_in_thread, decode_inline
 from plait.wire.batch import (
     HEADER_BYTES,
@@ -31,6 +31,7 @@ from plait.wire.batch.checks import BATCH_HEADERS_MAX, IS_COMPILED, NO_KEY, TIME
 from plait.wire.batch.compression import zstd_window_bytes
 from plait.wire.batch.header import with_max_timestamp
 from plait.wire.errors import BatchInvalid, InternalError, Overloaded, PlaitError, Unavailable
+from plait.wire.setting_limits import RECORD_BYTES_MAX
 from replication.runtime.environment import Buffer, Tasks
 from replication.runtime.promise import Promise, rejected
 

@@ -20,6 +20,7 @@ from msgspec import Meta, Struct
 from plait.config.paths import expand_home
 from plait.config.values import BOOLEANS, UTF16_MARKS, format_size, parse_seconds, parse_size
 from plait.wire.addresses import PORT_MAX, split_address
+from plait.wire.setting_limits import RECORD_BYTES_MAX
 
 VARIABLE_PREFIX = "PLAIT_"
 VARIABLES_OF_OTHERS = frozenset(
@@ -39,7 +40,6 @@ HTTP_ABOVE_NATIVE = 2
 """Offset of the default HTTP port from the native port."""
 
 SHARDS_MAX = 64
-RECORD_BYTES_MAX = 64 << 20
 
 CHOICE_ALIASES = {"warn": "warning"}
 

@@ -3,5 +3,7 @@
 DELIVERIES_MAX = 1_000_000
 QUANTITY_MAX = 2**60
 """Upper bound for numeric settings that have no specific maximum."""
+RECORD_BYTES_MAX = 64 * 1_048_576
+"""Highest configurable record size limit."""
 REPLICAS_MAX = 7
 """Maximum replication factor. Must not exceed the placement package's `INITIAL_REPLICAS_MAX`."""

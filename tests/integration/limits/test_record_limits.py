@@ -10,7 +10,6 @@ import pytest
 
 import plait
 from cluster.model.features import LEVEL_6
-from cluster.model.topic_settings import RECORD_BYTES_MAX
 from node.records.decompress import DECODED_BYTES_MAX, INLINE_BYTES_MAX
 from node.records.validation import INLINE_HEADERS_MAX, LEVEL_6_DECOMPRESSED_BYTES, check_batch
 from plait.broker_process import BrokerProcess
@@ -27,6 +26,7 @@ from plait.wire.batch import (
 from plait.wire.batch.checks import HEADER_OVERHEAD_BYTES, RECORD_HEADERS_MAX
 from plait.wire.batch.header import transactional
 from plait.wire.errors import BatchInvalid, RecordTooLarge
+from plait.wire.setting_limits import RECORD_BYTES_MAX
 from tests.integration.nodes import batch_of, running_node
 
 COMPRESSED = [codec for codec in CODECS if codec != "none"]
