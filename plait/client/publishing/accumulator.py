@@ -396,7 +396,8 @@ class Accumulator:
         if not empty:
             self._settle(sequencer.expire(now_s))
             self._send(buffer, now_s)
-        if buffer.due and buffer.open is not None and sequencer.has_room:
+        # Behind batches that have all timed out, only its own deadline can end an open batch's wait.
+        if buffer.due and buffer.open is not None and (sequencer.has_room or sequencer.next_time_s(now_s) is None):
             self._close(buffer, buffer.open)
             self._send(buffer, now_s)
         when_s = sequencer.next_time_s(now_s)

@@ -646,6 +646,19 @@ async def test_a_publish_without_a_connection_times_out_at_the_deadline(
         assert (await queue.publish(b"two")).offset == 0
 
 
+async def test_publishes_end_at_their_deadline_behind_a_window_without_responses(peer, autojump_clock):
+    async with connect(peer, deadline_s=8) as client:
+        queue = await client.queue("orders")
+        await queue.publish(b"one")
+        peer.script = lambda request: "ignore" if isinstance(request, Publish) else "carry out"
+        for error in [plait.OutcomeUnknown] * 5 + [plait.TimedOut] * 2:
+            with trio.fail_after(8.1), pytest.raises(error):
+                await queue.publish(b"two")
+        peer.script = lambda request: "carry out"
+        peer.break_all()
+        assert (await queue.publish(b"three")).offset == 1
+
+
 async def test_consumer_exit_does_not_raise_for_messages_that_will_be_redelivered(
     peer: Peer, autojump_clock: trio.testing.MockClock
 ) -> None:
