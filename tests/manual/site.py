@@ -1,12 +1,11 @@
 """Builds the manual as a site with search. Run it with scripts/docs."""
 
 import json
-import posixpath
-import re
 import shutil
 import subprocess
 import sys
 
+from tests.tidy.prose import relative_links
 from tests.tidy.repository import ROOT
 
 CONTENTS = "docs/README.md"
@@ -25,8 +24,7 @@ SETTINGS = {
 
 def targets(page, text):
     """Return the files that some text of a page links to."""
-    found = re.findall(r"\]\(([^)#:\s]+)[#)]", text)
-    return list(dict.fromkeys(posixpath.normpath(posixpath.join(posixpath.dirname(page), each)) for each in found))
+    return list(dict.fromkeys(path for _, target, path, _ in relative_links(page, text) if target))
 
 
 def linked_files(root):

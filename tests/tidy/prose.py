@@ -67,14 +67,18 @@ def anchors(text: str) -> set[str]:
     return result
 
 
-def broken_links(name: str, text: str, exists: Exists, read: Callable[[str], str]) -> Iterator[str]:
-    """Report relative links to missing files or Markdown headings."""
+def relative_links(name: str, text: str) -> Iterator[tuple[int, str, str, str]]:
+    """Yield each link's line, its target as written and as a path from the root, and its anchor."""
     for found in _LINK.finditer(text):
         target, _, anchor = found["target"].partition("#")
-        if ":" in target:
-            continue
-        path = posixpath.normpath(posixpath.join(posixpath.dirname(name), target)) if target else name
-        line = text.count("\n", 0, found.start()) + 1
+        if ":" not in target:
+            path = posixpath.normpath(posixpath.join(posixpath.dirname(name), target)) if target else name
+            yield text.count("\n", 0, found.start()) + 1, target, path, anchor
+
+
+def broken_links(name: str, text: str, exists: Exists, read: Callable[[str], str]) -> Iterator[str]:
+    """Report relative links to missing files or Markdown headings."""
+    for line, target, path, anchor in relative_links(name, text):
         if not exists(path):
             yield f"{name}:{line}: links to {target}, which does not exist"
         elif anchor and path.endswith(".md") and anchor not in anchors(read(path)):
