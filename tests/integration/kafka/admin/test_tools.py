@@ -153,8 +153,8 @@ def test_reassignments(tools, cluster, tmp_path):
     cluster.node(second).kill()
     wait_until(lambda: tools.run(f"reassign-partitions --execute {PLAN} --additional")[0] == 0)
     works(tools, "reassign-partitions --list", f"single-0: .* adding: {second}. removing: {first}.")
+    works(tools, f"reassign-partitions --cancel {PLAN} --preserve-throttles", "Successfully cancelled")
     cluster.node(second).start()
-    works(tools, f"reassign-partitions --cancel {PLAN}", "cancelled|None of the specified")
     wait_until(lambda: "No partition reassignments" in tools.run("reassign-partitions --list")[1])
 
 

@@ -252,12 +252,18 @@ def test_copy_is_exact_while_each_node_is_killed_in_turn(cluster):
     progress = [0]
     copier = threading.Thread(target=copy_exactly_once, args=(cluster, len(values), progress), daemon=True)
     copier.start()
+
+    def wait_for_progress():
+        target = min(progress[-1] + 50, len(values))
+        wait_until(lambda: progress[-1] >= target or not copier.is_alive())
+
     for node in cluster.nodes:
         for act in (node.kill, node.start):
-            target = min(progress[-1] + 50, len(values))
-            wait_until(lambda target=target: progress[-1] >= target or not copier.is_alive())
+            wait_for_progress()
             act()
-    copier.join(3 * WAIT_S)
+    while progress[-1] < len(values) and copier.is_alive():
+        wait_for_progress()
+    copier.join(WAIT_S)
     assert progress[-1] == len(values)
     wait_until(lambda: len(read(cluster, "out", partitions=3)) >= len(values))
     assert sorted(read(cluster, "out", partitions=3)) == values
