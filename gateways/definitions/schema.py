@@ -14,7 +14,7 @@ from msgspec import Struct
 from gateways.kafka.errors import KafkaError
 from gateways.sqs.errors import AwsError
 from plait.config.values import parse_duration_ms, parse_size
-from plait.wire.errors import BadRequest, PlaitError
+from plait.wire.errors import BadRequest, LimitReached, PlaitError
 
 T = TypeVar("T")
 Table = dict[str, Any]
@@ -110,10 +110,12 @@ class Document:
 
     @contextmanager
     def at(self, place: Place) -> Iterator[None]:
-        """Record an error in place of raising it."""
+        """Record an error of the file. Raise a temporary one of the cluster, so that the client retries."""
         try:
             yield
         except (PlaitError, KafkaError, AwsError) as error:
+            if isinstance(error, PlaitError) and error.retriable and not isinstance(error, LimitReached):
+                raise
             self.errors.append((self._positions.get(place, place), error.message))
 
     def _split(self, place: Place, body: object, kinds: tuple[str, ...]) -> Table:

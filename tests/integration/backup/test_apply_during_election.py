@@ -1,0 +1,32 @@
+"""A catalogue election delays `plait apply`, and is not reported as an error in the file."""
+
+import zlib
+
+import pytest
+from msgspec import msgpack
+
+import plait
+from plait.cli.commands.definitions import _request
+from plait.wire.native.requests.definitions import ApplyDefinitions
+from tests.integration.simulated_cluster import simulate
+
+KEY = {"kty": "OKP", "crv": "Ed25519", "x": "A" * 43}
+FILE = {"issuers": {"pods": {"url": "https://issuer.example", "audience": "plait", "keys": [KEY]}}}
+
+
+@pytest.mark.parametrize("error", [plait.NotLeader, plait.Unavailable, plait.OutcomeUnknown])
+def test_file_with_an_issuer_is_applied_after_a_failed_read(error, monkeypatch):
+    async def fail_once(name=""):
+        monkeypatch.undo()
+        raise error("the catalogue has no leader")
+
+    async def scenario(world):
+        async with world.client(1) as client:
+            await client.queue("jobs")
+            monkeypatch.setattr(world.nodes[1].metadata, "read_barrier", fail_once)
+            request = ApplyDefinitions(0, dry_run=False, prune=False, force=False)
+            report = await _request(client, request, zlib.compress(msgpack.encode(FILE)))
+        assert report["errors"] == []
+        assert [each["place"] for each in report["changes"]] == [["issuers", "pods"]]
+
+    simulate(1, scenario)
