@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from plait.wire.errors import Unavailable
 
-FEATURES = 8
+FEATURES = 9
 """The highest level this version supports. New commands and command fields need a new level.
 
 1: joining nodes, placement and reassignment.
@@ -26,11 +26,13 @@ FEATURES = 8
    messages, fenced dead-letter targets, sealing before automatic deletion, AMQP's TTL of 0, leadership offers,
    producers that outlast a jump of the time, virtual hosts with any name, native settings and any lookaround in
    policies, tags in their given order, logins that outlast a password, two spellings of a password, token
-   issuers, and Kafka ACLs that deny, or are for `User:*`, any operation or a new principal.
+   issuers, and Kafka ACLs that deny, or are for `User:*`, any operation or a new principal. Also cuts,
+   archives, tiering and apply.
+9: archives identified by their contents.
 """
 FIRST_FEATURE = 0
 """The level that every version supports."""
-LEVEL_2, LEVEL_3, LEVEL_4, LEVEL_5, LEVEL_6, LEVEL_7, LEVEL_8 = range(2, FEATURES + 1)
+LEVEL_2, LEVEL_3, LEVEL_4, LEVEL_5, LEVEL_6, LEVEL_7, LEVEL_8, LEVEL_9 = range(2, FEATURES + 1)
 
 
 _DESCRIPTIONS = {
@@ -41,6 +43,7 @@ _DESCRIPTIONS = {
     LEVEL_6: "feature level 6",
     LEVEL_7: "feature level 7",
     LEVEL_8: "feature level 8",
+    LEVEL_9: "archives identified by their contents",
 }
 
 
