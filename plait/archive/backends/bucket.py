@@ -1,0 +1,176 @@
+"""Objects in S3, Google Cloud Storage or Azure Blob Storage, through obstore."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from datetime import timedelta
+from functools import cached_property
+from http import HTTPStatus
+from typing import TYPE_CHECKING, Any
+
+from plait.archive.backends.interface import ConditionRejected
+from plait.archive.location import s3_endpoints
+
+if TYPE_CHECKING:
+    from obstore.store import ObjectStore
+
+REQUEST_S = 60
+"""The deadline of one attempt at a request."""
+RETRIES = 3
+DELETES_PER_REQUEST = {"s3": 1_000, "az": 256, "gs": 10}
+"""Google has no bulk request, so obstore sends ten at a time."""
+ARCHIVAL_CODES = ("InvalidObjectState", "BlobArchived", "BlobBeingRehydrated")
+
+
+class RequestFailed(Exception):
+    """`status` is the HTTP status, or None without a response."""
+
+    def __init__(self, cause: str, status: int | None = None) -> None:
+        super().__init__(cause)
+        self.status = status
+
+
+class Bucket:
+    """Takes its credentials and endpoint from the provider's usual environment variables."""
+
+    def __init__(self, url: str) -> None:
+        scheme = url.partition(":")[0]
+        self.deletes_per_request = DELETES_PER_REQUEST[scheme]
+        self._url = url
+        self._sends_checksums = scheme == "s3"
+
+    def create(self, name: str, data: bytes) -> None:
+        try:
+            self._put(name, data)
+        except RequestFailed as error:
+            if error.status == HTTPStatus.NOT_IMPLEMENTED:
+                raise ConditionRejected(str(error)) from None
+            raise
+
+    def _put(self, name: str, data: bytes) -> None:
+        """A bucket with Object Lock requires a checksum, while some S3-compatible stores reject one."""
+        if self._sends_checksums:
+            try:
+                with _plain_errors():
+                    self._client_with_checksums.put(name, data, mode="create", use_multipart=False)
+                return
+            except RequestFailed as error:
+                if not _may_reject_checksums(error):
+                    raise
+        with _plain_errors():
+            self._client.put(name, data, mode="create", use_multipart=False)
+        self._sends_checksums = False
+
+    def read(self, name: str, start: int, size_bytes: int | None) -> memoryview:
+        with _plain_errors():
+            if size_bytes is None:
+                return memoryview(self._client.get(name).bytes())[start:]
+            return memoryview(self._client.get_range(name, start=start, length=size_bytes))
+
+    def size(self, name: str) -> int:
+        """Read the first byte, because HEAD also succeeds for an object in an archival storage class."""
+        try:
+            with _plain_errors():
+                response = self._client.get(name, options={"range": (0, 1)})
+                size_bytes = response.meta["size"]
+                response.bytes()  # frees the connection for the next request
+                return size_bytes
+        except RequestFailed as error:
+            if error.status == HTTPStatus.REQUESTED_RANGE_NOT_SATISFIABLE:
+                return 0
+            raise
+
+    def page(self, folder: str, after: str, count: int) -> dict[str, int]:
+        prefix = f"{folder}/" if folder else ""
+        offset = prefix + after if after else None
+        sizes: dict[str, int] = {}
+        with _plain_errors():
+            for chunk in self._client.list(folder, offset=offset, chunk_size=count):
+                for entry in chunk:
+                    name = entry["path"].removeprefix(prefix)
+                    if entry["path"].startswith(prefix) and "/" not in name:
+                        sizes[name] = entry["size"]
+                    if len(sizes) == count:
+                        return sizes
+        return sizes
+
+    def folders(self) -> list[str]:
+        with _plain_errors():
+            return list(self._client.list_with_delimiter()["common_prefixes"])
+
+    def delete(self, name: str) -> None:
+        with _plain_errors():
+            self._client.delete(name)
+
+    def delete_many(self, names: Sequence[str]) -> None:
+        with _plain_errors():
+            self._client.delete(names)
+
+    @cached_property
+    def _client(self) -> ObjectStore:
+        return _open(self._url)
+
+    @cached_property
+    def _client_with_checksums(self) -> ObjectStore:
+        return _open(self._url, checksum_algorithm="SHA256")
+
+
+def _open(url: str, **settings: Any) -> ObjectStore:
+    from obstore.store import from_url
+
+    timeout = timedelta(seconds=REQUEST_S)
+    options: Any = {"timeout": timeout}
+    if any(endpoint.startswith("http://") for endpoint in s3_endpoints().values()):
+        options["allow_http"] = True
+    retries: Any = {"max_retries": RETRIES, "retry_timeout": timeout}
+    client: ObjectStore = from_url(url, client_options=options, retry_config=retries, **settings)
+    return client
+
+
+def _may_reject_checksums(error: RequestFailed) -> bool:
+    if error.status == HTTPStatus.BAD_REQUEST:
+        return re.search(r"\((InvalidArgument|InvalidRequest|NotImplemented)\)", str(error)) is not None
+    return error.status == HTTPStatus.NOT_IMPLEMENTED
+
+
+@contextmanager
+def _plain_errors() -> Iterator[None]:
+    """Turn whatever obstore raises into FileNotFoundError, FileExistsError or RequestFailed."""
+    from obstore.exceptions import AlreadyExistsError
+
+    try:
+        yield
+    except FileNotFoundError as error:
+        raise FileNotFoundError(_cause(error)) from None
+    except AlreadyExistsError as error:
+        raise FileExistsError(_cause(error)) from None
+    except NotImplementedError as error:  # as with AWS_CONDITIONAL_PUT=disabled
+        raise RequestFailed(_cause(error), HTTPStatus.NOT_IMPLEMENTED) from None
+    except Exception as error:  # obstore raises its own classes and several built-in ones
+        raise RequestFailed(_cause(error), _status(error)) from None
+    except BaseException as panic:  # obstore's panic at a malformed variable is no Exception
+        raise RequestFailed(f"check the store's variables ({panic})") from None
+
+
+def _status(error: Exception) -> int | None:
+    match = re.search(r"status code: (\d{3})", str(error))
+    return int(match[1]) if match else None
+
+
+def _cause(error: Exception) -> str:
+    """Return the part of obstore's long message that helps an operator."""
+    text = str(error).partition("Debug source:")[0]
+    refusal = re.search(r"<Code>(?P<code>.*?)</Code>\s*<Message>(?P<message>.*?)</Message>", text, re.DOTALL)
+    if refusal and refusal["code"] in ARCHIVAL_CODES:
+        return (
+            f"the object is in an archival storage class ({refusal['code']}); "
+            "move it back to a class with immediate reads, and remove the lifecycle rule that moved it"
+        )
+    if refusal:
+        return f"{refusal['message']} ({refusal['code']})"
+    unsent = re.search(r" (?P<endpoint>https?://[^/ ]+)/.* - HTTP error: (?P<reason>.*)", text)
+    if unsent:
+        return f"no answer from {unsent['endpoint']} ({unsent['reason']})"
+    return text
