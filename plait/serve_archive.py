@@ -7,6 +7,7 @@ import sys
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from types import ModuleType
 from typing import Any
 
 import structlog
@@ -16,6 +17,7 @@ from msgspec import convert, msgpack, to_builtins
 from cluster.model.features import LEVEL_8
 from node.monitoring.health import STOPPING
 from node.node import Node
+from plait.archive import child as archiver_child
 from plait.archive.archiver import ArchiveSettings, report
 from plait.archive.errors import BackupInvalid
 from plait.archive.location import check_url, read_key
@@ -25,6 +27,7 @@ from plait.archive.store import Store
 from plait.backup_protocol.operations import Cluster, ReportArchive, decode_operation
 from plait.backup_protocol.restores import RestoreJob, RestoreRequest, RestoreSource
 from plait.config.settings import Settings, SettingsError
+from plait.restore import child as restore_child
 from plait.wire import Buffer
 from plait.wire.errors import InUse, PlaitError, Unavailable
 from replication.peers.channels import Response
@@ -63,7 +66,7 @@ class ArchiverSupervisor:
     def __init__(self, node: Node, settings: ArchiveSettings) -> None:
         self._node = node
         self._settings = settings
-        self._child = _Child(node, "archiver", "plait.archive.child", settings.url)
+        self._child = _Child(node, "archiver", archiver_child, settings.url)
         node.peers.serve(CHANNEL, self._serve)
 
     async def run(self) -> None:
@@ -147,7 +150,7 @@ class _Restores:
             nonlocal job
             self._source.restores[0] = job = msgpack.decode(report, type=RestoreJob)
 
-        child = _Child(self._node, "restore", "plait.cli.restore_child", self._settings.url, update)
+        child = _Child(self._node, "restore", restore_child, self._settings.url, update)
         failure = await child.run((self._settings, job))
         if job.state == "running":
             job.state, job.error = "failed", f"{failure}; repeat the restore to resume it"
@@ -171,7 +174,12 @@ class _Child:
     """A process that sends backup operations to this node. Its frames with the number 0 are reports."""
 
     def __init__(
-        self, node: Node, name: str, module: str, url: str, on_report: Callable[[Buffer], None] = lambda _: None
+        self,
+        node: Node,
+        name: str,
+        module: ModuleType,
+        url: str,
+        on_report: Callable[[Buffer], None] = lambda _: None,
     ) -> None:
         self._node = node
         self._name, self._module, self._url = name, module, url
@@ -188,7 +196,7 @@ class _Child:
         ours, theirs = socket.socketpair()
         with theirs, trio.socket.from_stdlib_socket(ours) as own:
             own.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SEND_BUFFER_BYTES)
-            command = [sys.executable, "-P", "-m", self._module]
+            command = [sys.executable, "-P", "-m", self._module.__name__]
             process = await trio.lowlevel.open_process(command, stdin=theirs, start_new_session=True)
             try:
                 theirs.close()

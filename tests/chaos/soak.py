@@ -23,7 +23,7 @@ import trio
 
 from plait import Client, Leased, LeaseLost, OutcomeUnknown, Queue, Topic, connect
 from plait.broker_process import BrokerProcess
-from plait.cli.common.output import Progress
+from plait.progress import Progress
 
 TOPIC_PRODUCERS = 2
 WORKERS = 3

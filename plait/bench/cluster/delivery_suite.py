@@ -11,7 +11,7 @@ from plait.bench.cluster.brokers import Brokers, brokers
 from plait.bench.cluster.clients import clients, combined_rate, cpu_cost
 from plait.bench.cluster.plan import CLUSTER_TARGETS, CLUSTER_WORKLOAD, Job, JobResult, Sizes
 from plait.bench.harness.results import Measurement
-from plait.cli.common.output import Progress
+from plait.progress import Progress
 
 MB = 10**6
 SETTLE_S = 2.0

@@ -12,7 +12,7 @@ from plait.bench.cluster.brokers import Brokers, brokers, scrape_all
 from plait.bench.cluster.clients import clients, combined_rate
 from plait.bench.cluster.plan import CLUSTER_TARGETS, CLUSTER_WORKLOAD, Job, Sizes
 from plait.bench.harness.results import Measurement
-from plait.cli.common.output import Progress
+from plait.progress import Progress
 
 MIB = 1 << 20
 NAME = "idle"

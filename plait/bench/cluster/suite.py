@@ -14,7 +14,7 @@ from plait.bench.cluster.plan import CLUSTER_TARGETS, CLUSTER_WORKLOAD, Job, Siz
 from plait.bench.cluster.scale_suite import ScaleSuite
 from plait.bench.harness.results import Measurement
 from plait.bench.single.suite import LoadFailed
-from plait.cli.common.output import Progress
+from plait.progress import Progress
 
 MB = 10**6
 LARGE_RECORD_DIVISOR = 5

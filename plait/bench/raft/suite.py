@@ -13,7 +13,7 @@ import trio
 from plait.bench.harness.results import Measurement
 from plait.bench.raft.plan import RAFT_TARGETS, RAFT_WORKLOAD, Sizes
 from plait.bench.raft.processes import Cluster, NodeFailed, NodeProcess, cluster
-from plait.cli.common.output import Progress
+from plait.progress import Progress
 
 GROUP = 1
 """Group ID for the benchmarks that use a single Raft group."""

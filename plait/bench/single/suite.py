@@ -19,7 +19,7 @@ from plait.bench.single.plan import TARGETS, WORKLOAD
 from plait.bench.single.quota import measure_quota
 from plait.broker_process import BrokerProcess
 from plait.child_process import kill_and_reap
-from plait.cli.common.output import Progress
+from plait.progress import Progress
 
 SETTLE_S = 1.0
 """Wait for background work to finish before measuring an idle broker."""

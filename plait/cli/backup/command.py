@@ -15,12 +15,13 @@ from cyclopts import Parameter
 from plait import Client
 from plait.archive.errors import abridged
 from plait.archive.format import Checkpoint, format_time
+from plait.backup_directory.files import FORMAT, Manifest
 from plait.backup_protocol.operations import Cluster
-from plait.cli.backup.directory import FORMAT, Manifest
 from plait.cli.common.options import Options
 from plait.cli.common.output import emit, print_json, print_line
 from plait.cli.common.session import report_error, with_client
 from plait.config import exit_codes
+from plait.restore.run import NOT_UPGRADED
 from plait.wire import Buffer
 from plait.wire.errors import PlaitError, TimedOut, Unavailable
 from plait.wire.native.features import FEATURE_CUTS
@@ -42,7 +43,6 @@ COUNTED = {
 }
 """The words for the counts that a summary shows."""
 NO_NAMESPACE = "a backup covers all namespaces; omit --namespace and unset PLAIT_NAMESPACE"
-NOT_UPGRADED = "this needs version 0.3 on every node; nothing was done: upgrade them, or use the cluster's version"
 RESPONSE_S = 30
 
 Location = Annotated[str, Parameter(name="DIR|URL")]

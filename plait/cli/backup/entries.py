@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator
 from functools import partial
 
+from plait.backup_directory.files import Entry, decode_entries
 from plait.backup_protocol.operations import Omitted
-from plait.cli.backup.directory import Entry, decode_entries
 from plait.client.network.connection import Connection
 from plait.wire.errors import BadRequest
 from plait.wire.native.requests.backup import (

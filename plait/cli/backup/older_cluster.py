@@ -8,8 +8,7 @@ from secrets import token_hex
 from typing import BinaryIO
 
 from plait.archive.cut import check_omitted
-from plait.backup_protocol.operations import Omitted
-from plait.cli.backup.directory import (
+from plait.backup_directory.files import (
     DEFINITIONS,
     FORMAT,
     MESSAGES,
@@ -22,11 +21,12 @@ from plait.cli.backup.directory import (
     new_backup,
     write_item,
 )
+from plait.backup_protocol.operations import Omitted
 from plait.cli.backup.entries import list_definitions, list_pages, unfinished_restore
 from plait.cli.backup.order import sources_first
 from plait.cli.backup.partition_transfer import ExportInterrupted, PartitionExport
-from plait.cli.common.output import Progress
 from plait.client.network.connection import Connection
+from plait.progress import Progress
 from plait.version import __version__
 from plait.wire.errors import InUse, NotFound, OutcomeUnknown, TimedOut, Unavailable
 from plait.wire.native.pinning import PinnedName

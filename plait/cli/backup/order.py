@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator
 
-from plait.cli.backup.directory import Entry
+from plait.backup_directory.files import Entry
 from plait.wire.native.requests.exchanges import ALTERNATE_EXCHANGE, POLICY_ALTERNATE_EXCHANGE
 
 Node = tuple[str, str]

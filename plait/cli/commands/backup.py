@@ -16,6 +16,7 @@ from plait.archive.location import check_url, is_url, read_key
 from plait.archive.reader import Archive, archives_in
 from plait.archive.store import Store
 from plait.archive.tasks import for_each
+from plait.backup_directory.create import create_backup
 from plait.backup_protocol.operations import DescribeTarget, ReportArchive
 from plait.cli.backup.command import (
     NO_NAMESPACE,
@@ -30,7 +31,6 @@ from plait.cli.backup.command import (
     run_offline,
     warn,
 )
-from plait.cli.backup.create import create_backup
 from plait.cli.backup.older_cluster import copy_older_cluster
 from plait.cli.common.options import ClusterOptions, Flag, Options, duration_ms
 from plait.cli.common.output import emit, print_json, print_table

@@ -24,7 +24,7 @@ from plait.cli.common.options import (
     flags_given,
     parse_header,
 )
-from plait.cli.common.output import Progress, print_json, print_line
+from plait.cli.common.output import print_json, print_line
 from plait.cli.common.session import usage_error, with_client
 from plait.client.messages.types import encode_message
 from plait.client.messages.values import Value
@@ -32,6 +32,7 @@ from plait.client.publishing.accumulator import BATCH_BYTES
 from plait.client.publishing.record_rules import RecordRules
 from plait.config import exit_codes
 from plait.config.paths import expand_home
+from plait.progress import Progress
 from plait.wire.headers.delivery import GROUP, ONCE, PRIORITY
 from plait.wire.plural import plural
 

@@ -14,11 +14,12 @@ from plait.cli.commands.browse import Idle
 from plait.cli.commands.consume import Printer
 from plait.cli.common.completers import QueueName, SubscriptionName, TargetName
 from plait.cli.common.options import DEFAULT_OPTIONS, Flag, HiddenAlias, Options
-from plait.cli.common.output import Progress, emit, print_json
+from plait.cli.common.output import emit, print_json
 from plait.cli.common.session import confirm, connected, usage_error, with_client
 from plait.client.queues.admin import CLAIM_RECORDS, REDRIVE_POLL_S, RedriveStatus
 from plait.config import exit_codes
 from plait.config.escaping import escape
+from plait.progress import Progress
 from plait.wire.plural import plural
 
 NO_ORIGIN = "not dead-lettered, so the origin is unknown; pass --to QUEUE"

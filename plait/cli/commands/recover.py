@@ -13,10 +13,11 @@ from cyclopts import Parameter
 from msgspec import to_builtins
 
 from plait.cli.common.options import Flag
-from plait.cli.common.output import Progress, print_json, print_line, print_table
+from plait.cli.common.output import print_json, print_line, print_table
 from plait.cli.common.session import confirm
 from plait.config import exit_codes
 from plait.config.platforms import unsupported_platform
+from plait.progress import Progress
 
 if TYPE_CHECKING:
     from plait.recover import Outcome, Report, TopicReport

@@ -21,10 +21,11 @@ from plait.cli.common.message_format import to_json_fields
 from plait.cli.common.message_source import MessageSource
 from plait.cli.common.message_text import describe_content, optional_time, table_cells
 from plait.cli.common.options import Options, flags_given, parse_header, parse_past_time
-from plait.cli.common.output import Progress, format_cell, print_json, print_line, print_table
+from plait.cli.common.output import format_cell, print_json, print_line, print_table
 from plait.cli.common.session import usage_error, with_client
 from plait.cli.common.warnings import warn_left_out
 from plait.client.queues.browse import Browsable, State
+from plait.progress import Progress
 from plait.wire.plural import plural
 
 OpenSource = Callable[[Client], Awaitable[Browsable | Topic]]

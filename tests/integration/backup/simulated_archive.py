@@ -7,7 +7,7 @@ import trio
 from plait.archive.archiver import Archiver, ArchiveSettings
 from plait.archive.reader import archives_in
 from plait.cli.backup.command import cluster_of
-from plait.cli.backup.sources import ArchivedBackup
+from plait.restore.sources import ArchivedBackup
 from tests.sim.object_store import Objects, SimStore
 
 KEEP_S = 10

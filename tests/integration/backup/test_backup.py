@@ -8,9 +8,9 @@ import stat
 
 import pytest
 
+from plait.backup_directory.files import CHECKSUMS, FILES, MANIFEST, MESSAGES
 from plait.backup_protocol.operations import PutPage, ReadBatches, ReadState
 from plait.cli.backup import older_cluster
-from plait.cli.backup.directory import CHECKSUMS, FILES, MANIFEST, MESSAGES
 from plait.cli.backup.order import sources_first
 from plait.wire.errors import StorageFull
 from tests.integration.amqp.broker import wait_until

@@ -12,10 +12,10 @@ import trio
 from confluent_kafka import TopicPartition
 
 import plait
+from plait.backup_directory import create
+from plait.backup_directory.files import CHECKSUMS, MANIFEST, OFFSETS, BackupInvalid, new_backup, read_entries
 from plait.backup_protocol.operations import PrepareImport, PutTopic
-from plait.cli.backup import create
-from plait.cli.backup.directory import CHECKSUMS, MANIFEST, OFFSETS, BackupInvalid, new_backup, read_entries
-from plait.cli.backup.loader import Loader
+from plait.restore.loader import Loader
 from tests.integration.amqp.broker import wait_until
 from tests.integration.backup.backup_helpers import FIXTURE, before_call, before_operation
 from tests.integration.backup.scenario import Node, running_nodes

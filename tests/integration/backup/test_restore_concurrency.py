@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import trio
 
-from plait.cli.backup import loader
-from plait.cli.backup.directory import Section
+from plait.backup_directory.files import Section
+from plait.restore import loader
 
 
 async def test_concurrency_depends_on_partition_size(autojump_clock):

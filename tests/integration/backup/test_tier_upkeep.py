@@ -8,8 +8,8 @@ import trio
 import plait
 from plait.archive.errors import Damaged
 from plait.backup_protocol.operations import DescribeTarget
-from plait.cli.backup.loader import Loader
-from plait.cli.backup.restore import Restore
+from plait.restore.loader import Loader
+from plait.restore.restore import Restore
 from tests.integration.backup.simulated_archive import KEEP_S, Site
 from tests.integration.virtual_time import in_virtual_time
 from tests.sim.cluster.gateways.archives import restored_values

@@ -21,8 +21,8 @@ from plait.archive.archiver import Archiver, ArchiveSettings
 from plait.archive.errors import Damaged
 from plait.archive.reader import archives_in
 from plait.backup_protocol.operations import Cluster, TakeCut, decode_operation
-from plait.cli.backup.loader import Loader, advance
-from plait.cli.backup.sources import ArchivedBackup
+from plait.restore.loader import Loader, advance
+from plait.restore.sources import ArchivedBackup
 from plait.wire.batch import iterate, iterate_run
 from plait.wire.errors import AlreadyExists, PlaitError
 from replication.machine.interface import Entry

@@ -13,7 +13,7 @@ from plait.archive.archiver import Archiver
 from plait.archive.errors import Damaged
 from plait.archive.reader import StoredBlobs, archives_in
 from plait.backup_protocol.operations import DropTopic
-from plait.cli.backup.loader import Loader
+from plait.restore.loader import Loader
 from plait.wire.batch import iterate, iterate_run
 from plait.wire.errors import AlreadyExists, OffsetOutOfRange, Unavailable
 from replication.storage.ranges import overlaps

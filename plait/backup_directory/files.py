@@ -18,7 +18,7 @@ import msgspec
 from plait.archive.errors import BackupInvalid, abridged
 from plait.archive.store import sync
 from plait.backup_protocol.operations import Omitted
-from plait.cli.common.output import Progress
+from plait.progress import Progress
 from plait.wire import Buffer
 
 FORMAT = 1

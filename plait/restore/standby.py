@@ -10,10 +10,10 @@ from plait.archive.archiver import is_final, report
 from plait.archive.format import Checkpoint
 from plait.archive.reader import Archive
 from plait.backup_protocol.operations import Cluster, DescribeTarget, ReportArchive, Target
-from plait.cli.backup.loader import Loader, put_marker
-from plait.cli.backup.record_limit import check_limits
-from plait.cli.backup.restore import PROMOTING, STANDBY, Restore
-from plait.cli.backup.sources import ArchivedBackup, backup_id, checkpoint_number
+from plait.restore.loader import Loader, put_marker
+from plait.restore.record_limit import check_limits
+from plait.restore.restore import PROMOTING, STANDBY, Restore
+from plait.restore.sources import ArchivedBackup, backup_id, checkpoint_number
 from plait.wire.errors import InUse, PlaitError
 
 POLL_S_MIN, POLL_S_MAX = 0.25, 5.0

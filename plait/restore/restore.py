@@ -7,12 +7,12 @@ from difflib import get_close_matches
 from fnmatch import fnmatchcase
 
 from plait.archive.errors import abridged
+from plait.backup_directory.files import Entry, decode_entries
+from plait.backup_directory.parts import topics_of
 from plait.backup_protocol.operations import RANGES_MAX, Cluster, FindStrings, Target
-from plait.cli.backup.directory import Entry, decode_entries
-from plait.cli.backup.loader import Loader, advance, put_marker
-from plait.cli.backup.parts import topics_of
-from plait.cli.backup.record_limit import check_limits
-from plait.cli.backup.sources import Backup
+from plait.restore.loader import Loader, advance, put_marker
+from plait.restore.record_limit import check_limits
+from plait.restore.sources import Backup
 from plait.wire.errors import AlreadyExists, BadRequest, InUse, NotFound
 
 STANDBY, PROMOTING = 0, 0xFFFFFFFF

@@ -10,6 +10,7 @@ import cbor2
 
 from plait.archive.errors import Damaged
 from plait.archive.tasks import for_each
+from plait.backup_directory.files import Entry, Section
 from plait.backup_protocol.operations import (
     RANGES_MAX,
     AdvanceRestore,
@@ -19,9 +20,8 @@ from plait.backup_protocol.operations import (
     PutPage,
     PutTopic,
 )
-from plait.cli.backup.directory import Entry, Section
-from plait.cli.backup.sources import Backup
-from plait.cli.common.output import Progress
+from plait.progress import Progress
+from plait.restore.sources import Backup
 from plait.wire.errors import AlreadyExists, BadRequest, InUse, StaleGeneration
 from plait.wire.native.requests.backup import MARKER_PREFIX
 

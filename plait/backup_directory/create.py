@@ -9,9 +9,7 @@ from secrets import token_hex
 from typing import BinaryIO
 
 from plait.archive.cut import batch_pages, open_cut, state_chunks
-from plait.backup_protocol.operations import Cluster, Cut, Part, StateChunk
-from plait.backup_protocol.pages import PAGE_FORMAT, Page
-from plait.cli.backup.directory import (
+from plait.backup_directory.files import (
     DEFINITIONS,
     FORMAT,
     MESSAGES,
@@ -24,8 +22,10 @@ from plait.cli.backup.directory import (
     new_backup,
     write_item,
 )
-from plait.cli.backup.parts import offset_entries, pages, string_entries, topics_of
-from plait.cli.common.output import Progress
+from plait.backup_directory.parts import offset_entries, pages, string_entries, topics_of
+from plait.backup_protocol.operations import Cluster, Cut, Part, StateChunk
+from plait.backup_protocol.pages import PAGE_FORMAT, Page
+from plait.progress import Progress
 from plait.version import __version__
 from plait.wire.errors import NotFound
 

@@ -6,7 +6,7 @@ from collections.abc import Container, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from plait.cli.backup.sources import Backup
+from plait.restore.sources import Backup
 from plait.wire.batch.checks import MAX_BATCH_BYTES, MAX_RECORD_BYTES
 from plait.wire.errors import BadRequest
 

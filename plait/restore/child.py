@@ -12,14 +12,16 @@ from plait.archive.child import run_child
 from plait.archive.pipe import Pipe
 from plait.backup_protocol.operations import Cluster
 from plait.backup_protocol.restores import RestoreJob
-from plait.cli.commands.restore import restore_for_node
-from plait.cli.common.output import Progress
+from plait.progress import Progress
 from plait.wire.errors import PlaitError
 
 REPORT_S = 0.25
 
 
 async def _restore(cluster: Cluster, pipe: Pipe, arguments: bytearray) -> None:
+    # The broker imports this module to start it, and does not need the engine.
+    from plait.restore.run import restore_for_node
+
     settings, job = msgpack.decode(arguments, type=tuple[ArchiveSettings, RestoreJob])
 
     def note(label: str, fraction: float) -> None:

@@ -16,10 +16,7 @@ from plait.archive.format import FORMAT, Checkpoint, Index, SavedPart, format_ti
 from plait.archive.reader import Archive
 from plait.archive.tasks import for_each
 from plait.archive.writer import DEFINITIONS_GROUP
-from plait.backup_protocol.operations import RANGES_MAX, Cluster, FindUnreadable, PrepareImport
-from plait.backup_protocol.pages import PAGE_FORMAT, Page
-from plait.backup_protocol.tiers import Blob, Span
-from plait.cli.backup.directory import (
+from plait.backup_directory.files import (
     DEFINITIONS,
     OFFSETS,
     Entry,
@@ -30,8 +27,11 @@ from plait.cli.backup.directory import (
     read_pages,
     verify,
 )
-from plait.cli.backup.parts import offset_entries, pages, string_entries, topics_of
-from plait.cli.common.output import Progress
+from plait.backup_directory.parts import offset_entries, pages, string_entries, topics_of
+from plait.backup_protocol.operations import RANGES_MAX, Cluster, FindUnreadable, PrepareImport
+from plait.backup_protocol.pages import PAGE_FORMAT, Page
+from plait.backup_protocol.tiers import Blob, Span
+from plait.progress import Progress
 
 READS_IN_FLIGHT = 8
 

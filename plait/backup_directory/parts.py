@@ -6,8 +6,8 @@ from collections.abc import AsyncIterator, Iterator, Mapping
 
 from msgspec import msgpack
 
+from plait.backup_directory.files import Entry
 from plait.backup_protocol.pages import PAGE_BYTES, Page, PageBatch
-from plait.cli.backup.directory import Entry
 
 _decode_batches = msgpack.Decoder(list[PageBatch]).decode
 _decode_strings = msgpack.Decoder(list[list[tuple[str, bytes | int, int | None]]]).decode

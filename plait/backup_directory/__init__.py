@@ -1,0 +1,1 @@
+"""A backup directory: one full copy of a cluster, in five files."""

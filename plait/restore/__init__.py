@@ -1,0 +1,1 @@
+"""Loads a backup directory or a checkpoint into a cluster."""
