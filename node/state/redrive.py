@@ -68,10 +68,20 @@ class RedriveSpec(NamedTuple):
     """For a move task, the maximum messages per second, or 0 for no limit."""
     target_group: int = 0
     """For a move task, a Raft group of `target`. Once it is deleted, the remaining messages stay."""
+    keeps_schedule: bool = False
+    """Whether messages that are no dead letters keep their delay, TTL and partition. Needs LEVEL_9."""
+    target_has_delay: bool = False
+    """With `keeps_schedule`, whether the target had a default delay at the start, which those messages skip."""
 
     def to_list(self) -> list[Any]:
         """Return the fields for a command or snapshot, without unused optional ones, as older nodes expect."""
-        return list(self if self.id_header else self[:7] if self.subscription else self[:6])
+        if self.keeps_schedule:
+            return list(self)
+        if self.id_header:
+            return list(self[:10])
+        if self.subscription:
+            return list(self[:7])
+        return list(self[:6])
 
 
 class TaskRecord(NamedTuple):

@@ -8,7 +8,8 @@ from contextlib import suppress
 from msgspec import convert
 
 from cluster.catalogue.topics import Topic
-from cluster.model.features import LEVEL_6, LEVEL_7, check_features
+from cluster.model.features import LEVEL_6, LEVEL_7, LEVEL_9, check_features
+from cluster.model.topic_settings import QueueSettings
 from node.broker.results import RedriveProgress
 from node.broker.service import BrokerService, spawned
 from node.rpc.partition import DescribeRpc, IdempotentCommandRpc, RedriveStatusRpc
@@ -99,6 +100,8 @@ class QueueAdmin(BrokerService):
         spec = spec._replace(shared_limit=in_turn and len(queue.groups) > 1)
         if spec.id_header and spec.target:
             spec = spec._replace(target_group=target.groups[0])
+        elif spec.target and isinstance(target.settings, QueueSettings) and self._catalogue.features >= LEVEL_9:
+            spec = spec._replace(keeps_schedule=True, target_has_delay=bool(target.settings.delay_ms))
         if spec.shared_limit:
             await self._check_no_redrive(queue, spec.token)
         command = redrive.redrive(QUEUE_SUBSCRIPTION, spec.to_list())

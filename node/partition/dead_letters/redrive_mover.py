@@ -16,6 +16,7 @@ from cluster.model.features import LEVEL_6
 from node.partition.context import PartitionContext, TargetPartition
 from node.partition.dead_letters.queue_mover import MOVE_RETRY_MS
 from node.partition.dead_letters.routing_headers import with_source_route
+from node.partition.dead_letters.schedule import is_dead_letter, scheduled_headers
 from node.records.cache import RecordCache
 from node.state.commands import redrive as redrive_commands
 from node.state.dead_letter_outbox import (
@@ -64,7 +65,8 @@ class _DeadLetter(NamedTuple):
     """The shared subscription that last dead-lettered it, or an empty string."""
     original_offset: int
     producer_id: int
-    """The producer that stored it here, or -1 if it has no `subscription`."""
+    """The producer that stored it here."""
+    headers: Headers
 
 
 class RedriveMover:
@@ -218,11 +220,26 @@ class RedriveMover:
         """Return the name of a message's target partition, or an empty name and the reason to skip it."""
         target, reason = self._choose_target(spec, letter.origins)
         if target is not None:
-            partition = partition_for_key(letter.key, len(target.groups)) if letter.key is not None else 0
+            partition = self._partition_in(target, spec, letter)
             return f"{target.name}/{partition}/{target.groups[partition]}", ""
         if reason == FROM_TOPIC and self._context.features() >= LEVEL_6:
             return self._source_subscription(letter)
         return "", reason
+
+    def _partition_in(self, target: Topic, spec: RedriveSpec, letter: _DeadLetter) -> int:
+        """A restored message returns to its own partition, which its producer may not have chosen by key."""
+        if self._keeps_schedule(spec, letter.headers, letter.producer_id):
+            queue = self._context.topic(self._origin.queue)
+            groups = () if queue is None else queue.groups
+            if len(groups) == len(target.groups) and self._origin.group in groups:
+                return groups.index(self._origin.group)
+        if letter.key is None:
+            return 0
+        return partition_for_key(letter.key, len(target.groups))
+
+    def _keeps_schedule(self, spec: RedriveSpec, headers: Headers, producer_id: int) -> bool:
+        is_restored = bool(self._state.imported.export_id)
+        return spec.keeps_schedule and not is_dead_letter(headers, producer_id, is_restored=is_restored)
 
     def _source_subscription(self, letter: _DeadLetter) -> tuple[str, str]:
         """Like `_route`, for a message whose headers name a topic.
@@ -298,6 +315,9 @@ class RedriveMover:
         spec = redrive.spec
 
         def headers(record: Record) -> Headers:
+            if self._keeps_schedule(spec, record.headers, source.producer_id(record.offset)):
+                window = self._state.shared[QUEUE_SUBSCRIPTION].window
+                return scheduled_headers(record, window, target_has_delay=spec.target_has_delay)
             kept = with_source_route(kept_headers(record), name)
             return (
                 _renewed(kept, spec.id_header, f"{spec.token}/{group}/{record.offset}") if spec.id_header else kept
@@ -351,8 +371,10 @@ async def _read(source: RecordCache, ranges: list[Range]) -> list[_DeadLetter]:
                 origins, original = [each.queue for each in deaths], deaths[0].offset if deaths else -1
                 key = record.key if record.key is not None else partitioning_key(record.headers)
                 subscription = (dict(record.headers).get(SUBSCRIPTION) or b"").decode(errors="replace")
-                producer_id = source.producer_id(record.offset) if subscription else -1
-                found.append(_DeadLetter(record.offset, origins, key, subscription, original, producer_id))
+                producer_id = source.producer_id(record.offset)
+                found.append(
+                    _DeadLetter(record.offset, origins, key, subscription, original, producer_id, record.headers)
+                )
             if following <= last:
                 await source.load(following)
             first = following

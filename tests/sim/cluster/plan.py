@@ -283,6 +283,8 @@ def _with_depth(shape: Shape, layer: str, seed: int) -> Shape:
         return replace(shape, workload=TIERING)
     if layer == "gateways" and seed % 18 == 17:
         return replace(shape, workload="logins")
+    if layer == "gateways" and seed % 41 == 40:
+        return replace(shape, workload="scheduled moves")
     if layer == "gateways" and seed > 100 and seed % 10 == 1:
         return replace(shape, workload="wide fanout" if seed % 20 == 1 else "temporary queues")
     if layer == "gateways":

@@ -34,6 +34,7 @@ from tests.sim.cluster.gateways.publishing import Fanout, MergedPublishes, Order
 from tests.sim.cluster.gateways.quotas import Quotas
 from tests.sim.cluster.gateways.redis_groups import RedisGroups
 from tests.sim.cluster.gateways.rights import Rights
+from tests.sim.cluster.gateways.scheduled_moves import ScheduledMoves
 from tests.sim.cluster.gateways.share_groups import ShareGroups
 from tests.sim.cluster.gateways.strings import Strings
 from tests.sim.cluster.gateways.temporary_queues import TemporaryQueues
@@ -65,6 +66,7 @@ WORKLOADS = {
     "share groups": ShareGroups,
     "pending starts": PendingStarts,
     "dead letter targets": DeadLetterTargets,
+    "scheduled moves": ScheduledMoves,
 }
 
 
