@@ -45,6 +45,10 @@ class Node(Broker):
         settings |= {"shards": shards} if shards > 1 else {}
         super().__init__(version.at(now_s), folder, **listeners, **settings)
 
+    @property
+    def admin_url(self) -> str:
+        return f"plait://admin:{PASSWORD}@{self.address}"
+
     def native(self, user="admin", password=PASSWORD, **options):
         return plait.blocking.connect(self.address, user=user, password=password, deadline_s=TIMEOUT_S, **options)
 

@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Self
 
-RELEASES = ("bf10a36", "e57d41de", "8c70b11f")
+RELEASES = ("bf10a36", "e57d41de", "8c70b11f", "e93e791d")
 """The released commits, oldest first."""
 ROOT = Path(__file__).resolve().parents[2]
 FIXTURES = Path(__file__).parent / "fixtures"
@@ -73,12 +73,15 @@ CURRENT = Version(ROOT)
 
 
 def extract_release(folder: Path, commit: str) -> Version:
-    packages = ["plait", "replication", "cluster", "node", "gateways"]
+    extract_paths(folder, commit, "plait", "replication", "cluster", "node", "gateways")
+    return Version(folder)
+
+
+def extract_paths(folder: Path, commit: str, *paths: str) -> None:
     checkout = next((each for each in (ROOT, *ROOT.parents) if (each / ".git").exists()), ROOT)  # in build/ too
-    archive = subprocess.run(["git", "archive", commit, *packages], cwd=checkout, capture_output=True)
+    archive = subprocess.run(["git", "archive", commit, *paths], cwd=checkout, capture_output=True)
     assert archive.returncode == 0, f"commit {commit} is needed (git fetch --unshallow): {archive.stderr!r}"
     subprocess.run(["tar", "-x", "-C", folder], input=archive.stdout, check=True)
-    return Version(folder)
 
 
 class Broker:

@@ -14,6 +14,7 @@ WRITTEN_AT_S = 1_767_225_600
 REOPENED_AT_S = WRITTEN_AT_S + 120
 NAMESPACES = ("flushed", "wal")
 """Both hold the same state: one in segments and snapshots, the other only in the WAL."""
+PACKED = ("data/**/*", "*/data/**/*", "backup/*", "archive/**/*")
 ANY = "<any>"
 FROM_ENVIRONMENT = {
     "POSITIONAL_OR_KEYWORD address='127.0.0.1:4150'": "POSITIONAL_OR_KEYWORD address=None",
@@ -27,8 +28,9 @@ def load(release: str, name: str):
 
 
 def pack_data(folder: Path, release: str, name: str = "data") -> None:
+    paths = [path for pattern in PACKED for path in folder.glob(pattern)]
     with tarfile.open(FIXTURES / release / f"{name}.tar.xz", "w:xz") as archive:
-        for path in sorted(filter(Path.is_file, [*folder.glob("data/**/*"), *folder.glob("backup/*")])):
+        for path in sorted(filter(Path.is_file, paths)):
             member = tarfile.TarInfo(str(path.relative_to(folder)))
             member.size = path.stat().st_size
             with path.open("rb") as file:

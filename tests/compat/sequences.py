@@ -21,6 +21,8 @@ HISTORIES = {
     "e57d41de": ("e57d41de",),
     "8c70b11f": ("8c70b11f",),
     "e57d41de-8c70b11f": ("e57d41de", "8c70b11f"),
+    "e93e791d": ("e93e791d",),
+    "8c70b11f-e93e791d": ("8c70b11f", "e93e791d"),
 }
 """The releases that have used a saved directory, in order. It is among the fixtures of the last one."""
 ROUND_S = 30

@@ -10,11 +10,10 @@ from tests.compat.processes import CURRENT, RELEASES, Broker, wait_until
 from tests.compat.recorded import NAMESPACES, REOPENED_AT_S, differences, load, missing, unpack_data
 from tests.sampling import sampled
 
-# Each storage format runs in scripts/test.
-pytestmark = pytest.mark.parametrize("release", sampled(RELEASES, [RELEASES[0], RELEASES[-1]]))
 PUBLISH, END_TRANSACTION = 21, 74
 
 
+@pytest.mark.parametrize("release", sampled(RELEASES, [RELEASES[-1]]))
 def test_state_outputs_and_metrics_match_the_release(tmp_path, release):
     recorded = load(release, "data")
     with Broker(CURRENT.at(REOPENED_AT_S), unpack_data(tmp_path, release)) as broker:
@@ -39,6 +38,8 @@ def test_state_outputs_and_metrics_match_the_release(tmp_path, release):
         assert broker.logged_errors() == []
 
 
+# Each storage format runs in scripts/test.
+@pytest.mark.parametrize("release", sampled(RELEASES, [RELEASES[0], RELEASES[-1]]))
 def test_clients_continue_after_the_upgrade_and_another_restart(tmp_path, release):
     version = CURRENT.at(REOPENED_AT_S)
     released_wal = min(unpack_data(tmp_path, release).glob("data/wal/*.wal"))
@@ -78,6 +79,7 @@ def check_clients_continue(address: str, namespace: str, saved: dict) -> None:
 
 
 @pytest.mark.verify
+@pytest.mark.parametrize("release", RELEASES)
 def test_stored_deadlines_fire_ten_years_later(tmp_path, release):
     with Broker(CURRENT.at(REOPENED_AT_S + 3650 * scenario.DAY_S), unpack_data(tmp_path, release)) as broker:
         for namespace in NAMESPACES:

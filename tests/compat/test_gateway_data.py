@@ -4,19 +4,21 @@ from __future__ import annotations
 
 import pytest
 
-from tests.compat import gateways, tenants
+from tests.compat import administration, gateways, tenants
+from tests.compat.archives import WITH_ARCHIVES, Archive
 from tests.compat.processes import CURRENT, FIXTURES, RELEASES
 from tests.compat.recorded import load, unpack_data
 from tests.sampling import sampled
 
-WITH_GATEWAYS, WITH_TENANTS = RELEASES[1:], RELEASES[2:]
+WITH_GATEWAYS = RELEASES[1:]
+WITH_TENANTS = RELEASES[2:]
+WITH_ADMINISTRATION = RELEASES[3:]
 CASES = [f"{release} {source}" for release in WITH_GATEWAYS for source in ("wal", "flushed", "backup")]
 CASES += [f"{release} shards" for release in WITH_TENANTS]
+CASES += [f"{release} archive" for release in WITH_ARCHIVES]
 
 
-@pytest.mark.parametrize(
-    "case", sampled(CASES, ["e57d41de wal", "e57d41de backup", "8c70b11f backup", "8c70b11f shards"])
-)
+@pytest.mark.parametrize("case", sampled(CASES, ["e57d41de wal", "e93e791d archive", "e93e791d shards"]))
 def test_clients_of_every_protocol_continue(tmp_path, case):
     release, source = case.split()
     saved, shards = load(release, "gateways"), 1
@@ -26,9 +28,12 @@ def test_clients_of_every_protocol_continue(tmp_path, case):
         unpack_data(tmp_path, release, f"gateways-{source}")
     with gateways.Node(CURRENT, tmp_path, gateways.REOPENED_AT_S, saved["access key"], shards) as node:
         if source == "backup":
-            server = f"plait://admin:{gateways.PASSWORD}@{node.address}"
-            CURRENT.run("plait", "restore", FIXTURES / release / source, "--server", server)
+            CURRENT.run("plait", "restore", FIXTURES / release / source, "--server", node.admin_url)
+        if source == "archive":
+            Archive(CURRENT, tmp_path).restore("--no-pause-expiry", "--server", node.admin_url)
         gateways.check(node, saved)
         if release in WITH_TENANTS:
             tenants.check(node)
+        if release in WITH_ADMINISTRATION:
+            administration.check(node, CURRENT, saved)
         assert node.logged_errors() == []

@@ -21,7 +21,9 @@ LEVEL_6, LEVEL_7 = ([b"1", b"2"], 1), ([b"2", b"1"], 2)
 
 
 @pytest.mark.verify
-@pytest.mark.parametrize(("commit", "before"), [("e57d41de", LEVEL_6), ("8c70b11f", LEVEL_7)])
+@pytest.mark.parametrize(
+    ("commit", "before"), [("e57d41de", LEVEL_6), ("8c70b11f", LEVEL_7), ("e93e791d", LEVEL_7)]
+)
 def test_rolling_upgrade_under_gateway_load(tmp_path_factory, tmp_path, commit, before):
     release, stop = extract_release(tmp_path_factory.mktemp("release"), commit), Event()
     with three_nodes(release, tmp_path, *LOADS) as brokers, ThreadPoolExecutor(len(LOADS) + 1) as threads:

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from contextlib import ExitStack
 from functools import partial
-from subprocess import PIPE, Popen
 
 import pytest
 
 from tests.compat.internals import FEATURES
-from tests.compat.processes import CURRENT, RELEASES, TIMEOUT_S, Broker, Version, extract_release, wait_until
+from tests.compat.load_processes import finish, running_loads, wait_for_progress
+from tests.compat.processes import CURRENT, RELEASES, Broker, Version, extract_release, wait_until
 from tests.compat.readiness import is_ready, wait_until_replicated
 from tests.compat.scenario import client_of
 from tests.compat.three_nodes import three_nodes
@@ -85,11 +85,7 @@ def test_rolling_upgrade_under_load(release, tmp_path):
     with three_nodes(release, tmp_path) as brokers, ExitStack() as stack:
         addresses = ",".join(broker.address for broker in brokers)
         release.run(SCENARIO, addresses, "before", "populate")
-        loads = []
-        for namespace, version in (("released", release), ("current", CURRENT)):
-            load = version.spawn("tests.compat.load", addresses, namespace, stdin=PIPE, stdout=PIPE)
-            loads.append(stack.enter_context(load))
-            stack.callback(load.kill)
+        loads = stack.enter_context(running_loads(release, brokers))
 
         first, second, third = brokers
         rollback = [(first, CURRENT), (first, release)]
@@ -107,9 +103,7 @@ def test_rolling_upgrade_under_load(release, tmp_path):
             )
 
         wait_for_progress(loads)
-        for load in loads:
-            load.stdin.close()
-        assert [load.wait(TIMEOUT_S) for load in loads] == [0, 0]
+        finish(loads)
         CURRENT.run(SCENARIO, addresses, "before", "check")
         assert [line for broker in brokers for line in broker.logged_errors()] == []
 
@@ -119,9 +113,3 @@ def test_rolling_upgrade_under_load(release, tmp_path):
             third.ready()
         third.start(CURRENT)
         wait_until(partial(is_ready, third), "/readyz")
-
-
-def wait_for_progress(loads: list[Popen[str]]) -> None:
-    for load in loads:
-        print(file=load.stdin, flush=True)
-    assert all(load.stdout.readline() for load in loads), "a load program failed; see its standard error"

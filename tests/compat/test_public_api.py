@@ -75,8 +75,11 @@ def test_setting_is_read_from_its_flag_variable_and_file_key(release, key, tmp_p
         **dict.fromkeys(("amqp_consumer_timeout_s", "heartbeat_timeout_s", "kafka_default_partitions"), 7),
         "peer_tls_mode": "prefer",
         "tls_client_auth": "optional",
+        "tls_client_user": "subject",
         "log.format": "json",
         "log.level": "debug",
+        "archive_interval": 7,
+        "archive_keep": 7,
         "dead_after_s": 7,
         "connections_max": 7,
     }

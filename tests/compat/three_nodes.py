@@ -11,11 +11,11 @@ from tests.integration.clusters import free_port
 
 
 @contextmanager
-def three_nodes(version: Version, folder: Path, *protocols: str) -> Iterator[list[Broker]]:
+def three_nodes(version: Version, folder: Path, *protocols: str, **settings: str) -> Iterator[list[Broker]]:
     addresses = [{name: f"127.0.0.1:{free_port()}" for name in ("native", "peer", *protocols)} for _ in range(3)]
     shared = {"initial": ",".join(each["peer"] for each in addresses), "cluster_secret": "compatibility-test"}
     with ExitStack() as stack:
         yield [
-            stack.enter_context(Broker(version, folder / f"node-{number}", **each, **shared))
+            stack.enter_context(Broker(version, folder / f"node-{number}", **each, **shared, **settings))
             for number, each in enumerate(addresses, 1)
         ]

@@ -22,7 +22,7 @@ def formatted(value, depth: int) -> str:
     return "{\n" + re.sub("(?m)^", " ", lines) + "\n}"
 
 
-for name in sys.argv[1:] or ("data", "gateways", "sequences", "api", "peers"):
+for name in sys.argv[1:] or ("data", "gateways", "sequences", "archive", "api", "peers", "chart"):
     with TemporaryDirectory() as folder:
         release = extract_release(Path(folder), RELEASES[-1]).at(WRITTEN_AT_S)
         output = release.run(f"tests.compat.record.{name}", folder)

@@ -56,6 +56,7 @@ channels = [
     "snapshot",
     *("catch-up", "catalogue-version", "pubsub", "replies", "overview", "announce"),
     *("exclusive-owner", "quotas", "clock", "catalogue-copy", "shard", "reach"),
+    *("cut", "restores", "archiver", "temporary-queues", "lead"),
 ]
 api = {
     "exports": {

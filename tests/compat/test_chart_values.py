@@ -1,0 +1,25 @@
+"""The values of a released Helm chart still render, to objects that can replace the release's."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.compare import install
+from tests.compat.chart import rendered
+from tests.compat.processes import RELEASES, ROOT
+from tests.compat.recorded import load, missing
+
+WITH_CHART = RELEASES[3:]
+
+pytestmark = pytest.mark.skipif(
+    not (install.cache() / "helm").exists(), reason="`python -m tests.kubernetes.chart` installs Helm"
+)
+
+
+@pytest.mark.parametrize("case", ["defaults", "insecure", "everything"])
+@pytest.mark.parametrize("release", WITH_CHART)
+def test_released_values_keep_their_objects_ports_flags_and_volumes(release, case):
+    old = load(release, "chart")[case]
+    new = rendered(ROOT, old["values"])
+    assert new["immutable"] == old["immutable"]
+    assert missing(old["objects"], new["objects"]) == []
