@@ -191,6 +191,14 @@ class RedriveStatusRpc(PartitionRead[dict[str, Any]]):
         return partition.movers.redrive_status()
 
 
+@rpc(395, HEADER, since=9, read_only=True)
+class WasRestoredRpc(PartitionRead[bool]):
+    """Return whether a partition came from a backup or an archive."""
+
+    def read(self, partition: Partition) -> bool:
+        return bool(partition.state.imported.export_id)
+
+
 @rpc(30, HEADER_NO_RESULT)
 class SettingsBarrierRpc(Rpc[None]):
     """Wait until a partition has applied a settings change, identified by its cluster metadata `version`."""

@@ -165,7 +165,11 @@ class BackupEntries(BrokerService):
     async def _restore_offsets(self, entry: OffsetsEntry) -> None:
         topic = await self._resolver.find_or_refresh(entry.topic, "topic")
         coordinator = coordinator_of(self._catalogue, check_subscription_name(entry.group))
-        rows = [GroupOffset(topic.topic_id, *row) for row in entry.offsets if row[0] < len(topic.groups)]
+        rows = [
+            GroupOffset(topic.topic_id, partition, offset, metadata=metadata)
+            for partition, offset, _source_epoch, metadata in entry.offsets  # see kafka/committed_epochs.py
+            if partition < len(topic.groups)
+        ]
         if entry.native:  # first, because it would erase Kafka's metadata
             positions = [(each.partition, each.offset) for each in rows]
             await self._rpc.call(coordinator, CommitOffsetsRpc(entry.group, topic.topic_id, positions)).wait()

@@ -12,7 +12,8 @@ from cluster.consumer_groups.kafka.consumer_protocol import JOIN_EPOCH, SUSPEND_
 from cluster.model.features import LEVEL_6, check_features
 from cluster.model.names import check_subscription_name
 from node.broker.consume.consumer_groups import MEMBER_CHARACTERS_MAX, MEMBER_CLIENT_CHARACTERS_MAX
-from node.broker.service import BrokerService, spawned
+from node.broker.kafka.committed_epochs import CommittedEpochs
+from node.broker.service import BrokerContext, BrokerService, spawned
 from node.coordinator.kafka.group_offsets import NO_OFFSET, DeleteGroupOffsets, FetchedOffsets, GroupOffset
 from node.coordinator.offsets import COMMIT_METADATA_BYTES_MAX, COMMIT_POSITIONS_MAX, METADATA_BYTES_MAX
 from node.coordinator.registry import coordinator_of
@@ -53,6 +54,10 @@ ID_CHARACTERS_MAX = 249
 class KafkaGroups(BrokerService):
     """Calls a group's coordinator (`Broker.kafka_groups`)."""
 
+    def __init__(self, context: BrokerContext) -> None:
+        super().__init__(context)
+        self._epochs = CommittedEpochs(context)
+
     def commit(
         self, group: str, member: str, generation: int, instance_id: str | None, offsets: list[GroupOffset]
     ) -> Promise[None]:
@@ -68,9 +73,11 @@ class KafkaGroups(BrokerService):
             )
         return self._call(group, CommitGroupOffsetsRpc(group, member, generation, instance_id, offsets))
 
-    def fetch(self, group: str, topic_ids: list[int] | None) -> Promise[FetchedOffsets]:
+    @spawned("fetch-offsets")
+    async def fetch(self, group: str, topic_ids: list[int] | None) -> FetchedOffsets:
         """Return a group's offsets in some topics, or in all if `topic_ids` is None."""
-        return self._call(group, FetchGroupOffsetsRpc(group, topic_ids))
+        fetched = await self._call(group, FetchGroupOffsetsRpc(group, topic_ids)).wait()
+        return replace(fetched, offsets=await self._epochs.hide_restored(fetched.offsets))
 
     def delete(self, group: str, topics: list[tuple[int, str, list[int]]]) -> Promise[list[int]]:
         """Delete the offsets of (topic id, key, partitions). Rejects with NotFound or InUse.

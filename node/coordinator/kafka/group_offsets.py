@@ -19,6 +19,7 @@ from node.coordinator.pending_offsets import CoordinatedTransactions
 from plait.wire.errors import InUse, NotFound
 
 GROUP_OFFSETS_COMMAND = 165
+NO_EPOCH = -1
 NO_OFFSET = -1
 
 
@@ -36,7 +37,7 @@ class GroupOffset(msgspec.Struct, frozen=True, array_like=True):
     partition: int
     offset: int
     """The next offset to read. Committing a negative one deletes the stored offset."""
-    leader_epoch: int = -1
+    leader_epoch: int = NO_EPOCH
     metadata: str = ""
 
 

@@ -1,0 +1,58 @@
+"""Hides the leader epochs of committed offsets in restored topics.
+
+A restored partition counts its epochs from 1 again. A group can still hold an epoch of the source: version 0.3
+restored those, and a consumer that outlives the source commits one. Java consumers then ignore the partition's
+leader, whose epoch is lower. librdkafka reads, but commits nothing for records with a lower epoch.
+
+A consumer needs the epoch only to detect that records it has read were truncated, which Plait never does. So hiding
+one is always safe. Other topics return it as it was committed, as Kafka does.
+"""
+
+from __future__ import annotations
+
+import trio
+from msgspec.structs import replace
+
+from cluster.model.features import LEVEL_9
+from node.broker.service import BrokerContext, BrokerService
+from node.coordinator.kafka.group_offsets import NO_EPOCH, GroupOffset
+from node.rpc.partition import WasRestoredRpc
+from replication.runtime.promise import Promise, all_of
+
+ANSWER_S = 2
+"""How long a fetch of offsets waits for the partitions. It hides the epochs of a topic that has not answered."""
+TOPICS_REMEMBERED = 100_000
+
+
+class CommittedEpochs(BrokerService):
+    def __init__(self, context: BrokerContext) -> None:
+        super().__init__(context)
+        self._was_restored: dict[int, bool] = {}  # by topic id
+
+    async def hide_restored(self, offsets: list[GroupOffset]) -> list[GroupOffset]:
+        topic_ids = {offset.topic_id for offset in offsets if offset.leader_epoch != NO_EPOCH}
+        unknown = sorted(topic_id for topic_id in topic_ids if topic_id not in self._was_restored)
+        if unknown and self._catalogue.features >= LEVEL_9:
+            await self._ask(unknown)
+        return [self._shown(offset) for offset in offsets]
+
+    def _shown(self, offset: GroupOffset) -> GroupOffset:
+        may_be_restored = self._was_restored.get(offset.topic_id, True)
+        if may_be_restored:
+            return replace(offset, leader_epoch=NO_EPOCH)
+        return offset
+
+    async def _ask(self, topic_ids: list[int]) -> None:
+        """Ask each topic's first partition, because later ones may have been added after the restore."""
+        calls: dict[int, Promise[bool]] = {}
+        for topic_id in topic_ids:
+            topic = self._catalogue.topic_by_id(topic_id)
+            if topic is not None and not topic.is_loading and 0 not in self._unavailable(topic):
+                calls[topic_id] = self._rpc.call(topic.groups[0], WasRestoredRpc())
+        with trio.move_on_after(ANSWER_S):
+            await all_of(calls.values()).wait()
+        if len(self._was_restored) >= TOPICS_REMEMBERED:
+            self._was_restored.clear()
+        for topic_id, call in calls.items():
+            if call.done and call.error is None:
+                self._was_restored[topic_id] = call.result()
