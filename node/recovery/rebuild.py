@@ -142,6 +142,7 @@ class Recovery:
         repair.end_transactions(partitions, self._coordinators.values())
         for partition in partitions:
             repair.forget_senders(partition.state)
+            repair.requeue_leases(partition.state)
             repair.discard_unreadable(partition)
         rewound: list[RewoundOffset] = []
         for coordinator in self._coordinators.values():

@@ -11,6 +11,7 @@ from node.coordinator.group_coordinator import CoordinatorState
 from node.coordinator.offsets import CommitOffsets, ForgetTopic, encode_command
 from node.delivery.discard_counts import DAMAGED
 from node.delivery.purge import purge
+from node.delivery.record_state import LEASED, returned
 from node.delivery.subscription import SharedSubscription
 from node.recovery.replay import ReplayedPartition
 from node.state.dead_letter_outbox import Outbox
@@ -82,6 +83,20 @@ def forget_senders(state: PartitionState) -> None:
     state.stream_marks.requests.clear()
     for subscription in state.topic_subscriptions.values():
         subscription.redriven.clear()
+
+
+def requeue_leases(state: PartitionState) -> None:
+    """Requeue leased records, without counting toward `max_deliveries`.
+
+    The new cluster refuses their receipts, so they would block their message groups until the leases time out.
+    """
+    for shared in state.shared.values():
+        window = shared.window
+        for first, last, record in list(window.states):
+            if record.kind == LEASED:
+                excused = record._replace(excused=record.excused + 1)
+                window.leave(first, last, record)
+                window.enter(first, last, returned(excused, state.log_time_ms))
 
 
 def newest_catalogue_version(state: PartitionState) -> int:
