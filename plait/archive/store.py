@@ -73,7 +73,7 @@ class Store:
             raise self._lacks_conditional_writes("it ignored If-None-Match and overwrote an object")
 
     async def read(self, name: str, start: int = 0, size_bytes: int | None = None) -> bytes | None:
-        """Return None if the object does not exist."""
+        """Return None if the object does not exist, and fewer bytes if it ends early."""
         return await self.read_with(bytes, name, start, size_bytes)
 
     async def read_with(

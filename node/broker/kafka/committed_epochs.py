@@ -4,8 +4,8 @@ A restored partition counts its epochs from 1 again. A group can still hold an e
 restored those, and a consumer that outlives the source commits one. Java consumers then ignore the partition's
 leader, whose epoch is lower. librdkafka reads, but commits nothing for records with a lower epoch.
 
-A consumer needs the epoch only to detect that records it has read were truncated, which Plait never does. So hiding
-one is always safe. Other topics return it as it was committed, as Kafka does.
+A consumer needs the epoch only to detect that records it has read were truncated, which Plait never does.
+So hiding one is always safe. Other topics return it as it was committed, as Kafka does.
 """
 
 from __future__ import annotations

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import html
 import re
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -22,14 +23,25 @@ RETRIES = 3
 DELETES_PER_REQUEST = {"s3": 1_000, "az": 256, "gs": 10}
 """Google has no bulk request, so obstore sends ten at a time."""
 ARCHIVAL_CODES = ("InvalidObjectState", "BlobArchived", "BlobBeingRehydrated")
+BAD_HEADER_CODES = ("InvalidArgument", "InvalidRequest")
+NO_BUCKET_CODES = ("NoSuchBucket", "ContainerNotFound")
 
 
 class RequestFailed(Exception):
-    """`status` is the HTTP status, or None without a response."""
+    """`status` is the HTTP status, or None without a response. `code` is the store's name for the error."""
 
-    def __init__(self, cause: str, status: int | None = None) -> None:
+    def __init__(self, cause: str, status: int | None = None, code: str = "") -> None:
         super().__init__(cause)
         self.status = status
+        self.code = code
+
+    @property
+    def is_unsupported(self) -> bool:
+        return self.status == HTTPStatus.NOT_IMPLEMENTED or self.code == "NotImplemented"
+
+    @property
+    def is_past_the_end(self) -> bool:
+        return self.status == HTTPStatus.REQUESTED_RANGE_NOT_SATISFIABLE
 
 
 class Bucket:
@@ -45,7 +57,7 @@ class Bucket:
         try:
             self._put(name, data)
         except RequestFailed as error:
-            if error.status == HTTPStatus.NOT_IMPLEMENTED:
+            if error.is_unsupported:
                 raise ConditionRejected(str(error)) from None
             raise
 
@@ -57,17 +69,22 @@ class Bucket:
                     self._client_with_checksums.put(name, data, mode="create", use_multipart=False)
                 return
             except RequestFailed as error:
-                if not _may_reject_checksums(error):
+                if not error.is_unsupported and error.code not in BAD_HEADER_CODES:
                     raise
         with _plain_errors():
             self._client.put(name, data, mode="create", use_multipart=False)
         self._sends_checksums = False
 
     def read(self, name: str, start: int, size_bytes: int | None) -> memoryview:
-        with _plain_errors():
-            if size_bytes is None:
-                return memoryview(self._client.get(name).bytes())[start:]
-            return memoryview(self._client.get_range(name, start=start, length=size_bytes))
+        try:
+            with _plain_errors():
+                if size_bytes is None:
+                    return memoryview(self._client.get(name).bytes())[start:]
+                return memoryview(self._client.get_range(name, start=start, length=size_bytes))
+        except RequestFailed as error:
+            if error.is_past_the_end:
+                return memoryview(b"")
+            raise
 
     def size(self, name: str) -> int:
         """Read the first byte, because HEAD also succeeds for an object in an archival storage class."""
@@ -78,7 +95,7 @@ class Bucket:
                 response.bytes()  # frees the connection for the next request
                 return size_bytes
         except RequestFailed as error:
-            if error.status == HTTPStatus.REQUESTED_RANGE_NOT_SATISFIABLE:
+            if error.is_past_the_end:
                 return 0
             raise
 
@@ -129,12 +146,6 @@ def _open(url: str, **settings: Any) -> ObjectStore:
     return client
 
 
-def _may_reject_checksums(error: RequestFailed) -> bool:
-    if error.status == HTTPStatus.BAD_REQUEST:
-        return re.search(r"\((InvalidArgument|InvalidRequest|NotImplemented)\)", str(error)) is not None
-    return error.status == HTTPStatus.NOT_IMPLEMENTED
-
-
 @contextmanager
 def _plain_errors() -> Iterator[None]:
     """Turn whatever obstore raises into FileNotFoundError, FileExistsError or RequestFailed."""
@@ -143,34 +154,35 @@ def _plain_errors() -> Iterator[None]:
     try:
         yield
     except FileNotFoundError as error:
-        raise FileNotFoundError(_cause(error)) from None
+        failure = _parse(error)
+        if failure.code in NO_BUCKET_CODES:
+            raise failure from None
+        raise FileNotFoundError(str(failure)) from None
     except AlreadyExistsError as error:
-        raise FileExistsError(_cause(error)) from None
+        raise FileExistsError(str(_parse(error))) from None
     except NotImplementedError as error:  # as with AWS_CONDITIONAL_PUT=disabled
-        raise RequestFailed(_cause(error), HTTPStatus.NOT_IMPLEMENTED) from None
+        raise RequestFailed(str(_parse(error)), HTTPStatus.NOT_IMPLEMENTED) from None
     except Exception as error:  # obstore raises its own classes and several built-in ones
-        raise RequestFailed(_cause(error), _status(error)) from None
+        raise _parse(error) from None
     except BaseException as panic:  # obstore's panic at a malformed variable is no Exception
         raise RequestFailed(f"check the store's variables ({panic})") from None
 
 
-def _status(error: Exception) -> int | None:
-    match = re.search(r"status code: (\d{3})", str(error))
-    return int(match[1]) if match else None
-
-
-def _cause(error: Exception) -> str:
-    """Return the part of obstore's long message that helps an operator."""
+def _parse(error: Exception) -> RequestFailed:
+    """Take the response from obstore's long message, which is the only place that has it."""
     text = str(error).partition("Debug source:")[0]
-    refusal = re.search(r"<Code>(?P<code>.*?)</Code>\s*<Message>(?P<message>.*?)</Message>", text, re.DOTALL)
-    if refusal and refusal["code"] in ARCHIVAL_CODES:
-        return (
-            f"the object is in an archival storage class ({refusal['code']}); "
-            "move it back to a class with immediate reads, and remove the lifecycle rule that moved it"
-        )
-    if refusal:
-        return f"{refusal['message']} ({refusal['code']})"
     unsent = re.search(r" (?P<endpoint>https?://[^/ ]+)/.* - HTTP error: (?P<reason>.*)", text)
     if unsent:
-        return f"no answer from {unsent['endpoint']} ({unsent['reason']})"
-    return text
+        return RequestFailed(f"no answer from {unsent['endpoint']} ({unsent['reason']})")
+
+    status_line = re.search(r"status code: (\d{3})", text)
+    status = int(status_line[1]) if status_line else None
+    body = re.search(r"<Code>(?P<code>.*?)</Code>\s*<Message>(?P<message>.*?)</Message>", text, re.DOTALL)
+    if body is None:
+        return RequestFailed(text, status)
+
+    code = body["code"]
+    if code in ARCHIVAL_CODES:
+        advice = "move it back to a class with immediate reads, and remove the lifecycle rule that moved it"
+        return RequestFailed(f"the object is in an archival storage class ({code}); {advice}", status, code)
+    return RequestFailed(f"{html.unescape(body['message'])} ({code})", status, code)
