@@ -34,9 +34,7 @@ def undo_a_purge(server: str, archive: str) -> None:
 
         before = datetime.now(UTC).isoformat()
         run("queue", "purge", "orders", "--yes")
-        run("restore", archive, "--at", before, "--only", "orders", "--as", "recovered")
-        run("queue", "redrive", "recovered", "--to", "orders")
-        run("queue", "delete", "recovered")
+        run("restore", archive, "--at", before, "--only", "orders", "--into", "orders")
         print(f"orders has {orders.backlog().records} messages again")
 
 

@@ -34,6 +34,9 @@ class Archives:
 
     def describe(self, now_ms: int, is_restoring: bool) -> list[dict[str, Any]]:
         """Before the first checkpoint, the age counts from the first attempt."""
+        reports = [report for report in self._reports.values() if (report.role == "standby") == is_restoring]
+        if is_restoring:  # a standby follows one archive, whatever URLs it has had
+            reports = reports[-1:]
         return [
             {
                 "url": each.url,
@@ -44,8 +47,7 @@ class Archives:
                 "late": each.interval_ms > 0 and age_ms > LATE_INTERVALS * each.interval_ms + LATE_MS,
                 "error": each.error,
             }
-            for each in self._reports.values()
-            if (each.role == "standby") == is_restoring
+            for each in reports
         ]
 
     def to_snapshot(self) -> list[Any]:

@@ -25,26 +25,6 @@ from cluster.model.account_commands import (
     SetCredential,
     SetDefaultNamespace,
 )
-from cluster.model.backup_entries import (
-    AccessKeyEntry,
-    AuthenticationEntry,
-    BindingEntry,
-    DeadlineEntry,
-    Entry,
-    ExchangeEntry,
-    GroupConfigsEntry,
-    IssuerEntry,
-    NamespaceEntry,
-    PermissionEntry,
-    PolicyEntry,
-    QueueEntry,
-    QuotaEntry,
-    SettingEntry,
-    SubscriptionEntry,
-    TopicEntry,
-    UserEntry,
-    encode_entry,
-)
 from cluster.model.commands import Command, CreateOwnedTopic, CreateTopic
 from cluster.model.definition_commands import (
     Bind,
@@ -64,6 +44,26 @@ from cluster.model.subscription_commands import Subscribe
 from cluster.model.subscription_settings import non_default_settings
 from cluster.model.topic_settings import QueueSettings, settings_to_mapping
 from cluster.policies.policy import Policy, check_policy
+from plait.backup_protocol.entries import (
+    AccessKeyEntry,
+    AuthenticationEntry,
+    BindingEntry,
+    DeadlineEntry,
+    Entry,
+    ExchangeEntry,
+    GroupConfigsEntry,
+    IssuerEntry,
+    NamespaceEntry,
+    PermissionEntry,
+    PolicyEntry,
+    QueueEntry,
+    QuotaEntry,
+    SettingEntry,
+    SubscriptionEntry,
+    TopicEntry,
+    UserEntry,
+    encode_entry,
+)
 
 
 def encoded_entries(catalogue: Catalogue, *, with_loading: bool = True) -> Iterator[bytes]:

@@ -16,7 +16,6 @@ from cluster.catalogue.backup import is_exclusive
 from cluster.catalogue.machine import Catalogue
 from cluster.exchanges.table import Exchange
 from cluster.model import account_commands as accounts
-from cluster.model import backup_entries as entries
 from cluster.model import definition_commands as definitions
 from cluster.model.commands import ChangeTopic, Command, CreateTopic, DeleteTopic, ResizeTopic
 from cluster.model.subscription_commands import ChangeSubscription, Subscribe, Unsubscribe
@@ -32,6 +31,7 @@ from gateways.sqs.sns import topics as sns_topics
 from gateways.sqs.sns.tags import TAG_PREFIX
 from node.broker.admin.virtual_hosts import check_new_namespace
 from node.broker.auth.users import check_new_name
+from plait.backup_protocol import entries
 from plait.wire.errors import BadRequest, InUse, NotFound
 from plait.wire.native.requests.backup import is_restore_marker
 from plait.wire.native.requests.exchanges import PREDECLARED

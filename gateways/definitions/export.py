@@ -12,11 +12,11 @@ from cluster.auth.patterns import split_rules
 from cluster.catalogue.backup import entries_of, is_exclusive
 from cluster.catalogue.machine import Catalogue
 from cluster.exchanges.virtual_hosts import VirtualHost
-from cluster.model import backup_entries as entries
 from gateways.definitions import schema
 from gateways.definitions.declarations import Declarations
 from gateways.definitions.schema import EVERY_USER, Place, Table
 from node.broker.namespace import Namespace
+from plait.backup_protocol import entries
 from plait.wire.quotas import USER
 
 ABSOLUTE = "::"

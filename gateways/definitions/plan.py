@@ -13,7 +13,6 @@ from msgspec import Struct
 from cluster.catalogue.backup import restore_commands
 from cluster.catalogue.machine import Catalogue
 from cluster.catalogue.topics import Topic
-from cluster.model.backup_entries import BindingEntry, Entry, ExchangeEntry, SubscriptionEntry
 from cluster.model.commands import ChangeTopic, Command, DeleteTopic, encode_command
 from cluster.model.definition_commands import ChangeClusterSettings, DeleteExchange, DeletePolicy, PutPolicies
 from cluster.model.subscription_commands import Unsubscribe
@@ -23,6 +22,7 @@ from gateways.definitions.export import Exporter
 from gateways.definitions.risks import likely_mistakes, lost_routes, risks_of_change
 from gateways.definitions.schema import Document, Place
 from node.broker.admin.previews import Change, with_limits
+from plait.backup_protocol.entries import BindingEntry, Entry, ExchangeEntry, SubscriptionEntry
 from plait.wire.errors import NotFound, PlaitError
 from plait.wire.native.requests.exchanges import PREDECLARED
 

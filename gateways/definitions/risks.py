@@ -6,9 +6,9 @@ from collections.abc import Iterator
 from difflib import get_close_matches
 
 from cluster.catalogue.machine import Catalogue
-from cluster.model.backup_entries import BindingEntry, ExchangeEntry, QueueEntry, TopicEntry
 from gateways.definitions.export import Exporter, Item
 from gateways.definitions.schema import Place, namespace_of
+from plait.backup_protocol.entries import BindingEntry, ExchangeEntry, QueueEntry, TopicEntry
 from plait.wire.queue_arguments import ARGUMENTS
 
 _RELIED_ON = {

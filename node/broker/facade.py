@@ -130,7 +130,7 @@ class Broker:
         self.logs = TopicLogs(context)
         self.transfers = PartitionTransfers(context)
         cuts = Cuts(context, LocalCuts(context, self.strings.key_of))
-        self.archive = BackupOperations(context, cuts, self.backup, self.transfers, visibility)
+        self.archive = BackupOperations(context, cuts, self.backup, self.transfers, self.queues, visibility)
         self.streams = Streams(context, forwarder)
         self.stream_groups = StreamGroupService(self.streams, forwarder.incarnation)
         self.consumers = ConsumerService(context, consumer_router, attachments, self.subscriptions, exclusives)

@@ -12,7 +12,7 @@ from node.rpc.base import (
     rpc,
 )
 from node.rpc.encodings import HEADER
-from plait.backup_protocol.operations import PrepareImport
+from plait.backup_protocol.operations import ImportStatus, PrepareImport, TrimImport
 from plait.wire.errors import PlaitError
 from replication.peers.channels import Response
 from replication.runtime.environment import Buffer
@@ -88,3 +88,17 @@ class PrepareImportRpc(_TransferRpc[int]):
 
     def run(self, partition: Partition) -> Awaitable[int]:
         return partition.importer.prepare(self.request, self.catalogue_version)
+
+
+@rpc(268, since=9, read_only=True)
+class DescribeImportRpc(_TransferRpc[ImportStatus]):
+    def run(self, partition: Partition) -> Awaitable[ImportStatus]:
+        return partition.importer.describe()
+
+
+@rpc(269, since=9, wait_ms=SNAPSHOT_WAIT_MS)
+class TrimImportRpc(_TransferRpc[None]):
+    request: TrimImport
+
+    def run(self, partition: Partition) -> Awaitable[None]:
+        return partition.importer.trim(self.request)

@@ -5,23 +5,32 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from node.structures.ranges import Range, subtract
+from msgspec.structs import astuple
+
+from node.structures.paged_ranges import PagedRanges
+from node.structures.ranges import Range
+from plait.backup_protocol.operations import Origin
+
+_NOTHING = PagedRanges()
+"""Shared by the partitions that import nothing, so `drop` never changes a set in place."""
 
 
 class ImportProgress:
     """While an import is active, the log's batches belong to it, and the rest of the state shows none of them."""
 
-    __slots__ = ("chunks", "decoder", "dropped", "end", "export_id", "is_active", "snapshot_bytes")
+    __slots__ = ("chunks", "decoder", "dropped", "end", "export_id", "is_active", "origin", "snapshot_bytes")
 
     def __init__(self, export_id: str = "", snapshot_bytes: int = 0, *, is_active: bool = False) -> None:
         self.export_id = export_id
         """The export being imported. It is kept afterwards, so that a retry is recognized."""
         self.is_active = is_active
+        self.origin: Origin | None = None
+        """The latest checkpoint that has changed the import. It is kept afterwards too."""
         self.end = 0
-        """The offset after the last imported batch."""
+        """The offset after the last imported batch. Afterwards, with an origin, the first offset for publishes."""
         self.snapshot_bytes = snapshot_bytes
         """0 on a standby, until its promotion."""
-        self.dropped: list[Range] = []
+        self.dropped = _NOTHING
         """Offsets that the snapshot will not need."""
         self.chunks: list[bytes] = []
         """The exported snapshot, as far as it has arrived."""
@@ -36,18 +45,46 @@ class ImportProgress:
     def has_snapshot(self) -> bool:
         return self.is_active and 0 < self.received_bytes == self.snapshot_bytes
 
-    def live_entries(self) -> list[Range]:
-        return subtract([(0, self.end - 1)], self.dropped)
+    @property
+    def is_final(self) -> bool:
+        """Whether the import is complete or expects a snapshot, so that it cannot follow another checkpoint."""
+        return self.snapshot_bytes > 0 if self.is_active else bool(self.export_id)
+
+    def drop(self, ranges: Sequence[Sequence[int]]) -> None:
+        self.dropped = self.dropped.copy()
+        self.dropped.add([(first, last) for first, last in ranges])
+
+    def live_entries(self) -> Sequence[Range]:
+        return self.dropped.complement(0, self.end - 1) if self.is_active and self.end else []
+
+    def finished(self, next_offset: int) -> ImportProgress:
+        """Return what the partition remembers of a complete import."""
+        progress = ImportProgress(self.export_id)
+        if self.origin is not None:
+            progress.origin = self.origin
+            progress.end = next_offset
+        return progress
 
     def snapshot(self) -> list[Any]:
         if self.is_active:
-            return [self.export_id, self.snapshot_bytes, self.end, list(self.chunks), *self.dropped]
+            dropped = list(self.dropped) if self.origin is None else []
+            return [self.export_id, self.snapshot_bytes, self.end, list(self.chunks), *dropped]
         return [self.export_id] if self.export_id else []
 
+    def origin_snapshot(self) -> list[Any]:
+        """Return the section of feature level 9. It has `dropped` in a form that suits millions of ranges."""
+        if self.origin is None:
+            return []
+        return [list(astuple(self.origin)), self.end, self.dropped.snapshot()]
+
     @classmethod
-    def restored(cls, snapshot: Sequence[Any]) -> ImportProgress:
+    def restored(cls, snapshot: Sequence[Any], origin_snapshot: Sequence[Any]) -> ImportProgress:
         progress = cls(*snapshot[:2], is_active=len(snapshot) > 1)
         if progress.is_active:
             progress.end, progress.chunks = snapshot[2:4]
-            progress.dropped = [(first, last) for first, last in snapshot[4:]]
+            progress.drop(snapshot[4:])
+        if origin_snapshot:
+            origin, progress.end, dropped = origin_snapshot
+            progress.origin = Origin(*origin)
+            progress.dropped = PagedRanges.restored(dropped)
         return progress

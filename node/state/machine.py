@@ -250,6 +250,7 @@ class PartitionState:
             "dropped_by": [[node, *each] for node, each in sorted(self.discards.node_totals.items())],
             "exact_priorities": self.has_exact_priorities,
             "heeded": self.barrier_version,
+            "import_origin": self.imported.origin_snapshot(),
             "imported": self.imported.snapshot(),
             "lost_several": {
                 name: sorted(each.window.lost_several)
@@ -310,7 +311,7 @@ class PartitionState:
         state.compaction = CompactionState.restored(parts.get("compacted", ()))
         state.stream_marks = StreamMarks.restored(parts.get("stream", ()))
         state.stream_groups = yield from StreamGroups.restored(parts.get("stream_groups", ()))
-        state.imported = ImportProgress.restored(parts.get("imported", ()))
+        state.imported = ImportProgress.restored(parts.get("imported", ()), parts.get("import_origin", ()))
         state.tier = msgpack.decode(parts["tier"], type=Tier) if "tier" in parts else NO_TIER
         state.time_index = TimeIndex.restored(time_index)
         subscribed = parts.get("subscribed", {})

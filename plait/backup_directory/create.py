@@ -22,7 +22,8 @@ from plait.backup_directory.files import (
     new_backup,
     write_item,
 )
-from plait.backup_directory.parts import offset_entries, pages, string_entries, topics_of
+from plait.backup_directory.parts import offset_entries, pages, string_entries
+from plait.backup_protocol.entries import QueueEntry, encode_entry, topics_of
 from plait.backup_protocol.operations import Cluster, Cut, Part, StateChunk
 from plait.backup_protocol.pages import PAGE_FORMAT, Page
 from plait.progress import Progress
@@ -52,31 +53,39 @@ async def _copy_cut(cluster: Cluster, cut: Cut, directory: Path) -> Manifest:
     started = format_now()
     encoded, _, _ = await _read(cluster, cut, cut.parts[0])
     definitions = decode_entries(encoded)
-    topics, counts = topics_of(definitions), Counter(each["type"] for each in definitions)
-    partitions, sections, ends = [each for each in cut.parts if each.kind == "messages"], [], {}
+    topics = topics_of(definitions)
+    counts = Counter(entry.type for entry in definitions)
+    partitions = _parts(cut, "messages")
+    sections = []
+    ends = {}
     with (directory / MESSAGES).open("wb") as file, Progress("partitions", len(partitions)) as progress:
         for part in partitions:
             start_bytes = file.tell()
-            head = await _copy_partition(cluster, cut, part, topics[part.name]["type"] == "queue", file)
+            head = await _copy_partition(cluster, cut, part, isinstance(topics[part.name], QueueEntry), file)
             sections.append(Section(part.name, part.partition, start_bytes, file.tell() - start_bytes, head.count))
             ends[part.name, part.partition] = head.end
             progress.advance(1)
     with (directory / OFFSETS).open("wb") as file:
-        for part in (each for each in cut.parts if each.kind == "offsets"):
-            for entry in offset_entries((await _read(cluster, cut, part))[0], topics, ends):
-                write_item(file, entry)
-                counts["offsets"] += len(entry["offsets"])
+        for part in _parts(cut, "offsets"):
+            state, _, _ = await _read(cluster, cut, part)
+            for entry in offset_entries(state, topics, ends):
+                file.write(encode_entry(entry))
+                counts["offsets"] += len(entry.offsets)
     with (directory / DEFINITIONS).open("wb") as file:
         file.write(encoded)
-        for part in (each for each in cut.parts if each.kind == "strings"):
+        for part in _parts(cut, "strings"):
             state, _, batches = await _read(cluster, cut, part)
-            async for entry in string_entries(state, batches):
-                write_item(file, entry)
+            async for string in string_entries(state, batches):
+                file.write(encode_entry(string))
                 counts["string"] += 1
-    counts["message"] = sum(each.messages for each in sections)
+    counts["message"] = sum(section.messages for section in sections)
     return Manifest(
         FORMAT, token_hex(8), __version__, cut.cluster_id, started, format_now(), counts, sections, cut.omitted
     )
+
+
+def _parts(cut: Cut, kind: str) -> list[Part]:
+    return [part for part in cut.parts if part.kind == kind]
 
 
 async def _copy_partition(cluster: Cluster, cut: Cut, part: Part, is_queue: bool, file: BinaryIO) -> StateChunk:
@@ -88,6 +97,7 @@ async def _copy_partition(cluster: Cluster, cut: Cut, part: Part, is_queue: bool
 
 
 async def _read(cluster: Cluster, cut: Cut, part: Part) -> tuple[bytes, StateChunk, AsyncIterator[bytes]]:
-    chunks = [each async for each in state_chunks(cluster, cut, part)]
-    batches = (each.data async for each in batch_pages(cluster, cut, part, chunks[0].start, chunks[0].end))
-    return b"".join(each.data for each in chunks), chunks[0], batches
+    """Return a part's state, its first chunk, and its encoded batches."""
+    chunks = [chunk async for chunk in state_chunks(cluster, cut, part)]
+    batches = (page.data async for page in batch_pages(cluster, cut, part, chunks[0].start, chunks[0].end))
+    return b"".join(chunk.data for chunk in chunks), chunks[0], batches

@@ -17,6 +17,7 @@ import msgspec
 
 from plait.archive.errors import BackupInvalid, abridged
 from plait.archive.store import sync
+from plait.backup_protocol.entries import Entry, to_entry
 from plait.backup_protocol.operations import Omitted
 from plait.progress import Progress
 from plait.wire import Buffer
@@ -30,9 +31,6 @@ FILES = (MANIFEST, DEFINITIONS, OFFSETS, MESSAGES)
 CHECKSUMS = "SHA256SUMS"
 """Written last, so a backup without it is partial."""
 CHUNK_BYTES = 1 << 20
-
-Entry = dict[str, Any]
-"""A definition, or a group's offsets in one topic. The broker encodes and validates entries."""
 
 
 class Section(msgspec.Struct, frozen=True):
@@ -61,7 +59,8 @@ class Manifest(msgspec.Struct, frozen=True):
 @contextmanager
 def new_backup(directory: Path) -> Iterator[None]:
     """Create a private directory with empty files, and remove them if the block fails. Raises BackupInvalid."""
-    if existed := directory.exists():
+    existed = directory.exists()
+    if existed:
         _check_empty(directory)
     directory.mkdir(0o700, parents=True, exist_ok=True)
     try:
@@ -102,7 +101,8 @@ def verify(directory: Path) -> Manifest:
         raise BackupInvalid(_why_no_backup(directory))
     text = (directory / MANIFEST).read_bytes()
     with suppress(ValueError, msgspec.DecodeError):  # the checksum reports damage
-        if (found := msgspec.json.decode(text, type=_Versioned).format) != FORMAT:
+        found = msgspec.json.decode(text, type=_Versioned).format
+        if found != FORMAT:
             raise BackupInvalid(
                 f"{directory} has backup format {found}, and this version reads format {FORMAT}; upgrade Plait"
             )
@@ -133,13 +133,25 @@ def read_items(file: BufferedReader, end_bytes: int | None = None) -> Iterator[A
             raise BackupInvalid(f"the backup has invalid CBOR ({error}); use another backup")
 
 
-def decode_entries(data: Buffer) -> list[Entry]:
+def decode_items(data: Buffer) -> list[object]:
     return list(read_items(BufferedReader(BytesIO(data))))
+
+
+def checked_entry(item: object) -> Entry:
+    """Raises BackupInvalid, also for an unknown field, because ignoring it would lose a setting."""
+    try:
+        return to_entry(item)
+    except msgspec.ValidationError as error:
+        raise BackupInvalid(f"an entry is invalid or from a newer version ({error}); upgrade Plait") from None
+
+
+def decode_entries(data: Buffer) -> list[Entry]:
+    return [checked_entry(item) for item in decode_items(data)]
 
 
 def read_entries(directory: Path, name: str) -> Iterator[Entry]:
     with (directory / name).open("rb") as file:
-        yield from read_items(file)
+        yield from map(checked_entry, read_items(file))
 
 
 def read_pages(directory: Path, section: Section) -> Iterator[bytes]:
@@ -163,7 +175,7 @@ class _Versioned(msgspec.Struct):
 def _check_empty(directory: Path) -> None:
     if not directory.is_dir():
         raise BackupInvalid(f"{directory} is not a directory; choose a new directory")
-    names = {each.name for each in directory.iterdir()} - {"lost+found"}
+    names = {path.name for path in directory.iterdir()} - {"lost+found"}
     if {MANIFEST, CHECKSUMS} <= names:
         raise BackupInvalid(f"{directory} already holds a backup; choose a new directory")
     if names and names <= set(FILES):
@@ -182,7 +194,7 @@ def _why_no_backup(path: Path) -> str:
         if path.name in (CHECKSUMS, *FILES):
             return f"{path} is one file of a backup; pass its directory"
         return f"{path} is a file; if it is an archive, unpack it and pass the directory"
-    if inner := sorted(each.parent for each in path.glob(f"*/{MANIFEST}")):
+    if inner := sorted(manifest.parent for manifest in path.glob(f"*/{MANIFEST}")):
         return f"{path} is not a backup; pass one of those in it: {abridged(inner)}"
     if any(path.glob("*/checkpoints")) or (path / "checkpoints").is_dir():
         return f"{path} is an archive; pass it as {path.resolve().as_uri()}"

@@ -6,36 +6,30 @@ from collections.abc import AsyncIterator, Iterator, Mapping
 
 from msgspec import msgpack
 
-from plait.backup_directory.files import Entry
-from plait.backup_protocol.pages import PAGE_BYTES, Page, PageBatch
+from plait.backup_protocol.entries import OffsetsEntry, StringEntry, TopicEntry
+from plait.backup_protocol.pages import PAGE_BATCHES, PAGE_BYTES, Page, PageBatch
 
 _decode_batches = msgpack.Decoder(list[PageBatch]).decode
 _decode_strings = msgpack.Decoder(list[list[tuple[str, bytes | int, int | None]]]).decode
 
 
-def topics_of(definitions: list[Entry]) -> dict[str, Entry]:
-    return {each["name"]: each for each in definitions if each["type"] in ("queue", "topic")}
-
-
 def offset_entries(
-    state: bytes, topics: Mapping[str, Entry], ends: Mapping[tuple[str, int], int]
-) -> Iterator[Entry]:
+    state: bytes, topics: Mapping[str, TopicEntry], ends: Mapping[tuple[str, int], int]
+) -> Iterator[OffsetsEntry]:
     """Lower each offset to its partition's end, so that no group skips what is published after the restore."""
-    names = {each["id"]: name for name, each in topics.items()}
+    names = {topic.id: name for name, topic in topics.items()}
     for group, topic_id, rows, native, kafka in msgpack.decode(state):
-        if (name := names.get(topic_id)) is not None:
-            offsets = [[at, min(offset, ends.get((name, at), 0)), *rest] for at, offset, *rest in rows]
-            yield {
-                "type": "offsets",
-                "group": group,
-                "topic": name,
-                "offsets": offsets,
-                "native": native,
-                "kafka": kafka,
-            }
+        name = names.get(topic_id)
+        if name is None:
+            continue
+        offsets = []
+        for partition, offset, leader_epoch, metadata in rows:
+            end = ends.get((name, partition), 0)
+            offsets.append((partition, min(offset, end), leader_epoch, metadata))
+        yield OffsetsEntry(group, name, offsets, native, kafka)
 
 
-async def string_entries(state: bytes, batches: AsyncIterator[bytes]) -> AsyncIterator[Entry]:
+async def string_entries(state: bytes, batches: AsyncIterator[bytes]) -> AsyncIterator[StringEntry]:
     """The state has each small value, and the offset of each large one."""
     large = {}
     for bucket in _decode_strings(state):
@@ -43,30 +37,40 @@ async def string_entries(state: bytes, batches: AsyncIterator[bytes]) -> AsyncIt
             if isinstance(value, int):
                 large[value] = name, deadline_ms
             else:
-                yield {"type": "string", "name": name, "value": value, "deadline_ms": deadline_ms}
+                yield StringEntry(name, value, deadline_ms)
     async for data in batches:
-        for each in _decode_batches(data):
-            if found := large.pop(each.base_offset, None):
-                yield {"type": "string", "name": found[0], "value": each.payload, "deadline_ms": found[1]}
+        for batch in _decode_batches(data):
+            if batch.base_offset in large:
+                name, deadline_ms = large.pop(batch.base_offset)
+                yield StringEntry(name, batch.payload, deadline_ms)
     assert not large, "the batches include every live offset"
 
 
 async def pages(page: Page, batches: AsyncIterator[bytes], snapshot: bytes) -> AsyncIterator[bytes]:
-    """Yield a partition's encoded pages, beginning with `page`, which is empty."""
-    size_bytes = 0
+    """Yield a partition's encoded pages, beginning with `page`, and leave out batches before its `previous_end`.
+
+    The snapshot begins in the last page of batches, so that a small partition needs only one.
+    """
+    assert not page.batches
 
     def take() -> bytes:
         encoded = msgpack.encode(page)
-        page.previous_end = page.batches[-1].end if page.batches else page.previous_end
-        page.batches, page.chunk_position = [], page.chunk_position + len(page.chunk)
+        if page.batches:
+            page.previous_end = page.batches[-1].end
+        page.batches = []
+        page.chunk_position += len(page.chunk)
         return encoded
 
+    free_bytes = PAGE_BYTES
     async for data in batches:
-        if page.batches:
-            yield take()
-        page.batches = [each for each in _decode_batches(data) if each.base_offset >= page.previous_end]
-        size_bytes = len(data)
+        decoded = _decode_batches(data)
+        for start in range(0, len(decoded), PAGE_BATCHES):
+            if page.batches:
+                yield take()
+            candidates = decoded[start : start + PAGE_BATCHES]
+            page.batches = [batch for batch in candidates if batch.base_offset >= page.previous_end]
+            free_bytes = max(0, PAGE_BYTES - len(data))
     while page.batches or page.chunk_position < len(snapshot):
-        page.chunk = snapshot[page.chunk_position : page.chunk_position + max(0, PAGE_BYTES - size_bytes)]
-        size_bytes = 0
+        page.chunk = snapshot[page.chunk_position : page.chunk_position + free_bytes]
+        free_bytes = PAGE_BYTES
         yield take()

@@ -22,6 +22,7 @@ RANGES_MAX = 1_000
 """Maximum offset ranges or names in one operation."""
 ERROR_CHARACTERS_MAX = 1_000
 URL_CHARACTERS_MAX = 1_000
+IMPORT_COMPLETE = -1
 
 Count = Annotated[int, Meta(ge=0, le=1 << 61)]
 Spans = Annotated[list[tuple[Count, Count]], Meta(max_length=RANGES_MAX)]
@@ -170,6 +171,10 @@ class Target(Struct):
     """The restored queues and topics whose expiry is paused."""
     entries: bytes
     """If requested: its definitions and a page of its strings, as a CBOR sequence."""
+    time_ms: int = 0
+    """The node's clock. Version 0.3 leaves it out."""
+    knows_origins: bool = False
+    """Whether all nodes know `Origin`, `DescribeImports`, `TrimImport` and `MoveRestored`."""
 
 
 class DescribeTarget(Operation[Target]):
@@ -200,10 +205,53 @@ class DropTopic(Operation[None]):
 
     name: str
     source: Id
+    by_follower: bool = False
+    """If set, it is refused once a promotion has begun."""
+
+
+class Origin(Struct, array_like=True, frozen=True):
+    """The checkpoint or backup directory that an import follows."""
+
+    archive_id: Annotated[str, Meta(max_length=64)]
+    """Or the id of a backup directory, whose number and time are 0. It is empty in backup format 2."""
+    number: Count
+    time_ms: Count
+    request: Annotated[str, Meta(max_length=64)] = ""
+    """How the operator asked for it."""
+
+    def is_same(self, other: Origin) -> bool:
+        return (self.archive_id, self.number, self.time_ms) == (other.archive_id, other.number, other.time_ms)
+
+    def leads_to(self, other: Origin, *, is_final: bool) -> bool:
+        """Return whether an import can continue with `other`. It is final once its snapshot has begun."""
+        if is_final or other.number <= self.number:
+            return self.is_same(other)
+        return self.archive_id in ("", other.archive_id)
+
+
+class ImportStatus(Struct):
+    export_id: str
+    """Empty if no import has begun."""
+    origin: Origin | None
+    start: int
+    """It has no batches below this offset, because they were unneeded or stayed in the archive."""
+    end: int
+    """The offset after the imported batches, or 0 for a complete import without an origin."""
+    is_final: bool
+    has_new_messages: bool
+    """Whether messages are known to have been published after the import."""
+    messages: int
+    """The partition's backlog."""
+
+
+class DescribeImports(Operation[list[ImportStatus]]):
+    """Describe each partition of a queue or topic."""
+
+    name: str
 
 
 class PrepareImport(Operation[int]):
-    """Begin or continue an import. The result is the offset after its batches, or -1 if it is complete."""
+    """Begin or continue an import. The result is the offset after its batches, or IMPORT_COMPLETE."""
 
     name: str
     partition: Count
@@ -211,6 +259,32 @@ class PrepareImport(Operation[int]):
     snapshot_bytes: Annotated[int, Meta(ge=0, lt=1 << 32)]
     dropped: Spans
     """Offsets that the snapshot will not need."""
+    origin: Origin | None = None
+
+
+class TrimImport(Operation[None]):
+    """Send a standby's partition a chunk of its snapshot. After the last, it frees what that does not need."""
+
+    name: str
+    partition: Count
+    origin: Origin
+    snapshot_bytes: Annotated[int, Meta(ge=1, lt=1 << 32)]
+    position: Count
+    chunk: bytes
+
+
+class MoveStatus(Struct):
+    is_running: bool
+    moved: int
+    problem: str
+
+
+class MoveRestored(Operation[MoveStatus]):
+    """Describe the redrive of a restored queue into a live one. With `starts`, first start or continue it."""
+
+    name: str
+    into: str
+    starts: bool
 
 
 class PutPage(Operation[bool]):
@@ -242,6 +316,9 @@ _DECODER: msgpack.Decoder[Operation[Any]] = msgpack.Decoder(
     | PutTopic
     | DropTopic
     | PrepareImport
+    | DescribeImports
+    | TrimImport
+    | MoveRestored
     | PutPage
     | AdvanceRestore
 )

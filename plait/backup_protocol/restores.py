@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated, Literal
 
-from msgspec import Meta, Struct
+from msgspec import UNSET, Meta, Struct, UnsetType
 
 TIME_MS_MAX = 253_402_300_799_000
 """The end of the year 9999."""
@@ -17,6 +17,10 @@ class RestoreRequest(Struct, frozen=True, forbid_unknown_fields=True):
     name: FullName
     new_name: FullName
     at_ms: Annotated[int, Meta(ge=0, le=TIME_MS_MAX)] | None = None
+    checkpoint: Annotated[int, Meta(ge=1, lt=1 << 32, description="In place of at_ms.")] | UnsetType = UNSET
+    into_existing: (
+        Annotated[bool, Meta(description="Add the messages to the live queue new_name.")] | UnsetType
+    ) = UNSET
 
 
 class RestoreJob(Struct):

@@ -1,4 +1,4 @@
-"""The process in which a node runs `plait restore --only NAME --as NEW` for the HTTP API."""
+"""The process in which a node runs `plait restore --only NAME` for the HTTP API."""
 
 from __future__ import annotations
 
@@ -25,7 +25,8 @@ async def _restore(cluster: Cluster, pipe: Pipe, arguments: bytearray) -> None:
     settings, job = msgpack.decode(arguments, type=tuple[ArchiveSettings, RestoreJob])
 
     def note(label: str, fraction: float) -> None:
-        job.step, job.percent = label, min(100, int(fraction * 100))
+        job.step = label
+        job.percent = min(100, int(fraction * 100))
 
     async def report() -> None:
         with suppress(trio.BrokenResourceError):
@@ -41,7 +42,8 @@ async def _restore(cluster: Cluster, pipe: Pipe, arguments: bytearray) -> None:
             await restore_for_node(cluster, settings.url, settings.key, job)
             job.state = "done"
         except PlaitError as error:
-            job.state, job.error = "failed", error.message
+            job.state = "failed"
+            job.error = error.message
 
 
 if __name__ == "__main__":

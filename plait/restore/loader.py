@@ -2,16 +2,30 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Container, Iterable, Mapping, Sequence
 from itertools import groupby
 from typing import Literal
 
-import cbor2
+from msgspec.structs import replace
 
 from plait.archive.errors import Damaged
 from plait.archive.tasks import for_each
-from plait.backup_directory.files import Entry, Section
+from plait.backup_directory.files import Section
+from plait.backup_protocol.entries import (
+    AuthenticationEntry,
+    DeadlineEntry,
+    Entry,
+    ExchangeEntry,
+    NamespaceEntry,
+    OffsetsEntry,
+    StringEntry,
+    StringsEntry,
+    SubscriptionEntry,
+    TopicEntry,
+    encode_entry,
+)
 from plait.backup_protocol.operations import (
+    IMPORT_COMPLETE,
     RANGES_MAX,
     AdvanceRestore,
     Cluster,
@@ -23,7 +37,6 @@ from plait.backup_protocol.operations import (
 from plait.progress import Progress
 from plait.restore.sources import Backup
 from plait.wire.errors import AlreadyExists, BadRequest, InUse, StaleGeneration
-from plait.wire.native.requests.backup import MARKER_PREFIX
 
 REQUESTS_IN_FLIGHT = 16
 STRINGS_BATCH_BYTES = 256 << 10
@@ -35,6 +48,8 @@ SMALL_PARTITIONS_IN_FLIGHT = 32
 
 
 class Loader:
+    """Writes parts of a backup to a cluster. In the scope "standby", partitions get no snapshot."""
+
     def __init__(
         self,
         cluster: Cluster,
@@ -47,112 +62,153 @@ class Loader:
         self._backup = backup
         self._scope = scope
         self._names = names or {name: name for name in backup.topics}
-        self._deadlines = {e["topic"]: e["deadline_ms"] for e in backup.definitions if e["type"] == "deadline"}
-        self.sections = [each for each in backup.manifest.partitions if each.name in self._names]
+        self._deadlines = {
+            entry.topic: entry.deadline_ms for entry in backup.definitions if isinstance(entry, DeadlineEntry)
+        }
+        self.sections = [section for section in backup.manifest.partitions if section.name in self._names]
 
     def source_of(self, name: str) -> str:
-        """A whole cluster's marker names the checkpoint, so its topics can carry over from a standby."""
-        origin = self._backup.manifest.id if self._scope == "single" else self._backup.series
-        return f"{origin}-{self._backup.topics[name]['id']}"
+        """Return the id with which the cluster marks a queue or topic as loading.
 
-    async def drop_others(self, loading: Mapping[str, str]) -> None:
-        """Delete what a standby has loaded, and the backup no longer has."""
-        others = (
-            each for each in loading.items() if each[0] not in self._names or self.source_of(each[0]) != each[1]
-        )
-        await for_each(others, lambda each: self._cluster.run(DropTopic(*each)), REQUESTS_IN_FLIGHT)
+        For a whole cluster, only the marker names the checkpoint, so that topics can carry over from a standby.
+        """
+        prefix = self._backup.manifest.id if self._scope == "single" else self._backup.series
+        return f"{prefix}-{self._backup.topics[name].id}"
+
+    def continued(self, loading: Mapping[str, str]) -> set[str]:
+        """Return the backup's queues and topics that are already loading from the same source."""
+        return {name for name, new_name in self._names.items() if loading.get(new_name) == self.source_of(name)}
+
+    async def drop_others(self, loading: Mapping[str, str], misfits: Container[str]) -> None:
+        """Delete the loading queues and topics that the backup lacks, and `misfits`."""
+        assert self._scope != "single", "the others belong to other restores"
+        continued = self.continued(loading)
+        drops = [
+            DropTopic(name, source, by_follower=self._scope == "standby")
+            for name, source in loading.items()
+            if name not in continued or name in misfits
+        ]
+        await for_each(drops, self._cluster.run, REQUESTS_IN_FLIGHT)
 
     async def put_entries(self, label: str, entries: Sequence[Entry]) -> None:
+        """Write entries in order. Neighbours of one type are independent, and go concurrently."""
+
+        def type_of(entry: Entry) -> str:
+            return "topic" if isinstance(entry, TopicEntry) else entry.type
+
         async def put(entry: Entry) -> None:
             await self.put_entry(entry)
             progress.advance(1)
 
         with Progress(label, len(entries)) as progress:
-            # Entries of one type do not depend on each other.
-            for _, run in groupby(entries, lambda each: "topic" if each["type"] == "queue" else each["type"]):
-                await for_each(run, put, REQUESTS_IN_FLIGHT)
+            for _, neighbours in groupby(entries, type_of):
+                await for_each(neighbours, put, REQUESTS_IN_FLIGHT)
 
     async def put_entry(self, entry: Entry) -> None:
+        """Raises InUse if a client is in the way."""
+        operation = self._operation_for(entry)
+        if operation is None:
+            return
         try:
-            if entry["type"] in ("queue", "topic"):
-                name = entry["name"]
-                renamed = cbor2.dumps(entry | {"name": self._names[name]})
-                await self._cluster.run(
-                    PutTopic(renamed, self.source_of(name), self._deadlines.get(name, 0), self._scope)
-                )
-            elif entry["type"] in ("subscription", "offsets"):
-                if entry["topic"] in self._names:
-                    await self._cluster.run(PutEntry(cbor2.dumps(entry | {"topic": self._names[entry["topic"]]})))
-            elif entry["type"] not in ("authentication", "deadline"):
-                await self._cluster.run(PutEntry(cbor2.dumps(entry)))
+            await self._cluster.run(operation)
         except StaleGeneration:
+            assert isinstance(entry, OffsetsEntry)
             raise InUse(
-                f"group {entry['group']!r} has active consumers; stop them, and run the restore again"
+                f"group {entry.group!r} has active consumers; stop them, and run the restore again"
             ) from None
         except AlreadyExists:
-            if self._scope == "single" or "name" not in entry:
+            if self._scope == "single":
+                raise
+            if not isinstance(entry, TopicEntry | SubscriptionEntry | ExchangeEntry | NamespaceEntry):
                 raise
             raise InUse(
-                f"a client created {entry['type']} {entry['name']!r} with other settings than the backup's; "
+                f"a client created {entry.type} {entry.name!r} with other settings than the backup's; "
                 "stop that client, delete what it created, and run the restore again"
             ) from None
 
     async def put_strings(self) -> None:
         batches: list[Entry] = []
-        size_bytes = 0
-        async for entry in self._backup.strings():
-            size_bytes += len(entry["name"]) + len(entry["value"]) + STRING_OVERHEAD_BYTES
-            if not batches or size_bytes > STRINGS_BATCH_BYTES:
-                if len(batches) == REQUESTS_IN_FLIGHT:
-                    await for_each(batches, self.put_entry, REQUESTS_IN_FLIGHT)
-                    batches = []
-                batches.append({"type": "strings", "entries": []})
-                size_bytes = len(entry["value"])
-            batches[-1]["entries"].append(entry)
+        async for batch in _batched(self._backup.strings()):
+            batches.append(batch)
+            if len(batches) == REQUESTS_IN_FLIGHT:
+                await for_each(batches, self.put_entry, REQUESTS_IN_FLIGHT)
+                batches = []
         await for_each(batches, self.put_entry, REQUESTS_IN_FLIGHT)
 
     async def put_messages(self, sections: Sequence[Section]) -> None:
-        async def load(section: Section) -> None:
-            plan, left_bytes = self._backup.plan(section), section.size_bytes
-            plan.name = self._names[section.name]
-            plan.snapshot_bytes *= self._scope != "standby"
-            if not (is_complete := (offset := await self._cluster.run(plan)) < 0):
-                async for page in self._backup.pages(section, plan, offset):
-                    is_complete = await self._cluster.run(PutPage(plan.name, section.partition, page))
-                    progress.advance(len(page))
-                    left_bytes -= len(page)
-            if plan.snapshot_bytes and not is_complete:
-                raise BadRequest(
-                    f"partition {section.partition} of {section.name} lacks pages; use another backup"
-                )
-            progress.advance(left_bytes)
-
-        if await self._backup.has_lost_tiers(sections):  # from here on, the loading topics protect those records
+        """Import partitions whose queues and topics are loading."""
+        # The archiver's deletion rule relies on this order: create the loading topics, check that the checkpoint
+        # has not expired, and only then refer to its tiered records.
+        if await self._backup.has_lost_tiers(sections):
             raise Damaged("the checkpoint has expired")
-        with Progress("messages", sum(each.size_bytes for each in sections), "bytes") as progress:
-            await _for_each_section(sections, load)
+        with Progress("messages", sum(section.size_bytes for section in sections), "bytes") as progress:
+            await for_each_section(sections, lambda section: self._put_partition(section, progress))
 
     async def finish(self, pause_expiry: bool) -> list[str]:
-        """Open the queues and topics for publishes. Return those whose expiry stays paused."""
-        paused = {self._names[each.name] for each in self.sections if each.messages and pause_expiry}
+        """End the loading of the queues and topics. Return those whose expiry stays paused."""
+        assert self._scope != "standby"
+        paused = set()
+        if pause_expiry:
+            paused = {self._names[section.name] for section in self.sections if section.messages}
         await advance(self._cluster, "loaded", self._names.values())
         await advance(self._cluster, "resumed", (name for name in self._names.values() if name not in paused))
         return sorted(paused)
 
+    def _operation_for(self, entry: Entry) -> PutTopic | PutEntry | None:
+        match entry:
+            case TopicEntry(name):
+                renamed = encode_entry(replace(entry, name=self._names[name]))
+                return PutTopic(renamed, self.source_of(name), self._deadlines.get(name, 0), self._scope)
+            case SubscriptionEntry() | OffsetsEntry():
+                if entry.topic not in self._names:
+                    return None
+                return PutEntry(encode_entry(replace(entry, topic=self._names[entry.topic])))
+            case AuthenticationEntry() | DeadlineEntry():  # a deadline goes with its topic
+                return None
+        return PutEntry(encode_entry(entry))
 
-async def put_marker(cluster: Cluster, backup_id: str) -> None:
-    entry = {"type": "topic", "name": MARKER_PREFIX + backup_id, "settings": {}, "id": 0}
-    await cluster.run(PutEntry(cbor2.dumps(entry)))
+    async def _put_partition(self, section: Section, progress: Progress) -> None:
+        plan = self._backup.plan(section)
+        plan.name = self._names[section.name]
+        if self._scope == "standby":
+            plan.snapshot_bytes = 0
+        offset = await self._cluster.run(plan)
+        is_complete = offset == IMPORT_COMPLETE
+        sent_bytes = 0
+        if not is_complete:
+            async for page in self._backup.pages(section, plan, offset):
+                is_complete = await self._cluster.run(PutPage(plan.name, section.partition, page))
+                progress.advance(len(page))
+                sent_bytes += len(page)
+        if plan.snapshot_bytes and not is_complete:
+            raise BadRequest(f"partition {section.partition} of {section.name} lacks pages; use another backup")
+        progress.advance(section.size_bytes - sent_bytes)
 
 
 async def advance(cluster: Cluster, step: Literal["loaded", "resumed", "unmarked"], names: Iterable[str]) -> None:
+    """Run `AdvanceRestore` for any number of names."""
     names = list(names)
     for start in range(0, len(names), RANGES_MAX):
         await cluster.run(AdvanceRestore(step, names[start : start + RANGES_MAX]))
 
 
-async def _for_each_section(sections: Sequence[Section], work: Callable[[Section], Awaitable[None]]) -> None:
-    small = (each for each in sections if each.size_bytes <= SMALL_PARTITION_BYTES)
-    large = (each for each in sections if each.size_bytes > SMALL_PARTITION_BYTES)
+async def for_each_section(sections: Sequence[Section], work: Callable[[Section], Awaitable[None]]) -> None:
+    small = (section for section in sections if section.size_bytes <= SMALL_PARTITION_BYTES)
+    large = (section for section in sections if section.size_bytes > SMALL_PARTITION_BYTES)
     await for_each(small, work, SMALL_PARTITIONS_IN_FLIGHT)
     await for_each(large, work, PARTITIONS_IN_FLIGHT)
+
+
+async def _batched(strings: AsyncIterator[StringEntry]) -> AsyncIterator[StringsEntry]:
+    batch: list[StringEntry] = []
+    batch_bytes = 0
+    async for string in strings:
+        size_bytes = len(string.name) + len(string.value) + STRING_OVERHEAD_BYTES
+        if batch and batch_bytes + size_bytes > STRINGS_BATCH_BYTES:
+            yield StringsEntry(batch)
+            batch = []
+            batch_bytes = 0
+        batch.append(string)
+        batch_bytes += size_bytes
+    if batch:
+        yield StringsEntry(batch)

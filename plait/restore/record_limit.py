@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Container, Mapping
 from dataclasses import dataclass
 from typing import Any
@@ -23,7 +24,7 @@ class RecordLimit:
 
     @property
     def flag(self) -> str:
-        return f"--max-record-bytes {-(-self.size_bytes >> 20)}MiB"
+        return f"--max-record-bytes {math.ceil(self.size_bytes / (1 << 20))}MiB"
 
     def is_met(self, limits: Mapping[str, Any]) -> bool:
         return bool(self.size_bytes <= limits[self.broker_limit])
@@ -31,34 +32,38 @@ class RecordLimit:
 
 async def needed_limits(backup: Backup, names: Container[str] | None = None) -> list[RecordLimit]:
     """Return the limits that the backup needs, or its named queues and topics, largest first."""
-    needed, string_bytes = [], MAX_RECORD_BYTES
+    needed = []
+    string_bytes = MAX_RECORD_BYTES
     if names is None:
         names = backup.topics
         async for entry in backup.strings():
-            if len(entry["value"]) > string_bytes:
-                string_bytes = len(entry["value"])
-                cause = f"string {entry['name']!r} has {string_bytes:,} bytes"
+            if len(entry.value) > string_bytes:
+                string_bytes = len(entry.value)
+                cause = f"string {entry.name!r} has {string_bytes:,} bytes"
                 needed.append(RecordLimit(string_bytes, "max_record_bytes", cause))
-    for entry in (each for name, each in backup.topics.items() if name in names):
-        if (size_bytes := entry.get("settings", {}).get("max_record_bytes") or 0) > 0:
-            cause = f"{entry['type']} {entry['name']!r} has max_record_bytes={size_bytes:,}"
+    for topic in backup.topics.values():
+        size_bytes = topic.settings.get("max_record_bytes")
+        if size_bytes and topic.name in names:
+            cause = f"{topic.label} has max_record_bytes={size_bytes:,}"
             needed.append(RecordLimit(size_bytes, "max_record_bytes", cause))
     for section in backup.manifest.partitions:
         if section.size_bytes > MAX_BATCH_BYTES and section.name in names:
             size_bytes = backup.largest_page_bytes(section)
             cause = f"{section.name!r} holds a message or batch of {size_bytes / (1 << 20):.1f} MiB"
             needed.append(RecordLimit(size_bytes - PAGE_OVERHEAD_BYTES, "max_batch_bytes", cause))
-    return sorted(needed, key=lambda each: -each.size_bytes)
+    return sorted(needed, key=lambda limit: -limit.size_bytes)
 
 
 def first_unmet(needed: list[RecordLimit], limits: Mapping[str, Any] | None = None) -> RecordLimit | None:
     """Return the largest need that a broker's limits do not meet. The default is a broker without gateways."""
     limits = limits or {"max_record_bytes": MAX_RECORD_BYTES, "max_batch_bytes": MAX_BATCH_BYTES}
-    return next((each for each in needed if not each.is_met(limits)), None)
+    return next((limit for limit in needed if not limit.is_met(limits)), None)
 
 
 async def check_limits(backup: Backup, limits: Mapping[str, int], names: Container[str] | None = None) -> None:
-    if unmet := first_unmet(await needed_limits(backup, names), limits):
+    """Raise BadRequest if a cluster's limits are too low for the backup, or its named queues and topics."""
+    unmet = first_unmet(await needed_limits(backup, names), limits)
+    if unmet:
         raise BadRequest(
             f"{unmet.cause}, and the cluster's record limit is {limits['max_record_bytes']:,} bytes; "
             f"nothing was written: restart every node with {unmet.flag}"

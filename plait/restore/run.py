@@ -1,130 +1,241 @@
-"""Chooses a checkpoint and restores it, for the CLI and for a node."""
+"""The entry points of a restore, for the CLI and for a node. They raise PlaitError."""
 
 from __future__ import annotations
 
+import time
 from collections import Counter
-from collections.abc import Collection, Sequence
-from fnmatch import fnmatchcase
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from plait.archive.errors import BackupInvalid, Damaged, StoreFailed, abridged
-from plait.archive.location import check_url
-from plait.archive.reader import Archive, archives_in, only_one
+from plait.archive.format import Checkpoint, format_time
+from plait.archive.reader import Archive, archives_in
 from plait.archive.store import Store
-from plait.backup_directory.files import Manifest, decode_entries
+from plait.backup_directory.files import Manifest
 from plait.backup_protocol.operations import Cluster, DescribeTarget, Target
 from plait.backup_protocol.restores import RestoreJob
-from plait.restore.restore import PROMOTING, Restore, select, spellings
-from plait.restore.sources import ArchivedBackup, Backup, checkpoint_number
-from plait.wire.errors import NotFound, OutcomeUnknown, PlaitError, TimedOut, Unavailable
+from plait.restore import lookups
+from plait.restore.choice import (
+    CLOCK_ERROR_MS_MAX,
+    LATEST,
+    When,
+    choose_archive,
+    choose_checkpoint,
+    cluster_id_of,
+    is_long_before,
+)
+from plait.restore.markers import checkpoint_numbers
+from plait.restore.merge import Merge
+from plait.restore.names import matching, select
+from plait.restore.restore import Restore
+from plait.restore.sources import ArchivedBackup, Backup
+from plait.restore.survey import find_origin, take_survey
+from plait.wire.errors import InUse, NotFound, OutcomeUnknown, PlaitError, TimedOut, Unavailable
 
 NOT_UPGRADED = "this needs version 0.3 on every node; nothing was done: upgrade them, or use the cluster's version"
 
 
-class Selection(Struct):
-    time_ms: int | None = None
-    is_fixed: bool = False
-    checkpoint: int | None = None
+class Selection(Struct, frozen=True):
+    """What to restore. The default is the whole cluster."""
+
     only: tuple[str, ...] = ()
     new_name: str | None = None
+    into: str | None = None
 
 
-class Checkpoints:
-    """Chooses the cluster in an archive, and its checkpoint."""
+class _Interrupted(Struct, frozen=True):
+    """What earlier runs have left unfinished of a selection."""
 
-    def __init__(self, url: str, key: bytes, choices: Selection) -> None:
-        self._store, self._key = Store(check_url(url)), key
-        self._choices = choices
-
-    async def archive(self, target: Target | None) -> Archive:
-        """A new cluster may already have added its own, empty checkpoints. Only --only prefers those."""
-        found = await archives_in(self._store, self._key)
-        if target is None:
-            return only_one(found)
-        begun = [a for a in found if any(checkpoint_number(a.cluster_id, m) is not None for m in target.markers)]
-        likely = [each for each in found if (each.cluster_id == target.cluster_id) == bool(self._choices.only)]
-        return only_one(begun or likely or found)
-
-    async def open(self, target: Target | None) -> ArchivedBackup:
-        """An interrupted restore continues with its checkpoint, unless a number or date names another."""
-        archive, choices, begun = await self.archive(target), self._choices, list[str]()
-        if target is not None and not choices.is_fixed:
-            names = [choices.new_name] if choices.new_name else choices.only
-            loading = matching(target.loading, names, target)
-            begun = target.markers or [target.loading[each] for each in loading]
-        numbers = [n for each in begun if (n := checkpoint_number(archive.cluster_id, each)) and n != PROMOTING]
-        if numbers and await archive.has_expired(numbers[0]):
-            advice = _after_expiry(loading if choices.only else ())
-            raise BackupInvalid(
-                f"an interrupted restore needs checkpoint {numbers[0]}, which has expired; {advice}"
-            )
-        number = next(iter(numbers), None) if choices.checkpoint is None else choices.checkpoint
-        checkpoint = await (archive.choose(choices.time_ms) if number is None else archive.checkpoint(number))
-        return await ArchivedBackup.open(archive, checkpoint)
-
-
-async def restore_for_node(cluster: Cluster, url: str, key: bytes, job: RestoreJob) -> None:
-    """Do what --only, --as and --at do, and put the outcome into `job`. Raises PlaitError."""
-    request, target = job.request, await describe_target(cluster)
-    choices = Selection(
-        time_ms=request.at_ms, is_fixed=request.at_ms is not None, only=(request.name,), new_name=request.new_name
-    )
-    restoring = Restore(cluster, target, "", allow_anonymous=False, pause_expiry=True)
-    try:
-        backup = await Checkpoints(url, key, choices).open(target)
-        manifest = await load(restoring, backup, choices)
-    except PlaitError as error:
-        raise (incomplete(error) if restoring.has_written else error) from None
-    job.messages, job.checkpoint_ms = manifest.counts["message"], backup.checkpoint.time_ms
-    job.warnings = restoring.warnings + [f"it lacks the latest messages of {each}" for each in manifest.omitted]
+    numbers: list[int]
+    """Their checkpoints."""
+    names: list[str]
+    request: str
+    """The label of their `When`, if it was recorded."""
 
 
 async def describe_target(cluster: Cluster) -> Target:
-    if not (target := await cluster.run(DescribeTarget(with_entries=True))).is_upgraded:
+    target = await cluster.run(DescribeTarget(with_entries=True))
+    if not target.is_upgraded:
         raise Unavailable(NOT_UPGRADED)
     return target
 
 
-async def load(restoring: Restore, backup: Backup, choices: Selection) -> Manifest:
-    names = select(backup, choices.only, choices.new_name, restoring.existing)
-    try:
-        if names:
-            return narrowed(backup, await restoring.only(backup, names))
-        await restoring.everything(backup)
-    except Damaged:
-        if not (isinstance(backup, ArchivedBackup) and await backup.has_expired()):
-            raise
-        target = await restoring.cluster.run(DescribeTarget())
-        loading = sorted(target.loading.keys() & names.values())
-        first = f"{_after_expiry(loading)}, and " if loading or target.markers else ""
-        raise BackupInvalid(
-            f"checkpoint {backup.checkpoint.number} expired during the restore; {first}choose a later checkpoint"
-        ) from None
+async def restore_backup(restore: Restore, backup: Backup, selection: Selection) -> Manifest:
+    """Return the manifest of what was restored."""
+    if selection.into:
+        (name,) = selection.only
+        return narrowed(backup, [await Merge(restore, name, selection.into).run(backup)])
+    if selection.only:
+        names = select(backup, selection.only, selection.new_name, restore.existing)
+        return narrowed(backup, await restore.only(backup, names))
+    await restore.everything(backup)
     return backup.manifest
 
 
-def _after_expiry(loading: Sequence[str]) -> str:
-    return f"delete {abridged(loading)}, which it was loading" if loading else "start a new cluster"
+async def restore_checkpoint(
+    restore: Restore, archive: Archive, selection: Selection, when: When
+) -> tuple[Checkpoint, Manifest]:
+    """Choose a checkpoint and restore it, or continue an interrupted restore."""
+    interrupted = await _find_interrupted(restore, archive, selection)
+    if interrupted.numbers:
+        checkpoint = await _choose_again(restore, archive, selection, when, interrupted)
+    else:
+        checkpoint = await _choose(restore, archive, when)
+    backup = await ArchivedBackup.open(archive, checkpoint, when.label)
+    try:
+        if interrupted.numbers and not selection.only:
+            await _continue_cluster(restore, archive, backup, when)
+            return checkpoint, backup.manifest
+        return checkpoint, await restore_backup(restore, backup, selection)
+    except Damaged:
+        if not await backup.has_expired():
+            raise
+        restore.target = await restore.cluster.run(DescribeTarget())
+        advice = _how_to_change(selection, _unfinished(restore, selection))
+        raise BackupInvalid(f"checkpoint {checkpoint.number} expired during the restore; {advice}") from None
+
+
+async def _choose(restore: Restore, archive: Archive, when: When) -> Checkpoint:
+    """Choose a checkpoint by the cluster's clock, which is more likely than this machine's to be the archive's."""
+    local_ms = local_time_ms()
+    now_ms = restore.target.time_ms or local_ms
+    checkpoint = await choose_checkpoint(archive, when, now_ms, restore.warnings)
+    if when == LATEST:
+        is_running = checkpoint.cluster_id == restore.target.cluster_id
+        if is_running and checkpoint.interval_ms and is_long_before(checkpoint, now_ms):
+            restore.warnings.append(
+                f"archiving has stopped: the last checkpoint is of {format_time(checkpoint.time_ms)}"
+            )
+    elif when.number is None and abs(now_ms - local_ms) > CLOCK_ERROR_MS_MAX:
+        restore.warnings.append(
+            f"this machine's clock shows {format_time(local_ms)}, "
+            f"and the cluster's, which was used, {format_time(now_ms)}"
+        )
+    return checkpoint
+
+
+def local_time_ms() -> int:
+    return time.time_ns() // 1_000_000
+
+
+async def restore_for_node(cluster: Cluster, url: str, key: bytes, job: RestoreJob) -> None:
+    """Carry out a request of the HTTP API, and put the outcome into `job`."""
+    request = job.request
+    if request.into_existing:
+        selection = Selection((request.name,), into=request.new_name)
+    else:
+        selection = Selection((request.name,), new_name=request.new_name)
+    when = When(number=request.checkpoint or None, time_ms=request.at_ms)
+    restore = Restore(cluster, await describe_target(cluster), "", allow_anonymous=False, pause_expiry=True)
+    archive = await choose_archive(await archives_in(Store(url), key), restore.target, prefers_own=True)
+    with explaining_failure(restore):
+        checkpoint, manifest = await restore_checkpoint(restore, archive, selection, when)
+    job.messages = manifest.counts["message"]
+    job.checkpoint_ms = checkpoint.time_ms
+    job.warnings = restore.warnings + [
+        f"it lacks the latest messages of {omitted}" for omitted in manifest.omitted
+    ]
 
 
 def narrowed(backup: Backup, names: Collection[str]) -> Manifest:
-    sections = [each for each in backup.manifest.partitions if each.name in names]
-    counts = Counter(backup.topics[name]["type"] for name in names)
-    counts["message"] = sum(each.messages for each in sections)
-    omitted = [each for each in backup.manifest.omitted if each.name in names]
+    """Return the manifest of some queues and topics."""
+    sections = [section for section in backup.manifest.partitions if section.name in names]
+    counts = Counter(backup.topics[name].type for name in names)
+    counts["message"] = sum(section.messages for section in sections)
+    omitted = [partition for partition in backup.manifest.omitted if partition.name in names]
     return replace(backup.manifest, counts=counts, partitions=sections, omitted=omitted)
 
 
-def matching(names: Collection[str], patterns: Sequence[str], target: Target) -> list[str]:
-    definitions = decode_entries(target.entries)
-    meanings = [each for pattern in patterns for each in spellings(pattern, definitions)]
-    return [name for name in names if any(name == each or fnmatchcase(name, each) for each in meanings)]
+@contextmanager
+def explaining_failure(restore: Restore) -> Iterator[None]:
+    """Make an error after the first write say that the restore is incomplete."""
+    try:
+        yield
+    except PlaitError as error:
+        if restore.has_written:
+            raise _incomplete(error) from None
+        raise
 
 
-def incomplete(error: PlaitError) -> PlaitError:
-    """Say that the restore stopped. Only a transient error gets the advice to resume; others have their own."""
+def _unfinished(restore: Restore, selection: Selection) -> list[str]:
+    """Return the selection's queues and topics that a restore has created and not finished."""
+    target = restore.target
+    if selection.into:
+        staging = Merge(restore, selection.only[0], selection.into).staging
+        return [staging] if staging in target.loading or staging in target.paused else []
+    if selection.new_name:
+        return matching(target.loading, [selection.new_name], restore.existing)
+    return matching(target.loading, selection.only or ["*"], restore.existing)
+
+
+async def _find_interrupted(restore: Restore, archive: Archive, selection: Selection) -> _Interrupted:
+    target = restore.target
+    names = _unfinished(restore, selection)
+    if not selection.only:
+        ids = target.markers
+    elif target.markers:  # `Restore.only` refuses such a cluster
+        ids = []
+    else:
+        ids = [target.loading[name] for name in names if name in target.loading]
+    numbers = checkpoint_numbers(ids, await cluster_id_of(archive)) if ids else set()
+    origin = None
+    if target.knows_origins and (numbers or selection.into):
+        origin = await find_origin(restore.cluster, names)
+    if origin and origin.number:
+        numbers.add(origin.number)
+    return _Interrupted(sorted(numbers), names, origin.request if origin else "")
+
+
+async def _choose_again(
+    restore: Restore, archive: Archive, selection: Selection, when: When, interrupted: _Interrupted
+) -> Checkpoint:
+    """An age, or "the latest", keeps the meaning that it had in the first run of the same command."""
+    number = interrupted.numbers[0]
+    advice = _how_to_change(selection, interrupted.names)
+    is_repeated = not when.is_fixed and when.label == (interrupted.request or LATEST.label)
+    if is_repeated and len(interrupted.numbers) == 1:
+        if await archive.has_expired(number):
+            raise BackupInvalid(f"an interrupted restore needs checkpoint {number}, which has expired; {advice}")
+        if await lookups.last_number(archive, number):
+            restore.warnings.append(
+                f"continued with checkpoint {number}, which the interrupted restore had chosen"
+            )
+        return await archive.checkpoint(number)
+    checkpoint = await _choose(restore, archive, when)
+    may_change = when.is_fixed and not selection.only
+    if checkpoint.number not in interrupted.numbers and not may_change:
+        raise InUse(
+            f"an interrupted restore was loading checkpoint {abridged(interrupted.numbers)}, "
+            f"and this one asks for {checkpoint.number}; nothing was written: "
+            f"continue with --checkpoint {number}, or {advice}"
+        )
+    return checkpoint
+
+
+async def _continue_cluster(restore: Restore, archive: Archive, backup: ArchivedBackup, when: When) -> None:
+    """Finish the restore of a whole cluster, with the same checkpoint or another."""
+    survey = await take_survey(restore.cluster, restore.target, archive, backup, restore.existing_topics)
+    if when.number is None:
+        survey.check_history(archive, backup.checkpoint.number)
+    await backup.share_tiers(restore.cluster)
+    await restore.check_settings(backup)
+    if survey.misfits or backup.manifest.id not in restore.target.markers:
+        await backup.verify(held=survey.held)
+    restore.warnings += backup.unreadable_tiers(survey.tiered)
+    await restore.load(backup, survey.misfits)
+
+
+def _how_to_change(selection: Selection, unfinished: list[str]) -> str:
+    if selection.only and unfinished:
+        return f"delete {abridged(unfinished)}, which it was loading, and choose another checkpoint"
+    return "choose another with --checkpoint"
+
+
+def _incomplete(error: PlaitError) -> PlaitError:
+    """Only a transient error gets the advice to resume. Others have their own."""
     if isinstance(error, TimedOut | OutcomeUnknown):
         return Unavailable("the restore is incomplete, because the cluster did not answer; run it again to resume")
     if isinstance(error, NotFound):  # for example, an early consumer left an auto-delete queue

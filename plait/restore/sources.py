@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import AsyncIterator, Container, Sequence
+from collections.abc import AsyncIterator, Container, Mapping, Sequence
 from contextlib import suppress
-from functools import partial
-from hashlib import sha256
 from pathlib import Path
 
 from msgspec import DecodeError, msgpack
@@ -14,12 +12,10 @@ from msgspec import DecodeError, msgpack
 from plait.archive.errors import BackupInvalid, Damaged, abridged
 from plait.archive.format import FORMAT, Checkpoint, Index, SavedPart, format_time
 from plait.archive.reader import Archive
-from plait.archive.tasks import for_each
 from plait.archive.writer import DEFINITIONS_GROUP
 from plait.backup_directory.files import (
     DEFINITIONS,
     OFFSETS,
-    Entry,
     Manifest,
     Section,
     decode_entries,
@@ -27,23 +23,34 @@ from plait.backup_directory.files import (
     read_pages,
     verify,
 )
-from plait.backup_directory.parts import offset_entries, pages, string_entries, topics_of
-from plait.backup_protocol.operations import RANGES_MAX, Cluster, FindUnreadable, PrepareImport
+from plait.backup_directory.parts import offset_entries, pages, string_entries
+from plait.backup_protocol.entries import Entry, OffsetsEntry, QueueEntry, StringEntry, topics_of
+from plait.backup_protocol.operations import RANGES_MAX, Cluster, FindUnreadable, Origin, PrepareImport
 from plait.backup_protocol.pages import PAGE_FORMAT, Page
 from plait.backup_protocol.tiers import Blob, Span
 from plait.progress import Progress
+from plait.restore import lookups
+from plait.restore.blobs import find_tier_damage, read_in_order, verify_blobs
+from plait.restore.markers import backup_id
 
-READS_IN_FLIGHT = 8
+Held = Mapping[tuple[str, int], int]
+"""By name and partition: the offset below which the cluster has the batches."""
+COUNTED_AS = {"messages": "message", "strings": "string", "offsets": "offsets"}
+"""The key in a manifest's counts for each kind of part."""
 
 
 class DirectoryBackup:
+    """Has the methods of `ArchivedBackup` that a restore needs. They are documented there."""
+
     def __init__(self, directory: Path) -> None:
         """Verify the backup. Raises BackupInvalid or OSError."""
         self._directory = directory
         self.manifest = verify(directory)
-        self.definitions = [each for each in read_entries(directory, DEFINITIONS) if each["type"] != "string"]
+        entries = read_entries(directory, DEFINITIONS)
+        self.definitions: list[Entry] = [entry for entry in entries if not isinstance(entry, StringEntry)]
         self.topics = topics_of(self.definitions)
         self.series = self.manifest.id
+        self.origin = Origin(self.manifest.id, number=0, time_ms=0)
 
     async def share_tiers(self, cluster: Cluster) -> None:
         """A directory has a copy of every record."""
@@ -55,191 +62,261 @@ class DirectoryBackup:
         return []
 
     async def verify(self, names: Container[str] | None = None) -> None:
-        """That was done before connecting."""
+        """The constructor has done that."""
 
-    async def strings(self) -> AsyncIterator[Entry]:
+    async def strings(self) -> AsyncIterator[StringEntry]:
         for entry in read_entries(self._directory, DEFINITIONS):
-            if entry["type"] == "string":
+            if isinstance(entry, StringEntry):
                 yield entry
 
-    async def offsets(self) -> list[Entry]:
+    async def offsets(self) -> list[OffsetsEntry]:
         # An omitted partition starts again at offset 0, so an old offset, or none, could skip new records.
-        omitted = {(each.name, each.partition) for each in self.manifest.omitted}
-        return [
-            each
-            | {"offsets": [[r[0], 0, -1, ""] if (each["topic"], r[0]) in omitted else r for r in each["offsets"]]}
-            for each in read_entries(self._directory, OFFSETS)
-        ]
+        restarting = {(omitted.name, omitted.partition) for omitted in self.manifest.omitted}
+        entries = [entry for entry in read_entries(self._directory, OFFSETS) if isinstance(entry, OffsetsEntry)]
+        for entry in entries:
+            for row, (partition, *_) in enumerate(entry.offsets):
+                if (entry.topic, partition) in restarting:
+                    entry.offsets[row] = (partition, 0, -1, "")
+        return entries
 
     def largest_page_bytes(self, section: Section) -> int:
         return max(map(len, read_pages(self._directory, section)))
 
     def plan(self, section: Section) -> PrepareImport:
+        first = next(read_pages(self._directory, section), b"")
         try:
-            page = msgpack.decode(next(read_pages(self._directory, section), b""), type=Page)
+            page = msgpack.decode(first, type=Page)
         except (DecodeError, TypeError) as error:
             raise BackupInvalid(f"{section.name!r} has an invalid page ({error}); use another backup") from None
-        return PrepareImport(section.name, section.partition, page.export_id, page.snapshot_bytes, [])
+        return PrepareImport(section.name, section.partition, page.export_id, page.snapshot_bytes, [], self.origin)
 
     async def pages(self, section: Section, plan: PrepareImport, offset: int) -> AsyncIterator[bytes]:
-        """The partition ignores the pages that it has."""
+        """Yield all pages. The partition ignores those that it has."""
         for page in read_pages(self._directory, section):
             yield page
 
 
 class ArchivedBackup:
-    def __init__(self, archive: Archive, checkpoint: Checkpoint, index: Index, definitions: list[Entry]) -> None:
+    """One checkpoint. Its methods raise StoreFailed, or Damaged with the name of the object."""
+
+    def __init__(
+        self, archive: Archive, checkpoint: Checkpoint, index: Index, definitions: list[Entry], request: str
+    ) -> None:
         self._archive = archive
-        self._index = index
-        self.checkpoint = checkpoint
+        self._parts = list(index.values())
         self._is_shared = False
         self._tier_damage: list[str] = []
+        self.checkpoint = checkpoint
         self.definitions = definitions
         self.topics = topics_of(definitions)
         self.series = backup_id(checkpoint.cluster_id, checkpoint.series)
-        """Equal in backups whose ids and offsets mean the same."""
-        self.partitions = {(e.part.name, e.part.partition): e for e in index.values() if e.part.kind == "messages"}
-        counts = Counter(each["type"] for each in definitions)
-        for saved in index.values():
-            counts[{"messages": "message", "strings": "string"}.get(saved.part.kind, "offsets")] += saved.count
-        sections = [
-            Section(
-                *key,
-                0,
-                sum(each.size_bytes for each in saved.blobs())
-                + sum(max(e.stored_bytes, e.largest_bytes) for e in saved.spans),
-                saved.count,
-            )
-            for key, saved in self.partitions.items()
-        ]
-        name, time = backup_id(checkpoint.cluster_id, checkpoint.number), format_time(checkpoint.time_ms)
-        origin = checkpoint.plait_version, checkpoint.cluster_id
-        counts = Counter({"message": 0, **+counts})
-        self.manifest = Manifest(FORMAT, name, *origin, time, time, counts, sections, checkpoint.omitted)
+        """Equal in checkpoints of one archive whose ids and offsets mean the same."""
+        self.origin = Origin("", checkpoint.number, checkpoint.time_ms, request)
+        self.partitions = {(saved.part.name, saved.part.partition): saved for saved in self._of_kind("messages")}
+        self.manifest = _manifest(checkpoint, self._parts, definitions)
 
     @classmethod
-    async def open(cls, archive: Archive, checkpoint: Checkpoint) -> ArchivedBackup:
+    async def open(cls, archive: Archive, checkpoint: Checkpoint, request: str = "") -> ArchivedBackup:
+        """Read the index and the definitions. `request` is that of `Origin`."""
+        archive.cluster_id = checkpoint.cluster_id  # a copy's folder can have any name
         index = await archive.index(checkpoint)
-        return cls(
-            archive, checkpoint, index, decode_entries(await archive.read_all(index[DEFINITIONS_GROUP].state))
-        )
+        chunks = await lookups.read_many(archive, index[DEFINITIONS_GROUP].state)
+        return cls(archive, checkpoint, index, decode_entries(b"".join(chunks)), request)
 
-    async def share_tiers(self, cluster: Cluster) -> None:
-        """Leave the tiered records in the archive if the cluster's nodes can read them there."""
+    async def share_tiers(self, cluster: Cluster, *, needs_proof: bool = False) -> None:
+        """Leave the tiered records in the archive if the cluster's nodes can read them there.
+
+        If all spans are damaged, that cannot be tested. The records then stay, unless `needs_proof` is set.
+        """
+        spans = [span for saved in self._parts for span in saved.spans]
         samples: dict[str, Span] = {}
-        for span in (span for each in self._index.values() for span in each.spans):
+        for span in spans:
             with suppress(Damaged):
                 if span.cluster_id not in samples and await self._archive.extents(span, 0):
                     samples[span.cluster_id] = span
-        causes = [await cluster.run(FindUnreadable(each)) for each in samples.values()]
-        self._is_shared = not any(causes)
+        causes = [await cluster.run(FindUnreadable(span)) for span in samples.values()]
+        is_tested = all(span.cluster_id in samples for span in spans)
+        self._is_shared = not any(causes) and (is_tested or not needs_proof)
 
     async def has_lost_tiers(self, sections: Sequence[Section]) -> bool:
         """Return whether the checkpoint has expired, which frees tiered records that the restore does not read."""
-        shares = self._is_shared and any(self.partitions[each.name, each.partition].spans for each in sections)
-        return shares and await self.has_expired()
+        has_tiers = any(self._saved(section).spans for section in sections)
+        return self._is_shared and has_tiers and await self.has_expired()
 
     async def has_expired(self) -> bool:
         return await self._archive.has_expired(self.checkpoint.number)
 
     def warnings(self, cluster_id: str, names: Container[str]) -> list[str]:
-        parts = (each for each in self._index.values() if self._is_shared and each.part.name in names)
-        lenders = sorted({span.cluster_id for each in parts for span in each.spans} - {cluster_id})
-        return [f"{each}; reading those records fails until it is back" for each in self._tier_damage] + [
-            f"keep {self._archive.of_cluster(each).url}: it has the only copy of the tiered records, until "
-            "this cluster's archiver has copied them"
-            for each in lenders
+        """Describe how the named topics depend on the archive after their restore into a cluster."""
+        if not self._is_shared:
+            return []
+        warnings = [f"{finding}; reading those records fails until it is back" for finding in self._tier_damage]
+        lenders = {span.cluster_id for saved in self._parts if saved.part.name in names for span in saved.spans}
+        for lender in sorted(lenders - {cluster_id}):
+            warnings.append(
+                f"keep {self._archive.of_cluster(lender).url}: it has the only copy of the tiered records, until "
+                "this cluster's archiver has copied them"
+            )
+        return warnings
+
+    def unreadable_tiers(self, tiered: set[str]) -> list[str]:
+        """Warn if an earlier run left records of these topics in the archive, and the nodes cannot read it now."""
+        if self._is_shared or not tiered:
+            return []
+        return [
+            f"the tiered records of {abridged(sorted(tiered))} are only in the archive, where not every node can "
+            "read them now; check the nodes' --archive"
         ]
 
-    async def verify(self, names: Container[str] | None = None) -> None:
-        """Read everything, or what the named queues and topics need. Raises BackupInvalid."""
-        parts, sizes = self._index.values(), dict[str, dict[str, int]]()
-        wanted = [
-            each for each in parts if names is None or each.part.name in names or each.part.kind == "offsets"
-        ]
+    async def verify(self, names: Container[str] | None = None, held: Held | None = None) -> None:
+        """Read everything, or what the named queues and topics need, except for the batches in `held`."""
+        parts = self._parts
+        if names is not None:
+            parts = [saved for saved in parts if saved.part.name in names or saved.part.kind == "offsets"]
+        starts = [(saved, _start_of(saved, held or {})) for saved in parts]
+        await self._check_tiers(starts)
+        blobs = [blob for saved, start in starts for blob in _untiered_blobs(saved, start)]
+        spans = [(span, start) for saved, start in starts for span in self._downloaded(saved, start)]
+        total_bytes = sum(blob.stored_bytes for blob in blobs) + sum(span.stored_bytes for span, _ in spans)
+        with Progress("verifying", total_bytes, "bytes") as progress:
+            await verify_blobs(self._archive, blobs, progress)
+            for span, start in spans:
+                tiered = [extent.blob for extent in await self._archive.extents(span, start)]
+                await verify_blobs(self._archive.of_cluster(span.cluster_id), tiered, progress)
 
-        async def read(archive: Archive, blob: Blob) -> None:
-            await archive.read(blob)
-            progress.advance(blob.stored_bytes)
-
-        async def listing(archive: Archive) -> dict[str, int]:
-            sizes[archive.url] = sizes.get(archive.url) or await archive.store.sizes(archive.packs)
-            return sizes[archive.url]
-
-        blobs = [blob for each in wanted for blob in each.blobs()]
-        for damage in self._archive.incomplete(blobs, await listing(self._archive)).values():
+    async def check_arrived(self, held: Held, before: ArchivedBackup | None) -> None:
+        """Look for missing and truncated objects without downloading them. `before` has passed this check."""
+        starts = [(saved, _start_of(saved, held)) for saved in self._parts]
+        known = {blob for saved in before._parts for blob in saved.blobs()} if before else set()
+        blobs = [blob for saved, start in starts for blob in _untiered_blobs(saved, start) if blob not in known]
+        for damage in (await lookups.find_damage(self._archive, blobs)).values():
             raise damage
-        tiered_bytes = sum(span.stored_bytes for each in wanted for span in self._downloaded(each))
-        with Progress("verifying", sum(each.stored_bytes for each in blobs) + tiered_bytes, "bytes") as progress:
-            await for_each(blobs, partial(read, self._archive), READS_IN_FLIGHT)
-            for saved, span in ((each, span) for each in wanted for span in each.spans):
-                archive = self._archive.of_cluster(span.cluster_id)
-                extents, found = await archive.check_span(saved, span, await listing(archive))
-                if (
-                    self._is_shared
-                ):  # every checkpoint needs the object, so a refusal would leave no way to restore
-                    self._tier_damage += found
-                elif found:
-                    raise Damaged(
-                        abridged(found), "put it back, or restore into a cluster that has the same --archive"
-                    )
-                else:
-                    await for_each((each.blob for each in extents), partial(read, archive), READS_IN_FLIGHT)
+        if not self._is_shared:
+            await self._check_tiers(starts)
 
-    def _downloaded(self, saved: SavedPart) -> tuple[Span, ...]:
-        return () if self._is_shared else saved.spans
-
-    async def _batches(self, saved: SavedPart, offset: int) -> AsyncIterator[bytes]:
-        for span in (each for each in self._downloaded(saved) if each.end > offset):
-            for extent in await self._archive.extents(span, max(offset, saved.tier.start)):
-                yield await self._archive.of_cluster(span.cluster_id).read(extent.blob)
-        for extent in (each for each in saved.extents if each.end > offset):
-            yield await self._archive.read(extent.blob)
-
-    async def strings(self) -> AsyncIterator[Entry]:
-        for saved in (each for each in self._index.values() if each.part.kind == "strings"):
-            batches = (await self._archive.read(each.blob) for each in saved.extents)
-            async for entry in string_entries(await self._archive.read_all(saved.state), batches):
+    async def strings(self) -> AsyncIterator[StringEntry]:
+        for saved in self._of_kind("strings"):
+            batches = read_in_order(self._archive, [extent.blob for extent in saved.extents])
+            async for entry in string_entries(await self.state_of(saved), batches):
                 yield entry
 
-    async def offsets(self) -> list[Entry]:
+    async def offsets(self) -> list[OffsetsEntry]:
         ends = {key: saved.end for key, saved in self.partitions.items()}
-        states = [await self._archive.read_all(e.state) for e in self._index.values() if e.part.kind == "offsets"]
-        return [entry for state in states for entry in offset_entries(state, self.topics, ends)]
+        entries: list[OffsetsEntry] = []
+        for saved in self._of_kind("offsets"):
+            entries += offset_entries(await self.state_of(saved), self.topics, ends)
+        return entries
+
+    async def state_of(self, saved: SavedPart) -> bytes:
+        return b"".join(await lookups.read_many(self._archive, saved.state))
 
     def largest_page_bytes(self, section: Section) -> int:
-        saved = self.partitions[section.name, section.partition]
-        return max([*(e.size_bytes for e in saved.blobs()), *(e.largest_bytes for e in self._downloaded(saved))])
+        saved = self._saved(section)
+        sizes = [blob.size_bytes for blob in saved.blobs()]
+        sizes += [span.largest_bytes for span in self._downloaded(saved)]
+        return max(sizes)
+
+    def export_id(self, saved: SavedPart) -> str:
+        return f"{self.series}-{saved.part.group}"
 
     def plan(self, section: Section) -> PrepareImport:
-        saved = self.partitions[section.name, section.partition]
-        sent = [(saved.tier.start, saved.tier.end)] if self._downloaded(saved) else []
-        sent += [(each.first, each.end) for each in saved.extents]
-        starts, ends = [0, *(end for _, end in sent)], [*(first for first, _ in sent), saved.end]
-        gaps = [(first, end) for first, end in zip(starts, ends, strict=True) if first < end]
-        gaps.sort(key=lambda gap: (gap[0] > 0, gap[0] - gap[1]))  # the first tells the partition to keep its tier
-        export_id, size_bytes = f"{self.series}-{saved.part.group}", sum(each.size_bytes for each in saved.state)
-        return PrepareImport(section.name, section.partition, export_id, size_bytes, gaps[:RANGES_MAX])
+        """Return the operation that begins or continues the import of a partition."""
+        saved = self._saved(section)
+        sent = [(extent.first, extent.end) for extent in saved.extents]
+        if self._downloaded(saved):
+            sent.insert(0, (saved.tier.start, saved.tier.end))
+        snapshot_bytes = sum(blob.size_bytes for blob in saved.state)
+        gaps = _gaps(sent, saved.end)
+        return PrepareImport(
+            section.name, section.partition, self.export_id(saved), snapshot_bytes, gaps, self.origin
+        )
 
     async def pages(self, section: Section, plan: PrepareImport, offset: int) -> AsyncIterator[bytes]:
         """Yield the pages from `offset` on. They include the snapshot only if the plan has its size."""
-        saved, is_queue = (
-            self.partitions[section.name, section.partition],
-            self.topics[section.name]["type"] == "queue",
-        )
-        snapshot = await self._archive.read_all(saved.state) if plan.snapshot_bytes else b""
+        saved = self._saved(section)
+        is_queue = isinstance(self.topics[section.name], QueueEntry)
+        snapshot = await self.state_of(saved) if plan.snapshot_bytes else b""
+        assert len(snapshot) == plan.snapshot_bytes
         first = Page(PAGE_FORMAT, plan.export_id, is_queue, offset, [], len(snapshot), 0, b"")
         async for page in pages(first, self._batches(saved, offset), snapshot):
             yield page
+
+    async def _batches(self, saved: SavedPart, offset: int) -> AsyncIterator[bytes]:
+        for span in self._downloaded(saved, offset):
+            extents = await self._archive.extents(span, max(offset, saved.tier.start))
+            lender = self._archive.of_cluster(span.cluster_id)
+            async for data in read_in_order(lender, [extent.blob for extent in extents]):
+                yield data
+        blobs = [extent.blob for extent in saved.extents if extent.end > offset]
+        async for data in read_in_order(self._archive, blobs):
+            yield data
+
+    async def _check_tiers(self, starts: list[tuple[SavedPart, int]]) -> None:
+        findings = await find_tier_damage(self._archive, starts)
+        if self._is_shared:
+            # Every checkpoint needs those objects, so a refusal would leave no way to restore the rest.
+            self._tier_damage = findings
+        elif findings:
+            raise Damaged(abridged(findings), "put it back, or restore into a cluster that has the same --archive")
+
+    def _downloaded(self, saved: SavedPart, start: int = 0) -> list[Span]:
+        """Return the spans from `start` on whose records the restore copies to the nodes."""
+        if self._is_shared:
+            return []
+        return [span for span in saved.spans if span.end > start]
+
+    def _of_kind(self, kind: str) -> list[SavedPart]:
+        return [saved for saved in self._parts if saved.part.kind == kind]
+
+    def _saved(self, section: Section) -> SavedPart:
+        return self.partitions[section.name, section.partition]
 
 
 Backup = DirectoryBackup | ArchivedBackup
 
 
-def backup_id(cluster_id: str, number: int) -> str:
-    """Return the 16 hexadecimal digits that identify a checkpoint in the cluster that it is restored to."""
-    return f"{sha256(cluster_id.encode()).hexdigest()[:8]}{number:08x}"
+def _start_of(saved: SavedPart, held: Held) -> int:
+    """Return the first offset that the cluster may lack."""
+    start = held.get((saved.part.name, saved.part.partition), 0)
+    return max(start, saved.tier.start) if saved.spans else start
 
 
-def checkpoint_number(cluster_id: str, backup: str) -> int | None:
-    return int(backup[8:16], 16) if backup[:8] == backup_id(cluster_id, 0)[:8] else None
+def _untiered_blobs(saved: SavedPart, start: int) -> list[Blob]:
+    return saved.state + [extent.blob for extent in saved.extents if extent.end > start]
+
+
+def _gaps(sent: list[tuple[int, int]], end: int) -> list[tuple[int, int]]:
+    """Return the largest ranges below `end` that are not sent, and always the first, which may be a tier."""
+    gaps = []
+    position = 0
+    for sent_first, sent_end in [*sent, (end, end)]:
+        if position < sent_first:
+            gaps.append((position, sent_first))
+        position = max(position, sent_end)
+    largest = sorted(gaps[1:], key=lambda gap: gap[1] - gap[0], reverse=True)
+    return gaps[:1] + largest[: RANGES_MAX - 1]
+
+
+def _manifest(checkpoint: Checkpoint, parts: list[SavedPart], definitions: list[Entry]) -> Manifest:
+    """Describe a checkpoint like a backup directory."""
+    counts = Counter({"message": 0})
+    counts.update(entry.type for entry in definitions)
+    sections = []
+    for saved in parts:
+        if saved.count and saved.part.kind in COUNTED_AS:
+            counts[COUNTED_AS[saved.part.kind]] += saved.count
+        if saved.part.kind == "messages":
+            size_bytes = sum(blob.size_bytes for blob in saved.blobs())
+            size_bytes += sum(max(span.stored_bytes, span.largest_bytes) for span in saved.spans)
+            sections.append(Section(saved.part.name, saved.part.partition, 0, size_bytes, saved.count))
+    return Manifest(
+        format=FORMAT,
+        id=backup_id(checkpoint.cluster_id, checkpoint.number),
+        plait_version=checkpoint.plait_version,
+        cluster_id=checkpoint.cluster_id,
+        started=format_time(checkpoint.time_ms),
+        finished=format_time(checkpoint.time_ms),
+        counts=counts,
+        partitions=sections,
+        omitted=checkpoint.omitted,
+    )

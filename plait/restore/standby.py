@@ -1,103 +1,301 @@
-"""A standby: a restore that keeps loading each checkpoint's messages, and the rest when it is promoted."""
+"""A standby: a restore that keeps loading each checkpoint's batches, and the rest when it is promoted.
+
+The archive may be a replica whose objects arrive in any order. The follower and the promotion therefore check a
+checkpoint before they change anything, and use an earlier one if it is incomplete.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
 
 import trio
 
 from plait.archive.archiver import is_final, report
-from plait.archive.format import Checkpoint
+from plait.archive.errors import BackupInvalid, Damaged, abridged
+from plait.archive.format import Checkpoint, SavedPart
 from plait.archive.reader import Archive
-from plait.backup_protocol.operations import Cluster, DescribeTarget, ReportArchive, Target
-from plait.restore.loader import Loader, put_marker
+from plait.backup_directory.files import Section
+from plait.backup_protocol.entries import SettingEntry
+from plait.backup_protocol.operations import DescribeTarget, ReportArchive, Target, TrimImport
+from plait.backup_protocol.pages import PAGE_BYTES
+from plait.restore import lookups
+from plait.restore.choice import cluster_id_of, newest_first
+from plait.restore.loader import Loader, for_each_section
+from plait.restore.markers import PROMOTING, STANDBY, backup_id, checkpoint_numbers, is_of_cluster, put_marker
 from plait.restore.record_limit import check_limits
-from plait.restore.restore import PROMOTING, STANDBY, Restore
-from plait.restore.sources import ArchivedBackup, backup_id, checkpoint_number
+from plait.restore.restore import DEFAULT_REPLICAS, Restore
+from plait.restore.sources import ArchivedBackup
+from plait.restore.survey import Survey, is_same_history, take_survey
 from plait.wire.errors import InUse, PlaitError
 
-POLL_S_MIN, POLL_S_MAX = 0.25, 5.0
+POLL_S_MIN = 0.25
+POLL_S_MAX = 5.0
+POLL_S_DEFAULT = 1.0
+"""For an archive of single checkpoints, which has no interval."""
 POLLS_PER_INTERVAL = 4
 
 
-async def follow(
-    restore: Restore, archive: Archive, on_loaded: Callable[[Checkpoint], None], on_problem: Callable[[str], None]
-) -> None:
-    """Load each new checkpoint, and return once the cluster is being promoted."""
-    cluster, backup = restore.cluster, await ArchivedBackup.open(archive, await archive.choose())
-    marker = backup_id(backup.checkpoint.cluster_id, STANDBY)
-    await restore.check(backup, marker)
-    if not restore.target.markers:
-        await put_marker(cluster, marker)
-    entries = restore.without_own(backup.definitions)
-    replicas = [each for each in entries if each["type"] == "setting" and each["name"] == "default_replicas"]
-    await Loader(cluster, backup, "standby").put_entries("settings", replicas)
-    loaded: ArchivedBackup | None = None
-    problem = ""
-    while True:
-        status = ReportArchive(archive.url, "standby", backup.checkpoint.interval_ms)
-        try:
-            if newer := await archive.numbers(backup.checkpoint.number + 1):
-                backup = await ArchivedBackup.open(archive, await archive.checkpoint(newer[-1]))
-            # After choosing the checkpoint, so that a promotion never chooses an earlier one.
-            if (target := await cluster.run(DescribeTarget())).markers != [marker]:
-                return
-            if loaded is not backup:
-                before, loaded = loaded, None
-                await _load_changes(cluster, target, backup, before)
-                await report(cluster, status, "", backup.checkpoint)
-                loaded = backup
-                on_loaded(backup.checkpoint)
-            elif problem:
-                await report(cluster, status, "", None)
-            problem = ""
-        except PlaitError as error:
-            if error.message != problem:
-                await report(cluster, status, problem := error.message, None)
+class Follower:
+    """Makes a cluster a standby, and loads each new checkpoint into it."""
+
+    def __init__(self, restore: Restore, archive: Archive, first: int | None = None) -> None:
+        """With `first`, it begins with that checkpoint, even if it must discard what the standby holds."""
+        self._restore = restore
+        self._cluster = restore.cluster
+        self._archive = archive
+        self._first = first
+        self._marker = ""
+        self._interval_ms = 0
+        self._number = 0
+        """The last checkpoint that this run has loaded."""
+        self._loaded: ArchivedBackup | None = None
+        """That checkpoint, unless a failed attempt has changed the standby since."""
+        self._problem = ""
+        self.on_loaded: Callable[[Checkpoint], None] = lambda checkpoint: None
+        self.on_problem: Callable[[str], None] = lambda message: None
+
+    async def run(self) -> None:
+        """Return once the cluster is being promoted. Raises a PlaitError that a retry cannot mend."""
+        await self.start()
+        while True:
+            try:
+                if not await self.poll():
+                    return
+                await self._set_problem("")
+            except PlaitError as error:
+                is_new = error.message != self._problem
+                await self._set_problem(error.message)
                 if is_final(error):
                     raise
-                on_problem(f"no checkpoint was loaded: {problem}")
-        poll_s = backup.checkpoint.interval_ms / 1_000 / POLLS_PER_INTERVAL or 1
-        await trio.sleep(min(max(poll_s, POLL_S_MIN), POLL_S_MAX))
+                if is_new:
+                    self.on_problem(f"the newest checkpoint was not loaded: {error.message}")
+            await trio.sleep(self._poll_s())
+
+    async def start(self) -> None:
+        """Check the cluster, and mark it as a standby."""
+        restore = self._restore
+        backup = await self._open_any()
+        self._marker = backup_id(backup.checkpoint.cluster_id, STANDBY)
+        self._interval_ms = backup.checkpoint.interval_ms
+        restore.check_is_free(backup, self._marker)
+        await backup.share_tiers(self._cluster)
+        with suppress(Damaged):  # its strings have not arrived, and the promotion checks again
+            await restore.check_settings(backup)
+        if not restore.target.markers:
+            await put_marker(self._cluster, self._marker)
+        for entry in restore.without_own(backup.definitions):
+            if isinstance(entry, SettingEntry) and entry.name == DEFAULT_REPLICAS:
+                await Loader(self._cluster, backup, "standby").put_entry(entry)
+
+    async def poll(self) -> bool:
+        """Load a newer checkpoint, if there is one. Return whether the cluster is still a standby.
+
+        Raises Damaged if the newest is incomplete, even if an earlier one was loaded in its place.
+        """
+        number = self._first or await lookups.last_number(self._archive, self._number)
+        # After choosing the checkpoint, so that a promotion knows of every one that a follower may be loading.
+        target = await self._cluster.run(DescribeTarget())
+        if target.markers != [self._marker]:
+            return False
+        if number:
+            try:
+                await self._load(number, target, is_fallback=False)
+            except Damaged:
+                if self._first is None:
+                    await self._load_earlier(number)
+                raise
+        return True
+
+    async def _open_any(self) -> ArchivedBackup:
+        if self._first is not None:
+            return await _open(self._archive, self._first)
+        async for number in newest_first(self._archive, sparse=True):
+            with suppress(Damaged):
+                return await _open(self._archive, number)
+        return await ArchivedBackup.open(self._archive, await self._archive.choose())  # names the damage
+
+    async def _load_earlier(self, incomplete: int) -> None:
+        """Keep up with a replica in which the newest checkpoint is always incomplete."""
+        async for number in newest_first(self._archive, self._number, sparse=True):
+            if number >= incomplete:
+                continue
+            target = await self._cluster.run(DescribeTarget())
+            with suppress(Damaged):
+                if target.markers == [self._marker]:
+                    await self._load(number, target, is_fallback=True)
+                return
+
+    async def _load(self, number: int, target: Target, *, is_fallback: bool) -> None:
+        backup = await _open(self._archive, number)
+        if not is_of_cluster(self._marker, backup.checkpoint.cluster_id):
+            raise BackupInvalid(f"{self._archive.url} now holds another cluster; pass the standby's own archive")
+        loader = Loader(self._cluster, backup, "standby")
+        continued = loader.continued(target.loading)
+        before = self._loaded
+        if before and await is_same_history(self._archive, backup.origin, before.origin):
+            survey = Survey(
+                held={key: saved.end for key, saved in before.partitions.items() if key[0] in continued}
+            )
+        else:
+            before = None
+            survey = await take_survey(self._cluster, target, self._archive, backup)
+        if self._first is None:
+            survey.check_history(self._archive, number)
+            if is_fallback and (survey.reached > number or survey.misfits & continued):
+                return  # waiting for the newest is cheaper than going back
+            survey.check_not_beyond(self._archive, number, number)
+        await backup.share_tiers(self._cluster, needs_proof=self._first is None)
+        await check_limits(backup, target.limits, backup.topics)
+        await backup.check_arrived(survey.held, before)
+
+        topics = list(backup.topics.values())
+        sections = loader.sections
+        if before:
+            topics = [
+                topic for topic in topics if topic.name not in continued or topic != before.topics.get(topic.name)
+            ]
+            sections = [
+                section
+                for section in sections
+                if section.name not in continued or _has_changed(section, before, backup)
+            ]
+        self._loaded = None
+        await loader.drop_others(target.loading, survey.misfits)
+        await loader.put_entries("definitions", topics)
+        await loader.put_messages(sections)
+        if target.knows_origins:
+            await for_each_section(sections, partial(self._trim, backup))
+
+        self._loaded = backup
+        self._number = number
+        self._first = None
+        self._interval_ms = backup.checkpoint.interval_ms
+        if not is_fallback:
+            self._problem = ""
+        await self._report(backup.checkpoint)
+        self.on_loaded(backup.checkpoint)
+
+    async def _trim(self, backup: ArchivedBackup, section: Section) -> None:
+        saved = backup.partitions[section.name, section.partition]
+        if _has_dead_offsets(saved):
+            for operation in await trim_operations(backup, saved, section.name):
+                await self._cluster.run(operation)
+
+    async def _set_problem(self, problem: str) -> None:
+        if problem != self._problem:
+            self._problem = problem
+            await self._report(None)
+
+    async def _report(self, loaded: Checkpoint | None) -> None:
+        status = ReportArchive(self._archive.url, "standby", self._interval_ms)
+        await report(self._cluster, status, self._problem, loaded)
+
+    def _poll_s(self) -> float:
+        if not self._interval_ms:
+            return POLL_S_DEFAULT
+        poll_s = self._interval_ms / 1_000 / POLLS_PER_INTERVAL
+        return min(max(poll_s, POLL_S_MIN), POLL_S_MAX)
 
 
-async def _load_changes(
-    cluster: Cluster, target: Target, backup: ArchivedBackup, before: ArchivedBackup | None
-) -> None:
-    loader, topics = Loader(cluster, backup, "standby"), before.topics if before else {}
-    await backup.share_tiers(cluster)
-    await check_limits(backup, target.limits, backup.topics)
-    await loader.drop_others(target.loading)
-    present = {
-        name for name in topics.keys() & backup.topics.keys() if target.loading.get(name) == loader.source_of(name)
-    }
-    changed = [each for name, each in backup.topics.items() if name not in present or topics[name] != each]
-    await loader.put_entries("definitions", changed)
-    had = (
-        {key: (each.extents, each.tier) for key, each in before.partitions.items() if key[0] in present}
-        if before
-        else {}
-    )
-    same = {key for key, each in backup.partitions.items() if had.get(key) == (each.extents, each.tier)}
-    await loader.put_messages([each for each in loader.sections if (each.name, each.partition) not in same])
+async def trim_operations(backup: ArchivedBackup, saved: SavedPart, name: str) -> list[TrimImport]:
+    """Return the operations that show a partition its snapshot, so that it frees what the source has freed."""
+    state = await backup.state_of(saved)
+    return [
+        TrimImport(name, saved.part.partition, backup.origin, len(state), start, state[start : start + PAGE_BYTES])
+        for start in range(0, len(state), PAGE_BYTES)
+    ]
 
 
-async def promote(restore: Restore, archive: Archive) -> ArchivedBackup:
-    """Stop the follower, and finish the restore with the last checkpoint, or that of an interrupted promotion."""
-    checkpoint, markers = await archive.choose(), restore.target.markers
-    numbers = [checkpoint_number(checkpoint.cluster_id, each) for each in markers]
-    if not markers or None in numbers:
+async def promote(restore: Restore, archive: Archive, number: int | None = None) -> ArchivedBackup:
+    """Stop the follower, and finish the restore with checkpoint `number`.
+
+    The default is that of an interrupted promotion, or else the newest complete one. If no checkpoint can be
+    used, the standby keeps following.
+    """
+    markers = restore.target.markers
+    cluster_id = await cluster_id_of(archive)
+    if not markers or not all(is_of_cluster(marker, cluster_id) for marker in markers):
         raise InUse(f"the cluster is not a standby of {archive.url}, or is already promoted; nothing was written")
-    if chosen := [each for each in numbers if each and each != PROMOTING]:
-        checkpoint = await archive.checkpoint(chosen[0])
-    backup = await ArchivedBackup.open(archive, checkpoint)
-    await restore.check(backup, markers[0])
-    if not chosen:
+    begun = checkpoint_numbers(markers, cluster_id)
+    skipped: dict[int, Damaged] = {}
+
+    async def choose() -> tuple[ArchivedBackup, Survey]:
+        if number is not None:
+            return await _examine(restore, archive, number, is_named=True)
+        skipped.clear()
+        return await _find_complete(restore, archive, begun, skipped)
+
+    backup, survey = await choose()
+    if not begun:
         restore.has_written = True
-        await put_marker(restore.cluster, backup_id(checkpoint.cluster_id, PROMOTING))
+        await put_marker(restore.cluster, backup_id(cluster_id, PROMOTING))
         restore.target = await restore.cluster.run(DescribeTarget())
-        if newer := await archive.numbers(checkpoint.number + 1):
-            backup = await ArchivedBackup.open(archive, await archive.checkpoint(newer[-1]))
-            await backup.share_tiers(restore.cluster)
-    await restore.load(backup)
+        if await lookups.last_number(archive, backup.checkpoint.number):  # the follower may have begun to load it
+            backup, survey = await choose()
+    if skipped:
+        causes = [f"checkpoint {incomplete} ({damage.finding})" for incomplete, damage in skipped.items()]
+        restore.warnings.append(f"used checkpoint {backup.checkpoint.number} in place of {abridged(causes)}")
+    elif number is None and await lookups.last_number(archive, backup.checkpoint.number):
+        restore.warnings.append("the archive has later checkpoints; make sure that the old cluster has no clients")
+    restore.warnings += backup.unreadable_tiers(survey.tiered)
+    await restore.load(backup, survey.misfits)
     return backup
+
+
+async def _find_complete(
+    restore: Restore, archive: Archive, begun: set[int], skipped: dict[int, Damaged]
+) -> tuple[ArchivedBackup, Survey]:
+    """Try the checkpoint that has begun, and then the newest first. Add the incomplete ones to `skipped`."""
+    if len(begun) == 1:
+        (number,) = begun
+        try:
+            return await _examine(restore, archive, number, is_named=False)
+        except Damaged as damage:
+            skipped[number] = damage
+    async for number in newest_first(archive):
+        try:
+            return await _examine(restore, archive, number, is_named=False)
+        except Damaged as damage:
+            skipped[number] = damage
+    findings = list(dict.fromkeys(damage.finding for damage in skipped.values()))
+    raise Damaged(
+        f"{archive.url} has no recent checkpoint that is complete: {abridged(findings)}",
+        "put that back, or choose one with --checkpoint",
+    )
+
+
+async def _examine(
+    restore: Restore, archive: Archive, number: int, *, is_named: bool
+) -> tuple[ArchivedBackup, Survey]:
+    """Read all that the standby lacks of a checkpoint. Raises Damaged if it is incomplete."""
+    backup = await _open(archive, number)
+    survey = await take_survey(restore.cluster, restore.target, archive, backup, restore.existing_topics)
+    if not is_named:
+        survey.check_history(archive, number)
+        survey.check_not_beyond(archive, await lookups.last_number(archive, number) or number, number)
+    await backup.share_tiers(restore.cluster, needs_proof=not is_named)
+    await restore.check_settings(backup)
+    await backup.verify(held=survey.held)
+    return backup, survey
+
+
+async def _open(archive: Archive, number: int) -> ArchivedBackup:
+    return await ArchivedBackup.open(archive, await archive.checkpoint(number))
+
+
+def _has_changed(section: Section, before: ArchivedBackup, backup: ArchivedBackup) -> bool:
+    """Return whether a partition has gained or lost messages."""
+    old = before.partitions.get((section.name, section.partition))
+    new = backup.partitions[section.name, section.partition]
+    return old is None or (old.count, old.extents, old.tier) != (new.count, new.extents, new.tier)
+
+
+def _has_dead_offsets(saved: SavedPart) -> bool:
+    """Return whether the archived range includes offsets that were consumed, compacted or deleted."""
+    if saved.spans:
+        return saved.count < saved.end - saved.tier.start
+    if saved.extents:
+        return saved.count < saved.end - saved.extents[0].first
+    return False

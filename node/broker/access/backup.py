@@ -9,6 +9,7 @@ from node.partition.backup.exporter import ExportedPage
 from plait.backup_protocol.operations import (
     AdvanceRestore,
     DescribeTarget,
+    MoveRestored,
     ReportArchive,
     TakeCut,
     decode_operation,
@@ -47,6 +48,8 @@ class SessionBackup(GuardedService):
             case AdvanceRestore(step="loaded" | "resumed"):
                 action = "restore" if operation.step == "loaded" else "resume expiry"
                 self._guard.log(action, ", ".join(operation.names))
+            case MoveRestored(starts=True):
+                self._guard.log("add restored messages", operation.into)
             case ReportArchive(role="forgotten"):
                 self._guard.log("forget an archive", operation.url)
         return self._broker.archive.run(operation)

@@ -8,16 +8,6 @@ import trio
 from msgspec import Struct
 
 from cluster.catalogue.backup import encoded_entries, restore_commands, unavailable_partitions
-from cluster.model.backup_entries import (
-    DeadlineEntry,
-    OffsetsEntry,
-    QueueEntry,
-    StringEntry,
-    StringsEntry,
-    TopicEntry,
-    decode_entry,
-    encode_entry,
-)
 from cluster.model.commands import RestoreTopic
 from cluster.model.features import FEATURES, LEVEL_6, check_features
 from cluster.model.names import check_subscription_name
@@ -31,6 +21,16 @@ from node.metadata.service import Metadata
 from node.rpc.backup import ListOffsetsRpc
 from node.rpc.consumer_groups import CommitOffsetsRpc
 from node.rpc.kafka.consumer_groups import CommitGroupOffsetsRpc
+from plait.backup_protocol.entries import (
+    DeadlineEntry,
+    OffsetsEntry,
+    QueueEntry,
+    StringEntry,
+    StringsEntry,
+    TopicEntry,
+    decode_entry,
+    encode_entry,
+)
 from plait.backup_protocol.operations import PutTopic
 from plait.wire.errors import AlreadyExists, BadRequest, LimitReached, Unavailable
 from replication.runtime.promise import Promise

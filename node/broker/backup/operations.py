@@ -10,7 +10,8 @@ from msgspec import msgpack
 from msgspec.structs import astuple
 
 from cluster.model.commands import FinishRestore, RecordArchive
-from cluster.model.features import LEVEL_8
+from cluster.model.features import LEVEL_8, LEVEL_9, check_features
+from node.broker.admin.purge_and_redrive import QueueAdmin
 from node.broker.backup.cuts import Cuts
 from node.broker.backup.entries import BackupEntries, check_majority
 from node.broker.backup.partitions import PartitionTransfers
@@ -19,9 +20,10 @@ from node.broker.catalogue_visibility import CatalogueVisibility
 from node.broker.service import BrokerContext, BrokerService, spawned
 from node.rpc.partition import IdempotentCommandRpc
 from node.state.commands import retention
+from node.state.redrive import RedriveSpec
 from plait.backup_protocol import operations as ops
 from plait.wire import Buffer
-from plait.wire.errors import NotFound
+from plait.wire.errors import InUse, NotFound
 from plait.wire.native.requests.backup import MARKER_PREFIX
 
 _logger = structlog.get_logger("plait.archive")
@@ -34,6 +36,7 @@ class BackupOperations(BrokerService):
         cuts: Cuts,
         entries: BackupEntries,
         transfers: PartitionTransfers,
+        queues: QueueAdmin,
         visibility: CatalogueVisibility,
     ) -> None:
         super().__init__(context)
@@ -41,6 +44,7 @@ class BackupOperations(BrokerService):
         self._cuts = cuts
         self._entries = entries
         self._transfers = transfers
+        self._queues = queues
         self._visibility = visibility
 
     @spawned("backup")
@@ -70,10 +74,14 @@ class BackupOperations(BrokerService):
                 await self._entries.restore(entry).wait()
             case ops.PutTopic():
                 await self._entries.restore_topic(operation)
-            case ops.DropTopic(name, source):
-                await self._metadata.read_barrier()
-                if (topic := self._catalogue.topic(name)) and topic.restore and topic.restore.source == source:
-                    await self._metadata.delete(name, topic.topic_id)
+            case ops.DropTopic():
+                await self._drop_topic(operation)
+            case ops.DescribeImports(name):
+                result = await self._transfers.describe_imports(name)
+            case ops.TrimImport():
+                await self._transfers.trim_import(operation)
+            case ops.MoveRestored():
+                result = await self._move(operation)
             case ops.PrepareImport():
                 result = await self._transfers.prepare_import(operation)
             case ops.PutPage(name, partition, page):
@@ -98,6 +106,34 @@ class BackupOperations(BrokerService):
             {name: source for name, source in sources.items() if source},
             [name for name, source in sources.items() if not source],
             entries,
+            time_ms=self._clock.wall_ms(),
+            knows_origins=self._catalogue.features >= LEVEL_9,
+        )
+
+    async def _drop_topic(self, request: ops.DropTopic) -> None:
+        await self._metadata.read_barrier()
+        if request.by_follower and len(self._catalogue.restore_markers) != 1:
+            raise InUse(f"the standby's promotion has begun; {request.name} was not deleted")
+        topic = self._catalogue.topic(request.name)
+        if topic and topic.restore and topic.restore.source == request.source:
+            await self._metadata.delete(request.name, topic.topic_id)
+
+    async def _move(self, request: ops.MoveRestored) -> ops.MoveStatus:
+        check_features(LEVEL_9, self._catalogue.features)
+        partitions = await self._queues.redrives(request.name).wait()
+        if request.starts:
+            # The token of a running redrive also starts it in the partitions that an earlier request missed.
+            running = [
+                status.token for status in partitions if status.state == "running" and status.to == request.into
+            ]
+            token = running[0] if running else f"restore-{self._clock.wall_ms()}"
+            partitions = await self._queues.redrive(request.name, RedriveSpec(token, request.into)).wait()
+        problems = [status.problem for status in partitions if status.problem]
+        problems += [reason for status in partitions for reason in status.stayed]
+        return ops.MoveStatus(
+            is_running=any(status.state == "running" for status in partitions),
+            moved=sum(status.moved for status in partitions),
+            problem=problems[0] if problems else "",
         )
 
     async def _advance(self, request: ops.AdvanceRestore) -> None:

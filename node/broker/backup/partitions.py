@@ -8,8 +8,14 @@ from cluster.model.features import FEATURES, LEVEL_6, check_features
 from node.broker.service import BrokerService, spawned
 from node.partition.backup.exporter import ExportedPage
 from node.rpc.base import Rpc
-from node.rpc.partition_transfer import ExportPageRpc, ImportPageRpc, PrepareImportRpc
-from plait.backup_protocol.operations import PrepareImport
+from node.rpc.partition_transfer import (
+    DescribeImportRpc,
+    ExportPageRpc,
+    ImportPageRpc,
+    PrepareImportRpc,
+    TrimImportRpc,
+)
+from plait.backup_protocol.operations import ImportStatus, PrepareImport, TrimImport
 from plait.wire.errors import PlaitError
 from replication.runtime.promise import Promise, rejected
 
@@ -36,6 +42,15 @@ class PartitionTransfers(BrokerService):
         await self._metadata.read_barrier()
         prepare = PrepareImportRpc(request, self._catalogue.version)
         return await self._call(request.name, request.partition, prepare).wait()
+
+    async def trim_import(self, request: TrimImport) -> None:
+        await self._metadata.read_barrier()
+        await self._call(request.name, request.partition, TrimImportRpc(request)).wait()
+
+    async def describe_imports(self, name: str) -> list[ImportStatus]:
+        await self._metadata.read_barrier()
+        calls = [self._rpc.call(group, DescribeImportRpc()) for group in self._resolver.find(name, "").groups]
+        return [await call.wait() for call in calls]
 
     def _call(self, name: str, partition: int, request: Rpc[T]) -> Promise[T]:
         try:

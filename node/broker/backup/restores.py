@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from msgspec import convert, to_builtins
+from msgspec import UNSET, convert, to_builtins
 
+from cluster.model.features import LEVEL_9, check_features
 from node.broker.service import BrokerContext, BrokerService
 from plait.backup_protocol.restores import RestoreJob, RestoreRequest, RestoreSource
-from plait.wire.errors import AlreadyExists, NotFound, PlaitError
+from plait.wire.errors import AlreadyExists, BadRequest, NotFound, PlaitError
 from replication.peers.peers import Handler
 
 CHANNEL = "restores"
@@ -34,12 +35,18 @@ class ArchiveRestores(BrokerService):
 
     async def start(self, request: RestoreRequest) -> RestoreJob:
         """All nodes choose the same one, which runs one restore at a time."""
+        if request.checkpoint is not UNSET or request.into_existing is not UNSET:
+            check_features(LEVEL_9, self._catalogue.features)
+        if request.checkpoint is not UNSET and request.at_ms is not None:
+            raise BadRequest("give either a time or a checkpoint's number; nothing was restored")
         if not (jobs := await self._jobs_by_node()):
             raise NotFound("no reachable node has an archive; start the nodes with --archive URL")
         busy = [node for node, each in jobs.items() if any(job.state == "running" for job in each)]
         await self._metadata.read_barrier()
         found = self._catalogue.topic(request.new_name)
-        if found and not (found.restore and found.restore.source):  # the restore would refuse it too, but later
+        if (
+            found and not found.is_loading and not request.into_existing
+        ):  # the restore would refuse it too, but later
             raise AlreadyExists(
                 f"{request.new_name!r} exists, and a restore never overwrites live data; choose another name"
             )

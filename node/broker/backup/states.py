@@ -12,7 +12,6 @@ from msgspec.structs import astuple
 
 from cluster.catalogue.backup import encoded_entries
 from cluster.catalogue.machine import Catalogue
-from cluster.model.backup_entries import StringEntry, encode_entry
 from cluster.transactions.commands import SettleOffsets
 from node.coordinator.group_coordinator import CoordinatorState
 from node.coordinator.kafka.group_offsets import stored_offsets
@@ -20,6 +19,7 @@ from node.coordinator.offsets import OffsetStore
 from node.coordinator.pending_offsets import StagedOffsets
 from node.partition.backup.saved_state import Committed, SavedState
 from node.redis_strings.replica import StringReplica
+from plait.backup_protocol.entries import StringEntry, encode_entry
 from replication.machine.interface import Steps
 
 

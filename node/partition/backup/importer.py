@@ -7,10 +7,13 @@ the log lacks.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
 from typing import Any
 
+from msgspec.structs import astuple
+
+from cluster.model.features import LEVEL_9
 from node.partition.backup.dead_letter_origins import translate_origin
 from node.partition.backup.replica import TransferReplica
 from node.partition.context import PartitionContext
@@ -20,28 +23,31 @@ from node.records.entries import KIND_BATCH, KIND_COMMANDS, batch_of, encode_com
 from node.records.export_pages import decode_page
 from node.state.commands import imports
 from node.state.commands.imports import decoder_of
+from node.state.import_progress import ImportProgress
 from node.state.machine import PartitionState
-from node.structures.ranges import normalize, subtract
-from plait.backup_protocol.operations import PrepareImport
+from node.structures.paged_ranges import PagedRanges, paged
+from node.structures.ranges import normalize
+from plait.backup_protocol.operations import IMPORT_COMPLETE, RANGES_MAX, ImportStatus, PrepareImport, TrimImport
 from plait.backup_protocol.pages import PAGE_FORMAT, Page, PageBatch
 from plait.wire import Buffer
 from plait.wire.batch.header import assign
 from plait.wire.errors import BadRequest, Overloaded, PlaitError
-from replication.machine.interface import Proposal, Role, RoleChange
+from replication.machine.interface import STEP_ITEMS, Proposal, Range, Role, RoleChange, Steps
 from replication.machine.time_slice import TimeSlice
 from replication.runtime.promise import Promise
-from replication.storage.ranges import overlaps
 
 IMPORT_RETRY_MS = 200
 
 
 class Importer:
-    __slots__ = ("_context", "_is_busy", "_partition")
+    __slots__ = ("_context", "_is_busy", "_partition", "_trim_snapshot")
 
     def __init__(self, partition: TransferReplica, context: PartitionContext) -> None:
         self._partition = partition
         self._context = context
         self._is_busy = False
+        self._trim_snapshot: bytearray | None = None
+        """The chunks of `trim` so far. Not replicated: after a leader change, the follower starts again."""
 
     def decode_ahead(self) -> None:
         """Start decoding a complete snapshot, so that IMPORT_FINISH does not block a follower's event loop."""
@@ -54,27 +60,102 @@ class Importer:
         """Import a page, or with `hold` only begin its import. Return whether the import is complete."""
         page = decode_page(data)
         async with self._exclusive(catalogue_version) as leader:
+            if not page.snapshot_bytes and not self._partition.state.imported.export_id:
+                raise self._refused("was created again after the follower prepared it", "run the restore again")
             return await self._write(leader, page, hold)
 
+    async def describe(self) -> ImportStatus:
+        await self._partition.read_index().wait()
+        state = self._partition.state
+        progress = state.imported
+        start = state.tier.end
+        if progress.dropped.count_within(0, 0):
+            start = progress.dropped[0][1] + 1
+        return ImportStatus(
+            export_id=progress.export_id,
+            origin=progress.origin,
+            start=start,
+            end=progress.end,
+            is_final=progress.is_final,
+            has_new_messages=progress.origin is not None and state.next_offset > progress.end,
+            messages=state.backlog_records(),
+        )
+
     async def prepare(self, request: PrepareImport, catalogue_version: int) -> int:
-        partition, state = self._partition, self._partition.state
+        """Begin or continue an import. Return the offset after its batches, or IMPORT_COMPLETE."""
+        partition = self._partition
         async with self._exclusive(catalogue_version) as leader:
-            progress, size_bytes = state.imported, request.snapshot_bytes
+            self._trim_snapshot = None
+            progress = partition.state.imported
             is_same = progress.export_id == request.export_id
+            origin = progress.origin
+            if (
+                is_same
+                and origin
+                and request.origin
+                and not origin.leads_to(request.origin, is_final=progress.is_final)
+            ):
+                raise self._refused(
+                    f"holds another checkpoint, number {origin.number}", "delete it, and run the restore again"
+                )
             if is_same and not progress.is_active:
-                return -1
-            if not ((topic := self._context.topic(partition.topic.name)) and topic.is_loading):
+                return IMPORT_COMPLETE
+            topic = self._context.topic(partition.topic.name)
+            if topic is None or not topic.is_loading:
                 raise self._refused("is not being restored", "run the restore again")
-            if is_new := not is_same or progress.snapshot_bytes:
-                empty = Page(PAGE_FORMAT, request.export_id, state.is_queue, 0, [], size_bytes, 0, b"")
-                await self._write(leader, empty, hold=True)
-            # A topic must know that its tiered records will not come.
-            gaps = () if is_new and state.is_queue else request.dropped
-            dropped = subtract(normalize((a, b - 1) for a, b in gaps if a < b), state.imported.dropped)
-            if dropped or size_bytes != state.imported.snapshot_bytes:
-                command = self._command(state.imported.end, imports.revise(size_bytes, dropped))
+            if not is_same or progress.is_final:
+                empty = Page(
+                    PAGE_FORMAT, request.export_id, partition.state.is_queue, 0, [], request.snapshot_bytes, 0, b""
+                )
+                self._check(empty, hold=True)
+            proposals = [self._command(progress.end, command) for command in self._preparation(request)]
+            if proposals:
+                await leader.proposals.propose_import(partition.group, proposals).wait()
+            return partition.state.imported.end
+
+    def _preparation(self, request: PrepareImport) -> list[list[Any]]:
+        """Return the commands that are still needed. The origin precedes every change that it accounts for."""
+        progress = self._partition.state.imported
+        commands = []
+        if not progress.is_active:
+            commands.append(imports.begin(request.export_id, request.snapshot_bytes))
+            progress = ImportProgress(request.export_id, request.snapshot_bytes, is_active=True)
+        keeps_origin = progress.is_final and progress.origin is not None
+        if request.origin != progress.origin and not keeps_origin and self._context.features() >= LEVEL_9:
+            commands.append(imports.set_origin(list(astuple(request.origin)) if request.origin else []))
+        gaps = normalize((first, end - 1) for first, end in request.dropped if first < end)
+        dropped = [gap for gap in gaps if not _covers(progress.dropped, gap)]
+        if dropped or request.snapshot_bytes != progress.snapshot_bytes:
+            commands.append(imports.revise(request.snapshot_bytes, dropped))
+        return commands
+
+    async def trim(self, request: TrimImport) -> None:
+        """Collect a snapshot, and then drop the batches that it does not need. No later snapshot needs them."""
+        partition = self._partition
+        async with self._exclusive(0) as leader:
+            progress = partition.state.imported
+            if progress.is_final or progress.origin != request.origin:
+                return  # a promotion or another follower has taken over
+            snapshot = self._trim_snapshot or bytearray()
+            if request.position > len(snapshot):
+                raise self._refused("lacks an earlier page", "send the pages again")
+            snapshot[request.position :] = request.chunk
+            if len(snapshot) < request.snapshot_bytes:
+                self._trim_snapshot = snapshot
+                return
+            self._trim_snapshot = None
+            time_slice = TimeSlice(self._context.clock)
+            decoded: object = await time_slice.finish(
+                imports.SnapshotDecoder(partition.state.restored(bytes(snapshot))).steps()
+            )
+            if not isinstance(decoded, PartitionState) or decoded.next_offset < progress.end:
+                raise self._refused(f"cannot read the backup's snapshot ({decoded!r:.300})")
+            unneeded: list[Range] = await time_slice.finish(_unneeded(decoded, progress))
+            for start in range(0, len(unneeded), RANGES_MAX):
+                if partition.leader is not leader:
+                    raise partition.refusal()
+                command = self._command(progress.end, imports.revise(0, unneeded[start : start + RANGES_MAX]))
                 await leader.proposals.propose_import(partition.group, [command]).wait()
-            return state.imported.end
 
     @asynccontextmanager
     async def _exclusive(self, catalogue_version: int) -> AsyncIterator[PartitionLeader]:
@@ -149,9 +230,13 @@ class Importer:
         decoded: object = await TimeSlice(self._context.clock).finish(decoder_of(state).steps())
         if not isinstance(decoded, PartitionState) or decoded.is_queue != state.is_queue:
             raise self._refused(f"cannot read the backup's snapshot ({decoded!r:.300})", "delete it")
-        live = decoded.live_entries()
-        if any(overlaps(live, first, last) for first, last in state.imported.dropped):
-            raise self._refused("has dropped messages that this checkpoint needs", "restore into a new cluster")
+        lacks_messages: bool = await TimeSlice(self._context.clock).finish(
+            _has_dropped_any(state.imported, decoded.live_entries())
+        )
+        if lacks_messages:
+            raise self._refused(
+                "has dropped messages that this checkpoint needs", "delete it, and run the restore again"
+            )
         if partition.leader is not leader:
             raise partition.refusal()
         if self._context.subscriptions(partition.topic.topic_id)[1].keys() - state.topic_subscriptions.keys():
@@ -178,3 +263,31 @@ class Importer:
     def _overloaded(self, cause: str) -> PlaitError:
         message = f"{self._partition.name} {cause}; nothing was done; try again"
         return Overloaded(message, reason="restore", retry_after_ms=IMPORT_RETRY_MS)
+
+
+def _covers(ranges: PagedRanges, offsets: Range) -> bool:
+    first, last = offsets
+    return ranges.count_within(first, last) == last - first + 1
+
+
+def _unneeded(source: PartitionState, progress: ImportProgress) -> Steps[list[Range]]:
+    """Return the imported offsets that the source no longer retains, unless they are dropped already."""
+    unneeded: list[Range] = []
+    if not progress.end:
+        return unneeded
+    gaps = paged(source.retained_entries()).complement(0, progress.end - 1)
+    for number, gap in enumerate(gaps):
+        if not _covers(progress.dropped, gap):
+            unneeded.append(gap)
+        if number % STEP_ITEMS == 0:
+            yield
+    return unneeded
+
+
+def _has_dropped_any(progress: ImportProgress, needed: Iterable[Range]) -> Steps[bool]:
+    for number, (first, last) in enumerate(needed):
+        if progress.dropped.count_within(first, last):
+            return True
+        if number % STEP_ITEMS == 0:
+            yield
+    return False

@@ -28,9 +28,9 @@ from node.state.redrive import Redrive
 from node.state.subscriptions import NO_FILTER, TopicSubscription
 from node.state.transactions import Transactions
 from node.structures.ranges import normalize, subtract
+from plait.backup_protocol.operations import Origin
 from plait.backup_protocol.tiers import NO_TIER
 from replication.machine.interface import STEP_ITEMS, Range, Steps, gather_steps, run_steps
-from replication.storage.ranges import overlaps
 
 
 class Importable(State, Protocol):
@@ -90,7 +90,13 @@ def revise(
     """Let a standby's import follow a later checkpoint."""
     progress = state.imported
     progress.snapshot_bytes = snapshot_bytes
-    progress.dropped = normalize([*progress.dropped, *((first, last) for first, last in dropped)])
+    progress.drop(dropped)
+
+
+@command(269, since=9)
+def set_origin(state: Importable, _: int, log_time_ms: int, fields: list[Any], /) -> None:
+    """Record the `Origin` that the import follows from here on. Without fields, it is unknown."""
+    state.imported.origin = Origin(*fields) if fields else None
 
 
 @command(261, since=6)
@@ -105,9 +111,9 @@ def finish(state: Importable, _: int, log_time_ms: int) -> None:
     if isinstance(imported, Exception):  # the leader could decode it, so this replica must stop
         raise imported
     tier, retained = imported.tier, imported.retained_entries() if imported.tier.spans else ()
-    lacks_batches = any(overlaps(retained, first, last) for first, last in state.imported.dropped)
+    lacks_batches = any(state.imported.dropped.count_within(first, last) for first, last in retained)
     imported.tier = replace(tier, restored_end=tier.end) if lacks_batches else NO_TIER
-    imported.imported = ImportProgress(state.imported.export_id)
+    imported.imported = state.imported.finished(imported.next_offset)
     imported.log_time_ms, imported.rewound = max(imported.log_time_ms, log_time_ms), None
     imported.barrier_version, imported.usage, imported.discards = (
         state.barrier_version,

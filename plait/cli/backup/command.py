@@ -83,9 +83,8 @@ def run_connected(options: Options, work: Callable[[Client], Awaitable[None]]) -
             ) from error
 
     others = [getattr(signal, name) for name in ("SIGTERM", "SIGHUP") if hasattr(signal, name)]
-    return with_client(
-        options, explained, [signal.SIGINT, *(each for each in others if signal.getsignal(each) != signal.SIG_IGN)]
-    )
+    heeded = [number for number in others if signal.getsignal(number) != signal.SIG_IGN]
+    return with_client(options, explained, [signal.SIGINT, *heeded])
 
 
 def interrupted(options: Options, message: str) -> int:

@@ -1,11 +1,15 @@
-"""The requests that list a backup's entries before feature level 8."""
+"""The requests that list a backup's entries before feature level 8.
+
+They return CBOR items. Encoding a typed entry would add fields that the cluster's own version cannot restore.
+"""
 
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator
 from functools import partial
 
-from plait.backup_directory.files import Entry, decode_entries
+from plait.backup_directory.files import decode_items
+from plait.backup_protocol.entries import Entry, topics_of
 from plait.backup_protocol.operations import Omitted
 from plait.client.network.connection import Connection
 from plait.wire.errors import BadRequest
@@ -19,27 +23,29 @@ from plait.wire.native.requests.backup import (
 from plait.wire.native.responses import Ok
 
 
-async def list_definitions(connection: Connection) -> tuple[list[Entry], list[Omitted], bool]:
+async def list_definitions(connection: Connection) -> tuple[list[object], list[Omitted], bool]:
     """Return the definitions, the partitions that have no majority, and whether strings are listed separately."""
     try:
-        response, is_paged = await connection.request(lambda: BackupDefinitions(0, False), Ok), True
+        response = await connection.request(lambda: BackupDefinitions(0, False), Ok)
+        is_paged = True
     except BadRequest:  # version 0.1.0 has no such field, and its strings fit in the definitions
-        response, is_paged = await connection.request(lambda: BackupDefinitions(0), Ok), False
-    return decode_entries(response.payload), [Omitted(*each) for each in response.fields[0]], is_paged
+        response = await connection.request(lambda: BackupDefinitions(0), Ok)
+        is_paged = False
+    return decode_items(response.payload), [Omitted(*fields) for fields in response.fields[0]], is_paged
 
 
 async def list_pages(
     connection: Connection, kind: type[BackupOffsets | BackupStrings]
-) -> AsyncGenerator[Entry, None]:
+) -> AsyncGenerator[object, None]:
     part, after = 0, ""
     while part >= 0:
         response = await connection.request(partial(kind, 0, part, after), Ok)
         part, after = response.fields
-        for entry in decode_entries(response.payload):
+        for entry in decode_items(response.payload):
             yield entry
 
 
 def unfinished_restore(definitions: list[Entry]) -> str:
     """Return the id of the backup that a cluster is being restored from, or ""."""
-    names = (each["name"] for each in definitions if each["type"] == "topic")
+    names = topics_of(definitions)
     return next((name.removeprefix(MARKER_PREFIX) for name in names if is_restore_marker(name)), "")

@@ -13,13 +13,21 @@ from plait.backup_directory.files import (
     FORMAT,
     MESSAGES,
     OFFSETS,
-    Entry,
     Manifest,
     Section,
+    checked_entry,
     complete,
     format_now,
     new_backup,
     write_item,
+)
+from plait.backup_protocol.entries import (
+    BindingEntry,
+    DeadlineEntry,
+    Entry,
+    OffsetsEntry,
+    SubscriptionEntry,
+    TopicEntry,
 )
 from plait.backup_protocol.operations import Omitted
 from plait.cli.backup.entries import list_definitions, list_pages, unfinished_restore
@@ -38,34 +46,38 @@ PARTITION_ATTEMPTS = 10
 
 async def copy_older_cluster(connection: Connection, directory: Path, *, skip_unavailable: bool) -> Manifest:
     """Raises PlaitError or OSError, and then leaves no files."""
-    started, cluster_id = format_now(), connection.cluster_id
-    definitions, unavailable, is_paged = await list_definitions(connection)
+    started = format_now()
+    cluster_id = connection.cluster_id
+    items, unavailable, is_paged = await list_definitions(connection)
+    definitions = [checked_entry(item) for item in items]
     if backup_id := unfinished_restore(definitions):
         raise InUse(f"the restore of backup {backup_id} into this cluster is incomplete; finish it first")
     topics = sources_first(definitions)
-    names = {STRINGS_TOPIC, *(each["name"] for each in topics)}
+    names = {STRINGS_TOPIC, *(topic.name for topic in topics)}
     copier = _Copier(connection, cluster_id, skip_unavailable)
-    copier.omit([each for each in unavailable if each.name in names])
+    copier.omit([partition for partition in unavailable if partition.name in names])
     with new_backup(directory):
         counts: Counter[str] = Counter()
         # Offsets come before messages, so that no offset is past the end of its partition.
         with (directory / OFFSETS).open("wb") as file:
-            async for entry in list_pages(connection, BackupOffsets):
-                write_item(file, entry)
-                counts["offsets"] += len(entry["offsets"])
+            async for item in list_pages(connection, BackupOffsets):
+                write_item(file, item)
+                entry = checked_entry(item)
+                assert isinstance(entry, OffsetsEntry)
+                counts["offsets"] += len(entry.offsets)
         with (directory / MESSAGES).open("wb") as file:
             sections, deleted = await copier.copy_topics(topics, file)
         with (directory / DEFINITIONS).open("wb") as file:
-            for entry in definitions:
+            for entry, item in zip(definitions, items, strict=True):
                 if _topic_of(entry) not in deleted:
-                    write_item(file, entry)
-                    counts[entry["type"]] += 1
+                    write_item(file, item)
+                    counts[entry.type] += 1
             if is_paged and (STRINGS_TOPIC, 0) not in copier.omitted:
-                async for entry in list_pages(connection, BackupStrings):
-                    write_item(file, entry)
+                async for item in list_pages(connection, BackupStrings):
+                    write_item(file, item)
                     counts["string"] += 1
-        counts["message"] = sum(each.messages for each in sections)
-        omitted = [each for each in copier.omitted.values() if each.name not in deleted]
+        counts["message"] = sum(section.messages for section in sections)
+        omitted = [partition for partition in copier.omitted.values() if partition.name not in deleted]
         manifest = Manifest(
             FORMAT, token_hex(8), __version__, cluster_id, started, format_now(), counts, sections, omitted
         )
@@ -84,12 +96,13 @@ class _Copier:
 
     def omit(self, partitions: list[Omitted]) -> None:
         check_omitted(partitions, self._skip_unavailable)
-        self.omitted |= {(each.name, each.partition): each for each in partitions}
+        self.omitted |= {(partition.name, partition.partition): partition for partition in partitions}
 
-    async def copy_topics(self, topics: list[Entry], file: BinaryIO) -> tuple[list[Section], set[str]]:
+    async def copy_topics(self, topics: list[TopicEntry], file: BinaryIO) -> tuple[list[Section], set[str]]:
         """Return the sections written, and the names of the queues and topics that were deleted meanwhile."""
-        sections, deleted = [], set()
-        with Progress("partitions", sum(each["settings"]["partitions"] for each in topics)) as progress:
+        sections = []
+        deleted = set()
+        with Progress("partitions", sum(topic.settings["partitions"] for topic in topics)) as progress:
             for topic in topics:
                 start_bytes = file.tell()
                 try:
@@ -98,13 +111,14 @@ class _Copier:
                     if self._connection.cluster_id != self._cluster_id:
                         raise
                     file.truncate(file.seek(start_bytes))
-                    deleted.add(topic["name"])
+                    deleted.add(topic.name)
         return sections, deleted
 
-    async def _copy_topic(self, topic: Entry, file: BinaryIO, progress: Progress) -> list[Section]:
-        name, sections = topic["name"], []
-        pinned = PinnedName(name, self._cluster_id, topic["id"]).encode()
-        for number in range(topic["settings"]["partitions"]):
+    async def _copy_topic(self, topic: TopicEntry, file: BinaryIO, progress: Progress) -> list[Section]:
+        name = topic.name
+        sections = []
+        pinned = PinnedName(name, self._cluster_id, topic.id).encode()
+        for number in range(topic.settings["partitions"]):
             if (name, number) in self.omitted:
                 progress.advance(1)
                 continue
@@ -114,7 +128,11 @@ class _Copier:
             except (TimedOut, Unavailable, OutcomeUnknown):
                 file.truncate(file.seek(start_bytes))
                 _, unavailable, _ = await list_definitions(self._connection)  # raises if the whole cluster is down
-                found = (each for each in unavailable if (each.name, each.partition) == (name, number))
+                found = (
+                    partition
+                    for partition in unavailable
+                    if (partition.name, partition.partition) == (name, number)
+                )
                 self.omit([next(found, Omitted(name, number, []))])
         return sections
 
@@ -122,9 +140,12 @@ class _Copier:
 async def _copy_partition(
     connection: Connection, name: str, pinned: str, number: int, file: BinaryIO, progress: Progress
 ) -> Section:
-    start_bytes, attempts = file.tell(), 0
+    start_bytes = file.tell()
+    attempts = 0
     while True:
-        export, messages, shown = PartitionExport(connection, pinned, number), 0, 0.0
+        export = PartitionExport(connection, pinned, number)
+        messages = 0
+        shown = 0.0
         try:
             while (page := await export.read()) is not None:
                 write_item(file, bytes(page.data))
@@ -145,6 +166,11 @@ async def _copy_partition(
 
 def _topic_of(entry: Entry) -> str | None:
     """Return the queue or topic without which an entry cannot be restored."""
-    if entry["type"] in ("queue", "topic"):
-        return entry.get("name")
-    return entry.get("destination" if entry.get("to") == "queue" else "topic")
+    match entry:
+        case TopicEntry():
+            return entry.name
+        case BindingEntry(to="queue"):
+            return entry.destination
+        case SubscriptionEntry() | DeadlineEntry():
+            return entry.topic
+    return None

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Sequence
-from contextlib import suppress
 from dataclasses import dataclass
+from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 from typing import Annotated
@@ -14,9 +13,12 @@ from cyclopts import Parameter
 
 from plait import Client
 from plait.archive.errors import BackupInvalid, StoreFailed, abridged
-from plait.archive.location import is_url, read_key
-from plait.backup_directory.files import Manifest
+from plait.archive.location import check_url, is_url, read_key
+from plait.archive.reader import archives_in, only_one
+from plait.archive.store import Store
+from plait.backup_directory.files import Manifest, decode_entries
 from plait.backup_protocol.operations import DescribeTarget
+from plait.backup_protocol.restores import TIME_MS_MAX
 from plait.cli.backup.command import (
     NO_NAMESPACE,
     KeyFile,
@@ -29,18 +31,28 @@ from plait.cli.backup.command import (
     run_offline,
     warn,
 )
-from plait.cli.common.options import ClusterOptions, Flag, Options, parse_iso_time, parse_past_time
+from plait.cli.common.options import ClusterOptions, Flag, Options, parse_age_ms
 from plait.cli.common.output import emit, print_line, print_table
 from plait.cli.common.session import report_error, usage_error
 from plait.config import exit_codes
 from plait.config.paths import expand_home
 from plait.restore import standby
+from plait.restore.choice import When, choose_archive, choose_checkpoint
 from plait.restore.loader import advance
+from plait.restore.names import matching, select
 from plait.restore.record_limit import first_unmet, needed_limits
-from plait.restore.restore import Restore, select
-from plait.restore.run import Checkpoints, Selection, describe_target, incomplete, load, matching, narrowed
-from plait.restore.sources import DirectoryBackup
-from plait.wire.errors import NotFound, PlaitError
+from plait.restore.restore import Restore
+from plait.restore.run import (
+    Selection,
+    describe_target,
+    explaining_failure,
+    local_time_ms,
+    narrowed,
+    restore_backup,
+    restore_checkpoint,
+)
+from plait.restore.sources import ArchivedBackup, Backup, DirectoryBackup
+from plait.wire.errors import NotFound
 
 
 @Parameter(name="*")
@@ -56,10 +68,12 @@ class Choices:
     """Bring back this queue or topic, into a running cluster. Can be repeated, or be a pattern such as shop.*."""
     new_name: Annotated[str | None, Parameter(name="--as", metavar="NAME")] = None
     """Give it another name."""
+    into: Annotated[str | None, Parameter(metavar="QUEUE")] = None
+    """Add its messages to this live queue, to undo a purge."""
     follow: Flag = False
     """Make the cluster a standby, and load each new checkpoint until it is promoted."""
     promote: Flag = False
-    """Load the last checkpoint into a standby, and open it for clients."""
+    """Load the last complete checkpoint into a standby, and open it for clients."""
     pause_expiry: bool | None = None
     """Keep messages that are past their TTL or retention. The default, except for a whole backup directory."""
     resume_expiry: Flag = False
@@ -69,31 +83,53 @@ class Choices:
     allow_anonymous: Flag = False
     """Restore the backup of a cluster that required logins into one that does not."""
 
-    def selection(self) -> Selection:
-        time_ms = None if self.at is None else round(parse_past_time(self.at).timestamp() * 1_000)
-        is_fixed = False
-        with suppress(ValueError):
-            is_fixed = bool(parse_iso_time(self.at or ""))
-        return Selection(time_ms, is_fixed, self.checkpoint, self.only, self.new_name)
-
     def conflict(self, location: str) -> str:
-        chooses, is_standby = self.at is not None or self.checkpoint is not None, self.follow or self.promote
-        rules = {
-            "pass a backup's directory or an archive's URL, or only --resume-expiry": bool(location)
-            == self.resume_expiry,
-            "pass only one of --check, --follow and --promote": self.check
-            + self.follow
-            + self.promote
-            + self.resume_expiry
-            > 1,
-            "pass only one of --at and --checkpoint": self.at is not None and self.checkpoint is not None,
-            "--as needs --only": self.new_name is not None and not self.only,
-            "a standby loads all of the last checkpoint; omit --at, --checkpoint and --only": is_standby
-            and (chooses or self.only),
-            "only an archive has checkpoints; pass its URL, such as file:///DIRECTORY": (chooses or is_standby)
-            and not is_url(location),
-        }
-        return next((message for message, is_broken in rules.items() if is_broken), "")
+        """Return why the flags cannot be combined, or ""."""
+        names_checkpoint = self.at is not None or self.checkpoint is not None
+        is_standby = self.follow or self.promote
+        modes = [self.check, self.follow, self.promote, self.resume_expiry]
+        if bool(location) == self.resume_expiry:
+            return "pass a backup's directory or an archive's URL, or only --resume-expiry"
+        if modes.count(True) > 1:
+            return "pass only one of --check, --follow and --promote"
+        if self.at is not None and self.checkpoint is not None:
+            return "pass only one of --at and --checkpoint"
+        if self.new_name is not None and not self.only:
+            return "--as needs --only"
+        if self.into is not None and (not self.into or len(self.only) != 1):
+            return "--into needs a queue's name, and one --only"
+        if self.into is not None and (self.new_name is not None or self.pause_expiry or any(modes)):
+            return "--into adds messages to a live queue; combine it only with --only, and --at or --checkpoint"
+        if is_standby and (self.only or self.at is not None):
+            return "a standby loads whole checkpoints; omit --at and --only, or name one with --checkpoint"
+        if (names_checkpoint or is_standby) and not is_url(location):
+            return "only an archive has checkpoints; pass its URL, such as file:///DIRECTORY"
+        return ""
+
+    def when(self) -> When:
+        """Raises ValueError for an invalid --at."""
+        if self.at is None:
+            return When(number=self.checkpoint)
+        try:
+            moment = datetime.fromisoformat(self.at)
+        except ValueError:
+            return When(age_ms=min(parse_age_ms(self.at), TIME_MS_MAX))
+        if moment.tzinfo is not None:
+            return When(time_ms=_to_ms(moment))
+        return When(time_ms=_to_ms(moment.replace(tzinfo=UTC)), local_time_ms=_to_ms(moment))
+
+
+def _to_ms(moment: datetime) -> int:
+    return min(max(0, round(moment.timestamp() * 1_000)), TIME_MS_MAX)
+
+
+@dataclass(frozen=True)
+class _Archived:
+    """An archive's store, and the checkpoint that the operator asks for."""
+
+    store: Store
+    key: bytes
+    when: When
 
 
 def restore(
@@ -110,16 +146,15 @@ def restore(
     directory
         The directory or URL that `plait backup` wrote to.
     """
-    if problem := NO_NAMESPACE if options.namespace and not choices.check else choices.conflict(directory):
+    if options.namespace and not choices.check:
+        return usage_error(NO_NAMESPACE)
+    problem = choices.conflict(directory)
+    if problem:
         return usage_error(problem)
     if choices.resume_expiry:
         return run_connected(options, partial(_resume_expiry, options, choices.only))
     try:
-        source = (
-            Checkpoints(directory, read_key(choices.key_file), choices.selection())
-            if is_url(directory)
-            else DirectoryBackup(Path(expand_home(directory)))
-        )
+        source = _open_source(directory, choices)
     except ValueError as error:
         return usage_error(f"--at: {error}")
     except (BackupInvalid, StoreFailed) as error:
@@ -136,17 +171,37 @@ def restore(
         return interrupted(options, "the restore was interrupted; run it again to resume")
 
 
-async def _check(options: Options, source: Checkpoints | DirectoryBackup, only: Sequence[str]) -> None:
-    backup = await source.open(None) if isinstance(source, Checkpoints) else source
-    await backup.verify(names := select(backup, only, None) or None)
-    unmet, manifest = (
-        first_unmet(await needed_limits(backup, names)),
-        narrowed(backup, names) if names else backup.manifest,
+def _open_source(location: str, choices: Choices) -> _Archived | DirectoryBackup:
+    if not is_url(location):
+        return DirectoryBackup(Path(expand_home(location)))
+    when = choices.when()
+    return _Archived(Store(check_url(location)), read_key(choices.key_file), when)
+
+
+async def _check(options: Options, source: _Archived | DirectoryBackup, only: Sequence[str]) -> None:
+    warnings: list[str] = []
+    if isinstance(source, _Archived):
+        archive = only_one(await archives_in(source.store, source.key))
+        checkpoint = await choose_checkpoint(archive, source.when, local_time_ms(), warnings)
+        backup: Backup = await ArchivedBackup.open(archive, checkpoint)
+    else:
+        backup = source
+    names = select(backup, only, None) or None
+    await backup.verify(names)
+    unmet = first_unmet(await needed_limits(backup, names))
+
+    manifest = backup.manifest
+    counts = {}
+    if names:
+        manifest = narrowed(backup, names)
+        counts = dict.fromkeys(names, 0)
+        for section in manifest.partitions:
+            counts[section.name] += section.messages
+    print_summary(
+        options, "verified", manifest, needs=unmet.flag if unmet else None, only=counts, warnings=warnings
     )
-    counts = Counter(dict.fromkeys(names or (), 0))
-    for each in manifest.partitions if names else ():
-        counts[each.name] += each.messages
-    print_summary(options, "verified", manifest, needs=unmet.flag if unmet else None, only=counts)
+    for warning in warnings:
+        warn(warning)
     if counts and not options.json:
         print_table([{"name": name, "messages": count} for name, count in counts.items()], ("name", "messages"))
     if unmet and not options.json:
@@ -154,35 +209,48 @@ async def _check(options: Options, source: Checkpoints | DirectoryBackup, only: 
 
 
 async def _restore(
-    options: Options, source: Checkpoints | DirectoryBackup, choices: Choices, client: Client
+    options: Options, source: _Archived | DirectoryBackup, choices: Choices, client: Client
 ) -> None:
     cluster = cluster_of(client)
     target = await describe_target(cluster)
-    by_default = isinstance(source, Checkpoints) or bool(choices.only)
-    pauses = by_default if choices.pause_expiry is None else choices.pause_expiry
-    restoring = Restore(cluster, target, client.user, allow_anonymous=choices.allow_anonymous, pause_expiry=pauses)
-    try:
-        if isinstance(source, Checkpoints) and choices.follow:
-            await standby.follow(
-                restoring, await source.archive(target), partial(print_checkpoint, options, "loaded"), warn
-            )
-            emit(options, {"promoted": True}, "the cluster is no longer a standby")
+    pauses = choices.pause_expiry
+    if pauses is None:
+        pauses = isinstance(source, _Archived) or bool(choices.only)
+    run = Restore(cluster, target, client.user, allow_anonymous=choices.allow_anonymous, pause_expiry=pauses)
+    selection = Selection(choices.only, choices.new_name, choices.into)
+    with explaining_failure(run):
+        if isinstance(source, DirectoryBackup):
+            _print_outcome(options, run, await restore_backup(run, source, selection))
             return
-        if isinstance(source, Checkpoints) and choices.promote:
-            manifest = (await standby.promote(restoring, await source.archive(target))).manifest
+        archives = await archives_in(source.store, source.key)
+        archive = await choose_archive(archives, target, prefers_own=bool(choices.only))
+        if choices.follow:
+            follower = standby.Follower(run, archive, choices.checkpoint)
+            follower.on_loaded = partial(print_checkpoint, options, "loaded")
+            follower.on_problem = warn
+            await follower.run()
+            emit(options, {"promoted": True}, "the cluster is no longer a standby")
+        elif choices.promote:
+            backup = await standby.promote(run, archive, choices.checkpoint)
+            _print_outcome(options, run, backup.manifest)
         else:
-            backup = await source.open(target) if isinstance(source, Checkpoints) else source
-            manifest = await load(restoring, backup, choices.selection())
-    except PlaitError as error:
-        raise (incomplete(error) if restoring.has_written else error) from None
-    _print_outcome(options, restoring, manifest)
+            _, manifest = await restore_checkpoint(run, archive, selection, source.when)
+            _print_outcome(options, run, manifest)
 
 
 def _print_outcome(options: Options, done: Restore, manifest: Manifest) -> None:
     verb = "resumed and restored" if done.resumed else "restored"
-    print_summary(options, verb, manifest, resumed=done.resumed, kept=done.kept, expiry_paused=done.paused)
-    for each in done.warnings:
-        warn(each)
+    print_summary(
+        options,
+        verb,
+        manifest,
+        resumed=done.resumed,
+        kept=done.kept,
+        expiry_paused=done.paused,
+        warnings=done.warnings,
+    )
+    for warning in done.warnings:
+        warn(warning)
     if options.json:
         return
     if done.kept:
@@ -196,7 +264,7 @@ def _print_outcome(options: Options, done: Restore, manifest: Manifest) -> None:
 async def _resume_expiry(options: Options, patterns: tuple[str, ...], client: Client) -> None:
     cluster = cluster_of(client)
     target = await cluster.run(DescribeTarget(with_entries=bool(patterns)))
-    names = matching(target.paused, patterns or ["*"], target)
+    names = matching(target.paused, patterns or ["*"], decode_entries(target.entries))
     if patterns and not names:
         raise NotFound(f"expiry is not paused in {abridged(patterns)}; nothing was changed")
     await advance(cluster, "resumed", names)

@@ -99,16 +99,21 @@ def parse_iso_time(text: str) -> datetime:
     return parsed if parsed.tzinfo is not None else parsed.replace(tzinfo=UTC)
 
 
-def parse_past_time(text: str) -> datetime:
-    """Parse an ISO 8601 time (UTC by default), "now", or an age such as "15m" or "1h ago". Raises ValueError."""
-    with suppress(ValueError):
-        return parse_iso_time(text)
+def parse_age_ms(text: str) -> int:
+    """Parse "now", or an age such as "15m" or "1h ago", that was given in place of a time. Raises ValueError."""
     try:
-        age_ms = 0 if text.lower() == "now" else parse_duration_ms(text.removesuffix("ago"))
+        return 0 if text.lower() == "now" else parse_duration_ms(text.removesuffix("ago"))
     except ValueError:
         raise ValueError(
             f"expected a time such as 2026-01-31T12:00:00Z or an age such as 15m, got {text!r}"
         ) from None
+
+
+def parse_past_time(text: str) -> datetime:
+    """Parse an ISO 8601 time (UTC by default), "now", or an age such as "15m" or "1h ago". Raises ValueError."""
+    with suppress(ValueError):
+        return parse_iso_time(text)
+    age_ms = parse_age_ms(text)
     now = datetime.now(UTC)
     return now - timedelta(milliseconds=min(age_ms, int(now.timestamp() * 1_000)))  # no record predates 1970
 

@@ -98,7 +98,7 @@ def test_a_checkpoint_that_expires_during_a_restore_is_not_called_damage(
     before_operation(monkeypatch, PutTopic, 1, lambda: [each.unlink() for each in tmp_path.rglob("0000000001*")])
     error = restore("--only", "jobs", "--as", "copy", code=1)
     assert (
-        "checkpoint 1 expired during the restore; delete copy, which it was loading, and choose a later" in error
+        "checkpoint 1 expired during the restore; delete copy, which it was loading, and choose another" in error
     )
     client.delete("copy")
     write()
@@ -123,8 +123,9 @@ def test_purge_is_undone_and_nothing_is_overwritten(client, write, restore, cli,
     assert "restoring" in str(client.diagnose("copy"))
     write()
     assert json.loads(restore("--check", "--only", "*", "--json"))["only"] == {"jobs": 0}
-    assert "never overwrites" in restore("--only", "jobs", "--as", "copy", "--at", "2999-01-01", code=1)
-    assert "resumed" in restore("--only", "jobs", "--as", "copy", "--at", "now")
+    assert "in the future" in restore("--only", "jobs", "--as", "copy", "--at", "2999-01-01", code=1)
+    assert "continue with --checkpoint 1" in restore("--only", "jobs", "--as", "copy", "--at", "now", code=1)
+    assert "resumed" in restore("--only", "jobs", "--as", "copy", "--at", first["time"])
     assert "never overwrites" in restore("--only", "jobs", "--as", "copy", "--checkpoint", 1, code=1)
     write()
     assert json.loads(restore("--check", "--only", "*", "--json"))["only"] == {"jobs": 0, "copy": 1}
@@ -284,6 +285,8 @@ def test_encrypted_archive_needs_its_key(tmp_path, source, client, write, cli, u
         ("restore folder --at 1m", "only an archive"),
         ("restore file:///a --at noon", "such as 15m"),
         ("restore file:///a --as b", "needs --only"),
+        ("restore file:///a --into b", "one --only"),
+        ("restore file:///a --only a --as b --into c", "combine it only"),
         ("restore file:///a --follow --only b", "omit --at"),
     ],
 )

@@ -9,6 +9,7 @@ import stat
 import pytest
 
 from plait.backup_directory.files import CHECKSUMS, FILES, MANIFEST, MESSAGES
+from plait.backup_protocol.entries import BindingEntry, QueueEntry, SubscriptionEntry, TopicEntry
 from plait.backup_protocol.operations import PutPage, ReadBatches, ReadState
 from plait.cli.backup import older_cluster
 from plait.cli.backup.order import sources_first
@@ -116,19 +117,19 @@ def test_newer_format_is_refused(tmp_path, cli):
 
 def test_sources_are_copied_before_their_dead_letter_queues():
     def queue(name, **settings):
-        return {"type": "queue", "name": name, "settings": settings}
+        return QueueEntry(name, settings, 0)
 
     entries = [
         queue("last"),
         queue("third", dead_letter="last"),
         queue("second", dead_letter_exchange="dlx"),
-        {"type": "topic", "name": "first", "settings": {}},
-        {"type": "subscription", "topic": "first", "name": "s", "settings": {"dead_letter": "second"}},
-        {"type": "binding", "source": "dlx", "to": "queue", "destination": "third"},
+        TopicEntry("first", {}, 0),
+        SubscriptionEntry("first", "s", {"dead_letter": "second"}),
+        BindingEntry("/", "dlx", "queue", "third", "", {}, {}),
         queue("ping", dead_letter="pong"),
         queue("pong", dead_letter="ping"),
     ]
-    names = [each["name"] for each in sources_first(entries)]
+    names = [each.name for each in sources_first(entries)]
     assert names[:4] == ["first", "second", "third", "last"]
     assert sorted(names[4:]) == ["ping", "pong"]
 

@@ -212,7 +212,7 @@ def test_early_kafka_group_is_named(tmp_path, cli, monkeypatch):
 
             def join():
                 entries = read_entries(FIXTURE, OFFSETS)
-                consumer.subscribe([each["topic"] for each in entries if each["group"] == "billing"])
+                consumer.subscribe([each.topic for each in entries if each.group == "billing"])
                 wait_until(lambda: (consumer.poll(0.1), consumer.assignment())[1])
 
             before_call(monkeypatch, Loader, "put_messages", 1, join)

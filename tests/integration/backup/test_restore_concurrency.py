@@ -19,6 +19,6 @@ async def test_concurrency_depends_on_partition_size(autojump_clock):
         await trio.sleep(1)
         finished.append(section.partition)
 
-    await loader._for_each_section(sections, work)
+    await loader.for_each_section(sections, work)
     assert sorted(finished) == list(range(100))
     assert peak == {small: loader.SMALL_PARTITIONS_IN_FLIGHT, large: loader.PARTITIONS_IN_FLIGHT}

@@ -74,8 +74,15 @@ def test_restore_from_the_archive(page, tmp_path):
         button(page, "Resume expiry").click()
         button(page.get_by_role("dialog"), "Resume expiry").click()
         expect(button(page, "Resume expiry")).to_have_count(0)
-        link(page, "<b>copy").click()
-        expect(stat(page, "Backlog")).to_have_text("3")
+        button(page, "Restore").click()
+        dialog = page.get_by_role("dialog")
+        for label, value in names.items():
+            dialog.get_by_label(label).fill(value)
+        dialog.get_by_label("That queue exists").check()
+        button(dialog, "Restore").click()
+        expect(link(page, "<b>copy")).to_have_count(2)
+        link(page, "<b>copy").first.click()
+        expect(stat(page, "Backlog")).to_have_text("6")
 
 
 def test_subscription_kind_fits_its_card(page, tmp_path):

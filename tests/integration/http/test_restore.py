@@ -82,6 +82,11 @@ def test_undo_a_purge_through_any_node(nodes):
     api.post("archive/resume-expiry", name="shop.copy")
     assert api.get("archive")["expiry_paused"] == []
 
+    assert api.request("POST", "archive/restores", request | {"checkpoint": 1}).status == 400
+    api.post("archive/restores", **request | {"new_name": "shop.orders", "into_existing": True})
+    assert outcome(api).items() >= {"state": "done", "messages": 2}.items()
+    assert len(api.get("queues/shop.orders/messages")["messages"]) == 2
+
 
 def restore_pids(nodes):
     return [

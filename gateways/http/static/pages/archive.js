@@ -16,16 +16,27 @@ const UTC_TIME = /\d{4}-\d\d-\d\dT[\d:.]+Z/g;
 const TONES = { done: "good", failed: "bad" };
 
 function Restore({ path, target: { oldest_ms }, onClose }) {
-  const send = ({ at, ...names }) => act([...path, "restores"], { ...names, at_ms: at ? +new Date(at) : null });
+  const send = ({ at, checkpoint, into_existing, ...names }) =>
+    act([...path, "restores"], {
+      ...names,
+      at_ms: at ? +new Date(at) : null,
+      checkpoint: checkpoint ? Number(checkpoint) : undefined,
+      into_existing: into_existing ? true : undefined,
+    });
   const range = oldest_ms ? ` The oldest is of ${time(oldest_ms)}.` : "";
   return html`
     <${FormDialog} title="Restore a queue or topic" verb="Restore" action=${send} onClose=${onClose}>
-      <p>This creates a copy from a checkpoint, and overwrites nothing. Messages consumed since then come back too.</p>
+      <p>This overwrites nothing. Messages consumed since the checkpoint come back too.</p>
       <${Field} name="Name in the archive" hint="With its namespace, as in shop.orders"><input name="name" required /><//>
-      <${Field} name="Restore as" hint="An unused name, with its namespace"><input name="new_name" required /><//>
+      <${Field} name="Restore as" hint="With its namespace"><input name="new_name" required /><//>
+      <label class="inline">
+        <input type="checkbox" name="into_existing" />
+        That queue exists: add the messages to it, to undo a purge
+      </label>
       <${Field} name="Local time" hint="Uses the last checkpoint up to then. Empty: the latest.${range}">
         <input name="at" type="datetime-local" step="1" />
       <//>
+      <${Field} name="Checkpoint number" hint="In place of a time"><input name="checkpoint" type="number" min="1" /><//>
     <//>
   `;
 }

@@ -20,9 +20,10 @@ from node.state.machine import PartitionState
 from plait.archive.archiver import Archiver, ArchiveSettings
 from plait.archive.errors import Damaged
 from plait.archive.reader import archives_in
-from plait.backup_protocol.operations import Cluster, TakeCut, decode_operation
+from plait.backup_protocol.operations import Cluster, DescribeImports, TakeCut, decode_operation
 from plait.restore.loader import Loader, advance
 from plait.restore.sources import ArchivedBackup
+from plait.restore.standby import trim_operations
 from plait.wire.batch import iterate, iterate_run
 from plait.wire.errors import AlreadyExists, PlaitError
 from replication.machine.interface import Entry
@@ -133,15 +134,15 @@ class Archives(KafkaTransactions):
         name, found = f"checkpoint {backup.checkpoint.number}", Counter()
         for each in (*QUEUES, *TOPICS):
             found.update(await restored_values(backup, each))
-        found.update(each["group"] for each in await backup.offsets())
+        found.update(each.group for each in await backup.offsets())
         if lost := self._confirmed_before[backup.checkpoint.time_ms] - found.keys():
             self.broken(f"{name} lacks {sorted(lost)}, which were confirmed before it")
         for each in self._ledger.transactions:
             if {found[value] for value in each.writes} not in (set(), {0}, {int(each.committed is not False)}):
                 self.broken(f"{name} has a split or aborted transaction: {[(v, found[v]) for v in each.writes]}")
         async for string in backup.strings():
-            if not found[string["name"]] or string["value"].replace(string["name"].encode(), b""):
-                self.broken(f"{name} has the string {string['name']!r} without its message, or with another value")
+            if not found[string.name] or string.value.replace(string.name.encode(), b""):
+                self.broken(f"{name} has the string {string.name!r} without its message, or with another value")
 
     async def _restore(self, client) -> None:
         await trio.sleep(client.random.uniform(0, 6))
@@ -158,7 +159,14 @@ class Archives(KafkaTransactions):
             await loader.put_entry(backup.topics[self.restored])
             with suppress(PlaitError):  # an earlier attempt has sent the snapshot's size
                 await Loader(cluster, backup, "standby", names).put_messages(loader.sections)
+                for section in loader.sections:
+                    saved = backup.partitions[section.name, section.partition]
+                    for operation in await trim_operations(backup, saved, name):
+                        await cluster.run(operation)
             await loader.put_messages(loader.sections)
+            for status in await cluster.run(DescribeImports(name)):
+                if status.export_id and status.origin != backup.origin:
+                    self.broken(f"{name} was imported from {backup.origin}, but remembers {status.origin}")
             await loader.finish(pause_expiry=True)
         await advance(cluster, "resumed", [name])
 
@@ -179,7 +187,7 @@ class Archives(KafkaTransactions):
 
 async def restored_values(backup, name):
     """Apply a partition's import to an empty state, and return the values that a consumer would get."""
-    state, values = PartitionState(backup.topics[name]["type"] == "queue"), {}
+    state, values = PartitionState(backup.topics[name].type == "queue"), {}
     for section in (each for each in backup.manifest.partitions if each.name == name):
         plan = backup.plan(section)
         apply_command(state, 0, 0, imports.begin(plan.export_id, plan.snapshot_bytes))

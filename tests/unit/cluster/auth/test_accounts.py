@@ -16,8 +16,8 @@ from cluster.model.account_commands import (
     SetDefaultNamespace,
     UpgradePassword,
 )
-from cluster.model.backup_entries import decode_entry
 from cluster.model.definition_commands import DeclareExchange, PutUser
+from plait.backup_protocol.entries import decode_entry
 from plait.wire.errors import Unavailable
 from plait.wire.passwords import hash_password, import_hash
 from tests.unit.cluster.auth.accounts_helpers import HASH, apply, cluster

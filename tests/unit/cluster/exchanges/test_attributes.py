@@ -7,7 +7,6 @@ import pytest
 from cluster.catalogue.backup import encoded_entries, restore_commands
 from cluster.catalogue.machine import Catalogue
 from cluster.exchanges import attributes
-from cluster.model.backup_entries import decode_entry
 from cluster.model.commands import (
     ActivateFeatures,
     Bootstrap,
@@ -17,6 +16,7 @@ from cluster.model.commands import (
     encode_command,
 )
 from cluster.model.definition_commands import ConfigureFanout, DeleteExchange, Unbind
+from plait.backup_protocol.entries import decode_entry
 from plait.wire.errors import LimitReached, Unavailable
 
 

@@ -6,6 +6,7 @@ each other by name, because ids differ between clusters.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Any
 
 import cbor2
@@ -15,7 +16,22 @@ from plait.wire.errors import BadRequest
 
 
 class _Entry(msgspec.Struct, forbid_unknown_fields=True):
-    pass
+    @property
+    def type(self) -> str:
+        return str(self.__struct_config__.tag)
+
+    @property
+    def label(self) -> str:
+        """Names the entry in a message, without its secrets."""
+        match self:
+            case BindingEntry():
+                return f"binding from {self.source!r} to {self.destination!r}"
+            case PermissionEntry():
+                return f"permission of {self.user!r} in {self.host!r}"
+            case AccessKeyEntry():
+                return f"access key {self.key_id!r}"
+        name = getattr(self, "name", None)
+        return self.type if name is None else f"{self.type} {name!r}"
 
 
 class AuthenticationEntry(_Entry, tag="authentication"):
@@ -182,15 +198,37 @@ Entry = (
 )
 
 
+def topics_of(entries: Iterable[Entry]) -> dict[str, TopicEntry]:
+    """Return the queues and topics by name."""
+    return {entry.name: entry for entry in entries if isinstance(entry, TopicEntry)}
+
+
 def encode_entry(entry: Entry) -> bytes:
+    return cbor2.dumps(_to_map(entry))
+
+
+def _to_map(entry: Entry) -> dict[str, Any]:
     fields = {name: value for name, value in msgspec.structs.asdict(entry).items() if value is not msgspec.UNSET}
-    return cbor2.dumps({"type": entry.__struct_config__.tag, **fields})
+    if isinstance(entry, StringsEntry):
+        fields["entries"] = [_to_map(string) for string in entry.entries]
+    return {"type": entry.type, **fields}
+
+
+class _Envelope(msgspec.Struct):
+    """msgspec caches its analysis of a struct, but would repeat that of a bare union for every entry."""
+
+    entry: Entry
+
+
+def to_entry(item: object) -> Entry:
+    """Convert a decoded CBOR item. Raises msgspec.ValidationError."""
+    return msgspec.convert({"entry": item}, _Envelope).entry
 
 
 def decode_entry(payload: bytes) -> Entry:
     """Raises BadRequest."""
     try:
-        entry: Entry = msgspec.convert(cbor2.loads(payload), Entry)
+        entry = to_entry(cbor2.loads(payload))
     except (cbor2.CBORError, ValueError, msgspec.ValidationError) as error:
         raise BadRequest(f"the backup has an invalid entry: {error}; restore it with the version that made it")
     return entry

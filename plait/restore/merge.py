@@ -1,0 +1,143 @@
+"""Adds the messages that a queue had in a backup to a live queue, which undoes a purge.
+
+They are restored into a *staging queue*, from which a redrive moves each exactly once. The empty staging queue
+stays for a while, so that a repeated command finds it and adds nothing.
+"""
+
+from __future__ import annotations
+
+from hashlib import sha256
+
+import trio
+from msgspec.structs import replace
+
+from plait.archive.errors import abridged
+from plait.backup_protocol.entries import QueueEntry
+from plait.backup_protocol.operations import Cluster, DescribeImports, MoveRestored
+from plait.progress import Progress
+from plait.restore.loader import Loader, advance
+from plait.restore.names import meanings, select
+from plait.restore.restore import Restore
+from plait.restore.sources import Backup
+from plait.restore.survey import find_origin
+from plait.wire.errors import AlreadyExists, BadRequest, InUse, NotFound, Unavailable
+from plait.wire.plural import plural
+
+STAGING_KEPT_MS = 86_400_000
+STAGING_PREFIX_BYTES_MAX = 150
+POLL_S = 0.2
+STALLED_S_MAX = 60
+"""How long the command waits for a redrive that moves nothing."""
+
+
+class Merge:
+    """Its methods raise PlaitError."""
+
+    def __init__(self, restore: Restore, name: str, into: str) -> None:
+        if not restore.target.knows_origins:
+            raise Unavailable(
+                "--into needs version 0.4 on every node; nothing was written: upgrade them, or use --as"
+            )
+        self._restore = restore
+        self._name = name
+        self._into = _live_queue(restore, into)
+        self.staging = _staging_name(meanings(name, restore.existing)[0], self._into)
+
+    async def run(self, backup: Backup) -> str:
+        """Return the queue's name in the backup."""
+        restore = self._restore
+        queue = self._saved_queue(backup)
+        restore.resumed = self.staging in restore.existing_topics
+        if restore.resumed and self.staging not in restore.target.loading:
+            await self._check_staged(backup)
+        else:
+            await self._stage(backup, queue)
+        restore.has_written = True
+        await self._move()
+        await advance(restore.cluster, "resumed", [self.staging])  # from now on it can expire
+        return queue.name
+
+    def _saved_queue(self, backup: Backup) -> QueueEntry:
+        names = list(select(backup, [self._name], None))
+        queue = backup.topics[names[0]]
+        if len(names) > 1 or not isinstance(queue, QueueEntry):
+            raise BadRequest(
+                f"--into takes the messages of one queue, and --only selects {abridged(names)}; "
+                "nothing was written: name a queue, or restore a topic with --as"
+            )
+        return queue
+
+    async def _stage(self, backup: Backup, queue: QueueEntry) -> None:
+        restore = self._restore
+        names = {queue.name: self.staging}
+        loader = Loader(restore.cluster, backup, "single", names)
+        if not any(section.messages for section in loader.sections):
+            raise NotFound(
+                f"{queue.name!r} was empty at {backup.manifest.started}; "
+                "nothing was written: choose an earlier time"
+            )
+        await restore.check_only(backup, names)
+        restore.has_written = True
+        settings = queue.settings | {"auto_delete": False, "expires_ms": STAGING_KEPT_MS}
+        await loader.put_entry(replace(queue, settings=settings))
+        await loader.put_messages(loader.sections)
+        await loader.finish(pause_expiry=True)
+
+    async def _check_staged(self, backup: Backup) -> None:
+        restore = self._restore
+        origin = await find_origin(restore.cluster, [self.staging])
+        if origin is None or not origin.is_same(backup.origin):
+            earlier = f"checkpoint {origin.number}" if origin and origin.number else "another backup"
+            raise AlreadyExists(
+                f"{self._into!r} has already received the messages of {earlier}; nothing was written: "
+                f"to add these as well, delete the queue {self.staging!r} first"
+            )
+        if self.staging not in restore.target.paused:
+            restore.warnings.append(
+                "an earlier run has added these messages, and none is added twice; "
+                f"to add them again, delete the queue {self.staging!r} first"
+            )
+
+    async def _move(self) -> None:
+        cluster = self._restore.cluster
+        with Progress("moving", await _count_messages(cluster, self.staging)) as progress:
+            status = await cluster.run(MoveRestored(self.staging, self._into, starts=True))
+            moved = 0
+            moved_at_s = trio.current_time()
+            while status.is_running:
+                if trio.current_time() - moved_at_s > STALLED_S_MAX:
+                    raise Unavailable(
+                        f"{self._into!r} takes no more messages ({status.problem or 'no answer'}), "
+                        f"and the broker keeps trying to move the rest from {self.staging!r}"
+                    )
+                await trio.sleep(POLL_S)
+                status = await cluster.run(MoveRestored(self.staging, self._into, starts=False))
+                if status.moved > moved:
+                    progress.advance(status.moved - moved)
+                    moved = status.moved
+                    moved_at_s = trio.current_time()
+        left = await _count_messages(cluster, self.staging)
+        if left:
+            cause = status.problem or "its redrive was stopped, or a consumer holds them"
+            raise InUse(f"{self.staging!r} still has {plural(left, 'message')} ({cause}); run the restore again")
+
+
+def _live_queue(restore: Restore, name: str) -> str:
+    for key in (name, *meanings(name, restore.existing)):
+        if isinstance(restore.existing_topics.get(key), QueueEntry) and key not in restore.target.loading:
+            return key
+    raise NotFound(
+        f"the cluster has no queue {name!r} that accepts messages; nothing was written: "
+        "to bring back a deleted queue, omit --into"
+    )
+
+
+def _staging_name(name: str, into: str) -> str:
+    """Return a name in the namespace of `into`, which is the same in every run."""
+    prefix = into.encode()[:STAGING_PREFIX_BYTES_MAX].decode(errors="ignore")
+    digest = sha256(ascii((name, into)).encode()).hexdigest()[:8]
+    return f"{prefix}-restored-{digest}"
+
+
+async def _count_messages(cluster: Cluster, name: str) -> int:
+    return sum(status.messages for status in await cluster.run(DescribeImports(name)))

@@ -1,0 +1,69 @@
+"""Resolves the names and patterns of a restore to queues and topics."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from difflib import get_close_matches
+from fnmatch import fnmatchcase
+
+from plait.archive.errors import abridged
+from plait.backup_protocol.entries import Entry, NamespaceEntry
+from plait.restore.sources import Backup
+from plait.wire.errors import BadRequest, NotFound
+
+
+def namespace_of(name: str) -> str:
+    return name.partition(".")[0]
+
+
+def meanings(name: str, definitions: Iterable[Entry]) -> list[str]:
+    """Return the catalogue keys that a name may mean: by the longest virtual host first, and itself last.
+
+    A virtual host's name can stand for its namespace, which the operator cannot look up once it is deleted.
+    """
+    namespaces = {}
+    for entry in definitions:
+        if isinstance(entry, NamespaceEntry) and entry.name:
+            host = (entry.fields or {}).get("given_name", entry.host)
+            if name.startswith(f"{host}."):
+                namespaces[host] = entry.name
+    hosts = sorted(namespaces, key=len, reverse=True)
+    return [namespaces[host] + name.removeprefix(host) for host in hosts] + [name]
+
+
+def matching(names: Iterable[str], patterns: Sequence[str], definitions: Sequence[Entry]) -> list[str]:
+    """Return the names that equal or match any meaning of the patterns."""
+    keys = [key for pattern in patterns for key in meanings(pattern, definitions)]
+    return [name for name in names if name in keys or any(fnmatchcase(name, key) for key in keys)]
+
+
+def select(
+    backup: Backup, patterns: Sequence[str], new_name: str | None, existing: Sequence[Entry] = ()
+) -> dict[str, str]:
+    """Map each queue and topic that is named, or matches a pattern, to its new name. Raises PlaitError."""
+    names = {name: name for pattern in patterns for name in _find(backup, pattern)}
+    if not new_name:
+        return names
+    if len(names) > 1:
+        raise BadRequest(f"--as renames one queue or topic, and --only selects {abridged(list(names))}")
+    (name,) = names
+    keys = meanings(new_name, [*backup.definitions, *existing])
+    in_same_namespace = [key for key in keys if namespace_of(key) == namespace_of(name)]
+    return {name: (in_same_namespace or keys)[0]}
+
+
+def _find(backup: Backup, pattern: str) -> list[str]:
+    """An exact name takes precedence, because names can contain wildcards."""
+    for key in (pattern, *meanings(pattern, backup.definitions)):
+        if key in backup.topics:
+            return [key]
+    found = matching(backup.topics, [pattern], backup.definitions)
+    if found:
+        return found
+    similar = get_close_matches(pattern, backup.topics, n=1, cutoff=0.5)
+    hint = f" (did you mean {similar[0]!r}?)" if similar else ""
+    raise NotFound(
+        f"the backup of cluster {backup.manifest.cluster_id} at {backup.manifest.started} has no queue or "
+        f"topic {pattern!r}{hint}; nothing was written. `plait backup --list` shows other times and "
+        "clusters. If it is a Redis string, only a whole restore brings it back"
+    )

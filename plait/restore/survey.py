@@ -1,0 +1,156 @@
+"""Compares what a standby or an interrupted restore holds with a checkpoint. It changes nothing.
+
+An import can only go forward within one history, and only until its snapshot begins. A queue or topic with a
+partition that cannot reach the checkpoint is a *misfit*: the restore deletes it, and loads it again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import suppress
+
+from msgspec import Struct
+
+from plait.archive.errors import BackupInvalid, Damaged, abridged
+from plait.archive.reader import Archive
+from plait.archive.tasks import for_each
+from plait.backup_protocol.operations import Cluster, DescribeImports, ImportStatus, Origin, Target
+from plait.restore import lookups
+from plait.restore.loader import SMALL_PARTITIONS_IN_FLIGHT, Loader
+from plait.restore.markers import checkpoint_numbers
+from plait.restore.sources import ArchivedBackup
+from plait.wire.errors import InUse, NotFound, Unavailable
+
+
+class Survey(Struct):
+    misfits: set[str] = set()
+    held: dict[tuple[str, int], int] = {}
+    """For each partition that continues, the offset below which it has the batches."""
+    tiered: set[str] = set()
+    """The topics that continue, and have left records in the archive."""
+    reached: int = 0
+    """The cluster holds parts of this checkpoint, or of a later one."""
+    is_other_history: bool = False
+
+    def check_history(self, archive: Archive, number: int) -> None:
+        """Raise BackupInvalid if loading checkpoint `number` would replace the data of another archive."""
+        if self.is_other_history:
+            raise BackupInvalid(
+                f"the cluster was loaded from another archive than {archive.url}; pass that archive's URL, "
+                f"or --checkpoint {number} to discard what it holds"
+            )
+
+    def check_not_beyond(self, archive: Archive, last: int, number: int) -> None:
+        """Raise InUse if the cluster has more than checkpoint `last`, as when the archive is an old copy."""
+        if self.reached > last:
+            raise InUse(
+                f"the cluster has loaded parts of checkpoint {self.reached}, which {archive.url} lacks; "
+                f"pass a current copy of the archive, or --checkpoint {number} to go back"
+            )
+
+
+async def take_survey(
+    cluster: Cluster, target: Target, archive: Archive, backup: ArchivedBackup, opened: Iterable[str] = ()
+) -> Survey:
+    """Survey the loading queues and topics, and those in `opened`, which a restore may have finished.
+
+    Raises InUse if loading the checkpoint would delete messages that clients have published to this cluster.
+    """
+    checkpoint = backup.checkpoint
+    begun = checkpoint_numbers(target.markers, checkpoint.cluster_id)
+    is_resumed = begun == {checkpoint.number}
+    is_newest = not await lookups.last_number(archive, checkpoint.number)
+    series = checkpoint_numbers(target.loading.values(), checkpoint.cluster_id)
+    survey = Survey(reached=max(series, default=0))
+    if not target.knows_origins:
+        if begun and not is_resumed:
+            raise Unavailable("changing the checkpoint of a restore needs version 0.4 on every node; upgrade them")
+        if not is_resumed and not is_newest:
+            survey.misfits = set(target.loading)
+        return survey
+
+    imports = await _describe_imports(cluster, sorted({*target.loading, *opened}))
+    origins = [status.origin for statuses in imports.values() for status in statuses if status.origin]
+    if origins:
+        latest = max(origins, key=lambda origin: origin.number)
+        survey.reached = max(survey.reached, latest.number)
+        survey.is_other_history = not await is_same_history(archive, backup.origin, latest)
+
+    continued = Loader(cluster, backup, "cluster").continued(target.loading)
+    for name, statuses in imports.items():
+        if name in target.loading:
+            fits = name in continued and len(statuses) <= backup.topics[name].settings["partitions"]
+        elif any(status.export_id for status in statuses):
+            fits = True
+        else:
+            continue  # a client has created it
+        for partition, status in enumerate(statuses):
+            if not status.export_id:
+                continue
+            saved = backup.partitions.get((name, partition))
+            if saved is None or status.export_id != backup.export_id(saved):
+                fits = False
+            elif status.end > saved.end:
+                fits = False
+                survey.reached = max(survey.reached, checkpoint.number + 1)
+            elif not _can_reach(status, backup.origin, is_resumed=is_resumed, is_newest=is_newest):
+                fits = False
+            elif saved.spans and status.start > saved.tier.start:
+                survey.tiered.add(name)
+        if fits and not survey.is_other_history:
+            survey.held |= {(name, partition): status.end for partition, status in enumerate(statuses)}
+        else:
+            survey.misfits.add(name)
+    survey.tiered -= survey.misfits
+    _check_unused(survey.misfits, imports, checkpoint.number)
+    return survey
+
+
+def _check_unused(misfits: set[str], imports: dict[str, list[ImportStatus]], number: int) -> None:
+    used = [name for name in sorted(misfits) if any(status.has_new_messages for status in imports[name])]
+    if used:
+        raise InUse(
+            f"checkpoint {number} would replace {abridged(used)}, where messages have arrived "
+            "since the restore began; move them elsewhere, delete that queue or topic, and run the restore again"
+        )
+
+
+def _can_reach(status: ImportStatus, wanted: Origin, *, is_resumed: bool, is_newest: bool) -> bool:
+    """Return whether an import from the same history can end in the state of `wanted`.
+
+    One that has followed a later checkpoint cannot: it has freed, or never received, what was consumed meanwhile.
+    """
+    if status.origin is None:  # version 0.3 recorded none
+        return is_resumed or (is_newest and not status.is_final)
+    return status.origin.leads_to(wanted, is_final=status.is_final)
+
+
+async def is_same_history(archive: Archive, wanted: Origin, loaded: Origin) -> bool:
+    """Return whether `loaded` can be from the archive of `wanted`, wherever that is stored now."""
+    if loaded.archive_id and wanted.archive_id and loaded.archive_id != wanted.archive_id:
+        return False
+    # Older checkpoints have no id, and two copies with one id can have been continued separately.
+    with suppress(Damaged):
+        return (await archive.checkpoint(loaded.number)).time_ms == loaded.time_ms
+    return True
+
+
+async def _describe_imports(cluster: Cluster, names: Iterable[str]) -> dict[str, list[ImportStatus]]:
+    """Return the status of each partition of those queues and topics that still exist."""
+    imports = {}
+
+    async def describe(name: str) -> None:
+        with suppress(NotFound):
+            imports[name] = await cluster.run(DescribeImports(name))
+
+    await for_each(names, describe, SMALL_PARTITIONS_IN_FLIGHT)
+    return imports
+
+
+async def find_origin(cluster: Cluster, names: Iterable[str]) -> Origin | None:
+    """Return the origin of the first import of these queues and topics whose snapshot has begun."""
+    for name in names:
+        for status in await cluster.run(DescribeImports(name)):
+            if status.origin and status.is_final:
+                return status.origin
+    return None
