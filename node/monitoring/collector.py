@@ -157,7 +157,7 @@ class MetricsCollector:
         page.put(metrics.WAL_SYNC_IN_FLIGHT, found.wal_sync_in_flight_ns / NS_PER_S)
         page.put(metrics.WAL_WAITING, found.wal_files_waiting)
         page.put(metrics.ARCHIVE_READ, node.replicas.archive.downloaded_bytes)
-        page.put(metrics.ARCHIVE_READ_FAILURES, node.replicas.archive.failures)
+        page.put(metrics.ARCHIVE_READ_FAILURES, node.replicas.archive.downloader.failures)
         page.put(metrics.FLUSHES, found.flushes)
         page.put(metrics.SEGMENTS, found.segment_files)
         page.put(metrics.SNAPSHOTS, found.snapshot_files)

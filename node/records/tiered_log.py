@@ -1,43 +1,46 @@
-"""A topic partition's log as readers see it: its oldest records may be only in the archive."""
+"""A topic partition's log as readers see it: its oldest records may be only in the archive.
+
+The partition's state has spans, a span's blob lists extents, and an extent's blob has the entries. So a read
+needs two downloads. It also tells the cache what its reader is likely to need next, judging only by offsets.
+"""
 
 from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Callable, Sequence
-from functools import partial
-from itertools import takewhile
 from operator import attrgetter
 from typing import Protocol
 
-from msgspec import Struct, msgpack
+from msgspec import Struct
 
-from node.records.archive_cache import ArchiveCache, Download
-from node.records.entries import KIND_BATCH, batch_of
+from node.records.archive_cache import BLOB_BYTES, LONG_HOLD_MS, SHORT_HOLD_MS, ArchiveCache
+from node.records.archive_downloads import Download, Source
 from plait.backup_protocol.pages import PAGE_BYTES
-from plait.backup_protocol.tiers import Blob, Extent, Span, Tier, decode_extents
-from plait.wire.batch.header import assign
+from plait.backup_protocol.tiers import Extent, Span, Tier
 from replication.machine.interface import Entry
 from replication.storage.log import GroupLog
 
-AHEAD_EXTENTS = 12
+AHEAD_EXTENTS = 16
+AHEAD_MS = 10_000
+"""Only what a reader will reach within this time is read ahead, so that the cache still has it then."""
 REQUEST_EXTENTS = 5
 """A sequential reader downloads this many at once, because a request costs more CPU time than one extent."""
 _END = attrgetter("end")
 
-
-class _Batch(Struct, array_like=True, gc=False):
-    """A `PageBatch` whose payload is not copied."""
-
-    base_offset: int
-    record_count: int
-    payload: memoryview
-
-
-_decode_batches = msgpack.Decoder(list[_Batch]).decode
+_Seen = dict[Source, Download]
+"""The downloads that one read has used. The cache may evict them while the read waits for its turn to run."""
 
 
 class HasTier(Protocol):
     tier: Tier
+
+
+class _Place(Struct, frozen=True):
+    """An extent among the others of its span."""
+
+    span: Span
+    extents: list[Extent]
+    index: int
 
 
 class TieredLog:
@@ -46,7 +49,9 @@ class TieredLog:
     __slots__ = ("_cache", "_log", "_state")
 
     def __init__(self, log: GroupLog, state: HasTier, cache: ArchiveCache) -> None:
-        self._log, self._state, self._cache = log, state, cache
+        self._log = log
+        self._state = state
+        self._cache = cache
 
     @property
     def truncation_count(self) -> int:
@@ -55,98 +60,173 @@ class TieredLog:
     def cached_from_offset(self, offset: int, max_bytes: int) -> list[Entry] | None:
         if offset >= self._state.tier.end:
             return self._log.cached_from_offset(offset, max_bytes)
-        found = self._find(offset, max_bytes)
-        return None if isinstance(found, Download) else found or None
+        found = self._find(offset, max_bytes, {})
+        if isinstance(found, Download) or not found:
+            return None
+        return found
 
     def read_nowait(self, offset: int, max_bytes: int) -> list[Entry] | None:
-        is_local = offset >= self._state.tier.end
-        return (self._log.read_nowait if is_local else self.cached_from_offset)(offset, max_bytes)
+        if offset >= self._state.tier.end:
+            return self._log.read_nowait(offset, max_bytes)
+        return self.cached_from_offset(offset, max_bytes)
 
     async def read_from_offset(self, offset: int, max_bytes: int) -> list[Entry]:
         """Raises Unavailable if a download fails, and what the log raises."""
-        arrived: dict[Blob, Download] = {}  # other downloads may evict them before this task runs
+        seen: _Seen = {}
         while True:
-            if isinstance(found := self._find(offset, max_bytes, arrived), Download):
-                await self._cache.wait(found)
+            found = self._find(offset, max_bytes, seen)
+            if isinstance(found, Download):
+                await self._cache.downloader.wait(found)
                 continue
+            if found:
+                return found
             offset = max(offset, self._state.tier.end)
-            entries = found or await self._log.read_from_offset(offset, max_bytes)
-            if found or offset >= self._state.tier.end:  # or the records were dropped during the read
+            entries = await self._log.read_from_offset(offset, max_bytes)
+            if offset >= self._state.tier.end:  # otherwise they left the node during the read
                 return entries
 
     def first_missing(self, first: int, last: int, on_arrival: Callable[[], object]) -> tuple[int, str] | None:
-        """Return the first offset of a range that must still be downloaded, and any problem with that."""
-        used: dict[Blob, Download] = {}
-        while first <= last and first < self._state.tier.end and (found := self._find(first, PAGE_BYTES, used)):
-            while used:
-                self._cache.hold(used.popitem()[1])
+        """Return the first offset of a range that must still be downloaded, and any problem with that.
+
+        The cache keeps the records before it, which the caller is about to lease and then read.
+        """
+        seen: _Seen = {}
+        missing = None
+        while first <= last and first < self._state.tier.end:
+            found = self._find(first, PAGE_BYTES, seen)
             if isinstance(found, Download):
                 found.waiters[on_arrival] = None
-                return first, self._cache.problem(found)
+                missing = first, self._cache.downloader.problem(found)
+                break
+            if not found:
+                break
             first = _end_of(found[-1])
-        return None
+        for download in seen.values():
+            if download.items is not None:
+                self._cache.hold(download, SHORT_HOLD_MS)
+        return missing
+
+    def uncached_bytes(self, offset: int) -> int:
+        """Estimate how much a read at this offset would add to the cache. This starts no download."""
+        span = self._span_at(offset)
+        if span is None:
+            return 0
+        listing = self._cache.peek(Source(span.cluster_id, span))
+        if listing is None or listing.items is None:
+            return span.blob.size_bytes + PAGE_BYTES + 2 * BLOB_BYTES
+        place = self._place(span, listing.items, offset)
+        source = self._source(place, place.index)
+        download = self._cache.peek(source)
+        if download is None or download.cause:
+            return source.contents.blob.size_bytes + BLOB_BYTES
+        return 0
 
     async def skip(self, offset: int, is_wanted: Callable[[Span | Extent], bool]) -> int:
         """Return the offset after the archived records that a search by time need not download."""
         tier = self._state.tier
-        for span in (each for each in tier.spans if each.end > offset and is_wanted(each)):
-            extents: list[Extent] = await self._cache.wait(self._cache.get(span.cluster_id, span, decode_extents))
-            for extent in (each for each in extents if each.end > offset and is_wanted(each)):
-                return max(offset, extent.first)
+        for span in tier.spans:
+            if span.end > offset and is_wanted(span):
+                listing = self._cache.get(Source(span.cluster_id, span))
+                extents: list[Extent] = await self._cache.downloader.wait(listing)
+                for extent in extents:
+                    if extent.end > offset and is_wanted(extent):
+                        return max(offset, extent.first)
         return max(offset, tier.end)
 
-    def _find(
-        self, offset: int, max_bytes: int, arrived: dict[Blob, Download] | None = None
-    ) -> list[Entry] | Download:
+    def _find(self, offset: int, max_bytes: int, seen: _Seen) -> list[Entry] | Download:
         """Return archived entries, the download that they wait for, or [] if none is at or after the offset."""
-        tier, cache, known = self._state.tier, self._cache, {} if arrived is None else arrived
-        while (number := bisect_right(tier.spans, offset, key=_END)) < len(tier.spans):
-            span, decode = tier.spans[number], partial(_entries, tier.restored_end)
-            listed = known[span.blob] = known.get(span.blob) or cache.get(span.cluster_id, span, decode_extents)
-            if (extents := listed.items) is None:
-                return listed
-            cache.mark_read(listed)
-            blob = extents[at := bisect_right(extents, max(offset, tier.start), key=_END)].blob
-            later = extents[at + 1 : at + REQUEST_EXTENTS] if at and extents[at - 1].blob in cache else ()
-            download = known[blob] = known.get(blob) or cache.get(span.cluster_id, extents[at], decode, later)
-            if (entries := download.items) is None:
+        while span := self._span_at(offset):
+            listing = self._get(Source(span.cluster_id, span), seen)
+            if listing.items is None:
+                return listing
+            place = self._place(span, listing.items, offset)
+            download = self._open_extent(place, offset, seen)
+            if download.items is None:
+                self._cache.hold(listing, SHORT_HOLD_MS)
                 return download
-            if not download.is_read:
-                cache.mark_read(download)
-                for each in takewhile(lambda _: cache.may_read_ahead, self._next_extents(extents, at)):
-                    cache.get(span.cluster_id, extents[each], decode, extents[each + 1 : each + REQUEST_EXTENTS])
-            first = end = bisect_right(entries, offset, key=_end_of)
-            while end < len(entries) and (max_bytes > 0 or end == first):
-                max_bytes, end = max_bytes - len(entries[end].payload), end + 1
-            if end > first:
-                return entries[first:end]
-            offset = extents[at].end  # its last records were deleted before it was copied
+
+            entries, hold_ms = _take(download.items, offset, max_bytes)
+            is_last_extent = place.index == len(place.extents) - 1
+            self._cache.hold(download, hold_ms)
+            self._cache.hold(listing, hold_ms if is_last_extent else LONG_HOLD_MS)
+            if entries:
+                return entries
+            offset = place.extents[place.index].end  # its last records were deleted before it was copied
         return []
 
-    def _next_extents(self, extents: list[Extent], at: int) -> Sequence[int]:
-        """Return the indexes that a reader needs next, if it came from a neighbouring extent."""
-        if at and self._cache.leave(extents[at - 1].blob):
-            return range(at + 1, len(extents))[:AHEAD_EXTENTS]
-        if at + 1 < len(extents) and self._cache.leave(extents[at + 1].blob):
-            return [n for n in reversed(range(at)[-AHEAD_EXTENTS:]) if extents[n].end > self._state.tier.start]
+    def _open_extent(self, place: _Place, offset: int, seen: _Seen) -> Download:
+        """Return an extent's download. If the reader has just reached it, also read ahead."""
+        source = self._source(place, place.index)
+        cached = self._cache.peek(source)
+        if cached is not None and cached.first_read_ns is not None:
+            if offset == source.contents.first:
+                self._leave(place, place.index - 1)
+            return self._get(source, seen)
+
+        upcoming = self._leave_neighbour(place)
+        download = self._get(source, seen, upcoming[: REQUEST_EXTENTS - 1])
+        if download.items is not None:
+            # The last few wait until they fill a request.
+            for number, later in enumerate(upcoming[: AHEAD_EXTENTS - REQUEST_EXTENTS + 1]):
+                self._cache.read_ahead(later, upcoming[number + 1 : number + REQUEST_EXTENTS])
+        return download
+
+    def _leave_neighbour(self, place: _Place) -> list[Source]:
+        """If the reader came from a neighbouring extent, let that go, and return those that it will need soon."""
+        forward = range(place.index + 1, len(place.extents))
+        backward = range(place.index - 1, -1, -1)
+        for neighbour, direction in ((place.index - 1, forward), (place.index + 1, backward)):
+            spent_ms = self._leave(place, neighbour)
+            if spent_ms is not None:
+                count = min(AHEAD_EXTENTS, int(AHEAD_MS / max(spent_ms, 1)))
+                sources = [self._source(place, index) for index in direction[:count]]
+                return [source for source in sources if source.contents.end > self._state.tier.start]
         return []
+
+    def _leave(self, place: _Place, index: int) -> float | None:
+        if 0 <= index < len(place.extents):
+            return self._cache.leave(self._source(place, index))
+        return None
+
+    def _get(self, source: Source, seen: _Seen, following: Sequence[Source] = ()) -> Download:
+        if source not in seen:
+            seen[source] = self._cache.get(source, following)
+        return seen[source]
+
+    def _span_at(self, offset: int) -> Span | None:
+        spans = self._state.tier.spans
+        index = bisect_right(spans, offset, key=_END)
+        return spans[index] if index < len(spans) else None
+
+    def _place(self, span: Span, extents: list[Extent], offset: int) -> _Place:
+        index = bisect_right(extents, max(offset, self._state.tier.start), key=_END)
+        return _Place(span, extents, index)
+
+    def _source(self, place: _Place, index: int) -> Source:
+        return Source(place.span.cluster_id, place.extents[index], self._state.tier.restored_end)
 
 
 RecordLog = GroupLog | TieredLog
 
 
+def _take(entries: list[Entry], offset: int, max_bytes: int) -> tuple[list[Entry], int]:
+    """Return an extent's entries from an offset, and for how many milliseconds its reader may still need it."""
+    first = bisect_right(entries, offset, key=_end_of)
+    end = first
+    size_bytes = 0
+    while end < len(entries) and (size_bytes < max_bytes or end == first):
+        size_bytes += len(entries[end].payload)
+        end += 1
+    if end < len(entries):
+        hold_ms = LONG_HOLD_MS
+    elif size_bytes <= max_bytes:
+        hold_ms = 0
+    elif end - first > 1:  # a Kafka fetch drops the entry that exceeds its limit, and asks for it again
+        hold_ms = LONG_HOLD_MS
+    else:  # the reader may take this entry a few records at a time
+        hold_ms = SHORT_HOLD_MS
+    return entries[first:end], hold_ms
+
+
 def _end_of(entry: Entry) -> int:
     return entry.base_offset + entry.record_count
-
-
-def _entries(restored_end: int, data: bytes) -> list[Entry]:
-    """Each has a negative index, which only identifies it."""
-    batches = _decode_batches(data)
-    for each in (each for each in batches if each.base_offset < restored_end):
-        # Kafka consumers ignore metadata with a lower leader epoch than that of a batch they have read.
-        assign(batch_of(payload := bytearray(each.payload)), each.base_offset, 0)
-        each.payload = memoryview(bytes(payload))
-    return [
-        Entry(~each.base_offset, 0, KIND_BATCH, each.base_offset, each.record_count, each.payload)
-        for each in batches
-    ]

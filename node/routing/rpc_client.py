@@ -18,7 +18,7 @@ from cluster.model.features import feature_error
 from cluster.placement.leader_lookup import SEARCH_MS, Backoff, LeaderSearch
 from node.partition.reading.fetch import Fetched
 from node.raft_groups.leader_cache import LeaderCache
-from node.records.archive_cache import ARCHIVE
+from node.records.archive_downloads import ARCHIVE
 from node.routing.rpc_server import CHANNEL
 from node.rpc.base import LocalReplicas, Rpc, no_replica_error, run_rpc
 from node.rpc.partition import FetchRpc

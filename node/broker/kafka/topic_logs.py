@@ -57,6 +57,7 @@ class TopicLogs(BrokerService):
         """Wait for `min_bytes`, an error or the timeout. Then read in order, the local partitions first."""
         local: _Local = []
         remote: _Remote = []
+        reads_archive = False
         for fetch in fetches:
             if fetch.result is not None:
                 continue
@@ -65,6 +66,8 @@ class TopicLogs(BrokerService):
                 replica = self._replicas.partition_of(group)
                 if replica is not None and replica.failure is None:
                     local.append((fetch, replica))
+                    if fetch.offset < replica.state.tier.end:
+                        reads_archive = True
                 else:
                     self._check_features()
                     remote.append((fetch, group))
@@ -72,6 +75,8 @@ class TopicLogs(BrokerService):
                 fetch.result = error.with_traceback(None)
         if fetches and len(local) + len(remote) == len(fetches) and min(options.wait_ms, options.min_bytes) > 0:
             await self._wait(local, remote, options)
+        if reads_archive:
+            local = self._postpone_downloads(local, options.uncommitted)
         budget = _Budget(min(options.max_bytes, FETCH_MANY_BYTES_MAX))
         await self._read_local(local, budget, options.uncommitted)
         if remote:
@@ -144,6 +149,32 @@ class TopicLogs(BrokerService):
                 del registered[watcher]
             for poll in polls:
                 poll.abandon()
+
+    def _postpone_downloads(self, local: _Local, uncommitted: bool) -> _Local:
+        """Give an empty result to the partitions whose downloads the cache has no room for, and return the others.
+
+        The consumer thus finishes the cached extents first, which new ones would evict half read. At least one
+        archived partition is always read.
+        """
+        uncached: list[tuple[PartitionFetch, Partition, int]] = []
+        makes_progress = False
+        for fetch, replica in local:
+            archived_end = min(replica.state.tier.end, replica.fetches.end_offset(uncommitted))
+            if replica.failure is None and replica.state.start_offset <= fetch.offset < archived_end:
+                size_bytes = replica.fetches.uncached_bytes(fetch.offset)
+                if size_bytes:
+                    uncached.append((fetch, replica, size_bytes))
+                else:
+                    makes_progress = True
+
+        room_bytes = self._replicas.archive.room_bytes
+        for fetch, replica, size_bytes in uncached:
+            if size_bytes <= room_bytes or not makes_progress:
+                room_bytes -= size_bytes
+                makes_progress = True
+            else:
+                fetch.result = replica.fetches.empty_result(fetch.offset)
+        return [(fetch, replica) for fetch, replica in local if fetch.result is None]
 
     async def _read_local(self, local: _Local, budget: _Budget, uncommitted: bool) -> None:
         """Read concurrently, as long as the limits of the running reads fit the budget."""

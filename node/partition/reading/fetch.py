@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from node.partition.reading.timestamp_search import Match, TimestampSearch
 from node.records.entries import batch_of
 from node.records.rewrite import strip_entry
-from node.records.tiered_log import RecordLog
+from node.records.tiered_log import RecordLog, TieredLog
 from node.state.machine import PartitionState
 from plait.wire.batch import read_header
 from plait.wire.errors import LimitReached, NotLeader, OffsetOutOfRange, PlaitError
@@ -117,6 +117,10 @@ class FetchHandler:
     def empty_result(self, offset: int) -> Fetched:
         state = self._state
         return Fetched(state.start_offset, state.last_stable_offset, offset, [], state.next_offset)
+
+    def uncached_bytes(self, offset: int) -> int:
+        """Estimate how much a fetch from this offset would add to the cache of the archive."""
+        return self._log.uncached_bytes(offset) if isinstance(self._log, TieredLog) else 0
 
     def _notify_watchers(self) -> None:
         for watcher in self.watchers:

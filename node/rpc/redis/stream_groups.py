@@ -14,7 +14,7 @@ import trio
 from node.partition.actor import Partition
 from node.partition.delivery_report import report_redis_groups
 from node.partition.redis.stream_group_reads import GroupRead
-from node.records.archive_cache import ARCHIVE
+from node.records.archive_downloads import ARCHIVE
 from node.records.redis.stream_ids import StreamEntry
 from node.rpc.base import (
     rpc,
