@@ -9,11 +9,9 @@ from typing import TypeVar
 import trio
 
 from plait.archive.backends.bucket import Bucket
-from plait.archive.backends.directory import Directory, sync
+from plait.archive.backends.directory import Directory
 from plait.archive.backends.interface import Backend, ConditionRejected
 from plait.archive.errors import BackupInvalid, StoreFailed
-
-__all__ = ["PAGE_NAMES", "Store", "sync"]
 
 T = TypeVar("T")
 PAGE_NAMES = 1_000

@@ -15,8 +15,8 @@ from typing import Any, BinaryIO
 import cbor2
 import msgspec
 
+from plait.archive.backends.directory import sync
 from plait.archive.errors import BackupInvalid, abridged
-from plait.archive.store import sync
 from plait.backup_protocol.entries import Entry, to_entry
 from plait.backup_protocol.operations import Omitted
 from plait.progress import Progress
