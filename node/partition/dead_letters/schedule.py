@@ -38,7 +38,7 @@ def scheduled_headers(record: Record, window: InflightWindow, *, target_has_dela
         headers.append(_time_header(DELAY, 0))
     for _, _, expires_at_ms in window.attributes.expiry.within(record.offset, record.offset):
         headers.append(_time_header(EXPIRES_AT, expires_at_ms))
-        # AMQP consumers see this as `expiration`. It starts again, so it never ends before the time above.
+        # AMQP consumers see this as `expiration`. It starts again in the target, where the earlier end applies.
         headers += [(name, value) for name, value in record.headers if name == TTL]
     return headers
 
