@@ -18,11 +18,12 @@ from cluster.model.features import LEVEL_8
 from node.monitoring.health import STOPPING
 from node.node import Node
 from plait.archive import child as archiver_child
-from plait.archive.archiver import ArchiveSettings, report
+from plait.archive.archiver import report
 from plait.archive.errors import BackupInvalid
 from plait.archive.location import check_url, read_key
 from plait.archive.pipe import Pipe
 from plait.archive.reader import Archive
+from plait.archive.settings import ArchiveSettings
 from plait.archive.store import Store
 from plait.backup_protocol.operations import Cluster, ReportArchive, decode_operation
 from plait.backup_protocol.restores import RestoreJob, RestoreRequest, RestoreSource
@@ -41,7 +42,7 @@ RESTART_S_MAX = 30
 SEND_BUFFER_BYTES = 2 << 20
 RESTORES_KEPT = 20
 LISTING_S = 30
-"""Minimum time between two searches for the oldest checkpoint, each of which lists them all."""
+"""Minimum time between two searches for the oldest checkpoint."""
 
 _logger = structlog.get_logger("plait.archive")
 
@@ -51,7 +52,9 @@ def archive_settings(settings: Settings) -> ArchiveSettings:
         url, key = check_url(settings.archive), read_key(settings.archive_key_file)
     except BackupInvalid as error:
         raise SettingsError(f"setting archive: {error.message}") from None
-    return ArchiveSettings(url, key, settings.archive_interval * 1_000, settings.archive_keep * 1_000)
+    return ArchiveSettings(
+        url, key, settings.archive_interval * 1_000, settings.archive_keep * 1_000, is_node=True
+    )
 
 
 async def serve_archive(settings: ArchiveSettings, node: Node) -> None:
@@ -161,8 +164,8 @@ class _Restores:
         try:
             store = await trio.to_thread.run_sync(Store, source.url, abandon_on_cancel=True)
             archive = Archive(store, self._node.broker.cluster_id, self._settings.key)
-            numbers = await archive.numbers()
-            source.oldest_ms = (await archive.checkpoint(numbers[0])).time_ms if numbers else None
+            first = await archive.first_number()
+            source.oldest_ms = (await archive.checkpoint(first)).time_ms if first else None
             source.error = ""
         except PlaitError as error:
             source.oldest_ms, source.error = None, error.message

@@ -1,27 +1,45 @@
-"""What archivers and standbys last reported."""
+"""What the catalogue knows about archives: their histories, and what archivers and standbys last reported."""
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any
 
+from msgspec import msgpack
 from msgspec.structs import astuple, replace
 
-from cluster.model.commands import RecordArchive
+from cluster.catalogue.archive_histories import ArchiveHistories
+from cluster.model.commands import RecordArchive, RecordCheckpoint, RecordClaim
+from cluster.model.features import LEVEL_9
+from plait.backup_protocol.histories import Claim, KnownArchives, ReportedCheckpoint
 
 ARCHIVES_MAX = 8
-LATE_INTERVALS, LATE_MS = 3, 60_000
-"""A checkpoint is late once it is older than this many intervals plus this time."""
+LATE_INTERVALS = 3
+LATE_MS = 60_000
+"""A checkpoint is late once it is older than `LATE_INTERVALS` plus this time."""
 
 
 class Archives:
-    def __init__(self, checkpoints: int = 0, *rows: list[Any]) -> None:
-        self.checkpoints = checkpoints
-        self._reports = {(row[0], row[1]): RecordArchive(*row) for row in rows}  # the oldest first
+    def __init__(self) -> None:
+        self.checkpoints = 0
+        """How many were reported so far."""
+        self._reports: dict[tuple[str, str], RecordArchive] = {}  # by URL and role, the oldest first
+        self._histories = ArchiveHistories()
 
-    def record(self, report: RecordArchive) -> None:
-        if report.role == "forgotten":
-            self._reports = {key: each for key, each in self._reports.items() if each.url != report.url}
-            return
+    def apply(self, command: RecordArchive | RecordClaim | RecordCheckpoint) -> None:
+        """Raises InUse for a checkpoint that does not continue its archive's history."""
+        match command:
+            case RecordClaim():
+                self._histories.claim(msgpack.decode(command.claim, type=Claim))
+            case RecordCheckpoint():
+                self._histories.confirm(command.archive_id, command.checkpoint_id, command.damaged_objects)
+            case RecordArchive(role="forgotten"):
+                self._reports = {key: report for key, report in self._reports.items() if report.url != command.url}
+            case RecordArchive():
+                self._record(command)
+
+    def _record(self, report: RecordArchive) -> None:
+        # Before the first checkpoint, the age counts from the first attempt.
         before = self._reports.pop((report.url, report.role), replace(report, time_ms=report.log_time_ms))
         if report.checkpoint:
             self.checkpoints += 1
@@ -32,24 +50,49 @@ class Archives:
         if len(self._reports) > ARCHIVES_MAX:  # single checkpoints go first
             del self._reports[min(self._reports, key=lambda key: self._reports[key].interval_ms > 0)]
 
+    def known(self, features: int) -> KnownArchives:
+        reports = [
+            ReportedCheckpoint(report.url, report.checkpoint, report.time_ms)
+            for report in self._reports.values()
+            if report.role == "archive"
+        ]
+        return KnownArchives(features >= LEVEL_9, self._histories.nodes_archive_id, reports)
+
     def describe(self, now_ms: int, is_restoring: bool) -> list[dict[str, Any]]:
-        """Before the first checkpoint, the age counts from the first attempt."""
-        reports = [report for report in self._reports.values() if (report.role == "standby") == is_restoring]
+        role = "standby" if is_restoring else "archive"
+        reports = [report for report in self._reports.values() if report.role == role]
         if is_restoring:  # a standby follows one archive, whatever URLs it has had
             reports = reports[-1:]
-        return [
-            {
-                "url": each.url,
-                "role": each.role,
-                "checkpoint": each.checkpoint,
-                "age_ms": (age_ms := max(0, now_ms - each.time_ms)),
-                "interval_ms": each.interval_ms,
-                "late": each.interval_ms > 0 and age_ms > LATE_INTERVALS * each.interval_ms + LATE_MS,
-                "error": each.error,
-            }
-            for each in reports
-        ]
+        return [self._describe(report, now_ms) for report in reports]
 
-    def to_snapshot(self) -> list[Any]:
-        rows = list(map(astuple, self._reports.values()))
-        return [self.checkpoints, *rows] if rows or self.checkpoints else []
+    def _describe(self, report: RecordArchive, now_ms: int) -> dict[str, Any]:
+        age_ms = max(0, now_ms - report.time_ms)
+        return {
+            "url": report.url,
+            "role": report.role,
+            "checkpoint": report.checkpoint,
+            "age_ms": age_ms,
+            "interval_ms": report.interval_ms,
+            "late": report.interval_ms > 0 and age_ms > LATE_INTERVALS * report.interval_ms + LATE_MS,
+            "error": report.error,
+            "damaged_objects": self._histories.damaged_objects(report.url),
+        }
+
+    def to_sections(self) -> dict[str, Any]:
+        sections: dict[str, Any] = {}
+        if self._reports or self.checkpoints:
+            sections["archives"] = [self.checkpoints, *map(astuple, self._reports.values())]
+        if self._histories != ArchiveHistories():
+            sections["archive_histories"] = msgpack.encode(self._histories)
+        return sections
+
+    @classmethod
+    def from_sections(cls, sections: Mapping[str, Any]) -> Archives:
+        archives = cls()
+        archives.checkpoints, *rows = sections.get("archives", [0])
+        for row in rows:
+            report = RecordArchive(*row)
+            archives._reports[report.url, report.role] = report
+        if "archive_histories" in sections:
+            archives._histories = msgpack.decode(sections["archive_histories"], type=ArchiveHistories)
+        return archives

@@ -36,6 +36,8 @@ from cluster.model.commands import (
     FinishRestore,
     Reassign,
     RecordArchive,
+    RecordCheckpoint,
+    RecordClaim,
     RegisterNode,
     RemoveNode,
     ResizeTopic,
@@ -308,9 +310,9 @@ class Catalogue:
             case FinishRestore():
                 self._finish_restore(command)
                 return None
-            case RecordArchive():  # the version stays, or every checkpoint would copy the definitions
-                check_features(LEVEL_8, self.features)
-                self.archives.record(command)
+            case RecordArchive() | RecordClaim() | RecordCheckpoint():
+                check_features(feature_to_apply(command), self.features)
+                self.archives.apply(command)  # the version stays, or every checkpoint would copy the definitions
                 return None
             case CreateTopic():
                 return self._create(command)
@@ -692,6 +694,7 @@ class Catalogue:
         self.cluster_id = cluster_id
         self.version = max(self.version, min_version) + 1
         self._topics.allocate_groups(skipped_groups)
+        self.archives = Archives()  # the new cluster writes to a folder of its own
         for node in self.nodes():
             if node.node_id != survivor.node_id:
                 self._members.remove(node.node_id)
@@ -730,8 +733,7 @@ class Catalogue:
             sections["policies"] = policies
         if quotas := self.definitions.quotas.to_snapshot():
             sections["quotas"] = quotas
-        if archives := self.archives.to_snapshot():
-            sections["archives"] = archives
+        sections |= self.archives.to_sections()
         if sections:
             parts[0] = SECTIONS_SNAPSHOT_FORMAT
             parts.append(sections)
@@ -771,7 +773,7 @@ class Catalogue:
         self.keys.restore(sections[0].get("keys", b"") if sections else b"")
         self.definitions.policies.restore(sections[0].get("policies", []) if sections else [])
         self.definitions.quotas.restore(sections[0].get("quotas", []) if sections else [])
-        self.archives = Archives(*sections[0].get("archives", []) if sections else [])
+        self.archives = Archives.from_sections(sections[0] if sections else {})
         if self.definitions.policies:
             self._topics.apply_policies()
         self._topics.inherit(settings)

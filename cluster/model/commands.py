@@ -168,6 +168,25 @@ class RecordArchive(Struct, frozen=True):
     log_time_ms: int
 
 
+@command(CATALOGUE, 413, since=9)
+class RecordClaim(Struct, frozen=True):
+    """See `ClaimCheckpoint` in plait/backup_protocol/operations.py."""
+
+    claim: bytes
+    """A `Claim` in MessagePack."""
+    log_time_ms: int
+
+
+@command(CATALOGUE, 414, since=9)
+class RecordCheckpoint(Struct, frozen=True):
+    """See `ConfirmCheckpoint` in plait/backup_protocol/operations.py."""
+
+    archive_id: str
+    checkpoint_id: str
+    damaged_objects: int
+    log_time_ms: int
+
+
 @command(CATALOGUE, 4)
 class DeleteTopic(Struct, frozen=True):
     """Delete a topic or queue and its Raft groups."""
@@ -275,6 +294,8 @@ Command = (
     | RewindTime
     | FinishRestore
     | RecordArchive
+    | RecordClaim
+    | RecordCheckpoint
 )
 
 

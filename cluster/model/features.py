@@ -28,7 +28,7 @@ FEATURES = 9
    policies, tags in their given order, logins that outlast a password, two spellings of a password, token
    issuers, and Kafka ACLs that deny, or are for `User:*`, any operation or a new principal. Also cuts,
    archives, tiering and apply.
-9: archives identified by their contents, the origins of imports, and redrives that keep delays and TTLs.
+9: archives' histories, joined spans of tiers, the origins of imports, and redrives that keep delays and TTLs.
 """
 FIRST_FEATURE = 0
 """The level that every version supports."""
@@ -43,7 +43,7 @@ _DESCRIPTIONS = {
     LEVEL_6: "feature level 6",
     LEVEL_7: "feature level 7",
     LEVEL_8: "feature level 8",
-    LEVEL_9: "archives identified by their contents",
+    LEVEL_9: "feature level 9",
 }
 
 

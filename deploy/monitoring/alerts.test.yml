@@ -313,6 +313,7 @@ tests:
     input_series:
       - {series: 'plait_archive_read_failures_total{job="plait",instance="a"}', values: 0x9 1+9x60}
       - {series: 'plait_archive_late{job="plait",instance="a",archive="s3://a",role="archive"}', values: 0x9 1x60}
+      - {series: 'plait_archive_damaged_objects{job="plait",instance="a",archive="s3://a"}', values: 0x9 1x60}
       - {series: 'plait_expiry_paused{job="plait",instance="a"}', values: 2x70}
     alert_rule_test:
       - {alertname: PlaitArchiveUnreadable, eval_time: 12m, exp_alerts: []}
@@ -323,6 +324,14 @@ tests:
             exp_annotations:
               summary: "a cannot download records of a tiered topic."
               description: "The node's log names the object."
+      - {alertname: PlaitArchiveDamaged, eval_time: 12m, exp_alerts: []}
+      - alertname: PlaitArchiveDamaged
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: plait, archive: "s3://a"}
+            exp_annotations:
+              summary: "s3://a has missing or changed objects."
+              description: "`plait cluster status` names them. Put them back while the store has their old versions."
       - {alertname: PlaitArchiveLate, eval_time: 12m, exp_alerts: []}
       - alertname: PlaitArchiveLate
         eval_time: 16m

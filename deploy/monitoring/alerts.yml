@@ -177,6 +177,14 @@ groups:
           summary: "The {{ $labels.role }} has no recent checkpoint of {{ $labels.archive }}."
           description: "`plait cluster status` shows the last error."
 
+      - alert: PlaitArchiveDamaged
+        expr: min by (job, archive) (plait_archive_damaged_objects) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.archive }} has missing or changed objects."
+          description: "`plait cluster status` names them. Put them back while the store has their old versions."
+
       - alert: PlaitArchiveUnreadable
         expr: sum by (job, instance) (rate(plait_archive_read_failures_total[3m])) > 0
         for: 5m

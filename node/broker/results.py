@@ -182,6 +182,7 @@ class ArchiveStatus(Struct, frozen=True):
     interval_ms: int
     late: bool
     error: str
+    damaged_objects: int = 0
 
 
 class ClusterStatus(Struct, frozen=True):

@@ -23,6 +23,8 @@ class ClockStatus(Struct):
     grace_until_ns: int = 0
     """The end of the grace period after a large jump forward, in monotonic time."""
     step_ms: int = STEP_MS
+    steady_since_ns: int = 0
+    """When the node started or its time last jumped, in monotonic time."""
 
     def keeps_until_ns(self, time_ms: int) -> int:
         """Return the monotonic time before which data must not be deleted for a time that has passed, or 0."""
@@ -37,7 +39,7 @@ class ClusterClock:
 
     def __init__(self, system: Clock) -> None:
         self.system = system
-        self.status = ClockStatus()
+        self.status = ClockStatus(steady_since_ns=system.monotonic_ns())
         self.monotonic_ns = system.monotonic_ns
         self.sleep_until = system.sleep_until
         self.sleep_ms = system.sleep_ms

@@ -98,6 +98,7 @@ class ClockMonitor:
 
     def _on_jump(self, from_ms: int, to_ms: int, others: list[Reading]) -> None:
         status, jump_ms = self._clock.status, to_ms - from_ms
+        status.steady_since_ns = self._clock.monotonic_ns()
         self._next_save_ns = 0
         if confirming := [each for each in others if each.is_agreed and agree(each.cluster_ms, to_ms)]:
             self._adopt_jump(max(confirming, key=lambda each: each.grace_ms))

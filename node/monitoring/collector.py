@@ -124,6 +124,7 @@ class MetricsCollector:
         for each in metadata.catalogue.archives.describe(self._clock.wall_ms(), metadata.catalogue.is_restoring):
             page.put(metrics.ARCHIVE_AGE, each["age_ms"] / 1_000, each["url"], each["role"])
             page.put(metrics.ARCHIVE_LATE, int(each["late"]), each["url"], each["role"])
+            page.put(metrics.ARCHIVE_DAMAGED, each["damaged_objects"], each["url"])
         page.put(metrics.MEMORY_PERCENT, pressure.memory_percent)
         page.put(metrics.LOOP_LAG, node.watch.lag_ms / 1_000)
         page.put(metrics.LOOP_STALLS, node.watch.stalls)

@@ -57,6 +57,9 @@ ARCHIVE_AGE = Metric(
 ARCHIVE_LATE = Metric(
     "archive_late", "gauge", "1 if that age exceeds three intervals and a minute.", ("archive", "role")
 )
+ARCHIVE_DAMAGED = Metric(
+    "archive_damaged_objects", "gauge", "Needed objects that the archiver found missing or changed.", ("archive",)
+)
 EXPIRY_PAUSED = Metric("expiry_paused", "gauge", "Restored queues and topics whose expiry is still paused.")
 
 REPLICAS = Metric("raft_replicas", "gauge", "Raft replicas on this node.")

@@ -9,27 +9,24 @@ from random import Random
 import trio
 from msgspec import Struct
 
-from plait.archive.errors import BackupInvalid, Damaged, Fenced, StoreFailed
+from plait.archive.errors import BackupInvalid, Damaged, Fenced, WrongHistory
 from plait.archive.format import Checkpoint
 from plait.archive.reader import Archive
+from plait.archive.settings import ArchiveSettings
 from plait.archive.store import Store
+from plait.archive.upkeep.rounds import Upkeep
 from plait.archive.writer import Writer
 from plait.backup_protocol.operations import ERROR_CHARACTERS_MAX, Cluster, DescribeTarget, ReportArchive
 from plait.wire.errors import AuthenticationFailed, Closed, PermissionDenied, PlaitError
 
-RETRY_S, RETRY_S_MAX = 1.0, 60.0
+RETRY_S = 1.0
+RETRY_S_MAX = 60.0
 REPORT_S = 10
-EXPIRIES_PER_RETENTION, EXPIRY_S_MAX = 10, 3_600
-"""How often the archiver lists all objects, to delete old ones and to notice missing ones."""
 
 
-class ArchiveSettings(Struct, frozen=True):
-    url: str
-    key: bytes
-    interval_ms: int
-    """0 for a single checkpoint."""
-    keep_ms: int | None
-    skip_unavailable: bool = False
+class _OpenArchive(Struct):
+    writer: Writer
+    upkeep: Upkeep
 
 
 class Archiver:
@@ -38,15 +35,14 @@ class Archiver:
         self._store = store
         self._settings = settings
         self._random = random
-        self._writer: Writer | None = None
-        self._expiry_s = trio.current_time()
-        self._expiry_failure = ""
+        self._opened: _OpenArchive | None = None
         self.on_checkpoint: Callable[[Checkpoint], None] = lambda checkpoint: None
         self.on_problem: Callable[[str], None] = lambda message: None
 
     async def follow(self) -> None:
         """Run until cancelled. Raises a PlaitError that a retry cannot mend."""
-        interval_s, retry_s = self._settings.interval_ms / 1_000, RETRY_S
+        interval_s = self._settings.interval_ms / 1_000
+        retry_s = RETRY_S
         await self._report()
         while True:
             due_s = trio.current_time() + interval_s
@@ -60,38 +56,38 @@ class Archiver:
                 if is_final(error):
                     raise
                 self.on_problem(f"no checkpoint was written: {error.message}")
-                due_s, retry_s = trio.current_time() + min(retry_s, interval_s), min(2 * retry_s, RETRY_S_MAX)
+                due_s = trio.current_time() + min(retry_s, interval_s)
+                retry_s = min(2 * retry_s, RETRY_S_MAX)
             await trio.sleep_until(due_s)
 
     async def write(self) -> None:
-        """Write one checkpoint, and expire old ones if that is due."""
-        settings = self._settings
-        if (writer := self._writer) is None:
-            archive = Archive(self._store, (await self._cluster.run(DescribeTarget())).cluster_id, settings.key)
-            await (writer := Writer(self._cluster, archive, self._random)).open()
-            self._writer = writer
+        """Write one checkpoint, and then do some upkeep."""
+        if self._opened is None:
+            self._opened = await self._open()
+        writer = self._opened.writer
+        upkeep = self._opened.upkeep
         try:
-            checkpoint = await writer.write(settings.interval_ms, settings.skip_unavailable)
-        except Damaged:
-            self._writer = None
+            checkpoint = await writer.write(merges_tiers=upkeep.is_merge_due)
+        except (Damaged, WrongHistory):
+            self._opened = None
             raise
-        warnings, writer.warnings = writer.warnings, []
-        await self._report("; ".join(warnings) or self._expiry_failure, checkpoint)
-        self.on_checkpoint(checkpoint)
-        for each in warnings:
-            self.on_problem(each)
-        if trio.current_time() >= self._expiry_s:
-            await self._expire(writer, checkpoint.time_ms)
 
-    async def _expire(self, writer: Writer, now_ms: int) -> None:
-        keep_ms = self._settings.keep_ms or now_ms
-        self._expiry_s = trio.current_time() + min(keep_ms / 1_000 / EXPIRIES_PER_RETENTION, EXPIRY_S_MAX)
-        try:
-            await writer.expire(now_ms - keep_ms)
-            self._expiry_failure = ""
-        except (StoreFailed, Damaged) as error:
-            self._expiry_failure = f"old checkpoints were not deleted: {error.message}"
-            self.on_problem(self._expiry_failure)
+        problems = writer.warnings + upkeep.describe_damage()
+        writer.warnings = []
+        await self._report("; ".join(problems) or upkeep.failure, checkpoint)
+        self.on_checkpoint(checkpoint)
+        for problem in problems:
+            self.on_problem(problem)
+
+        await upkeep.advance(checkpoint, writer.index)
+        if upkeep.failure:
+            self.on_problem(upkeep.failure)
+
+    async def _open(self) -> _OpenArchive:
+        target = await self._cluster.run(DescribeTarget())
+        archive = Archive(self._store, target.cluster_id, self._settings.key)
+        writer = await Writer.open(self._cluster, archive, self._settings, self._random)
+        return _OpenArchive(writer, Upkeep(self._cluster, archive, self._settings, writer.lists, writer.findings))
 
     async def _report(self, error: str = "", checkpoint: Checkpoint | None = None) -> None:
         status = ReportArchive(self._settings.url, "archive", self._settings.interval_ms)
@@ -102,11 +98,14 @@ async def report(cluster: Cluster, status: ReportArchive, error: str, checkpoint
     """A report that fails only makes the checkpoint look older."""
     status.error = error[:ERROR_CHARACTERS_MAX]
     if checkpoint is not None:
-        status.checkpoint, status.time_ms = checkpoint.number, checkpoint.time_ms
+        status.checkpoint = checkpoint.number
+        status.time_ms = checkpoint.time_ms
     with trio.move_on_after(REPORT_S), suppress(PlaitError):
         await cluster.run(status)
 
 
 def is_final(error: PlaitError) -> bool:
-    is_refusal = isinstance(error, BackupInvalid | AuthenticationFailed | PermissionDenied | Closed)
-    return is_refusal and not isinstance(error, Damaged)
+    """Return whether a retry cannot mend an error."""
+    if isinstance(error, Damaged):
+        return False
+    return isinstance(error, BackupInvalid | AuthenticationFailed | PermissionDenied | Closed)

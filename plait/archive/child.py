@@ -15,8 +15,9 @@ from typing import NoReturn
 import trio
 from msgspec import msgpack
 
-from plait.archive.archiver import Archiver, ArchiveSettings
+from plait.archive.archiver import Archiver
 from plait.archive.pipe import Pipe
+from plait.archive.settings import ArchiveSettings
 from plait.archive.store import Store
 from plait.backup_protocol.operations import Cluster
 from plait.wire.errors import PlaitError, from_wire

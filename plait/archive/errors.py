@@ -23,6 +23,13 @@ class Damaged(BackupInvalid):
         self.finding = finding
 
 
+class DamagedObject(Damaged):
+    def __init__(self, url: str, object_name: str, problem: str) -> None:
+        super().__init__(f"{url} {problem}", "put it back, or choose another checkpoint")
+        self.object_name = object_name
+        self.problem = problem
+
+
 class StoreFailed(PlaitError):
     """The store refused a request, or did not answer."""
 
@@ -33,6 +40,12 @@ class Fenced(PlaitError):
     """Another process has written to the same archive."""
 
     code = "archive_fenced"
+
+
+class WrongHistory(PlaitError):
+    """An archive does not end with this cluster's last checkpoint."""
+
+    code = "archive_history"
 
 
 def abridged(items: Sequence[object]) -> str:

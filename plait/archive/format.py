@@ -1,37 +1,41 @@
-"""The objects of an archive, which is backup format 2 (docs/reference/backup-format.md)."""
+"""The records and object names of an archive: backup formats 2 and 3 (docs/reference/backup-format.md)."""
 
 from __future__ import annotations
 
-import hmac
-import os
+import re
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
-from hashlib import sha256
 
-import zstandard
-from msgspec import Struct, msgpack
+from msgspec import Struct
 from msgspec.structs import replace
-from xxhash import xxh3_128_digest
 
-from plait.archive.errors import BackupInvalid
 from plait.backup_protocol.operations import Omitted, Part
 from plait.backup_protocol.tiers import NO_TIER, Blob, Extent, Offer, Span, Tier
 
-FORMAT = 2
-MAGIC = b"PLAITAR"
-CHECKPOINTS, PACKS = "checkpoints", "packs"
+FORMAT = 3
+LEVEL_8_FORMAT = 2
+"""Written until the cluster has feature level 9, so that version 0.3 can continue the archive."""
+CHECKPOINTS = "checkpoints"
+PACKS = "packs"
 NUMBER_DIGITS = 10
-DIGEST_BYTES, KEY_ID_BYTES, NONCE_BYTES = 16, 8, 12
+DEFINITIONS_GROUP = 0
+TIER_MARK = "-g"
+"""In the name of a pack that may have the only copy of a tiered record. The owner's Raft group follows it."""
+SHARED_TIER_SUFFIX = f"{TIER_MARK}0"
+"""Ends the name of a tier pack that several partitions share."""
+_PACK_NAME = re.compile(rf"([0-9]{{{NUMBER_DIGITS}}})-[0-9a-f]{{16}}")
 
 
 class SavedPart(Struct, array_like=True, frozen=True, gc=False):
+    """Where a checkpoint has one Raft group."""
+
     part: Part
     count: int
     end: int
     state: list[Blob]
     extents: list[Extent]
     tier: Tier = NO_TIER
-    """That of its state."""
+    """The tier in the saved state."""
     has_tier_copy: bool = False
     """Whether `extents` cover the tier too, because the nodes use another archive."""
     offer: Offer | None = None
@@ -39,16 +43,27 @@ class SavedPart(Struct, array_like=True, frozen=True, gc=False):
 
     @property
     def spans(self) -> tuple[Span, ...]:
-        """Those that a restore needs."""
+        """The spans that a restore needs."""
         return () if self.has_tier_copy else self.tier.spans
 
+    @property
+    def offered_spans(self) -> tuple[Span, ...]:
+        return self.offer.spans if self.offer else ()
+
     def blobs(self) -> Iterator[Blob]:
+        """Yield the blobs that it names directly. Those of spans are in the spans' lists."""
         yield from self.state
-        yield from (each.blob for each in self.extents)
+        for extent in self.extents:
+            yield extent.blob
 
 
 Index = dict[int, SavedPart]
 """By Raft group."""
+
+
+def blobs_of(index: Index) -> Iterator[Blob]:
+    for saved in index.values():
+        yield from saved.blobs()
 
 
 class Delta(Struct, array_like=True):
@@ -62,19 +77,32 @@ class Delta(Struct, array_like=True):
     def between(cls, old: Index, new: Index) -> Delta:
         changed = []
         for group, saved in new.items():
-            if (before := old.get(group)) is not saved:
-                had = set(before.extents if before else ())
-                lost = sorted(each.first for each in had.difference(saved.extents))
-                changed.append((replace(saved, extents=[each for each in saved.extents if each not in had]), lost))
+            before = old.get(group)
+            if before is saved:
+                continue
+            had = set(before.extents if before else ())
+            added = [extent for extent in saved.extents if extent not in had]
+            lost = sorted(extent.first for extent in had.difference(saved.extents))
+            changed.append((replace(saved, extents=added), lost))
         return cls(sorted(old.keys() - new.keys()), changed)
 
     def apply(self, index: Index) -> None:
         for group in self.removed:
             del index[group]
-        for saved, firsts in self.changed:
-            before, lost = index.get(saved.part.group), set(firsts)
-            kept = [each for each in before.extents if each.first not in lost] if before else []
-            index[saved.part.group] = replace(saved, extents=sorted(kept + saved.extents, key=lambda e: e.first))
+        for saved, lost_firsts in self.changed:
+            group = saved.part.group
+            had = index[group].extents if group in index else []
+            lost = set(lost_firsts)
+            extents = [extent for extent in had if extent.first not in lost] + saved.extents
+            extents.sort(key=lambda extent: extent.first)
+            index[group] = replace(saved, extents=extents)
+
+
+class UploadedPack(Struct, array_like=True, frozen=True, gc=False):
+    name: str
+    size_bytes: int
+    checksum: bytes
+    """Of the whole object."""
 
 
 class Checkpoint(Struct, frozen=True):
@@ -96,16 +124,33 @@ class Checkpoint(Struct, frozen=True):
     deltas: list[Blob]
     """Applied in order, they give its index."""
     lent: dict[int, int] = {}
-    """By Raft group: the last checkpoint in which a restored topic used that group's packs."""
+    """Part of version 0.3's deletion rule. Format 2 passes it on, for a rollback."""
+    archive_id: str = ""
+    """Random, and the same in all checkpoints of a history. The three ids are empty in format 2."""
+    id: str = ""
+    parent_id: str = ""
+    """The id of the previous checkpoint."""
+    unproven_ms: int = 0
+    """The sum of all changes of `time_ms` that no monotonic clock has confirmed: jumps and downtime."""
+    rewinds: list[int] = []
+    """The checkpoints whose time is earlier than that of the previous one."""
+    anchors: list[int] = []
+    """The checkpoints that may use old packs which the previous one did not use (upkeep/deletion.py)."""
+    packs: list[UploadedPack] = []
+    """The packs with its number."""
+    damage: dict[str, str] = {}
+    """Some objects that were known to be damaged, each with its problem."""
+    scrubbed: str = ""
+    """The last object whose contents were checked."""
 
+    @property
+    def format(self) -> int:
+        return FORMAT if self.archive_id else LEVEL_8_FORMAT
 
-def digest_of(data: bytes) -> bytes:
-    return sha256(data).digest()[:DIGEST_BYTES]
-
-
-def checksum_of(data: bytes) -> bytes:
-    """Replaces the digest of a tiered topic's blobs, which are often read and never looked up by content."""
-    return xxh3_128_digest(data)
+    @property
+    def steady_time_ms(self) -> int:
+        """A time that never goes back and never runs fast. Checkpoints expire by it."""
+        return self.time_ms - self.unproven_ms
 
 
 def numbered(number: int) -> str:
@@ -113,67 +158,24 @@ def numbered(number: int) -> str:
     return f"{number:0{NUMBER_DIGITS}}"
 
 
-def owner_of(pack: str) -> int:
-    """Return the Raft group of the tiered partition that has a pack to itself, or 0."""
-    return int(owner) if (owner := pack.partition("-g")[2]).isdecimal() else 0
+def is_checkpoint_name(name: str) -> bool:
+    return len(name) == NUMBER_DIGITS and name.isascii() and name.isdecimal()
+
+
+def is_pack_name(name: str) -> bool:
+    """Also true for what a killed upload has left of a pack."""
+    return _PACK_NAME.match(name) is not None
+
+
+def number_of(name: str) -> int:
+    """Return the number of a checkpoint, or of the checkpoint for which a pack was written."""
+    return int(name[:NUMBER_DIGITS])
+
+
+def is_tier_pack(name: str) -> bool:
+    return TIER_MARK in name
 
 
 def format_time(time_ms: int) -> str:
     moment = datetime.fromtimestamp(0, UTC) + timedelta(milliseconds=time_ms)
     return moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")
-
-
-class Codec:
-    """Compresses, and with a key encrypts. Decoding is thread-safe, and raises ValueError for changed data."""
-
-    def __init__(self, key: bytes) -> None:
-        self._key = key
-        self._key_id = hmac.digest(key, b"key id", "sha256")[:KEY_ID_BYTES] if key else bytes(KEY_ID_BYTES)
-        self._compressor = zstandard.ZstdCompressor(1)
-
-    def encode(self, name: str, data: bytes) -> bytes:
-        data = self._compressor.compress(data)
-        if self._key:
-            from cryptography.hazmat.primitives.ciphers.aead import AESGCM
-
-            nonce = os.urandom(NONCE_BYTES)
-            data = nonce + AESGCM(self._key_of(name)).encrypt(nonce, data, None)
-        return data
-
-    def decode(self, name: str, data: bytes | memoryview, size_bytes: int | None = None) -> bytes:
-        try:
-            if self._key:
-                from cryptography.hazmat.primitives.ciphers.aead import AESGCM
-
-                data = AESGCM(self._key_of(name)).decrypt(data[:NONCE_BYTES], data[NONCE_BYTES:], None)
-            if size_bytes not in (None, zstandard.frame_content_size(data)):
-                raise ValueError("wrong size")
-            return zstandard.decompress(data)
-        except Exception as error:  # each library has its own class
-            raise ValueError from error
-
-    def encode_checkpoint(self, checkpoint: Checkpoint) -> bytes:
-        body = self.encode(numbered(checkpoint.number), msgpack.encode(checkpoint))
-        data = MAGIC + bytes([FORMAT]) + self._key_id + body
-        return data + digest_of(data)
-
-    def decode_checkpoint(self, url: str, number: int, data: bytes) -> Checkpoint:
-        """Raises BackupInvalid for a wrong key or a newer format."""
-        data, digest, start = data[:-DIGEST_BYTES], data[-DIGEST_BYTES:], len(MAGIC) + 1
-        if digest != digest_of(data) or len(data) <= start or not data.startswith(MAGIC):
-            raise ValueError
-        if (found := data[len(MAGIC)]) != FORMAT:
-            raise BackupInvalid(f"{url} has backup format {found}, and this version reads {FORMAT}; upgrade Plait")
-        if (key_id := data[start : start + KEY_ID_BYTES]) != self._key_id:
-            if not any(key_id):
-                raise BackupInvalid(f"{url} is not encrypted; give no key file, or use a new URL")
-            cause = "was encrypted with another key" if self._key else "is encrypted"
-            raise BackupInvalid(
-                f"{url} {cause}; give the key file with which it was written, with --key-file or "
-                "PLAIT_ARCHIVE_KEY_FILE"
-            )
-        return msgpack.decode(self.decode(numbered(number), data[start + KEY_ID_BYTES :]), type=Checkpoint)
-
-    def _key_of(self, name: str) -> bytes:
-        """Each object has its own key, so that random nonces stay safe and objects cannot be swapped."""
-        return hmac.digest(self._key, name.encode(), "sha256")

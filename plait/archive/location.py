@@ -10,7 +10,7 @@ from importlib.util import find_spec
 from urllib.parse import SplitResult, urlsplit
 
 from plait.archive.errors import BackupInvalid
-from plait.backup_protocol.operations import URL_CHARACTERS_MAX
+from plait.backup_protocol.histories import URL_CHARACTERS_MAX
 
 SCHEMES = ("file", "s3", "gs", "az")
 KEY_BYTES_MIN = 32

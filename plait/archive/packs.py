@@ -5,9 +5,10 @@ from __future__ import annotations
 from random import Random
 
 import trio
+from msgspec import Struct
 
-from plait.archive.errors import Damaged
-from plait.archive.format import checksum_of, digest_of, numbered
+from plait.archive.codec import checksum_of, digest_of
+from plait.archive.format import SHARED_TIER_SUFFIX, TIER_MARK, UploadedPack, is_tier_pack, numbered
 from plait.archive.reader import Archive
 from plait.archive.tasks import for_each
 from plait.backup_protocol.tiers import Blob
@@ -16,54 +17,85 @@ PACK_BYTES = 8 << 20
 UPLOADS_IN_FLIGHT = 8
 
 
+class PackKind(Struct, frozen=True):
+    """Blobs share a pack only with those of their kind, which are needed for about as long."""
+
+    contents: str
+    name_suffix: str
+
+
+UNTIERED = PackKind("states, indexes and untiered extents", "")
+SMALL_TIERED = PackKind("tiered extents that will be merged", SHARED_TIER_SUFFIX)
+LARGE_TIERED = PackKind("tiered extents that are large enough to stay", SHARED_TIER_SUFFIX)
+SPAN_LISTS = PackKind("lists of extents", SHARED_TIER_SUFFIX)
+
+
+def own_packs(group: int) -> PackKind:
+    """Return the kind for a busy tiered partition, whose readers then get several extents per request."""
+    return PackKind("extents of one tiered partition", f"{TIER_MARK}{group}")
+
+
+def new_pack_name(number: int, random: Random) -> str:
+    return f"{numbered(number)}-{random.getrandbits(64):016x}"
+
+
+class _OpenPack(Struct):
+    name: str
+    data: bytearray
+
+
 class PackWriter:
     """A blob is stored once `flush` has returned. A pack whose upload fails is kept, and sent again."""
 
-    def __init__(self, archive: Archive, random: Random) -> None:
+    def __init__(self, archive: Archive, random: Random, number: int) -> None:
         self._archive = archive
         self._random = random
         self._lock = trio.Lock()
-        self._open: dict[int, tuple[str, bytearray]] = {}  # by owner
-        self._full: dict[str, bytes] = {}
-        self.number = 0
-        """That of the next checkpoint."""
-        self.sizes: dict[str, int] = {}
-        """Of the stored packs."""
-        self.uploaded_bytes = 0
+        self._open: dict[PackKind, _OpenPack] = {}
+        self._closed: dict[str, bytes] = {}
+        self.number = number
+        """The number of the checkpoint that is being written."""
+        self.uploaded: list[UploadedPack] = []
+        """The packs that were stored for that checkpoint."""
 
-    def new_name(self) -> str:
-        return f"{numbered(self.number)}-{self._random.getrandbits(64):016x}"
+    def begin_next_checkpoint(self) -> None:
+        assert not self._open, "a pack has the number of the first checkpoint that uses it"
+        assert not self._closed
+        self.number += 1
+        self.uploaded = []
 
-    async def add(self, data: bytes, owner: int = 0) -> Blob:
-        """A tiered partition's packs cannot be rewritten from its nodes, so they hold nothing else."""
-        if sum(map(len, self._full.values())) >= PACK_BYTES:
-            await self._upload()
-        if owner not in self._open:
-            self._open[owner] = self.new_name() + (f"-g{owner}" if owner else ""), bytearray()
-        name, pack = self._open[owner]
-        pack += (stored := self._archive.codec.encode(name, data))
-        if len(pack) >= PACK_BYTES:
-            self.close(owner)
-        return Blob(
-            name, len(pack) - len(stored), len(stored), len(data), (checksum_of if owner else digest_of)(data)
-        )
+    async def add(self, data: bytes, kind: PackKind = UNTIERED) -> Blob:
+        if sum(map(len, self._closed.values())) >= PACK_BYTES:
+            await self._upload_closed()
+        if kind not in self._open:
+            name = new_pack_name(self.number, self._random) + kind.name_suffix
+            self._open[kind] = _OpenPack(name, bytearray())
+        pack = self._open[kind]
+        stored = self._archive.codec.encode(pack.name, data)
+        digest = checksum_of(data) if is_tier_pack(pack.name) else digest_of(data)
+        blob = Blob(pack.name, len(pack.data), len(stored), len(data), digest)
+        pack.data += stored
+        if len(pack.data) >= PACK_BYTES:
+            self.close(kind)
+        return blob
 
-    def close(self, owner: int) -> None:
-        if owner in self._open:
-            name, pack = self._open.pop(owner)
-            self._full[name] = bytes(pack)
+    def close(self, kind: PackKind) -> None:
+        pack = self._open.pop(kind, None)
+        if pack is not None:
+            self._closed[pack.name] = bytes(pack.data)
 
     async def flush(self) -> None:
-        for owner in list(self._open):
-            self.close(owner)
-        await self._upload()
+        for kind in list(self._open):
+            self.close(kind)
+        await self._upload_closed()
 
-    async def _upload(self) -> None:
-        async def upload(name: str) -> None:
-            if not await self._archive.store.create(f"{self._archive.packs}/{name}", self._full[name]):
-                raise Damaged(f"{self._archive.url}/packs/{name} differs from what was written")
-            self.sizes[name] = len(self._full.pop(name))
-            self.uploaded_bytes += self.sizes[name]
-
+    async def _upload_closed(self) -> None:
         async with self._lock:
-            await for_each(list(self._full), upload, UPLOADS_IN_FLIGHT)
+            await for_each(list(self._closed), self._upload, UPLOADS_IN_FLIGHT)
+
+    async def _upload(self, name: str) -> None:
+        data = self._closed[name]
+        if not await self._archive.store.create(self._archive.path_of(name), data):
+            raise self._archive.damaged(name, "differs from what was written")
+        del self._closed[name]
+        self.uploaded.append(UploadedPack(name, len(data), checksum_of(data)))

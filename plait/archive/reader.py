@@ -1,30 +1,34 @@
-"""Finds and reads the checkpoints of one cluster in a store. Everything that is read is verified."""
+"""Finds and reads the checkpoints and blobs of one cluster in a store. Everything that is read is verified."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
+from collections import deque
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import cache, cached_property
 
-from msgspec import DecodeError, msgpack
+from msgspec import msgpack
 
-from plait.archive.errors import BackupInvalid, Damaged, StoreFailed, abridged
-from plait.archive.format import (
-    CHECKPOINTS,
-    NUMBER_DIGITS,
-    PACKS,
-    Checkpoint,
-    Codec,
-    Delta,
-    Index,
-    SavedPart,
-    checksum_of,
-    digest_of,
-    format_time,
-    numbered,
-)
-from plait.archive.store import Store
+from plait.archive.codec import Codec
+from plait.archive.errors import BackupInvalid, Damaged, DamagedObject, StoreFailed, abridged
+from plait.archive.format import CHECKPOINTS, PACKS, Checkpoint, Delta, Index, is_checkpoint_name, numbered
+from plait.archive.store import PAGE_NAMES, Store
+from plait.archive.tasks import for_each
+from plait.archive.timeline import checkpoint_at
 from plait.backup_protocol.tiers import Blob, Extent, Span, decode_extents
+
+MISSING = "is missing"
+TRUNCATED = "is truncated"
+CHANGED = "was changed"
+READS_IN_FLIGHT = 8
+RUN_BYTES = 4 << 20
+"""The most that one request reads, unless a single blob is larger."""
+GAP_BYTES = 256 << 10
+"""Downloading this many bytes between two blobs is cheaper than a second request."""
+LOOKUP_PAGES = 8
+SEARCH_GROWTH = 16
+"""How much further each request looks for the last checkpoint, until one has passed it."""
+
+ReadOutcome = bytes | DamagedObject
 
 
 class Archive:
@@ -34,169 +38,270 @@ class Archive:
         """`folder` is the cluster's id, or empty if the store's URL ends with it."""
         self.store = store
         self.codec = Codec(key)
-        self._folder, self._key = folder, key
+        self._folder = folder
+        self._key = key
         self.url = f"{store.url}/{folder}".rstrip("/")
-        self.checkpoints, self.packs = (f"{folder}/{name}".lstrip("/") for name in (CHECKPOINTS, PACKS))
+        self.checkpoints = f"{folder}/{CHECKPOINTS}".lstrip("/")
+        self.packs = f"{folder}/{PACKS}".lstrip("/")
         self.cluster_id = self.url.rpartition("/")[2]
 
-    async def numbers(self, first: int = 0) -> list[int]:
-        names = await self.store.sizes(self.checkpoints, numbered(first - 1) if first else "")
-        return sorted(int(name) for name in names if len(name) == NUMBER_DIGITS and name.isdecimal())
+    def of_cluster(self, cluster_id: str) -> Archive:
+        """Return another cluster's archive in the same store. A restored topic may use its packs."""
+        if cluster_id == self.cluster_id:
+            return self
+        return Archive(self.store if self._folder else self._parent_store, cluster_id, self._key)
+
+    @cached_property
+    def _parent_store(self) -> Store:
+        return Store(self.store.url.rpartition("/")[0])
+
+    def path_of(self, name: str) -> str:
+        """Return where the store has a checkpoint or a pack."""
+        folder = self.checkpoints if is_checkpoint_name(name) else self.packs
+        return f"{folder}/{name}"
+
+    def damaged(self, name: str, problem: str) -> DamagedObject:
+        return DamagedObject(f"{self.store.url}/{self.path_of(name)}", name, problem)
+
+    # Checkpoints
+
+    async def number_page(self, after: int) -> tuple[list[int], bool]:
+        """Return the next checkpoint numbers in order, and whether more may follow."""
+        cursor = numbered(after)
+        while True:
+            names = await self.store.page(self.checkpoints, cursor)
+            numbers = [int(name) for name in names if is_checkpoint_name(name)]
+            has_more = len(names) == PAGE_NAMES
+            if numbers or not has_more:
+                return numbers, has_more
+            cursor = max(names)
+
+    async def numbers(self, first: int = 1) -> list[int]:
+        """List every checkpoint, which no routine step may do."""
+        numbers, has_more = await self.number_page(first - 1)
+        while has_more:
+            more, has_more = await self.number_page(numbers[-1])
+            numbers += more
+        return numbers
+
+    async def first_number(self, after: int = 0) -> int:
+        """Return the lowest checkpoint number above `after`, or 0."""
+        numbers, _ = await self.number_page(after)
+        return numbers[0] if numbers else 0
+
+    async def last_number(self, after: int = 0) -> int:
+        """Return the highest checkpoint number above `after`, or 0. Stores list only forward, so this bisects."""
+        highest_seen = 0
+        upper_bound = None
+        stride = PAGE_NAMES
+        while True:
+            numbers, has_more = await self.number_page(after)
+            if numbers:
+                highest_seen = numbers[-1]
+                if not has_more:
+                    return highest_seen
+            elif highest_seen in (0, after):
+                return highest_seen
+            else:
+                upper_bound = after
+
+            if upper_bound is None:
+                stride *= SEARCH_GROWTH
+                after = highest_seen + stride
+            else:  # the page in the middle of what is left
+                after = max(highest_seen, (highest_seen + upper_bound - PAGE_NAMES) // 2)
 
     async def has_expired(self, number: int) -> bool:
-        return number not in await self.numbers(number)
+        return await self.store.size(self.path_of(numbered(number))) is None
 
     async def checkpoint(self, number: int) -> Checkpoint:
-        name = f"{self.checkpoints}/{numbered(number)}"
-        if (data := await self.store.read(name)) is None:
-            raise self._damaged(name, "is missing, or has expired")
-        with suppress(ValueError, DecodeError):
-            if (found := self.codec.decode_checkpoint(f"{self.store.url}/{name}", number, data)).number == number:
-                return found
-        raise self._damaged(name, "was changed or truncated")
-
-    async def last_before(self, numbers: list[int], time_ms: int) -> tuple[Checkpoint | None, Damaged | None]:
-        """Find the last readable checkpoint that is not after a time, and any damage to the one that follows."""
-        found, damage = None, dict[int, Damaged]()
-        while numbers:
-            middle = len(numbers) // 2
-            try:
-                checkpoint = await self.checkpoint(numbers[middle])
-            except Damaged as error:
-                damage[numbers[middle]], numbers = error, numbers[:middle] + numbers[middle + 1 :]
-                continue
-            if checkpoint.time_ms <= time_ms:
-                found, numbers = checkpoint, numbers[middle + 1 :]
-            else:
-                numbers = numbers[:middle]
-        return found, damage.get(found.number + 1 if found else min(damage, default=0))
+        name = numbered(number)
+        data = await self.store.read(self.path_of(name))
+        if data is None:
+            raise self.damaged(name, "is missing, or has expired")
+        try:
+            return self.codec.decode_checkpoint(f"{self.url}/{CHECKPOINTS}/{name}", number, data)
+        except ValueError:
+            raise self.damaged(name, "was changed or truncated") from None
 
     async def choose(self, time_ms: int | None = None) -> Checkpoint:
         """Return the last checkpoint, or the last that is not after a time. A damaged one is never skipped."""
-        if not (numbers := await self.numbers()):
+        last = await self.last_number()
+        if not last:
             raise BackupInvalid(f"{self.url} has no checkpoint")
         if time_ms is None:
-            return await self.checkpoint(numbers[-1])
-        found, damage = await self.last_before(numbers, time_ms)
-        if damage and not (found and found.time_ms == time_ms):
-            raise damage
-        if found is None:
-            oldest = format_time((await self.checkpoint(numbers[0])).time_ms)
-            raise BackupInvalid(
-                f"{self.url} has no checkpoint before {format_time(time_ms)}; the oldest is of {oldest}"
-            )
-        if found.number < numbers[-1] and found.number + 1 not in numbers and found.time_ms < time_ms:
-            await self.checkpoint(found.number + 1)  # names it as missing
-        return found
+            return await self.checkpoint(last)
+        return await checkpoint_at(self, last, time_ms)
 
     async def index(self, checkpoint: Checkpoint) -> Index:
         index: Index = {}
-        for blob in checkpoint.deltas:
-            msgpack.decode(await self.read(blob), type=Delta).apply(index)
+        for data in await self.read_many(checkpoint.deltas):
+            msgpack.decode(data, type=Delta).apply(index)
         return index
 
-    def of_cluster(self, cluster_id: str) -> Archive:
-        """Return the archive beside this one that has a span's packs."""
-        if cluster_id == self.cluster_id:
-            return self
-        return Archive(self.store if self._folder else self._parent, cluster_id, self._key)
-
-    @cached_property
-    def _parent(self) -> Store:
-        return Store(self.store.url.rpartition("/")[0])
+    # Blobs
 
     async def extents(self, span: Span, start: int) -> list[Extent]:
+        """Return a span's extents that end after the offset `start`."""
         listed = decode_extents(await self.of_cluster(span.cluster_id).read(span.blob))
-        return [each for each in listed if each.end > start]
-
-    async def check_span(
-        self, saved: SavedPart, span: Span, sizes: Mapping[str, int]
-    ) -> tuple[list[Extent], list[str]]:
-        """Return its extents, unless their list is damaged, and the damage that a listing shows."""
-        place = f"{saved.part.name}/{saved.part.partition}"
-        try:
-            extents = await self.extents(span, saved.tier.start)
-        except Damaged as error:
-            return [], [f"{error.finding} ({place}, before offset {span.end})"]
-        ends, damage = {e.blob.pack: e.end for e in extents}, self.incomplete((e.blob for e in extents), sizes)
-        return extents, [f"{e.finding} ({place}, before offset {ends[pack]})" for pack, e in damage.items()]
+        return [extent for extent in listed if extent.end > start]
 
     async def read(self, blob: Blob) -> bytes:
-        return (await self.read_adjacent([blob]))[0]
-
-    async def read_adjacent(self, blobs: Sequence[Blob]) -> list[bytes]:
-        """Read consecutive blobs of one pack with one request."""
-        pack, start, size_bytes = blobs[0].pack, blobs[0].start, sum(each.stored_bytes for each in blobs)
-
-        def decode(stored: bytes | memoryview) -> list[bytes] | str:
-            with suppress(ValueError):
-                return [self._verified(each, memoryview(stored)[each.start - start :]) for each in blobs]
-            return "is truncated" if len(stored) < size_bytes else "was changed"
-
-        name = f"{self.packs}/{pack}"
-        try:
-            found = await self.store.read_with(decode, name, start, size_bytes)
-        except StoreFailed:  # as for a range that begins after the end
-            with suppress(StoreFailed):
-                if damage := self.incomplete(blobs, await self.store.sizes(self.packs, pack[:-1])):
-                    raise damage[pack] from None
-            raise
-        if not isinstance(found, list):
-            raise self._damaged(name, found or "is missing")
-        return found
-
-    def _verified(self, blob: Blob, stored: memoryview) -> bytes:
-        data = self.codec.decode(blob.pack, stored[: blob.stored_bytes], blob.size_bytes)
-        if blob.digest != checksum_of(data) and blob.digest != digest_of(data):
-            raise ValueError
+        (data,) = await self.read_run([blob])
         return data
 
     async def read_all(self, blobs: Iterable[Blob]) -> bytes:
-        return b"".join([await self.read(each) for each in blobs])
+        return b"".join(await self.read_many(list(blobs)))
 
-    def incomplete(self, blobs: Iterable[Blob], sizes: Mapping[str, int]) -> dict[str, Damaged]:
-        """Find the packs that a listing shows to be missing or too short."""
-        packs = {each.pack for each in blobs if sizes.get(each.pack, 0) < each.start + each.stored_bytes}
-        return {
-            pack: self._damaged(f"{self.packs}/{pack}", "is truncated" if pack in sizes else "is missing")
-            for pack in sorted(packs)
-        }
+    async def read_many(self, blobs: Sequence[Blob]) -> list[bytes]:
+        outcomes: dict[Blob, ReadOutcome] = {}
+        await self.read_each(blobs, outcomes.__setitem__)
+        return [_undamaged(outcomes[blob]) for blob in blobs]
 
-    def _damaged(self, name: str, problem: str) -> Damaged:
-        return Damaged(f"{self.store.url}/{name} {problem}", "put it back, or choose another checkpoint")
+    async def read_run(self, blobs: Sequence[Blob]) -> list[bytes]:
+        """Read ascending blobs of one pack with one request."""
+        return [_undamaged(outcome) for outcome in await self._try_run(blobs)]
+
+    async def verify(self, blobs: Iterable[Blob]) -> dict[Blob, DamagedObject]:
+        """Read any number of blobs, and return the damaged ones."""
+        damage = {}
+
+        def note(blob: Blob, outcome: ReadOutcome) -> None:
+            if isinstance(outcome, DamagedObject):
+                damage[blob] = outcome
+
+        await self.read_each(blobs, note)
+        return damage
+
+    async def read_each(self, blobs: Iterable[Blob], on_read: Callable[[Blob, ReadOutcome], None]) -> None:
+        """Read blobs in any order, with one request for each run of neighbours in a pack."""
+
+        async def read(run: list[Blob]) -> None:
+            for blob, outcome in zip(run, await self._try_run(run), strict=True):
+                on_read(blob, outcome)
+
+        runs = _runs(blobs)
+        await for_each(runs, read, min(len(runs), READS_IN_FLIGHT))
+
+    async def _try_run(self, blobs: Sequence[Blob]) -> list[ReadOutcome]:
+        pack = blobs[0].pack
+        start = blobs[0].start
+
+        def decode(stored: bytes | memoryview) -> list[ReadOutcome]:
+            return [
+                self._decode(blob, memoryview(stored)[blob.start - start : blob.end - start]) for blob in blobs
+            ]
+
+        outcomes = await self.store.read_with(decode, self.path_of(pack), start, blobs[-1].end - start)
+        if outcomes is None:
+            return [self.damaged(pack, MISSING)] * len(blobs)
+        return outcomes
+
+    def _decode(self, blob: Blob, stored: memoryview) -> ReadOutcome:
+        if len(stored) < blob.stored_bytes:
+            return self.damaged(blob.pack, TRUNCATED)
+        try:
+            return self.codec.decode_blob(blob, stored)
+        except ValueError:
+            return self.damaged(blob.pack, CHANGED)
+
+    # Sizes
+
+    async def pack_sizes(self, packs: Iterable[str], pages_max: float = LOOKUP_PAGES) -> dict[str, int | None]:
+        """Look up packs in the pages of the listing that have them, the oldest first. A missing one gets None."""
+        wanted = deque(sorted(set(packs)))
+        sizes = {}
+        pages = 0
+        cursor = ""
+        while wanted and pages < pages_max:
+            page = await self.store.page(self.packs, max(cursor, wanted[0][:-1]))
+            pages += 1
+            cursor = max(page) if len(page) == PAGE_NAMES else wanted[-1]
+            while wanted and wanted[0] <= cursor:
+                pack = wanted.popleft()
+                sizes[pack] = page.get(pack)
+        return sizes
+
+    async def find_damage(self, blobs: Iterable[Blob]) -> dict[str, Damaged]:
+        """Find missing and truncated packs. In a large archive, it looks at the oldest ones only."""
+        blobs = list(blobs)
+        sizes = await self.pack_sizes(blob.pack for blob in blobs)
+        return {pack: self.damaged(pack, problem) for pack, problem in size_problems(blobs, sizes).items()}
+
+
+def size_problem(size_bytes: int | None, needed_bytes: int) -> str:
+    """Return what a pack's size shows to be wrong with it, or ""."""
+    if size_bytes is None:
+        return MISSING
+    return TRUNCATED if size_bytes < needed_bytes else ""
+
+
+def size_problems(blobs: Iterable[Blob], sizes: Mapping[str, int | None]) -> dict[str, str]:
+    """Judge the packs of the blobs, as far as `sizes` has them."""
+    problems = {}
+    for blob in blobs:
+        if blob.pack in sizes:
+            problem = size_problem(sizes[blob.pack], blob.end)
+            if problem:
+                problems[blob.pack] = problem
+    return problems
+
+
+def _undamaged(outcome: ReadOutcome) -> bytes:
+    if isinstance(outcome, DamagedObject):
+        raise outcome
+    return outcome
+
+
+def _runs(blobs: Iterable[Blob]) -> list[list[Blob]]:
+    runs: list[list[Blob]] = []
+    decoded_bytes = 0
+    for blob in sorted(set(blobs), key=lambda blob: (blob.pack, blob.start)):
+        decoded_bytes += blob.size_bytes
+        if runs and decoded_bytes <= RUN_BYTES and _continues(runs[-1], blob):
+            runs[-1].append(blob)
+        else:
+            runs.append([blob])
+            decoded_bytes = blob.size_bytes
+    return runs
+
+
+def _continues(run: list[Blob], blob: Blob) -> bool:
+    is_near = blob.pack == run[-1].pack and blob.start - run[-1].end <= GAP_BYTES
+    return is_near and blob.end - run[0].start <= RUN_BYTES
 
 
 class StoredBlobs:
     """The `ObjectStore` of a node's `Environment`."""
 
     def __init__(self, url: str, key: bytes, open_store: Callable[[str], Store] = Store) -> None:
-        self.url, self._key = url, key
+        self.url = url
+        self._key = key
         self._open_store = cache(open_store)
 
     async def read(self, cluster_id: str, blobs: Sequence[Blob]) -> list[bytes]:
         try:
-            return await Archive(self._open_store(self.url), cluster_id, self._key).read_adjacent(blobs)
+            return await Archive(self._open_store(self.url), cluster_id, self._key).read_run(blobs)
         except Damaged as error:
             raise OSError(error.finding) from None
         except StoreFailed as error:
             raise OSError(error.message) from None
 
 
-def blobs_of(index: Index) -> Iterator[Blob]:
-    return (blob for saved in index.values() for blob in saved.blobs())
-
-
 async def archives_in(store: Store, key: bytes) -> list[Archive]:
     """Return the archive of each cluster that has a checkpoint in a store, and at least one."""
     folders = sorted(set(await store.folders()) - {"lost+found"})
-    archives = [Archive(store, each, key) for each in ([""] if CHECKPOINTS in folders else folders)]
-    if not (found := [each for each in archives if await each.numbers()]):
+    if CHECKPOINTS in folders:  # the URL ends with the cluster's id
+        folders = [""]
+    candidates = [Archive(store, folder, key) for folder in folders]
+    archives = [archive for archive in candidates if await archive.first_number()]
+    if not archives:
         raise BackupInvalid(f"{store.url} has no checkpoint; pass the URL that the backup was written to")
-    return found
+    return archives
 
 
 def only_one(archives: list[Archive]) -> Archive:
     if len(archives) > 1:
-        urls = abridged([each.url for each in archives])
+        urls = abridged([archive.url for archive in archives])
         raise BackupInvalid(f"the archive has several clusters; see `plait backup --list`, and pass one of {urls}")
     return archives[0]

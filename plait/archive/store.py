@@ -93,16 +93,6 @@ class Store:
         """
         return await self._call("list", folder, lambda: self._backend.page(folder, after, PAGE_NAMES))
 
-    async def sizes(self, folder: str, after: str = "") -> dict[str, int]:
-        """List all objects in a folder whose names sort after `after`."""
-        sizes: dict[str, int] = {}
-        while True:
-            page = await self.page(folder, after)
-            sizes.update(page)
-            if len(page) < PAGE_NAMES:
-                return sizes
-            after = max(page)
-
     async def folders(self) -> list[str]:
         return await self._call("list", "", self._backend.folders)
 

@@ -1,293 +1,238 @@
-"""Writes incremental checkpoints, and deletes what the kept ones do not need.
-
-An offset's record never changes, so a checkpoint copies only the live offsets that no extent covers. To rewrite a
-mostly dead or damaged object, the writer forgets its extents, which are then copied from the cluster again.
-"""
+"""Writes one checkpoint after another. The package's docstring lists the steps."""
 
 from __future__ import annotations
 
 import math
-from collections import Counter
-from contextlib import suppress
-from itertools import chain, takewhile
+from itertools import chain, islice
 from random import Random
 
-from msgspec import msgpack
-from msgspec.structs import replace
+import trio
+from msgspec import Struct, msgpack
 
-from plait.archive.cut import batch_pages, open_cut, state_chunks
-from plait.archive.errors import BackupInvalid, Damaged, Fenced, StoreFailed, abridged
-from plait.archive.format import (
-    NUMBER_DIGITS,
-    Checkpoint,
-    Delta,
-    Index,
-    SavedPart,
-    digest_of,
-    numbered,
-    owner_of,
-)
+from plait.archive.copier import Copier
+from plait.archive.cut import open_cut
+from plait.archive.errors import BackupInvalid, Damaged
+from plait.archive.findings import Findings
+from plait.archive.format import Checkpoint, Delta, Index, blobs_of, is_tier_pack
+from plait.archive.history import History
 from plait.archive.packs import PackWriter
-from plait.archive.reader import Archive, blobs_of
-from plait.archive.tasks import for_each
-from plait.archive.tiering import Tiering
-from plait.backup_protocol.operations import (
-    RANGES_MAX,
-    Cluster,
-    CountRecords,
-    Cut,
-    DescribeTarget,
-    Part,
-    StateChunk,
-)
-from plait.backup_protocol.tiers import Blob, Extent
+from plait.archive.reader import LOOKUP_PAGES, Archive, size_problems
+from plait.archive.settings import ArchiveSettings
+from plait.archive.tiers.offers import Offers
+from plait.archive.tiers.span_lists import SpanLists
+from plait.archive.timeline import last_readable
+from plait.archive.upkeep.deletion import adds_old_spans, unproven_ms
+from plait.backup_protocol.operations import Cluster, Cut
+from plait.backup_protocol.tiers import Blob
 from plait.version import __version__
 
-PARTS_IN_FLIGHT = 4
-DELETES_IN_FLIGHT = 8
-SPARSE_FACTOR = 6
-"""A pack or extent is rewritten once this many times its live share fits in it. That adds at most a fifth."""
-SMALL_EXTENT_BYTES, SMALL_EXTENTS_MAX = 16 << 10, 64
-"""A run of small extents is rewritten as one, which bounds the index of a slow partition."""
 DELTAS_MAX = 100
-DEFINITIONS_GROUP = 0
+PAUSE_INTERVALS_MAX = 5
+"""An archiver that was stopped or refused for longer than `keep_ms` must not delete all history on its return."""
+SAVED_DAMAGE_MAX = 100
+"""How many damaged objects a checkpoint names, so that a restart does not end their alert."""
+
+
+class _Prepared(Struct):
+    """A checkpoint whose packs are stored. A retry must send the same bytes, in case they have arrived."""
+
+    checkpoint: Checkpoint
+    encoded: bytes
+    cut_s: float
+    """When its cut had been taken, by the monotonic clock."""
 
 
 class Writer:
     """After a failure, the next `write` reuses what was uploaded."""
 
-    def __init__(self, cluster: Cluster, archive: Archive, random: Random) -> None:
+    def __init__(
+        self, cluster: Cluster, archive: Archive, settings: ArchiveSettings, history: History, packs: PackWriter
+    ) -> None:
         self._cluster = cluster
         self._archive = archive
-        self._packs = PackWriter(archive, random)
-        self._last: Checkpoint | None = None
-        self._written: Index = {}  # that of `_last`
-        self._copied: Index = {}
-        self._unconfirmed: tuple[Checkpoint, bytes] | None = None
-        self._bad_packs: set[str] = set()
-        self._unneeded: set[str] = set()  # tiered packs, as of the last expiry
-        self._tiering = Tiering(cluster, archive, self._packs, self._bad_packs)
-        self._tier_damage = ""
+        self._settings = settings
+        self._history = history
+        self._packs = packs
+        self.findings = Findings()
+        self.lists = SpanLists(archive, packs, self.findings)
+        self._copier = Copier(cluster, packs, self.findings)
+        self._offers = Offers(cluster, archive, packs, self.lists, self.findings)
+        self._base: Checkpoint | None = None
+        """The checkpoint whose blobs the next one reuses. Without one, the next begins a series."""
+        self.index: Index = {}
+        """The index of `_base`."""
+        self._prepared: _Prepared | None = None
+        self._last_cut_s: float | None = None
         self.warnings: list[str] = []
 
-    async def open(self) -> None:
-        """Continue from the last checkpoint. Raises BackupInvalid for a wrong key or an unsuitable store."""
-        archive, store = self._archive, self._archive.store
-        numbers = await archive.numbers()
-        self._packs.number = max(numbers, default=0) + 1
-        try:
-            if numbers:
-                last = await archive.checkpoint(numbers[-1])
-                self._written, self._last = await archive.index(last), last
-                self._copied = dict(self._written)
-        except Damaged as error:
-            await archive.last_before(numbers, 0)  # checks the key
-            self._start_over(error.finding)
-        probe = f"{archive.packs}/{self._packs.new_name()}"
-        is_exclusive = await store.create(probe, b"first") and not await store.create(probe, b"second")
-        with suppress(StoreFailed):  # it expires like a pack
-            await store.delete(probe)
-        if not is_exclusive:
-            raise BackupInvalid(f"{store.url} overwrites objects despite If-None-Match; use another store")
-        await self._list_packs()
+    @classmethod
+    async def open(cls, cluster: Cluster, archive: Archive, settings: ArchiveSettings, random: Random) -> Writer:
+        """Read the last checkpoint, and write nothing. Raises BackupInvalid for a wrong key."""
+        last_number = await archive.last_number()
+        last = await last_readable(archive, last_number) if last_number else None
+        history = History(cluster, archive, settings, random, last_number, last)
+        writer = cls(cluster, archive, settings, history, PackWriter(archive, random, last_number + 1))
+        if last_number and not settings.takes_over:
+            await writer._continue_from(last_number)
+        return writer
 
-    async def write(self, interval_ms: int, skip_unavailable: bool) -> Checkpoint:
-        """Raises PlaitError. After Fenced or Damaged, the writer is unusable."""
-        if self._unconfirmed is None:
-            await self._check_is_last()
-            await self._packs.flush()
-            self._forget_unwanted()
-            cut = await self._copy_cut(skip_unavailable)
-            await self._tiering.add_offers(cut, self._copied, interval_ms / 2_000 or math.inf)
-            checkpoint = await self._describe(cut, interval_ms)
-            self._unconfirmed = checkpoint, self._archive.codec.encode_checkpoint(checkpoint)
-        checkpoint, data = self._unconfirmed
-        if max(await self._archive.numbers(checkpoint.number), default=0) > checkpoint.number:
-            raise self._fenced()  # the number may be free again, because its checkpoint has expired
-        if not await self._archive.store.create(
-            f"{self._archive.checkpoints}/{numbered(checkpoint.number)}", data
-        ):
-            raise self._fenced()
-        self._last, self._written, self._unconfirmed = checkpoint, dict(self._copied), None
-        self._packs.number, self._packs.uploaded_bytes = checkpoint.number + 1, 0
-        await self._tiering.commit_offers(self._written)
-        self.warnings += filter(None, (self._tier_damage, self._tiering.problem))
+    async def write(self, merges_tiers: bool) -> Checkpoint:
+        """Raises PlaitError. After Fenced, WrongHistory or Damaged, the writer is unusable."""
+        if self._prepared is None:
+            self._prepared = await self._prepare(merges_tiers)
+        checkpoint = self._prepared.checkpoint
+        await self._history.append(checkpoint, self._prepared.encoded, len(self.findings.damage))
+
+        self._last_cut_s = self._prepared.cut_s
+        self._prepared = None
+        self._base = checkpoint
+        self.index = dict(self._copier.index)
+        self._packs.begin_next_checkpoint()
+        for pack in checkpoint.packs:
+            if not is_tier_pack(pack.name):
+                self.findings.pack_bytes[pack.name] = pack.size_bytes
+        if self._history.serves_nodes:
+            await self._offers.commit(self.index)
+        if self._offers.problem:
+            self.warnings.append(self._offers.problem)
         return checkpoint
 
-    async def expire(self, before_ms: int) -> None:
-        """Keep the checkpoints that a restore to `before_ms` or later can choose, and the packs that they need."""
-        archive, store = self._archive, self._archive.store
-        await self._list_packs()
-        numbers = await archive.numbers()
-        if max(numbers, default=0) >= self._packs.number:
-            raise self._fenced()
-        needed, damage = await self._tiering.needed(self._written)
-        causes = abridged(sorted(set(damage)))
-        self._tier_damage = causes and f"{causes}; the nodes no longer have those records, so put it back"
-        oldest, _ = await archive.last_before(numbers, before_ms)
-        if oldest is None:
+    async def _continue_from(self, number: int) -> None:
+        parent = self._history.parent
+        if parent is None:
+            self._begin_series(f"checkpoint {number} in {self._archive.url} is damaged")
             return
-        # A later checkpoint uses only these packs, and those with a higher number.
-        index = await archive.index(oldest)
-        needed |= {each.pack for each in chain(oldest.deltas, blobs_of(index))}
-        needed |= (await self._tiering.needed(index))[0]
-        for number in numbers[: numbers.index(oldest.number)]:
-            await store.delete(f"{archive.checkpoints}/{numbered(number)}")
-        unneeded = (name for name in sorted(self._packs.sizes.keys() - needed) if name[:NUMBER_DIGITS].isdecimal())
-        old = await self._deletable(
-            {name for name in unneeded if int(name[:NUMBER_DIGITS]) <= oldest.number}, oldest
-        )
-        await for_each([f"{archive.packs}/{name}" for name in sorted(old)], store.delete, DELETES_IN_FLIGHT)
-
-    async def _deletable(self, packs: set[str], oldest: Checkpoint) -> set[str]:
-        """A tiered pack goes only at the second expiry, by when a checkpoint shows any restore that uses it."""
-        tiered, earlier, last = set(filter(owner_of, packs)), self._unneeded, self._last or oldest
-        kept = {group for group, number in last.lent.items() if number >= oldest.number}
-        kept |= {each.group for each in last.omitted}
-        is_restoring = bool(tiered and (await self._cluster.run(DescribeTarget())).loading)
-        self._unneeded = set() if is_restoring else {name for name in tiered if owner_of(name) not in kept}
-        return (packs - tiered) | (earlier & self._unneeded)
-
-    async def _check_is_last(self) -> None:
-        last = self._packs.number - 1
-        numbers = await self._archive.numbers(last)
-        if max(numbers, default=0) > last:
-            raise self._fenced()
-        if last and not numbers:
-            raise Damaged(f"{self._archive.url}/checkpoints/{numbered(last)} is missing")
-
-    async def _copy_cut(self, skip_unavailable: bool) -> Cut:
-        while True:
-            known = self._copied[DEFINITIONS_GROUP].part.version if DEFINITIONS_GROUP in self._copied else -1
-            async with open_cut(self._cluster, skip_unavailable, known) as cut:
-                if not self._is_rolled_back(cut):
-                    await self._copy(cut)
-                    return cut
-            self._start_over("the cluster is behind the last checkpoint")
-
-    def _is_rolled_back(self, cut: Cut) -> bool:
-        """After a rollback of all disks, the same offsets may hold other messages."""
-        if cut.cluster_id != self._archive.cluster_id:
-            raise BackupInvalid(f"the address now leads to cluster {cut.cluster_id}; start the backup again")
-        before = ((self._copied.get(each.group), each) for each in cut.parts)
-        return (self._last is not None and cut.checkpoints < self._last.reported) or any(
-            saved and (abs(part.version) < abs(saved.part.version) or saved.part.name != part.name)
-            for saved, part in before
-        )
-
-    def _start_over(self, cause: str) -> None:
-        self.warnings.append(f"{cause}, so everything was copied again")
-        self._last, self._written, self._copied = None, {}, {}
-
-    async def _list_packs(self) -> None:
-        self._packs.sizes = await self._archive.store.sizes(self._archive.packs)
-        blobs = chain(self._last.deltas if self._last else (), blobs_of(self._written))
-        if damage := self._archive.incomplete(blobs, self._packs.sizes):
-            self._bad_packs |= damage.keys()
-            causes = abridged([each.finding for each in damage.values()])
-            self.warnings.append(f"{causes}; its live contents were copied again, but earlier checkpoints need it")
-
-    def _forget_unwanted(self) -> None:
-        """Forget the blobs in damaged and mostly dead packs."""
-        live: Counter[str] = Counter()
-        for blob in blobs_of(self._copied):
-            live[blob.pack] += blob.stored_bytes
-        sparse = {pack for pack, size in live.items() if size * SPARSE_FACTOR < self._packs.sizes.get(pack, 0)}
-        unwanted = {pack for pack in sparse if not owner_of(pack)} | (self._bad_packs & live.keys())
-        for group, saved in self._copied.items() if unwanted else ():
-            if any(each.pack in unwanted for each in saved.blobs()):
-                state = [each for each in saved.state if each.pack not in unwanted]
-                extents = [each for each in saved.extents if each.blob.pack not in unwanted]
-                self._copied[group] = replace(saved, part=_outdated(saved.part), state=state, extents=extents)
-
-    async def _copy(self, cut: Cut) -> None:
-        def is_changed(part: Part) -> bool:
-            saved = self._copied.get(part.group)
-            if saved is None or part.version < 0 or (saved.tier.spans and saved.has_tier_copy == is_tier):
-                return True
-            return (saved.part.version, saved.part.local_retention) != (part.version, part.local_retention)
-
-        is_tier = cut.archive_url == self._archive.store.url
-        parts = cut.parts if is_tier else [replace(each, local_retention=None) for each in cut.parts]
-        await for_each(
-            filter(is_changed, parts), lambda part: self._copy_part(cut, part, is_tier), PARTS_IN_FLIGHT
-        )
-        omitted = {each.group for each in cut.omitted}  # they stay as they were
-        kept = {group: saved for group, saved in self._written.items() if group in omitted}
-        self._copied = kept | {each.group: self._copied[each.group] for each in cut.parts}
-
-    async def _copy_part(self, cut: Cut, part: Part, is_tier: bool) -> None:
-        """`is_tier` says whether the nodes read from this archive, which then has their tiered records already."""
-        before = self._copied.get(part.group) or SavedPart(part, 0, 0, [], [])
-        known, state = {each.digest: each for each in before.state}, list[Blob]()
-        async for head in state_chunks(self._cluster, cut, part):
-            state.append(known.get(digest_of(head.data)) or await self._packs.add(head.data))
-        small = sum(
-            1 for _ in takewhile(lambda e: e.blob.size_bytes < SMALL_EXTENT_BYTES, reversed(before.extents))
-        )
-        old = before.extents[:-small] if small >= SMALL_EXTENTS_MAX else before.extents
-        owner, start = part.group if part.local_retention else 0, max(head.start, head.tier.end * is_tier)
-        old = [each for each in old if each.end > start and owner in (0, owner_of(each.blob.pack))]
-        counts = await self._count(cut, part, head, [(each.first, each.end) for each in old])
-        extents = [each for each, count in zip(old, counts, strict=True) if count * SPARSE_FACTOR >= each.records]
-        starts, ends = [start, *(each.end for each in extents)], [*(each.first for each in extents), head.end]
-        gaps = [(first, end) for first, end in zip(starts, ends, strict=True) if first < end]
+        self.findings.scrubbed = parent.scrubbed
+        if self._settings.interval_ms or parent.interval_ms:  # single checkpoints alone would never clear it
+            self.findings.damage = dict(parent.damage)
         try:
-            for (first, end), count in zip(gaps, await self._count(cut, part, head, gaps), strict=True):
-                async for page in batch_pages(self._cluster, cut, part, first, end if count else first):
-                    blob = await self._packs.add(page.data, owner)
-                    extents.append(Extent(first, page.end, page.records, blob, *page.latest))
-                    first = page.end
-        finally:
-            extents.sort(key=lambda each: each.first)
-            self._copied[part.group] = replace(before, part=_outdated(part), state=state, extents=extents)
-        if owner:
-            self._packs.close(owner)
-        offer = before.offer if before.offer and before.offer.version == head.tier.version else None
-        self._copied[part.group] = SavedPart(
-            part, head.count, head.end, state, extents, head.tier, not is_tier, offer
-        )
+            self.index = await self._archive.index(parent)
+        except Damaged as error:
+            self._begin_series(error.finding)
+            return
+        self._base = parent
+        self._copier.index = dict(self.index)
+        await self._look_up_packs([*parent.deltas, *blobs_of(self.index)])
 
-    async def _count(self, cut: Cut, part: Part, head: StateChunk, spans: list[tuple[int, int]]) -> list[int]:
-        """Count the live offsets in each span."""
-        if head.records == head.end - head.start:
-            return [max(0, end - max(first, head.start)) for first, end in spans]
-        chunks = (spans[at : at + RANGES_MAX] for at in range(0, len(spans), RANGES_MAX))
-        return [count for each in chunks for count in await self._cluster.run(CountRecords(cut.id, part, each))]
+    async def _look_up_packs(self, blobs: list[Blob]) -> None:
+        """Find out which of the reused packs are mostly dead, or missing."""
+        # An archiver that keeps running learns the rest from its upkeep.
+        pages_max = LOOKUP_PAGES if self._settings.interval_ms else math.inf
+        sizes = await self._archive.pack_sizes((blob.pack for blob in blobs), pages_max)
+        for pack, size_bytes in sizes.items():
+            if size_bytes is not None and not is_tier_pack(pack):
+                self.findings.pack_bytes[pack] = size_bytes
+        self.findings.damage.update(size_problems(blobs, sizes))
 
-    async def _describe(self, cut: Cut, interval_ms: int) -> Checkpoint:
-        """Upload the rest of the data, and then the change of the index in a pack of its own."""
-        packs, last, index = self._packs, self._last, self._copied
-        await packs.flush()
-        deltas, delta = list(last.deltas if last else ()), Delta.between(self._written, index)
-        is_damaged = any(each.pack in self._bad_packs for each in deltas)
-        if is_damaged or delta.changed or delta.removed:
-            has_grown = bool(deltas) and sum(each.size_bytes for each in deltas[1:]) > deltas[0].size_bytes
-            if is_damaged or has_grown or len(deltas) >= DELTAS_MAX:
-                deltas, delta = [], Delta.between({}, index)
-            deltas.append(await packs.add(msgpack.encode(delta)))
-            await packs.flush()
+    def _begin_series(self, cause: str) -> None:
+        self.warnings.append(f"{cause}, so everything was copied again")
+        self._base = None
+        self.index = {}
+        self._copier.index = {}
+
+    async def _prepare(self, merges_tiers: bool) -> _Prepared:
+        await self._history.check_place()
+        await self._packs.flush()
+        self._copier.forget_unwanted_packs()
+        cut, cut_s = await self._copy_cut()
+        if self._history.serves_nodes:
+            spare_s = self._settings.interval_ms / 1_000 / 2 or math.inf
+            await self._offers.prepare(cut, self._copier.index, merges_tiers, spare_s)
+        await self._packs.flush()
+        checkpoint = self._describe(cut, cut_s, await self._store_index())
+        return _Prepared(checkpoint, self._archive.codec.encode_checkpoint(checkpoint), cut_s)
+
+    async def _copy_cut(self) -> tuple[Cut, float]:
+        """Return the cut, and when it was taken."""
+        while True:
+            known_version = self._copier.definitions_version
+            async with open_cut(self._cluster, self._settings.skip_unavailable, known_version) as cut:
+                cut_s = trio.current_time()
+                if cut.cluster_id != self._archive.cluster_id:
+                    raise BackupInvalid(
+                        f"the address now leads to cluster {cut.cluster_id}; start the backup again"
+                    )
+                may_reuse = self._history.may_reuse_parent(cut)
+                await self._history.admit(cut, self.index)
+                if may_reuse:
+                    await self._copier.copy(cut, self.index, self._history.serves_nodes)
+                    self._warn_of_empty_place(cut)
+                    return cut, cut_s
+                self._begin_series("the cluster has no record of the last checkpoint")
+
+    def _warn_of_empty_place(self, cut: Cut) -> None:
+        """A new disk under an old URL is a new archive, but so is a mount point whose disk is absent."""
+        if self._packs.number > 1 or cut.archives is None or self._settings.takes_over:
+            return
+        url = self._settings.url
+        if any(report.url == url and report.checkpoint for report in cut.archives.reports):
+            self.warnings.append(
+                f"{url} no longer has its checkpoints, so a new archive was begun; check the mount"
+            )
+
+    async def _store_index(self) -> list[Blob]:
+        """Upload the change of the index in a pack of its own. Return all deltas of the new index."""
+        deltas = list(self._base.deltas) if self._base else []
+        delta = Delta.between(self.index, self._copier.index)
+        is_damaged = any(blob.pack in self.findings.damage for blob in deltas)
+        if not (is_damaged or delta.changed or delta.removed):
+            return deltas
+        has_doubled = bool(deltas) and sum(blob.size_bytes for blob in deltas[1:]) > deltas[0].size_bytes
+        if is_damaged or has_doubled or len(deltas) >= DELTAS_MAX:
+            deltas = []
+            delta = Delta.between({}, self._copier.index)
+        deltas.append(await self._packs.add(msgpack.encode(delta)))
+        await self._packs.flush()
+        return deltas
+
+    def _describe(self, cut: Cut, cut_s: float, deltas: list[Blob]) -> Checkpoint:
+        index = self._copier.index
+        number = self._packs.number
+        last = self._history.last
+        claim = self._history.claim
+
+        rewinds = self._still_kept(last.rewinds) if last else []
+        if last and cut.time_ms < last.time_ms:
+            rewinds.append(number)
+        anchors = self._still_kept(last.anchors) if last else []
+        if adds_old_spans(self.index, index, cut.cluster_id):
+            anchors.append(number)
+        stored_bytes = sum(blob.stored_bytes for blob in chain(deltas, blobs_of(index)))
+        stored_bytes += sum(span.stored_bytes for saved in index.values() for span in saved.spans)
+
         return Checkpoint(
-            number=packs.number,
+            number=number,
             time_ms=cut.time_ms,
             cluster_id=cut.cluster_id,
             plait_version=__version__,
-            series=last.series if last else packs.number,
+            series=self._base.series if self._base else number,
             reported=cut.checkpoints,
-            interval_ms=interval_ms,
+            interval_ms=self._settings.interval_ms,
             pause_ms=round(cut.pause_ms, 1),
-            messages=sum(each.count for each in index.values() if each.part.kind == "messages"),
-            stored_bytes=sum(each.stored_bytes for each in chain(deltas, blobs_of(index)))
-            + sum(span.stored_bytes for each in index.values() for span in each.spans),
-            uploaded_bytes=packs.uploaded_bytes,
+            messages=sum(saved.count for saved in index.values() if saved.part.kind == "messages"),
+            stored_bytes=stored_bytes,
+            uploaded_bytes=sum(pack.size_bytes for pack in self._packs.uploaded),
             omitted=cut.omitted,
             deltas=deltas,
-            lent=(last.lent if last else {}) | dict.fromkeys(self._tiering.lenders(index), packs.number),
+            lent=last.lent if last and not claim else {},
+            archive_id=claim.archive_id if claim else "",
+            id=claim.checkpoint_id if claim else "",
+            parent_id=last.id if last else "",
+            unproven_ms=unproven_ms(last, cut.time_ms, self._steady_ms(cut, cut_s)) if last else 0,
+            rewinds=rewinds,
+            anchors=anchors,
+            packs=list(self._packs.uploaded),
+            damage=dict(islice(self.findings.damage.items(), SAVED_DAMAGE_MAX)),
+            scrubbed=self.findings.scrubbed,
         )
 
-    def _fenced(self) -> Fenced:
-        return Fenced(f"another process has written a checkpoint to {self._archive.url}; this one has stopped")
+    def _steady_ms(self, cut: Cut, cut_s: float) -> int:
+        """Return how much of the time since the last checkpoint may count toward expiry."""
+        if self._last_cut_s is not None:
+            return round((cut_s - self._last_cut_s) * 1_000)
+        if self._settings.interval_ms:
+            return min(cut.steady_ms, PAUSE_INTERVALS_MAX * self._settings.interval_ms)
+        return cut.steady_ms
 
-
-def _outdated(part: Part) -> Part:
-    return replace(part, version=-abs(part.version))
+    def _still_kept(self, numbers: list[int]) -> list[int]:
+        return [number for number in numbers if number > self.findings.oldest_kept]

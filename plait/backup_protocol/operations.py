@@ -11,6 +11,7 @@ from typing import Annotated, Any, Generic, Literal, TypeVar, get_args
 
 from msgspec import DecodeError, Meta, Struct, msgpack
 
+from plait.backup_protocol.histories import Claim, KnownArchives, Url
 from plait.backup_protocol.tiers import NO_TIER, Offer, Span, Tier
 from plait.wire import Buffer
 from plait.wire.errors import BadRequest, NotFound
@@ -21,11 +22,10 @@ CUT_IDLE_MS = 60_000
 RANGES_MAX = 1_000
 """Maximum offset ranges or names in one operation."""
 ERROR_CHARACTERS_MAX = 1_000
-URL_CHARACTERS_MAX = 1_000
 IMPORT_COMPLETE = -1
 
 Count = Annotated[int, Meta(ge=0, le=1 << 61)]
-Spans = Annotated[list[tuple[Count, Count]], Meta(max_length=RANGES_MAX)]
+OffsetRanges = Annotated[list[tuple[Count, Count]], Meta(max_length=RANGES_MAX)]
 """(first offset, the offset after the last)."""
 Id = Annotated[str, Meta(min_length=1, max_length=64)]
 Kind = Literal["definitions", "offsets", "strings", "messages"]
@@ -44,9 +44,21 @@ class Part(Struct, array_like=True, frozen=True, gc=False):
     group: int
     node: int
     version: int
-    """Equal in two cuts only if the state is. A negative one equals none."""
+    """The released encoding of `applied_index` and `is_exact`."""
     local_retention: tuple[int | None, int | None] | None = None
     """That of a tiered topic, in milliseconds and bytes."""
+
+    @property
+    def applied_index(self) -> int:
+        return abs(self.version)
+
+    @property
+    def is_exact(self) -> bool:
+        """Whether the applied index alone determines the state. A cut may add the outcomes of transactions."""
+        return self.version >= 0
+
+    def has_same_state(self, other: Part) -> bool:
+        return self.is_exact and other.is_exact and self.applied_index == other.applied_index
 
 
 class Omitted(Struct, frozen=True):
@@ -76,7 +88,15 @@ class Cut(Struct):
     parts: list[Part]
     omitted: list[Omitted]
     archive_url: str = ""
-    """Where the nodes read tiered records."""
+    """The `--archive` of the node that took the cut."""
+    steady_ms: int = 0
+    """For how long that node's clock had run without a jump."""
+    archives: KnownArchives | None = None
+    """None from version 0.3."""
+
+    @property
+    def has_histories(self) -> bool:
+        return self.archives is not None and self.archives.has_histories
 
 
 class TakeCut(Operation[Cut]):
@@ -130,13 +150,15 @@ class ReadBatches(PartRead[Batches]):
 
 
 class CountRecords(PartRead[list[int]]):
-    spans: Spans
+    spans: OffsetRanges
 
 
 class FindUnreadable(Operation[str]):
     """Return why some node that is up cannot read a span from its own archive, or ""."""
 
     span: Span
+    on_all_nodes: bool = True
+    """False asks only the node that gets the operation."""
 
 
 class AcceptOffer(Operation[None]):
@@ -144,10 +166,24 @@ class AcceptOffer(Operation[None]):
     offer: Offer
 
 
+class ClaimCheckpoint(Operation[None]):
+    """Fails with InUse if the claim does not continue the archive's history."""
+
+    claim: Claim
+
+
+class ConfirmCheckpoint(Operation[None]):
+    """Make a stored checkpoint the last of its history. Fails with InUse if another was confirmed first."""
+
+    archive_id: Id
+    checkpoint_id: Id
+    damaged_objects: Count
+
+
 class ReportArchive(Operation[None]):
     """Record the progress of an archiver or standby, for the status and the metrics."""
 
-    url: Annotated[str, Meta(max_length=URL_CHARACTERS_MAX)]
+    url: Url
     role: Literal["archive", "standby", "forgotten"]
     interval_ms: Count = 0
     checkpoint: Count = 0
@@ -257,7 +293,7 @@ class PrepareImport(Operation[int]):
     partition: Count
     export_id: Id
     snapshot_bytes: Annotated[int, Meta(ge=0, lt=1 << 32)]
-    dropped: Spans
+    dropped: OffsetRanges
     """Offsets that the snapshot will not need."""
     origin: Origin | None = None
 
@@ -309,6 +345,8 @@ _DECODER: msgpack.Decoder[Operation[Any]] = msgpack.Decoder(
     | CountRecords
     | FindUnreadable
     | AcceptOffer
+    | ClaimCheckpoint
+    | ConfirmCheckpoint
     | ReportArchive
     | DescribeTarget
     | FindStrings

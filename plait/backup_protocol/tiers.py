@@ -2,8 +2,13 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
+from operator import attrgetter
+
 from msgspec import Struct, msgpack
 from msgspec.structs import replace
+
+_FIRST = attrgetter("first")
 
 
 class Blob(Struct, array_like=True, frozen=True, gc=False):
@@ -16,6 +21,10 @@ class Blob(Struct, array_like=True, frozen=True, gc=False):
     digest: bytes
     """Of the original bytes."""
 
+    @property
+    def end(self) -> int:
+        return self.start + self.stored_bytes
+
 
 class Extent(Struct, array_like=True, frozen=True, gc=False):
     """The batches that were live from `first` to before `end`, when they were copied."""
@@ -25,10 +34,12 @@ class Extent(Struct, array_like=True, frozen=True, gc=False):
     records: int
     blob: Blob
     stored_ms: int = 0
-    """The latest log time. It and the following are set only for a tiered topic."""
+    """The latest log time. It and the next two are set only for a tiered topic."""
     timestamp_ms: int = 0
     last_id: bytes = b""
     """The last record's Redis stream ID, big-endian."""
+    batches: int = 0
+    """0 if version 0.3 wrote it."""
 
 
 class Span(Struct, array_like=True, frozen=True, gc=False):
@@ -47,7 +58,10 @@ class Span(Struct, array_like=True, frozen=True, gc=False):
 
 
 class Offer(Struct, array_like=True, frozen=True):
-    """Spans to add to a tier, or to replace those with the same `first`. It applies to one version only."""
+    """Spans to add to a tier, or to replace those that they cover. It applies to one version only.
+
+    Below feature level 9, a span may replace only one other, with the same `first`.
+    """
 
     version: int
     spans: tuple[Span, ...]
@@ -64,14 +78,27 @@ class Tier(Struct, array_like=True, frozen=True):
     """Earlier batches have the leader epochs of another partition."""
 
     def accepting(self, offer: Offer) -> Tier:
-        spans = {each.first: each for each in (*self.spans, *offer.spans)}
-        ordered, end = tuple(spans[each] for each in sorted(spans)), max([self.end, *(e.end for e in offer.spans)])
-        return replace(self, version=self.version + 1, end=end, spans=ordered)
+        spans = list(self.spans)
+        for offered in offer.spans:
+            covered_from = bisect_left(spans, offered.first, key=_FIRST)
+            covered_to = bisect_left(spans, offered.end, key=_FIRST)
+            spans[covered_from:covered_to] = [offered]
+        end = max([self.end, *(span.end for span in offer.spans)])
+        return replace(self, version=self.version + 1, end=end, spans=tuple(spans))
 
     def trimmed(self, start: int) -> Tier:
         if self.spans and self.spans[0].end <= start:
-            return replace(self, start=start, spans=tuple(each for each in self.spans if each.end > start))
+            return replace(self, start=start, spans=tuple(span for span in self.spans if span.end > start))
         return replace(self, start=start)
+
+    def has_gap(self) -> bool:
+        """Return whether some offset from `start` to before `end` is in no span."""
+        covered_to = self.start
+        for span in self.spans:
+            if span.first > covered_to:
+                return True
+            covered_to = span.end
+        return covered_to < self.end
 
 
 NO_TIER = Tier()

@@ -11,7 +11,6 @@ from plait.archive.reader import Archive
 from plait.archive.tasks import for_each
 from plait.backup_protocol.tiers import Blob
 from plait.progress import Progress
-from plait.restore import lookups
 
 READS_IN_FLIGHT = 8
 READ_BYTES = 1 << 20
@@ -20,7 +19,7 @@ READ_BYTES = 1 << 20
 
 async def read_in_order(archive: Archive, blobs: Iterable[Blob]) -> AsyncIterator[bytes]:
     for group in _grouped(blobs):
-        for data in await lookups.read_many(archive, group):
+        for data in await archive.read_many(group):
             yield data
 
 
@@ -28,7 +27,7 @@ async def verify_blobs(archive: Archive, blobs: Iterable[Blob], progress: Progre
     """Read the blobs and discard them. Raises Damaged."""
 
     async def read(group: list[Blob]) -> None:
-        await lookups.read_many(archive, group)
+        await archive.read_many(group)
         progress.advance(sum(blob.stored_bytes for blob in group))
 
     as_stored = sorted(blobs, key=lambda blob: (blob.pack, blob.start))
@@ -57,7 +56,7 @@ async def find_tier_damage(archive: Archive, starts: Iterable[tuple[SavedPart, i
                 if blob.pack not in by_pack or blob.start > by_pack[blob.pack].start:
                     by_pack[blob.pack] = blob
     for cluster_id, by_pack in last_blobs.items():
-        damaged = await lookups.find_damage(archive.of_cluster(cluster_id), list(by_pack.values()))
+        damaged = await archive.of_cluster(cluster_id).find_damage(list(by_pack.values()))
         for pack, damage in damaged.items():
             for partition, end in ends[pack].items():
                 findings.append(f"{damage.finding} ({partition}, before offset {end})")

@@ -7,9 +7,9 @@ from contextlib import suppress
 import trio
 from msgspec import msgpack
 
-from plait.archive.archiver import ArchiveSettings
 from plait.archive.child import run_child
 from plait.archive.pipe import Pipe
+from plait.archive.settings import ArchiveSettings
 from plait.backup_protocol.operations import Cluster
 from plait.backup_protocol.restores import RestoreJob
 from plait.progress import Progress

@@ -11,7 +11,6 @@ from plait.archive.errors import BackupInvalid, Damaged
 from plait.archive.format import Checkpoint, format_time
 from plait.archive.reader import Archive, only_one
 from plait.backup_protocol.operations import Target
-from plait.restore import lookups
 from plait.restore.markers import is_of_cluster
 
 FUTURE_MS_MAX = 5_000
@@ -106,13 +105,13 @@ def is_long_before(checkpoint: Checkpoint, time_ms: int) -> bool:
 
 async def newest_first(archive: Archive, after: int = 0, *, sparse: bool = False) -> AsyncIterator[int]:
     """Yield up to FALLBACKS_MAX checkpoint numbers above `after`. With `sparse`, their distance doubles."""
-    number = await lookups.last_number(archive, after)
+    number = await archive.last_number(after)
     distance = 1
     for _ in range(FALLBACKS_MAX):
         if not number:
             return
         yield number
-        oldest = await lookups.first_number(archive, after)
+        oldest = await archive.first_number(after)
         if not 0 < oldest < number:
             return
         number = await _last_between(archive, oldest, number - distance)
@@ -124,7 +123,7 @@ async def _last_between(archive: Archive, known: int, limit: int) -> int:
     """Return the highest checkpoint number up to `limit`, and at least `known`, which exists."""
     probe = limit - 1  # gaps are rare, so try the limit itself first
     while known < limit:
-        found = await lookups.first_number(archive, probe)
+        found = await archive.first_number(probe)
         if 0 < found <= limit:
             known = found
         else:

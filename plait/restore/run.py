@@ -17,7 +17,6 @@ from plait.archive.store import Store
 from plait.backup_directory.files import Manifest
 from plait.backup_protocol.operations import Cluster, DescribeTarget, Target
 from plait.backup_protocol.restores import RestoreJob
-from plait.restore import lookups
 from plait.restore.choice import (
     CLOCK_ERROR_MS_MAX,
     LATEST,
@@ -199,7 +198,7 @@ async def _choose_again(
     if is_repeated and len(interrupted.numbers) == 1:
         if await archive.has_expired(number):
             raise BackupInvalid(f"an interrupted restore needs checkpoint {number}, which has expired; {advice}")
-        if await lookups.last_number(archive, number):
+        if await archive.last_number(number):
             restore.warnings.append(
                 f"continued with checkpoint {number}, which the interrupted restore had chosen"
             )

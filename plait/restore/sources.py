@@ -10,9 +10,8 @@ from pathlib import Path
 from msgspec import DecodeError, msgpack
 
 from plait.archive.errors import BackupInvalid, Damaged, abridged
-from plait.archive.format import FORMAT, Checkpoint, Index, SavedPart, format_time
+from plait.archive.format import DEFINITIONS_GROUP, Checkpoint, Index, SavedPart, format_time
 from plait.archive.reader import Archive
-from plait.archive.writer import DEFINITIONS_GROUP
 from plait.backup_directory.files import (
     DEFINITIONS,
     OFFSETS,
@@ -29,7 +28,6 @@ from plait.backup_protocol.operations import RANGES_MAX, Cluster, FindUnreadable
 from plait.backup_protocol.pages import PAGE_FORMAT, Page
 from plait.backup_protocol.tiers import Blob, Span
 from plait.progress import Progress
-from plait.restore import lookups
 from plait.restore.blobs import find_tier_damage, read_in_order, verify_blobs
 from plait.restore.markers import backup_id
 
@@ -111,7 +109,7 @@ class ArchivedBackup:
         self.topics = topics_of(definitions)
         self.series = backup_id(checkpoint.cluster_id, checkpoint.series)
         """Equal in checkpoints of one archive whose ids and offsets mean the same."""
-        self.origin = Origin("", checkpoint.number, checkpoint.time_ms, request)
+        self.origin = Origin(checkpoint.archive_id, checkpoint.number, checkpoint.time_ms, request)
         self.partitions = {(saved.part.name, saved.part.partition): saved for saved in self._of_kind("messages")}
         self.manifest = _manifest(checkpoint, self._parts, definitions)
 
@@ -120,7 +118,7 @@ class ArchivedBackup:
         """Read the index and the definitions. `request` is that of `Origin`."""
         archive.cluster_id = checkpoint.cluster_id  # a copy's folder can have any name
         index = await archive.index(checkpoint)
-        chunks = await lookups.read_many(archive, index[DEFINITIONS_GROUP].state)
+        chunks = await archive.read_many(index[DEFINITIONS_GROUP].state)
         return cls(archive, checkpoint, index, decode_entries(b"".join(chunks)), request)
 
     async def share_tiers(self, cluster: Cluster, *, needs_proof: bool = False) -> None:
@@ -189,7 +187,7 @@ class ArchivedBackup:
         starts = [(saved, _start_of(saved, held)) for saved in self._parts]
         known = {blob for saved in before._parts for blob in saved.blobs()} if before else set()
         blobs = [blob for saved, start in starts for blob in _untiered_blobs(saved, start) if blob not in known]
-        for damage in (await lookups.find_damage(self._archive, blobs)).values():
+        for damage in (await self._archive.find_damage(blobs)).values():
             raise damage
         if not self._is_shared:
             await self._check_tiers(starts)
@@ -208,7 +206,7 @@ class ArchivedBackup:
         return entries
 
     async def state_of(self, saved: SavedPart) -> bytes:
-        return b"".join(await lookups.read_many(self._archive, saved.state))
+        return b"".join(await self._archive.read_many(saved.state))
 
     def largest_page_bytes(self, section: Section) -> int:
         saved = self._saved(section)
@@ -310,7 +308,7 @@ def _manifest(checkpoint: Checkpoint, parts: list[SavedPart], definitions: list[
             size_bytes += sum(max(span.stored_bytes, span.largest_bytes) for span in saved.spans)
             sections.append(Section(saved.part.name, saved.part.partition, 0, size_bytes, saved.count))
     return Manifest(
-        format=FORMAT,
+        format=checkpoint.format,
         id=backup_id(checkpoint.cluster_id, checkpoint.number),
         plait_version=checkpoint.plait_version,
         cluster_id=checkpoint.cluster_id,

@@ -20,7 +20,6 @@ from plait.backup_directory.files import Section
 from plait.backup_protocol.entries import SettingEntry
 from plait.backup_protocol.operations import DescribeTarget, ReportArchive, Target, TrimImport
 from plait.backup_protocol.pages import PAGE_BYTES
-from plait.restore import lookups
 from plait.restore.choice import cluster_id_of, newest_first
 from plait.restore.loader import Loader, for_each_section
 from plait.restore.markers import PROMOTING, STANDBY, backup_id, checkpoint_numbers, is_of_cluster, put_marker
@@ -94,7 +93,7 @@ class Follower:
 
         Raises Damaged if the newest is incomplete, even if an earlier one was loaded in its place.
         """
-        number = self._first or await lookups.last_number(self._archive, self._number)
+        number = self._first or await self._archive.last_number(self._number)
         # After choosing the checkpoint, so that a promotion knows of every one that a follower may be loading.
         target = await self._cluster.run(DescribeTarget())
         if target.markers != [self._marker]:
@@ -232,12 +231,12 @@ async def promote(restore: Restore, archive: Archive, number: int | None = None)
         restore.has_written = True
         await put_marker(restore.cluster, backup_id(cluster_id, PROMOTING))
         restore.target = await restore.cluster.run(DescribeTarget())
-        if await lookups.last_number(archive, backup.checkpoint.number):  # the follower may have begun to load it
+        if await archive.last_number(backup.checkpoint.number):  # the follower may have begun to load it
             backup, survey = await choose()
     if skipped:
         causes = [f"checkpoint {incomplete} ({damage.finding})" for incomplete, damage in skipped.items()]
         restore.warnings.append(f"used checkpoint {backup.checkpoint.number} in place of {abridged(causes)}")
-    elif number is None and await lookups.last_number(archive, backup.checkpoint.number):
+    elif number is None and await archive.last_number(backup.checkpoint.number):
         restore.warnings.append("the archive has later checkpoints; make sure that the old cluster has no clients")
     restore.warnings += backup.unreadable_tiers(survey.tiered)
     await restore.load(backup, survey.misfits)
@@ -274,7 +273,7 @@ async def _examine(
     survey = await take_survey(restore.cluster, restore.target, archive, backup, restore.existing_topics)
     if not is_named:
         survey.check_history(archive, number)
-        survey.check_not_beyond(archive, await lookups.last_number(archive, number) or number, number)
+        survey.check_not_beyond(archive, await archive.last_number(number) or number, number)
     await backup.share_tiers(restore.cluster, needs_proof=not is_named)
     await restore.check_settings(backup)
     await backup.verify(held=survey.held)

@@ -15,7 +15,6 @@ from plait.archive.errors import BackupInvalid, Damaged, abridged
 from plait.archive.reader import Archive
 from plait.archive.tasks import for_each
 from plait.backup_protocol.operations import Cluster, DescribeImports, ImportStatus, Origin, Target
-from plait.restore import lookups
 from plait.restore.loader import SMALL_PARTITIONS_IN_FLIGHT, Loader
 from plait.restore.markers import checkpoint_numbers
 from plait.restore.sources import ArchivedBackup
@@ -59,7 +58,7 @@ async def take_survey(
     checkpoint = backup.checkpoint
     begun = checkpoint_numbers(target.markers, checkpoint.cluster_id)
     is_resumed = begun == {checkpoint.number}
-    is_newest = not await lookups.last_number(archive, checkpoint.number)
+    is_newest = not await archive.last_number(checkpoint.number)
     series = checkpoint_numbers(target.loading.values(), checkpoint.cluster_id)
     survey = Survey(reached=max(series, default=0))
     if not target.knows_origins:

@@ -8,6 +8,7 @@ from node.broker.results import ArchiveStatus
 from node.partition.backup.exporter import ExportedPage
 from plait.backup_protocol.operations import (
     AdvanceRestore,
+    ClaimCheckpoint,
     DescribeTarget,
     MoveRestored,
     ReportArchive,
@@ -50,6 +51,8 @@ class SessionBackup(GuardedService):
                 self._guard.log(action, ", ".join(operation.names))
             case MoveRestored(starts=True):
                 self._guard.log("add restored messages", operation.into)
+            case ClaimCheckpoint(claim) if claim.takes_over and not claim.earlier_claim:
+                self._guard.log("take over an archive", claim.url)
             case ReportArchive(role="forgotten"):
                 self._guard.log("forget an archive", operation.url)
         return self._broker.archive.run(operation)

@@ -51,6 +51,7 @@ RETRY_MS, RETRY_MS_MAX = 50, 1_000
 ATTEMPTS_MS = 10_000
 """How long attempts continue while a group has no leader."""
 READ_MS = 25_000
+TRY_MS = 20_000
 _KINDS: dict[str, Kind] = {COORDINATOR_TOPIC: "offsets", STRINGS_TOPIC: "strings"}
 _decode_read = msgpack.Decoder(ReadState | ReadBatches | CountRecords).decode
 
@@ -73,7 +74,7 @@ class Cuts(BrokerService):
             await self._metadata.read_barrier()
             check_features(LEVEL_8, self._catalogue.features)
             self._check_restored()
-            others = [node for node in self._peers.nodes_up() if node != self._metadata.node_id]
+            others = self._others_up()
             others = list(await _answers(self._ask(others, ["ping"]), PING_MS))  # a hung node must not pause all
             name = f"{self._metadata.node_id}.{self._metadata.incarnation}.{next(self._numbers)}"
             try:
@@ -89,9 +90,7 @@ class Cuts(BrokerService):
             retry_ms = min(2 * retry_ms, RETRY_MS_MAX)
 
     def keep(self, cut: str, keeps: bool) -> None:
-        self._ask(
-            [node for node in self._peers.nodes_up() if node != self._metadata.node_id], ["keep", cut, keeps]
-        )
+        self._ask(self._others_up(), ["keep", cut, keeps])
         self._local.keep(cut, keeps)
 
     async def read(self, request: ReadState | ReadBatches | CountRecords) -> Buffer:
@@ -106,19 +105,46 @@ class Cuts(BrokerService):
                 raise cut_lost(f"node {node} could not be read ({error.message.partition(';')[0]})") from None
             raise
 
-    async def find_unreadable(self, span: Span) -> str:
-        others = self._ask([n for n in self._peers.nodes_up() if n != self._metadata.node_id], ["try"], span)
-        causes = [await self._try(span), *[msgpack.decode((await each.wait())[1]) for each in others.values()]]
+    async def find_unreadable(self, span: Span, on_all_nodes: bool) -> str:
+        calls = self._ask(self._others_up() if on_all_nodes else [], ["try"], span)
+        causes = [await self._try(span)]
+        for call in calls.values():
+            _, payload = await call.wait()
+            causes.append(msgpack.decode(payload))
         return next(filter(None, causes), "")
 
     async def _try(self, span: Span) -> str:
+        """Return why this node cannot read a span's list, or ""."""
+        node = self._metadata.node_id
         if self._store is None:
-            return f"node {self._metadata.node_id} has no --archive"
+            return f"node {node} has no --archive"
         try:
-            await self._store.read(span.cluster_id, [span.blob])
+            with trio.fail_after(TRY_MS / 1_000):
+                await self._store.read(span.cluster_id, [span.blob])
+        except trio.TooSlowError:
+            return f"on node {node}, {self._store.url} does not answer"
         except OSError as error:
-            return f"on node {self._metadata.node_id}, {error}"
+            return f"on node {node}, {error}"
         return ""
+
+    def _others_up(self) -> list[int]:
+        return [node for node in self._peers.nodes_up() if node != self._metadata.node_id]
+
+    def _new_cut(self, name: str) -> Cut:
+        """Describe the present moment. The parts other than the definitions are added later."""
+        catalogue = self._catalogue
+        return Cut(
+            id=name,
+            cluster_id=catalogue.cluster_id,
+            time_ms=self._clock.wall_ms(),
+            pause_ms=0,
+            checkpoints=catalogue.archives.checkpoints,
+            parts=[Part("definitions", "", 0, METADATA_GROUP, self._metadata.node_id, catalogue.version)],
+            omitted=[],
+            archive_url=self._store.url if self._store else "",
+            steady_ms=(self._clock.monotonic_ns() - self._replicas.clock_status.steady_since_ns) // NS_PER_MS,
+            archives=catalogue.archives.known(catalogue.features),
+        )
 
     def _check_restored(self) -> None:
         for marker in self._catalogue.restore_markers:
@@ -145,9 +171,8 @@ class Cuts(BrokerService):
         self._ask([node for node in others if node not in paused], ["keep", name, False])
         if catalogue.version != known_version:
             self._local.add_definitions(name)
-        parts = [Part("definitions", "", 0, METADATA_GROUP, own, catalogue.version)]
-        cut = Cut(name, catalogue.cluster_id, self._clock.wall_ms(), 0, catalogue.archives.checkpoints, parts, [])
-        topics, cut.archive_url = list(catalogue.topics()), self._store.url if self._store else ""
+        cut = self._new_cut(name)
+        topics = list(catalogue.topics())
 
         reports = {own: await self._local.report(name, 0)}
         for node, answer in (await _answers(calls, READ_MS)).items():

@@ -9,7 +9,7 @@ import structlog
 from msgspec import msgpack
 from msgspec.structs import astuple
 
-from cluster.model.commands import FinishRestore, RecordArchive
+from cluster.model.commands import FinishRestore, RecordArchive, RecordCheckpoint, RecordClaim
 from cluster.model.features import LEVEL_8, LEVEL_9, check_features
 from node.broker.admin.purge_and_redrive import QueueAdmin
 from node.broker.backup.cuts import Cuts
@@ -58,8 +58,14 @@ class BackupOperations(BrokerService):
                 result = await self._cuts.take(operation)
             case ops.KeepCut(cut, keeps):
                 self._cuts.keep(cut, keeps)
-            case ops.FindUnreadable(span):
-                result = await self._cuts.find_unreadable(span)
+            case ops.FindUnreadable(span, on_all_nodes):
+                result = await self._cuts.find_unreadable(span, on_all_nodes)
+            case ops.ClaimCheckpoint(claim):
+                await self._metadata.submit(RecordClaim(msgpack.encode(claim), self._clock.wall_ms()))
+            case ops.ConfirmCheckpoint(archive_id, checkpoint_id, damaged_objects):
+                await self._metadata.submit(
+                    RecordCheckpoint(archive_id, checkpoint_id, damaged_objects, self._clock.wall_ms())
+                )
             case ops.AcceptOffer(group, offer):
                 await self._rpc.call(group, IdempotentCommandRpc(retention.tier(msgpack.encode(offer)))).wait()
             case ops.ReportArchive():

@@ -28,10 +28,10 @@ def trim_dead_letters(state: State, _: int, log_time_ms: int, offset: int, lost:
 def tier(state: State, _: int, log_time_ms: int, encoded: bytes, /) -> None:
     """Accept the archiver's `Offer` once, so that every replica drops its records."""
     offer = msgpack.decode(encoded, type=Offer)
+    if state.is_queue or offer.version != state.tier.version:
+        return
     new = state.tier.accepting(offer).trimmed(state.start_offset)
-    starts, ends = [*(e.first for e in new.spans), new.end], [state.start_offset, *(e.end for e in new.spans)]
-    has_gap = any(start > end for start, end in zip(starts, ends, strict=True))
-    if offer.version == state.tier.version and new.end <= state.next_offset and not (has_gap or state.is_queue):
+    if new.end <= state.next_offset and not new.has_gap():
         state.tier = new
 
 

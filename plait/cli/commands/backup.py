@@ -8,12 +8,15 @@ from random import Random
 from typing import Annotated, Any
 
 from cyclopts import Parameter
+from msgspec import to_builtins
 
 from plait import Client
-from plait.archive.archiver import Archiver, ArchiveSettings
+from plait.archive.archiver import Archiver
 from plait.archive.errors import BackupInvalid, Damaged, StoreFailed, abridged
 from plait.archive.location import check_url, is_url, read_key
 from plait.archive.reader import Archive, archives_in
+from plait.archive.relocation import check_destination, copy_archive
+from plait.archive.settings import ArchiveSettings
 from plait.archive.store import Store
 from plait.archive.tasks import for_each
 from plait.backup_directory.create import create_backup
@@ -39,9 +42,11 @@ from plait.config import exit_codes
 from plait.config.paths import expand_home
 from plait.wire.errors import NotFound
 from plait.wire.native.features import FEATURE_CUTS
+from plait.wire.plural import plural
 
 INTERVAL_MS, INTERVAL_MS_MIN = 60_000, 100
 KEEP_MS = 7 * 86_400_000
+NOT_GIVEN = -1
 DURATION_MS_MAX = 1 << 42
 READS_IN_FLIGHT = 32
 COLUMNS = ("checkpoint", "time", "messages", "stored_bytes", "uploaded_bytes")
@@ -54,10 +59,12 @@ def backup(
     *,
     follow: Flag = False,
     interval: Duration = None,
-    keep: Duration = -1,
+    keep: Duration = NOT_GIVEN,
     key_file: KeyFile = None,
     list_: Annotated[Flag, Parameter(name="--list")] = False,
     forget: Flag = False,
+    copy_to: Annotated[str | None, Parameter(metavar="URL")] = None,
+    take_over: Flag = False,
     skip_unavailable: Flag = False,
     options: ClusterOptions = ClusterOptions(),  # noqa: B008 - frozen
 ) -> int:
@@ -80,34 +87,54 @@ def backup(
         Only list the archive's checkpoints. Needs no cluster.
     forget
         Only remove the archive from the cluster's status and alerts.
+    copy_to
+        Only copy the archive to this URL, or add what an earlier copy lacks. Needs no cluster.
+    take_over
+        Add a checkpoint although the archive does not end with this cluster's last one. That locks out any other
+        cluster with the same id, so never run it on a copy.
     skip_unavailable
         Leave out the messages of partitions whose nodes are down, instead of failing.
     """
-    if options.namespace and not list_:
+    modes = [follow, list_, forget, take_over, copy_to is not None].count(True)
+    if options.namespace and not (list_ or copy_to):
         return usage_error(NO_NAMESPACE)
-    if follow + list_ + forget > 1 or (interval is not None and not follow):
-        return usage_error("pass only one of --follow, --list and --forget; --interval needs --follow")
+    if modes > 1:
+        return usage_error("pass only one of --follow, --list, --forget, --copy-to and --take-over")
+    if interval is not None and not follow:
+        return usage_error("--interval needs --follow")
     if not is_url(directory):
         path = Path(expand_home(directory))
-        if follow or list_ or forget or key_file or keep != -1:
+        if modes or key_file or keep != NOT_GIVEN:
             return usage_error(f"only an archive has checkpoints and a key; pass a URL: {path.resolve().as_uri()}")
         return _copy(options, path, skip_unavailable)
-    interval_ms = (INTERVAL_MS if interval is None else interval) if follow else 0
-    if keep == 0 or (follow and not INTERVAL_MS_MIN <= interval_ms <= DURATION_MS_MAX):
-        return usage_error(f"--interval must be from {INTERVAL_MS_MIN}ms to 100 years, and --keep more than 0")
     try:
-        keep_ms = keep if keep != -1 else KEEP_MS if follow else None
-        settings = ArchiveSettings(
-            check_url(directory), read_key(key_file), interval_ms, keep_ms, skip_unavailable
-        )
+        periods = _periods(follow, interval, keep)
+        url = check_url(directory)
+        settings = ArchiveSettings(url, read_key(key_file), *periods, skip_unavailable, takes_over=take_over)
+        destination = None if copy_to is None else check_url(copy_to)
     except BackupInvalid as error:
         return usage_error(error.message)
     try:
         if list_:
             return run_offline(options, partial(_list, options, settings))
+        if destination is not None:
+            return run_offline(options, partial(_copy_archives, options, settings, destination))
         return run_connected(options, partial(_forget if forget else _archive, options, settings))
     except KeyboardInterrupt:
         return exit_codes.DONE if follow else interrupted(options, "the command was interrupted")
+
+
+def _periods(follow: bool, interval_ms: int | None, keep_ms: int | None) -> tuple[int, int | None]:
+    """Apply the defaults of --interval and --keep. Raises BackupInvalid."""
+    if keep_ms == 0:
+        raise BackupInvalid("--keep must be more than 0")
+    if keep_ms == NOT_GIVEN:
+        keep_ms = KEEP_MS if follow else None
+    if interval_ms is None:
+        return INTERVAL_MS if follow else 0, keep_ms
+    if not INTERVAL_MS_MIN <= interval_ms <= DURATION_MS_MAX:
+        raise BackupInvalid(f"--interval must be from {INTERVAL_MS_MIN}ms to 100 years")
+    return interval_ms, keep_ms
 
 
 def _copy(options: Options, directory: Path, skip_unavailable: bool) -> int:
@@ -139,8 +166,24 @@ def _copy(options: Options, directory: Path, skip_unavailable: bool) -> int:
 
 async def _archive(options: Options, settings: ArchiveSettings, client: Client) -> None:
     archiver = Archiver(cluster_of(client), Store(settings.url), settings, Random())
-    archiver.on_checkpoint, archiver.on_problem = partial(print_checkpoint, options, "wrote"), warn
+    archiver.on_checkpoint = partial(print_checkpoint, options, "wrote")
+    archiver.on_problem = warn
     await (archiver.follow() if settings.interval_ms else archiver.write())
+
+
+async def _copy_archives(options: Options, settings: ArchiveSettings, url: str) -> None:
+    """Copy every cluster's folder, because a restored topic may use that of its source."""
+    sources = await archives_in(Store(settings.url), settings.key)
+    store = Store(url.removesuffix(f"/{sources[0].cluster_id}"))
+    pairs = [(source, Archive(store, source.cluster_id, settings.key)) for source in sources]
+    for source, destination in pairs:
+        await check_destination(source, destination)
+    for source, destination in pairs:
+        copied = await copy_archive(source, destination)
+        summary = (
+            f"copied {plural(copied.objects, 'object')}: {destination.url} has checkpoint {copied.checkpoint}"
+        )
+        emit(options, to_builtins(copied), summary)
 
 
 async def _forget(options: Options, settings: ArchiveSettings, client: Client) -> None:
@@ -172,6 +215,6 @@ async def _rows(archive: Archive, damage: list[str]) -> list[dict[str, Any]]:
 
     numbers = await archive.numbers()
     await for_each({*numbers, *(each + 1 for each in numbers[:-1])}, read, READS_IN_FLIGHT)
-    first = min(await archive.numbers(), default=0) if errors else 0  # some may have expired meanwhile
+    first = await archive.first_number() if errors else 0  # some may have expired meanwhile
     damage += [errors[number] for number in sorted(errors) if number >= first]
     return [rows[number] for number in sorted(rows)]

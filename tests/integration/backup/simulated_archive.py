@@ -4,8 +4,9 @@ from random import Random
 
 import trio
 
-from plait.archive.archiver import Archiver, ArchiveSettings
+from plait.archive.archiver import Archiver
 from plait.archive.reader import archives_in
+from plait.archive.settings import ArchiveSettings
 from plait.cli.backup.command import cluster_of
 from plait.restore.sources import ArchivedBackup
 from tests.sim.object_store import Objects, SimStore

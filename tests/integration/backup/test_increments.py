@@ -3,10 +3,10 @@
 import pytest
 import trio
 
+from plait.archive.copier import SMALL_EXTENTS_MAX
 from plait.archive.cut import open_cut
 from plait.archive.errors import BackupInvalid, Fenced, StoreFailed
-from plait.archive.writer import SMALL_EXTENTS_MAX
-from plait.backup_protocol.operations import CUT_IDLE_MS, Cluster, ReadBatches, ReadState, TakeCut
+from plait.backup_protocol.operations import CUT_IDLE_MS, ReadBatches, ReadState, TakeCut
 from plait.cli.backup.command import cluster_of
 from plait.wire.errors import NotFound
 from tests.integration.backup.simulated_archive import KEEP_S, Site
@@ -89,23 +89,6 @@ async def test_writer_is_fenced_even_if_its_next_number_has_expired(plait_broker
         site.objects.create = site.objects.__setitem__
         with pytest.raises(BackupInvalid, match="If-None-Match"):
             await site.new_archiver().write()
-
-
-@in_virtual_time
-async def test_rolled_back_cluster_is_copied_again(plait_broker, monkeypatch):
-    async def rolled_back(cluster, operation, run=Cluster.run):
-        result = await run(cluster, operation)
-        if isinstance(operation, TakeCut):
-            result.checkpoints = 0
-        return result
-
-    async with plait_broker.connect() as client:
-        site = Site(client)
-        await (await client.queue("jobs")).publish_many(site.texts(1))
-        assert [(await site.write()).checkpoint.series for _ in range(2)] == [1, 1]
-        monkeypatch.setattr(Cluster, "run", rolled_back)
-        checkpoint = (await site.write()).checkpoint
-        assert (checkpoint.series, checkpoint.uploaded_bytes > 10_000) == (3, True)
 
 
 @in_virtual_time

@@ -4,6 +4,7 @@ import time
 
 import pytest
 import trio
+from msgspec.structs import replace
 
 from plait.archive.errors import BackupInvalid
 from plait.backup_protocol.operations import AdvanceRestore, PutPage
@@ -100,6 +101,30 @@ async def test_search_for_an_earlier_checkpoint_crosses_gaps(plait_broker):
         archive = await sites.archive()
         assert [number async for number in newest_first(archive)] == numbers
         assert [number async for number in newest_first(archive, 10)] == numbers[:4]
+
+
+@pytest.mark.verify
+@in_virtual_time
+async def test_requests_do_not_follow_the_history(plait_broker):
+    async with two_sites(plait_broker) as sites:
+        (time_ms,) = await write_history(sites, 1)
+        archive = await sites.archive()
+        follower = await sites.follow()
+        costs = []
+        for last in (3_000, 30_000):
+            for number in range(2, last):
+                checkpoint = replace(sites.checkpoints[1], number=number)
+                sites.replica[f"{archive.checkpoints}/{number:010}"] = archive.codec.encode_checkpoint(checkpoint)
+                sites.replica[f"{archive.packs}/{number:010}-0"] = b""
+            await follower.poll()
+            sites.replica.requests.clear()
+            await follower.poll()
+            assert sites.replica.requests.total() == 1
+            async with one_site(plait_broker) as source:
+                source.replica = sites.replica
+                await source.restore("jobs", f"copy-{last}", time_ms=time_ms)
+            costs.append(sites.replica.requests.total())
+        assert costs[1] <= 2 * costs[0] < 100, costs
 
 
 def test_time_without_a_zone_has_two_readings(monkeypatch):

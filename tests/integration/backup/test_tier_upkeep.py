@@ -141,11 +141,14 @@ async def test_a_lost_object_does_not_prevent_a_restore_of_the_rest(plait_broker
         await restore.only(backup, {"test.log": "test.copy"})
         assert "is missing (test.log/0, before offset 100)" in restore.warnings[0]
         assert await read(await client.topic("copy"), 100) == ["recent"]
-        await site.write()
-        assert "were not copied" in (await client.cluster_status())["archives"][0]["error"]
+        for _ in range(2):
+            await site.write(1)
+        error = (await client.cluster_status())["archives"][0]["error"]
+        assert "only copy of records of test.log/0 before offset 100, test.copy/0 before offset 100" in error
         site.objects[name] = lost
-        await site.write()
-        assert "were not copied" not in (await client.cluster_status())["archives"][0]["error"]
+        for _ in range(2):
+            await site.write(1)
+        assert not (await client.cluster_status())["archives"][0]["error"]
 
 
 @in_virtual_time

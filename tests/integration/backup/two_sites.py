@@ -10,8 +10,9 @@ import trio
 import plait
 from gateways.native.server import NativeGateway
 from node.node import Node
-from plait.archive.archiver import Archiver, ArchiveSettings
+from plait.archive.archiver import Archiver
 from plait.archive.reader import StoredBlobs, archives_in
+from plait.archive.settings import ArchiveSettings
 from plait.backup_protocol.operations import Cluster, PrepareImport
 from plait.cli.backup.command import cluster_of
 from plait.client.network.environment import ClientEnvironment

@@ -17,9 +17,10 @@ from node.records.export_pages import decode_page
 from node.state.commands import imports
 from node.state.commands.table import apply_command
 from node.state.machine import PartitionState
-from plait.archive.archiver import Archiver, ArchiveSettings
+from plait.archive.archiver import Archiver
 from plait.archive.errors import Damaged
 from plait.archive.reader import archives_in
+from plait.archive.settings import ArchiveSettings
 from plait.backup_protocol.operations import Cluster, DescribeImports, TakeCut, decode_operation
 from plait.restore.loader import Loader, advance
 from plait.restore.sources import ArchivedBackup
@@ -38,6 +39,7 @@ SETTINGS = ArchiveSettings("s3://simulated", b"", 300, 3_000)
 
 class Archives(KafkaTransactions):
     restored = QUEUES[0]
+    archive_settings = SETTINGS
 
     def __init__(self, world) -> None:
         super().__init__(world)
@@ -111,7 +113,9 @@ class Archives(KafkaTransactions):
     async def _archive(self, client) -> None:
         """Follow until another node's archiver fences this one."""
         await trio.sleep(client.random.uniform(0, 4))
-        archiver = Archiver(self._cluster(client), self._store(client.random), SETTINGS, client.random)
+        archiver = Archiver(
+            self._cluster(client), self._store(client.random), self.archive_settings, client.random
+        )
         archiver.on_checkpoint = lambda _: client.broker.tasks.spawn("check", self._check_archive)
         await archiver.follow()
 
@@ -175,7 +179,8 @@ class Archives(KafkaTransactions):
         for name in list(self._copies):
             await surely(client, partial(self._load, client, name))
         await surely(
-            client, Archiver(self._cluster(client), SimStore(self._objects), SETTINGS, client.random).write
+            client,
+            Archiver(self._cluster(client), SimStore(self._objects), self.archive_settings, client.random).write,
         )
         await self._check_archive()
         _, last = await self._backups()

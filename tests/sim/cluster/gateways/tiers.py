@@ -5,6 +5,7 @@ from copy import copy
 from functools import partial
 
 import trio
+from msgspec.structs import replace
 
 from node.broker.consume.receive_types import ReceiveOptions
 from node.delivery.lease_owners import COUNTED_REQUEST
@@ -27,6 +28,7 @@ KEPT, TRIMMED, SUBSCRIPTION = "kept", "trimmed", "late"
 
 class Tiers(Archives):
     restored = KEPT
+    archive_settings = replace(SETTINGS, is_node=True)
 
     def __init__(self, world) -> None:
         super().__init__(world)
@@ -136,7 +138,7 @@ class Tiers(Archives):
 
     async def finish(self, client) -> None:
         await super().finish(client)
-        archiver = Archiver(self._cluster(client), SimStore(self._objects), SETTINGS, client.random)
+        archiver = Archiver(self._cluster(client), SimStore(self._objects), self.archive_settings, client.random)
         for _ in range(3):  # every earlier checkpoint expires
             await surely(client, archiver.write)
             await trio.sleep(SETTINGS.keep_ms / 2_000)

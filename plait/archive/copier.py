@@ -1,0 +1,186 @@
+"""Copies what has changed in the cluster to packs, and keeps the index of the next checkpoint.
+
+Within one history, an offset's record never changes. The copier therefore reads only the live offsets that no
+extent covers. To replace a damaged or mostly dead pack, it forgets that pack's blobs, and so copies them again.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+
+from msgspec.structs import replace
+
+from plait.archive.codec import digest_of
+from plait.archive.cut import batch_pages, state_chunks
+from plait.archive.findings import Findings
+from plait.archive.format import DEFINITIONS_GROUP, Index, SavedPart, blobs_of, is_tier_pack
+from plait.archive.packs import LARGE_TIERED, SMALL_TIERED, UNTIERED, PackWriter, own_packs
+from plait.archive.small_extents import count_batches, is_small_page, small_tail, worth_merging
+from plait.archive.tasks import for_each
+from plait.backup_protocol.operations import RANGES_MAX, Cluster, CountRecords, Cut, Part, StateChunk
+from plait.backup_protocol.pages import PAGE_BYTES
+from plait.backup_protocol.tiers import Extent
+
+PARTS_IN_FLIGHT = 4
+SPARSE_FACTOR = 6
+"""A pack or extent is rewritten once this many times its live share fits in it. That adds at most a fifth."""
+SMALL_EXTENTS_MAX = 64
+"""A run of this many small extents is copied again in full pages, which bounds the index of a slow partition."""
+NO_VERSION = -1
+
+OffsetRange = tuple[int, int]
+"""The first offset, and the offset after the last."""
+
+
+class Copier:
+    """After a failure, the next `copy` reuses what was uploaded."""
+
+    def __init__(self, cluster: Cluster, packs: PackWriter, findings: Findings) -> None:
+        self._cluster = cluster
+        self._packs = packs
+        self._findings = findings
+        self.index: Index = {}
+        self._incomplete: set[int] = set()
+        """The groups that lack blobs in `index`, and must be copied even if they have not changed."""
+
+    @property
+    def definitions_version(self) -> int:
+        """The version of the definitions that need not be read again."""
+        if DEFINITIONS_GROUP in self._incomplete or DEFINITIONS_GROUP not in self.index:
+            return NO_VERSION
+        return self.index[DEFINITIONS_GROUP].part.version
+
+    def forget_unwanted_packs(self) -> None:
+        """Forget the blobs in damaged and mostly dead packs."""
+        live_bytes: Counter[str] = Counter()
+        for blob in blobs_of(self.index):
+            live_bytes[blob.pack] += blob.stored_bytes
+        sizes = {pack: size for pack, size in self._findings.pack_bytes.items() if pack in live_bytes}
+        self._findings.pack_bytes = sizes
+        unwanted = {pack for pack, size in sizes.items() if live_bytes[pack] * SPARSE_FACTOR < size}
+        unwanted |= self._findings.damage.keys() & live_bytes.keys()
+        if not unwanted:
+            return
+        for group, saved in self.index.items():
+            if any(blob.pack in unwanted for blob in saved.blobs()):
+                state = [blob for blob in saved.state if blob.pack not in unwanted]
+                extents = [extent for extent in saved.extents if extent.blob.pack not in unwanted]
+                self.index[group] = replace(saved, state=state, extents=extents)
+                self._incomplete.add(group)
+
+    async def copy(self, cut: Cut, previous: Index, serves_nodes: bool) -> None:
+        """Make `index` that of the cut. An omitted partition keeps its part from the `previous` checkpoint.
+
+        An archive that `serves_nodes` has their tiered records already. Any other gets a copy of those too.
+        """
+        parts = cut.parts
+        if not serves_nodes:
+            parts = [replace(part, local_retention=None) for part in parts]
+        changed = [part for part in parts if self._has_changed(part, serves_nodes)]
+        await for_each(changed, lambda part: self._copy_part(cut, part, serves_nodes), PARTS_IN_FLIGHT)
+
+        self.index = {part.group: self.index[part.group] for part in parts}
+        for omitted in cut.omitted:
+            if omitted.group in previous:
+                self.index[omitted.group] = previous[omitted.group]
+        self._incomplete.clear()
+
+    def _has_changed(self, part: Part, serves_nodes: bool) -> bool:
+        saved = self.index.get(part.group)
+        if saved is None or part.group in self._incomplete:
+            return True
+        needs_tier_copy = not serves_nodes
+        if saved.tier.spans and saved.has_tier_copy != needs_tier_copy:
+            return True
+        return not part.has_same_state(saved.part) or part.local_retention != saved.part.local_retention
+
+    async def _copy_part(self, cut: Cut, part: Part, serves_nodes: bool) -> None:
+        before = self.index.get(part.group) or SavedPart(part, 0, 0, [], [])
+        stored = {blob.digest: blob for blob in before.state}
+        state = []
+        async for chunk in state_chunks(self._cluster, cut, part):
+            state.append(stored.get(digest_of(chunk.data)) or await self._packs.add(chunk.data))
+
+        start = chunk.start
+        if serves_nodes:
+            start = max(start, chunk.tier.end)
+        extents = await self._reusable(cut, part, chunk, before.extents, start)
+        gaps = _uncovered(extents, start, chunk.end)
+        live_counts = await self._count_live(cut, part, chunk, gaps)
+        self._incomplete.add(part.group)
+        try:
+            for gap, live in zip(gaps, live_counts, strict=True):
+                if live:
+                    await self._copy_range(cut, part, gap, extents)
+        finally:  # the next attempt continues from here
+            extents.sort(key=lambda extent: extent.first)
+            self.index[part.group] = replace(before, state=state, extents=extents)
+
+        offer = before.offer
+        if offer is not None and offer.version != chunk.tier.version:
+            offer = None  # the partition has accepted it, or can no longer do so
+        self.index[part.group] = SavedPart(
+            part, chunk.count, chunk.end, state, extents, chunk.tier, has_tier_copy=not serves_nodes, offer=offer
+        )
+        self._incomplete.remove(part.group)
+
+    async def _reusable(
+        self, cut: Cut, part: Part, chunk: StateChunk, extents: list[Extent], start: int
+    ) -> list[Extent]:
+        """Return the extents that are still needed, and not worth copying again."""
+        extents = [extent for extent in extents if extent.end > start]
+        if part.local_retention:
+            extents = [extent for extent in extents if is_tier_pack(extent.blob.pack)]
+        small = small_tail(extents)
+        if len(small) >= SMALL_EXTENTS_MAX:
+            extents = extents[: len(extents) - len(worth_merging(small))]
+        live_counts = await self._count_live(cut, part, chunk, [(extent.first, extent.end) for extent in extents])
+        return [
+            extent
+            for extent, live in zip(extents, live_counts, strict=True)
+            if live * SPARSE_FACTOR >= extent.records
+        ]
+
+    async def _copy_range(self, cut: Cut, part: Part, offsets: OffsetRange, extents: list[Extent]) -> None:
+        """Append an extent for each page."""
+        first, end = offsets
+        is_busy = False
+        async for page in batch_pages(self._cluster, cut, part, first, end):
+            batches = count_batches(page.data)
+            if page.end < end and len(page.data) > PAGE_BYTES // 2:
+                is_busy = True
+            if not part.local_retention:
+                kind = UNTIERED
+            elif is_busy:
+                kind = own_packs(part.group)
+            elif is_small_page(len(page.data), batches):
+                kind = SMALL_TIERED
+            else:
+                kind = LARGE_TIERED
+            blob = await self._packs.add(page.data, kind)
+            extents.append(Extent(first, page.end, page.records, blob, *page.latest, batches=batches))
+            first = page.end
+        self._packs.close(own_packs(part.group))
+
+    async def _count_live(self, cut: Cut, part: Part, chunk: StateChunk, ranges: list[OffsetRange]) -> list[int]:
+        """Count the live offsets in each range."""
+        has_no_holes = chunk.records == chunk.end - chunk.start
+        if has_no_holes:
+            return [max(0, end - max(first, chunk.start)) for first, end in ranges]
+        counts = []
+        for position in range(0, len(ranges), RANGES_MAX):
+            some = await self._cluster.run(CountRecords(cut.id, part, ranges[position : position + RANGES_MAX]))
+            counts += some
+        return counts
+
+
+def _uncovered(extents: list[Extent], start: int, end: int) -> list[OffsetRange]:
+    """Return the ranges from `start` to before `end` that no extent covers."""
+    gaps = []
+    for extent in extents:
+        if start < extent.first:
+            gaps.append((start, extent.first))
+        start = extent.end
+    if start < end:
+        gaps.append((start, end))
+    return gaps

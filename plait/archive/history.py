@@ -1,0 +1,226 @@
+"""Lets a writer continue an archive only if that has the cluster's own history, up to its last checkpoint.
+
+A copy of a cluster's disks has the same cluster id and the same offsets, and soon other records. A URL can lead
+to an empty mount point, or to an old copy of the archive. So each checkpoint gets a random id, which the writer
+*claims* in the catalogue after the cut and before it stores the checkpoint. A catalogue that knows the id belongs
+to a cluster that once had exactly that checkpoint's state. cluster/catalogue/archive_histories.py has the rules.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from random import Random
+
+from msgspec.structs import replace
+
+from plait.archive.codec import digest_of
+from plait.archive.errors import Fenced, StoreFailed, WrongHistory
+from plait.archive.format import Checkpoint, Index, numbered
+from plait.archive.packs import new_pack_name
+from plait.archive.reader import Archive
+from plait.archive.settings import ArchiveSettings
+from plait.backup_protocol.histories import Claim, lacks_checkpoint, written_by_another
+from plait.backup_protocol.operations import (
+    ClaimCheckpoint,
+    Cluster,
+    ConfirmCheckpoint,
+    Cut,
+    FindUnreadable,
+    Operation,
+    ReadState,
+)
+from plait.backup_protocol.tiers import Blob, Span
+from plait.wire.errors import InUse
+
+PROBE = b"probe"
+AFTER_ANY_STATE = 1 << 40
+"""A `ReadState` at this position returns only the description of the state."""
+
+
+class History:
+    """Methods raise WrongHistory or Fenced, after which the writer is unusable."""
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        archive: Archive,
+        settings: ArchiveSettings,
+        random: Random,
+        last_number: int,
+        last: Checkpoint | None,
+    ) -> None:
+        self._cluster = cluster
+        self._archive = archive
+        self._settings = settings
+        self._random = random
+        self._last_number = last_number
+        self._takes_over = settings.takes_over
+        self._is_admitted = False
+        self.last = last
+        """The last readable checkpoint."""
+        self.claim: Claim | None = None
+        """The accepted claim for the next checkpoint. A cluster below feature level 9 has none."""
+        self.serves_nodes = settings.is_node
+        """Whether the nodes read tiered records from this very place. Known after `admit`."""
+
+    @property
+    def parent(self) -> Checkpoint | None:
+        """The checkpoint just before the next one, unless it is damaged."""
+        if self.last is not None and self.last.number == self._last_number:
+            return self.last
+        return None
+
+    def may_reuse_parent(self, cut: Cut) -> bool:
+        """Return False if the parent has no id, and the cluster never heard of it either."""
+        parent = self.parent
+        if parent is None or parent.id or self._is_admitted or cut.archives is None:
+            return True
+        reported = [(report.checkpoint, report.time_ms) for report in cut.archives.reports]
+        return (parent.number, parent.time_ms) in reported
+
+    async def admit(self, cut: Cut, index: Index) -> None:
+        """Check that the cut may become the next checkpoint, and claim an id for that. `index` is the parent's."""
+        is_first = not self._is_admitted
+        if is_first and not self._settings.is_node:
+            self.serves_nodes = await self._probe(ask_node=bool(cut.archive_url))
+        if not self._takes_over:
+            problem = self._rollback_problem(cut, index) or self._report_problem(cut)
+            if is_first and not problem:
+                problem = await self._tier_problem(cut)
+            if problem:
+                raise await self._refusal(problem)
+        if cut.has_histories:
+            claim = self._new_claim(cut)
+            await self._ask(ClaimCheckpoint(claim))
+            self.claim = claim
+        if is_first and self._settings.is_node:  # only now, so that a refused node writes nothing
+            await self._probe(ask_node=False)
+        self._is_admitted = True
+
+    async def check_place(self) -> None:
+        """Check that the URL still leads to the parent. A mount can vanish, and another writer can expire it."""
+        if not self._last_number:
+            return
+        data = await self._archive.store.read(self._archive.path_of(numbered(self._last_number)))
+        if data is None:
+            raise await self._refusal(lacks_checkpoint(self._settings.url, self._last_number))
+        with suppress(ValueError):  # the upkeep reports damage
+            found = self._archive.codec.decode_checkpoint(self._archive.url, self._last_number, data)
+            if self.parent is not None and found != self.parent:
+                raise await self._refusal(written_by_another(self._settings.url, self._last_number))
+
+    async def append(self, checkpoint: Checkpoint, encoded: bytes, damaged_objects: int) -> None:
+        """Store the next checkpoint, and make it the last one of the history. Safe to repeat."""
+        assert checkpoint.number == self._last_number + 1
+        if self.claim is not None:  # again, because copying can take hours
+            await self._ask(ClaimCheckpoint(replace(self.claim, earlier_claim=self.claim.checkpoint_id)))
+        await self.check_place()
+        if not await self._archive.store.create(self._archive.path_of(numbered(checkpoint.number)), encoded):
+            raise self._fenced()
+        if self.claim is not None:
+            await self._ask(ConfirmCheckpoint(checkpoint.archive_id, checkpoint.id, damaged_objects))
+        self.last = checkpoint
+        self._last_number = checkpoint.number
+        self.claim = None
+        self._takes_over = False
+
+    def _new_claim(self, cut: Cut) -> Claim:
+        archive_id = ""
+        parent_id = ""
+        if self.last is not None and not self._takes_over:
+            archive_id = self.last.archive_id
+            parent_id = self.parent.id if self.parent else ""
+        return Claim(
+            url=self._settings.url,
+            archive_id=archive_id or self._new_id(),
+            is_new_archive=not archive_id,
+            number=self._last_number + 1,
+            checkpoint_id=self._new_id(),
+            parent_id=parent_id,
+            earlier_claim=self.claim.checkpoint_id if self.claim else "",
+            node_url=cut.archive_url,
+            serves_nodes=self.serves_nodes,
+            takes_over=self._takes_over,
+        )
+
+    def _new_id(self) -> str:
+        return f"{self._random.getrandbits(96):024x}"
+
+    def _rollback_problem(self, cut: Cut, index: Index) -> str:
+        """Look for a sign that the cluster is older than the archive. This also works without ids."""
+        if self.last is None:
+            return ""
+        if self.last.id:
+            is_older = not cut.has_histories
+        else:
+            is_older = cut.checkpoints < self.last.reported
+        for part in cut.parts:
+            saved = index.get(part.group)
+            if saved and (part.applied_index < saved.part.applied_index or part.name != saved.part.name):
+                is_older = True
+        return written_by_another(self._settings.url, self.last.number) if is_older else ""
+
+    def _report_problem(self, cut: Cut) -> str:
+        """For a place without ids, look for a report that the nodes have written a later checkpoint to it."""
+        has_ids = self.last is not None and bool(self.last.id)
+        if has_ids or not self.serves_nodes or cut.archives is None:
+            return ""
+        for report in cut.archives.reports:
+            if report.url == cut.archive_url and report.checkpoint > self._last_number:
+                return lacks_checkpoint(self._settings.url, report.checkpoint)
+        return ""
+
+    async def _tier_problem(self, cut: Cut) -> str:
+        """Before the nodes change to another archive, check that it has their latest tiered records."""
+        if not self.serves_nodes or self._is_known_to_serve_nodes(cut):
+            return ""
+        for part in cut.parts:
+            if part.kind != "messages":
+                continue
+            state = await self._cluster.run(ReadState(cut.id, part, AFTER_ANY_STATE))
+            own = [span.blob for span in state.tier.spans if span.cluster_id == self._archive.cluster_id]
+            for error in (await self._archive.verify(own[-1:])).values():
+                return (
+                    f"{self._settings.url} lacks the tiered records of {part.name!r}: {error.finding}; mount the "
+                    "archive that has them, or copy it here with `plait backup OLD_URL --copy-to URL`"
+                )
+        return ""
+
+    def _is_known_to_serve_nodes(self, cut: Cut) -> bool:
+        if self.last is None or cut.archives is None:
+            return False
+        if self.last.id:
+            return self.last.archive_id == cut.archives.nodes_archive_id
+        reported = [(report.url, report.time_ms) for report in cut.archives.reports]
+        return not cut.archives.nodes_archive_id and (cut.archive_url, self.last.time_ms) in reported
+
+    async def _probe(self, ask_node: bool) -> bool:
+        """Check the store with a new object. Return whether a node finds that object in its own archive."""
+        archive = self._archive
+        name = new_pack_name(self._last_number + 1, self._random)
+        stored = archive.codec.encode(name, PROBE)
+        try:
+            await archive.store.check_conditional_writes(archive.path_of(name), stored)
+            if not ask_node:
+                return False
+            blob = Blob(name, 0, len(stored), len(PROBE), digest_of(PROBE))
+            span = Span(0, 0, archive.cluster_id, blob, 0, 0, 0, 0, b"")
+            return not await self._cluster.run(FindUnreadable(span, on_all_nodes=False))
+        finally:
+            with suppress(StoreFailed):  # it then expires like a pack
+                await archive.store.delete(archive.path_of(name))
+
+    async def _ask(self, operation: Operation[None]) -> None:
+        try:
+            await self._cluster.run(operation)
+        except InUse as error:
+            raise await self._refusal(error.message) from None
+
+    async def _refusal(self, problem: str) -> WrongHistory | Fenced:
+        """A writer that was merely overtaken looks like one with an old copy of the archive."""
+        if await self._archive.first_number(after=self._last_number):
+            return self._fenced()
+        return WrongHistory(problem)
+
+    def _fenced(self) -> Fenced:
+        return Fenced(f"another process has written a checkpoint to {self._archive.url}; this one has stopped")

@@ -1,0 +1,99 @@
+"""Copies an archive to another place, for `plait backup --copy-to`.
+
+The copy only ever adds objects, and adds a checkpoint after its packs. An archiver refuses a place that lacks the
+cluster's last checkpoint, so it continues in the new place only when the copy is complete.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable
+
+from msgspec import Struct
+
+from plait.archive.errors import BackupInvalid
+from plait.archive.format import is_checkpoint_name, is_pack_name, numbered
+from plait.archive.reader import Archive
+from plait.archive.store import PAGE_NAMES, Store
+from plait.archive.tasks import for_each
+
+COPIES_IN_FLIGHT = 8
+
+
+class Copied(Struct):
+    cluster_id: str
+    checkpoint: int
+    """The last one that both places have."""
+    objects: int = 0
+    size_bytes: int = 0
+
+
+async def check_destination(source: Archive, destination: Archive) -> None:
+    """Raise BackupInvalid unless the destination is empty, or has the same history."""
+    theirs = await destination.last_number()
+    if not theirs:
+        return
+    ours = await source.last_number()
+    common = min(ours, theirs)
+    if await source.has_expired(common) or await destination.has_expired(common):
+        newest = await source.checkpoint(ours)
+        is_same = newest.archive_id == (await destination.checkpoint(theirs)).archive_id
+    else:
+        is_same = await source.checkpoint(common) == await destination.checkpoint(common)
+    if not is_same:
+        raise BackupInvalid(
+            f"{destination.url} has checkpoints of another history; nothing was copied: choose an empty place"
+        )
+
+
+async def copy_archive(source: Archive, destination: Archive) -> Copied:
+    """Copy the objects that the destination lacks. Archivers may be running in either place."""
+    copied = Copied(source.cluster_id, await source.last_number())
+    last = numbered(copied.checkpoint)
+    first = numbered(await destination.first_number())  # earlier ones may have expired there
+    if await destination.last_number() < copied.checkpoint:
+        first = ""
+
+    async def copy(name: str) -> None:
+        data = await source.store.read(source.path_of(name))
+        if data is None:  # it has expired meanwhile
+            return
+        if not await destination.store.create(destination.path_of(name), data):
+            raise BackupInvalid(
+                f"{destination.store.url}/{destination.path_of(name)} differs from the original; "
+                "delete the damaged one of the two, and run the command again"
+            )
+        copied.objects += 1
+        copied.size_bytes += len(data)
+
+    def is_pack(name: str) -> bool:
+        return is_pack_name(name) and "." not in name
+
+    def is_earlier_checkpoint(name: str) -> bool:
+        return is_checkpoint_name(name) and first <= name < last
+
+    async for names in _lacking(source.store, source.packs, destination.store, destination.packs, is_pack):
+        await for_each(names, copy, COPIES_IN_FLIGHT)
+    async for names in _lacking(
+        source.store, source.checkpoints, destination.store, destination.checkpoints, is_earlier_checkpoint
+    ):
+        await for_each(names, copy, COPIES_IN_FLIGHT)
+    if first <= last and await destination.has_expired(copied.checkpoint):
+        await copy(last)
+    return copied
+
+
+async def _lacking(
+    source: Store, folder: str, destination: Store, their_folder: str, is_wanted: Callable[[str], bool]
+) -> AsyncIterator[list[str]]:
+    """Compare two listings page by page. Yield the names that the destination lacks, or has with another size."""
+    cursor = ""
+    while True:
+        ours = await source.page(folder, cursor)
+        theirs = await destination.page(their_folder, cursor)
+        ends_of_full_pages = [max(page) for page in (ours, theirs) if len(page) == PAGE_NAMES]
+        cursor = min(ends_of_full_pages, default=max(ours, default=""))
+        yield [
+            name for name, size in ours.items() if name <= cursor and is_wanted(name) and theirs.get(name) != size
+        ]
+        if not ends_of_full_pages:
+            return

@@ -1,0 +1,57 @@
+"""Chooses and joins small extents, so that the number of extents follows the data and not the time."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from itertools import takewhile
+
+from msgspec import Raw, msgpack
+
+from plait.backup_protocol.pages import PAGE_BATCHES, PAGE_BYTES, PageBatch
+from plait.backup_protocol.tiers import Extent
+
+MERGED_EXTENTS_MIN = 4
+"""Fewer are not worth a merge. An extent is small if a page has room for this many like it."""
+
+_decode_batches = msgpack.Decoder(list[PageBatch]).decode
+_split_batches = msgpack.Decoder(list[Raw]).decode
+
+
+def is_small_page(size_bytes: int, batches: int) -> bool:
+    return size_bytes * MERGED_EXTENTS_MIN <= PAGE_BYTES and batches * MERGED_EXTENTS_MIN <= PAGE_BATCHES
+
+
+def is_small(extent: Extent) -> bool:
+    return is_small_page(extent.blob.size_bytes, extent.batches)
+
+
+def worth_merging(run: Sequence[Extent]) -> Sequence[Extent]:
+    """Return the end of a run of small extents that should be merged now, which may be empty.
+
+    An extent waits until as many bytes have followed it as it has. Each merge then doubles its size, so that a
+    byte is rewritten only a few times.
+    """
+    later_bytes = sum(extent.blob.size_bytes for extent in run)
+    for position, extent in enumerate(run):
+        later_bytes -= extent.blob.size_bytes
+        if extent.blob.size_bytes <= later_bytes and len(run) - position >= MERGED_EXTENTS_MIN:
+            return run[position:]
+    return []
+
+
+def small_tail(extents: Sequence[Extent]) -> list[Extent]:
+    """Return the small extents at the end of a list."""
+    return list(takewhile(is_small, reversed(extents)))[::-1]
+
+
+def count_batches(data: bytes) -> int:
+    return len(_split_batches(data))
+
+
+def join_batches(blobs: Iterable[bytes]) -> bytes:
+    """Join the blobs of consecutive extents. Extents can overlap, so a batch may be in two of them."""
+    joined: list[PageBatch] = []
+    for data in blobs:
+        end = joined[-1].end if joined else 0
+        joined += [batch for batch in _decode_batches(data) if batch.base_offset >= end]
+    return msgpack.encode(joined)

@@ -1,0 +1,54 @@
+"""Decides which tiered extents are written again. No I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container, Iterable, Sequence
+from itertools import groupby
+from typing import TypeVar
+
+from plait.archive.small_extents import is_small, worth_merging
+from plait.backup_protocol.pages import PAGE_BYTES
+from plait.backup_protocol.tiers import Extent
+
+T = TypeVar("T")
+SPAN_EXTENTS = 256
+"""A node downloads a span's list before its records, and a partition's state has about 100 bytes per span."""
+
+Rewrite = list[Extent]
+"""Consecutive extents that become one in a new pack. A single extent is only moved."""
+
+
+def plan_rewrites(
+    extents: Sequence[Extent], sparse_packs: Container[str] = (), damaged_packs: Container[str] = ()
+) -> list[Rewrite]:
+    """Merge runs of small extents, and move the others out of sparse packs. Damaged extents stay as they are."""
+
+    def is_mergeable(extent: Extent) -> bool:
+        return is_small(extent) and extent.blob.pack not in damaged_packs
+
+    rewrites = []
+    for are_mergeable, run in groupby(extents, is_mergeable):
+        if are_mergeable:
+            pages = split_by_weight(worth_merging(list(run)), lambda extent: extent.blob.size_bytes, PAGE_BYTES)
+            rewrites += [page for page in pages if len(page) > 1]
+
+    merged = {extent.blob for rewrite in rewrites for extent in rewrite}
+    for extent in extents:
+        pack = extent.blob.pack
+        if pack in sparse_packs and pack not in damaged_packs and extent.blob not in merged:
+            rewrites.append([extent])
+    return sorted(rewrites, key=lambda rewrite: rewrite[0].end)
+
+
+def split_by_weight(items: Iterable[T], weight_of: Callable[[T], int], limit: int) -> list[list[T]]:
+    """Split into consecutive groups that weigh at most `limit`, unless a single item weighs more."""
+    groups: list[list[T]] = []
+    total = 0
+    for item in items:
+        weight = weight_of(item)
+        if not groups or total + weight > limit:
+            groups.append([])
+            total = 0
+        groups[-1].append(item)
+        total += weight
+    return groups

@@ -1,0 +1,180 @@
+"""Merges the small extents and short spans of tiers, and empties sparse packs.
+
+The nodes no longer have these records, so the merger downloads them. It works on many partitions at once, because
+they share packs: one request then serves them all. It deletes nothing. The old packs go when the last checkpoint
+that needs them has expired.
+"""
+
+from __future__ import annotations
+
+from itertools import groupby
+
+import trio
+from msgspec import Struct
+
+from plait.archive.errors import DamagedObject, StoreFailed
+from plait.archive.findings import Findings
+from plait.archive.format import SavedPart
+from plait.archive.packs import LARGE_TIERED, SMALL_TIERED, PackWriter
+from plait.archive.reader import Archive, ReadOutcome
+from plait.archive.small_extents import count_batches, is_small_page, join_batches
+from plait.archive.tiers.merge_plan import SPAN_EXTENTS, Rewrite, plan_rewrites, split_by_weight
+from plait.archive.tiers.span_lists import CACHED_EXTENTS, SpanLists
+from plait.backup_protocol.pages import PAGE_BATCHES
+from plait.backup_protocol.tiers import Blob, Extent, Span
+
+SHORT_SPAN_EXTENTS = SPAN_EXTENTS // 2
+"""Neighbouring spans with fewer extents are joined."""
+WINDOW_EXTENTS = 4 * SPAN_EXTENTS
+BATCH_BYTES = 16 << 20
+BATCH_PACKS = 1_024
+"""With `BATCH_BYTES`, bounds the work between two looks at the deadline."""
+
+
+class _Window(Struct):
+    """Consecutive spans of one partition that are replaced together."""
+
+    saved: SavedPart
+    spans: list[Span]
+    extents: list[Extent] = []
+    rewrites: list[Rewrite] = []
+
+
+class Merger:
+    def __init__(self, archive: Archive, packs: PackWriter, lists: SpanLists, findings: Findings) -> None:
+        self._archive = archive
+        self._packs = packs
+        self._lists = lists
+        self._findings = findings
+        self.has_backlog = False
+        """Whether the last `merge` ended early."""
+
+    async def merge(self, parts: list[SavedPart], until_s: float) -> dict[int, list[Span]]:
+        """Return replacements for some spans, by Raft group. Only spans that have a summary are considered."""
+        replacements: dict[int, list[Span]] = {}
+        windows = [window for saved in parts for window in self._windows(saved)]
+        # The largest first, or new small windows could use up the time of every checkpoint.
+        windows.sort(key=lambda window: self._count_extents(window.spans) < SPAN_EXTENTS)
+        self.has_backlog = True
+        try:
+            for some in split_by_weight(windows, lambda window: self._count_extents(window.spans), CACHED_EXTENTS):
+                for batch in _batches(await self._plan(some)):
+                    if replacements and trio.current_time() > until_s:
+                        return replacements
+                    await self._merge_batch(batch, replacements)
+        except StoreFailed:  # the checkpoint is more urgent, and fails too if this lasts
+            return replacements
+        self.has_backlog = False
+        return replacements
+
+    def _windows(self, saved: SavedPart) -> list[_Window]:
+        windows = []
+        for are_candidates, run in groupby(saved.spans, self._is_candidate):
+            if not are_candidates:
+                continue
+            for spans in split_by_weight(run, lambda span: self._count_extents([span]), WINDOW_EXTENTS):
+                if len(spans) > 1 or self._is_untidy(spans[0]):
+                    windows.append(_Window(saved, spans))
+        return windows
+
+    def _is_candidate(self, span: Span) -> bool:
+        summary = self._lists.summary(span)
+        if summary is None:
+            return False
+        if span.blob.pack in self._findings.damage and self._lists.cached(span) is None:
+            return False
+        return summary.extents < SHORT_SPAN_EXTENTS or self._is_untidy(span)
+
+    def _is_untidy(self, span: Span) -> bool:
+        summary = self._lists.summary(span)
+        assert summary is not None
+        uses_sparse_pack = not self._findings.sparse_tier_packs.isdisjoint(summary.packs)
+        return summary.is_fragmented or uses_sparse_pack or self._must_move_list(span)
+
+    def _must_move_list(self, span: Span) -> bool:
+        return span.blob.pack in self._findings.sparse_tier_packs or span.blob.pack in self._findings.damage
+
+    def _count_extents(self, spans: list[Span]) -> int:
+        return sum(summary.extents for summary in map(self._lists.summary, spans) if summary is not None)
+
+    async def _plan(self, windows: list[_Window]) -> list[_Window]:
+        """Return the windows in which there is something to gain, with their extents and rewrites."""
+        lists = await self._lists.read([span for window in windows for span in window.spans])
+        planned = []
+        for window in windows:
+            if not all(span in lists for span in window.spans):
+                continue
+            start = window.saved.tier.start
+            extents = [extent for span in window.spans for extent in lists[span] if extent.end > start]
+            rewrites = plan_rewrites(extents, self._findings.sparse_tier_packs, self._findings.damage)
+            saves_a_span = len(extents) <= (len(window.spans) - 1) * SPAN_EXTENTS
+            if rewrites or saves_a_span or any(map(self._must_move_list, window.spans)):
+                planned.append(_Window(window.saved, window.spans, extents, rewrites))
+        return planned
+
+    async def _merge_batch(self, windows: list[_Window], replacements: dict[int, list[Span]]) -> None:
+        jobs = [(window, rewrite) for window in windows for rewrite in window.rewrites]
+        for some in split_by_weight(jobs, lambda job: _size_bytes(job[1]), BATCH_BYTES):
+            data = await self._download([extent.blob for _, rewrite in some for extent in rewrite])
+            for window, rewrite in some:
+                if all(extent.blob in data for extent in rewrite):
+                    position = window.extents.index(rewrite[0])
+                    window.extents[position : position + len(rewrite)] = await self._rewrite(rewrite, data)
+        for window in windows:
+            spans = await self._lists.write(window.spans[0].first, window.extents)
+            assert spans[-1].end == window.spans[-1].end
+            replacements.setdefault(window.saved.part.group, []).extend(spans)
+
+    async def _download(self, blobs: list[Blob]) -> dict[Blob, bytes]:
+        """Return the blobs, but for the damaged ones."""
+        data = {}
+
+        def on_read(blob: Blob, outcome: ReadOutcome) -> None:
+            if isinstance(outcome, DamagedObject):
+                self._findings.add_damage(outcome)
+            else:
+                data[blob] = outcome
+
+        await self._archive.read_each(blobs, on_read)
+        return data
+
+    async def _rewrite(self, rewrite: Rewrite, data: dict[Blob, bytes]) -> list[Extent]:
+        """Return one new extent, or several if a restore could not send that many batches in a page."""
+        merged = []
+        for extents in split_by_weight(rewrite, lambda extent: count_batches(data[extent.blob]), PAGE_BATCHES):
+            joined = join_batches(data[extent.blob] for extent in extents)
+            batches = count_batches(joined)
+            kind = SMALL_TIERED if is_small_page(len(joined), batches) else LARGE_TIERED
+            merged.append(
+                Extent(
+                    first=extents[0].first,
+                    end=extents[-1].end,
+                    records=sum(extent.records for extent in extents),
+                    blob=await self._packs.add(joined, kind),
+                    stored_ms=max(extent.stored_ms for extent in extents),
+                    timestamp_ms=max(extent.timestamp_ms for extent in extents),
+                    last_id=max(extent.last_id for extent in extents),
+                    batches=batches,
+                )
+            )
+        return merged
+
+
+def _batches(windows: list[_Window]) -> list[list[_Window]]:
+    batches: list[list[_Window]] = []
+    size_bytes = 0
+    packs: set[str] = set()
+    for window in windows:
+        window_bytes = sum(map(_size_bytes, window.rewrites))
+        if not batches or size_bytes + window_bytes > BATCH_BYTES or len(packs) >= BATCH_PACKS:
+            batches.append([])
+            size_bytes = 0
+            packs = set()
+        batches[-1].append(window)
+        size_bytes += window_bytes
+        packs.update(extent.blob.pack for rewrite in window.rewrites for extent in rewrite)
+    return batches
+
+
+def _size_bytes(rewrite: Rewrite) -> int:
+    return sum(extent.blob.size_bytes for extent in rewrite)

@@ -1,0 +1,165 @@
+"""Prepares the tiered partitions' offers before a checkpoint, and commits them after it.
+
+A partition drops its records when it accepts an offer. So an offer is committed only after:
+
+1. a stored and confirmed checkpoint has it, which protects its packs from deletion;
+2. its new blobs were read back from the store;
+3. every reachable node has read one of them from its own archive.
+"""
+
+from __future__ import annotations
+
+import trio
+from msgspec.structs import replace
+
+from plait.archive.errors import DamagedObject
+from plait.archive.findings import Findings
+from plait.archive.format import Index, SavedPart, number_of
+from plait.archive.packs import PackWriter
+from plait.archive.reader import Archive, ReadOutcome
+from plait.archive.tasks import for_each
+from plait.archive.tiers.borrowed import BorrowedSpans
+from plait.archive.tiers.merge_plan import SPAN_EXTENTS
+from plait.archive.tiers.merger import Merger
+from plait.archive.tiers.span_lists import SpanLists
+from plait.backup_protocol.operations import AcceptOffer, Cluster, Cut, FindUnreadable
+from plait.backup_protocol.tiers import Blob, Extent, Offer, Span, decode_extents
+from plait.wire.errors import NotFound, PlaitError
+
+APPEND_EXTENTS = 16
+"""The last span gets more extents until it has this many, because its whole list is written each time."""
+OFFER_EXTENTS_MAX = 64 * SPAN_EXTENTS
+COMMITS_IN_FLIGHT = 16
+
+
+class Offers:
+    def __init__(
+        self, cluster: Cluster, archive: Archive, packs: PackWriter, lists: SpanLists, findings: Findings
+    ) -> None:
+        self._cluster = cluster
+        self._archive = archive
+        self._lists = lists
+        self._findings = findings
+        self._borrowed = BorrowedSpans(archive, packs, lists)
+        self._merger = Merger(archive, packs, lists, findings)
+        self.problem = ""
+        """Why the last checkpoint left records on the nodes, or in the packs of a restore's source."""
+
+    async def prepare(self, cut: Cut, index: Index, merges: bool, spare_s: float) -> None:
+        """Add an offer to each part that needs one and has none. Copies and merges get about `spare_s`."""
+        until_s = trio.current_time() + spare_s
+        present = (index[part.group] for part in cut.parts)
+        tiered = [saved for saved in present if saved.part.local_retention or saved.spans]
+        parts = [saved for saved in tiered if saved.offer is None]
+
+        copies = await self._borrowed.copy(parts, until_s)
+        self.problem = self._borrowed.problem(tiered)
+        merged: dict[int, list[Span]] = {}
+        if cut.has_histories and (merges or self._merger.has_backlog):  # older nodes cannot join spans
+            merged = await self._merger.merge(parts, until_s)
+
+        for saved in parts:
+            group = saved.part.group
+            spans = copies.get(group, []) + merged.get(group, [])
+            spans += await self._extend(saved, cut.time_ms, may_replace_last=not spans)
+            if spans:
+                offer = Offer(saved.tier.version, tuple(spans))
+                assert not saved.tier.accepting(offer).has_gap(), "the partition would never accept this"
+                index[group] = replace(saved, offer=offer)
+
+    async def commit(self, index: Index) -> None:
+        """`index` is that of a confirmed checkpoint. An offer that fails is tried again after the next."""
+        offers = {group: saved.offer for group, saved in index.items() if saved.offer}
+        if not offers:
+            return
+        try:
+            lists = await self._read_lists(offers)
+            cause = await self._find_unreadable(lists)
+            if cause:
+                self.problem = _kept(f"{cause}; give every node the same --archive, key and credentials")
+                return
+            damage = await self._verify(index, lists)
+        except PlaitError as error:
+            self.problem = _kept(error.message)
+            return
+        for group, damaged in damage.items():
+            self._findings.add_damage(damaged)
+            self.problem = f"{damaged.finding}, so its records are copied again"
+            offers[group] = replace(offers[group], spans=())  # uses up the version, which withdraws the offer
+        await for_each(offers, lambda group: self._send(group, offers[group]), COMMITS_IN_FLIGHT)
+
+    async def _extend(self, saved: SavedPart, now_ms: int, may_replace_last: bool) -> list[Span]:
+        """Return spans for the extents that are due to leave the nodes."""
+        extents = _due(saved, now_ms)[:OFFER_EXTENTS_MAX]
+        if not extents:
+            return []
+        first = saved.tier.end
+        if may_replace_last and saved.spans:
+            last = saved.spans[-1]
+            listed = self._lists.cached(last)
+            if listed is not None and len(listed) < APPEND_EXTENTS:
+                first = last.first
+                extents = [extent for extent in listed if extent.end > saved.tier.start] + extents
+        return await self._lists.write(first, extents)
+
+    async def _read_lists(self, offers: dict[int, Offer]) -> dict[Span, ReadOutcome]:
+        """Read the offered spans' lists from the store, and not from the cache."""
+        spans = [span for offer in offers.values() for span in offer.spans]
+        outcomes: dict[Blob, ReadOutcome] = {}
+        await self._archive.read_each((span.blob for span in spans), outcomes.__setitem__)
+        return {span: outcomes[span.blob] for span in spans}
+
+    async def _find_unreadable(self, lists: dict[Span, ReadOutcome]) -> str:
+        intact = [span for span, outcome in lists.items() if not isinstance(outcome, DamagedObject)]
+        if not intact:
+            return ""
+        newest = max(intact, key=lambda span: span.blob.pack)  # an old copy of the archive lacks it
+        return await self._cluster.run(FindUnreadable(newest))
+
+    async def _verify(self, index: Index, lists: dict[Span, ReadOutcome]) -> dict[int, DamagedObject]:
+        """Read the extents that the offers add or replace. Return the damage by Raft group."""
+        damage = {}
+        groups: dict[Blob, int] = {}
+        for group, saved in index.items():
+            for span in saved.offered_spans:
+                outcome = lists[span]
+                if isinstance(outcome, DamagedObject):
+                    damage[group] = outcome
+                    continue
+                for extent in decode_extents(outcome):
+                    is_added = extent.end > saved.tier.end
+                    is_rewritten = number_of(extent.blob.pack) == number_of(span.blob.pack)
+                    if is_added or is_rewritten:
+                        groups[extent.blob] = group
+        for blob, damaged in (await self._archive.verify(groups)).items():
+            damage[groups[blob]] = damaged
+        return damage
+
+    async def _send(self, group: int, offer: Offer) -> None:
+        try:
+            await self._cluster.run(AcceptOffer(group, offer))
+        except NotFound:
+            pass  # the topic was deleted
+        except PlaitError as error:
+            self.problem = _kept(error.message)
+
+
+def _due(saved: SavedPart, now_ms: int) -> list[Extent]:
+    """Return the oldest extents that are past a limit. As with retention, at least the size limit stays."""
+    if saved.part.local_retention is None:
+        return []
+    limit_ms, limit_bytes = saved.part.local_retention
+    newer_bytes = sum(extent.blob.size_bytes for extent in saved.extents)
+    due = []
+    for extent in saved.extents:
+        newer_bytes -= extent.blob.size_bytes
+        is_past_age = limit_ms and extent.stored_ms + limit_ms <= now_ms
+        is_past_size = limit_bytes and newer_bytes >= limit_bytes
+        if not (is_past_age or is_past_size):
+            break
+        due.append(extent)
+    return due
+
+
+def _kept(cause: str) -> str:
+    return f"records past their local retention stay on the nodes: {cause}"

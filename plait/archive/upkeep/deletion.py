@@ -1,0 +1,131 @@
+"""The rule that deletes from an archive, which may have the only copy of a record. No I/O.
+
+`may_delete` is true only for an object that no kept checkpoint, no later checkpoint and no node can need. It reads
+the needs of a few checkpoints, the *roots*, and relies on these invariants for the rest:
+
+1. A pack has the number of the checkpoint for which it was written. No earlier checkpoint uses it.
+2. A checkpoint uses only its own packs and those that the previous one uses, unless it is an *anchor*. An anchor
+   may use any older tier pack, as after the restore of a deleted topic. `adds_old_spans` recognizes one.
+3. A partition accepts only spans that a confirmed checkpoint has offered, or that a restore has loaded. Each
+   checkpoint repeats an offer for as long as the partition can accept it.
+4. A restore marks its topic as loading, then checks that its checkpoint exists, and only then uses tier packs.
+
+By 1 and 2, a pack up to the oldest kept checkpoint's number is needed only if that checkpoint or a later anchor
+needs it. By 3 and 4, the nodes need nothing more, if no topic was loading at some time between the deletion of
+the older checkpoints and the cut of the latest.
+
+A checkpoint's age counts only time that a monotonic clock has confirmed, so a wrong clock deletes nothing early.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container
+
+from msgspec import Struct
+
+from plait.archive.format import (
+    LEVEL_8_FORMAT,
+    Checkpoint,
+    Index,
+    is_checkpoint_name,
+    is_pack_name,
+    is_tier_pack,
+    number_of,
+)
+
+
+class Expiry(Struct, frozen=True):
+    """The evidence that the checkpoints before `oldest` have expired."""
+
+    oldest: Checkpoint
+    """The oldest to keep: the one that a restore to `keep_ms` ago chooses."""
+    successor: Checkpoint
+    latest: Checkpoint
+    keep_ms: int
+
+    def __post_init__(self) -> None:
+        assert self.oldest.number + 1 == self.successor.number <= self.latest.number
+
+
+class Needs(Struct, frozen=True):
+    """The evidence of which packs are needed."""
+
+    latest: Checkpoint
+    """The latest root."""
+    roots: frozenset[int]
+    """The checkpoints whose indexes were read."""
+    packs: Container[str]
+    """The packs that those indexes name, and those in the lists of their tiers and offers."""
+    unread_lists_up_to: int
+    """The highest number of a pack with such a list that could not be read, or 0."""
+    no_restore_after: int | None
+    """If no topic was loading after the expired checkpoints were deleted: the latest checkpoint at that time."""
+
+
+def may_delete(name: str, expiry: Expiry, needs: Needs | None = None) -> bool:
+    """Decide about one checkpoint or pack. Without `needs`, every pack stays."""
+    oldest = expiry.oldest
+    if not is_old_enough(oldest, expiry.latest, expiry.keep_ms) or not _is_ancestor(expiry):
+        return False
+    if is_checkpoint_name(name):
+        return number_of(name) < oldest.number
+    if not is_pack_name(name):  # the archiver did not write it
+        return False
+
+    if needs is None or not needs.roots >= {oldest.number, needs.latest.number}:
+        return False
+    assert needs.latest.number >= expiry.latest.number
+    if number_of(name) > oldest.number or name in needs.packs:
+        return False
+    if not is_tier_pack(name):
+        return True
+
+    if oldest.format == LEVEL_8_FORMAT:  # version 0.3 did not record anchors
+        return False
+    if not needs.roots.issuperset(root_numbers(oldest.number, needs.latest)):
+        return False
+    if number_of(name) <= needs.unread_lists_up_to:  # the list may name it
+        return False
+    if needs.latest.omitted:  # the tier of an unavailable partition is unknown
+        return False
+    return needs.no_restore_after is not None and needs.no_restore_after < needs.latest.number
+
+
+def is_old_enough(checkpoint: Checkpoint, latest: Checkpoint, keep_ms: int) -> bool:
+    """Return whether a checkpoint is so old that those before it need not be kept."""
+    return latest.steady_time_ms - checkpoint.steady_time_ms >= keep_ms
+
+
+def root_numbers(oldest: int, latest: Checkpoint) -> list[int]:
+    return sorted({oldest, latest.number, *(anchor for anchor in latest.anchors if anchor > oldest)})
+
+
+def _is_ancestor(expiry: Expiry) -> bool:
+    """Return False for a checkpoint that was copied in from elsewhere, for which invariant 2 does not hold."""
+    oldest = expiry.oldest
+    if expiry.successor.parent_id != oldest.id:
+        return False
+    is_in_latest_series = oldest.number >= expiry.latest.series
+    return not is_in_latest_series or oldest.archive_id in ("", expiry.latest.archive_id)
+
+
+# What the writer records for this rule
+
+
+def adds_old_spans(previous: Index, index: Index, cluster_id: str) -> bool:
+    """Return whether a tier has a span in this folder that the previous checkpoint neither had nor offered."""
+    for group, saved in index.items():
+        before = previous.get(group)
+        if before is saved or not saved.spans:
+            continue
+        known = {*before.spans, *before.offered_spans} if before else set()
+        if any(span.cluster_id == cluster_id and span not in known for span in saved.spans):
+            return True
+    return False
+
+
+def unproven_ms(previous: Checkpoint, time_ms: int, steady_ms: int) -> int:
+    """Return a new checkpoint's `unproven_ms`. A monotonic clock has confirmed the last `steady_ms`."""
+    apparent_ms = time_ms - previous.time_ms
+    proven_ms = max(0, min(apparent_ms, steady_ms))
+    return previous.unproven_ms + apparent_ms - proven_ms

@@ -1,0 +1,42 @@
+"""Finds and deletes the checkpoints that have expired."""
+
+from __future__ import annotations
+
+import trio
+
+from plait.archive.errors import Damaged
+from plait.archive.format import Checkpoint, numbered
+from plait.archive.reader import Archive
+from plait.archive.timeline import last_matching
+from plait.archive.upkeep.deletion import Expiry, is_old_enough, may_delete
+
+
+async def find_expiry(archive: Archive, first: int, latest: Checkpoint, keep_ms: int) -> Expiry | None:
+    """Return None if no checkpoint is old enough. After damage, a later round finds a later one."""
+
+    def is_old(checkpoint: Checkpoint) -> bool:
+        return is_old_enough(checkpoint, latest, keep_ms)
+
+    oldest = await last_matching(archive, first, latest.number - 1, is_old)
+    if oldest is None:
+        return None
+    try:
+        successor = await archive.checkpoint(oldest.number + 1)
+    except Damaged:
+        return None
+    expiry = Expiry(oldest, successor, latest, keep_ms)
+    return expiry if may_delete(numbered(oldest.number - 1), expiry) else None
+
+
+async def delete_checkpoints(archive: Archive, expiry: Expiry, until_s: float) -> bool:
+    """Delete the oldest first. Return False if the time ran out before all were gone."""
+    after = 0
+    while True:
+        numbers, _ = await archive.number_page(after)
+        expired = [name for name in map(numbered, numbers) if may_delete(name, expiry)]
+        await archive.store.delete_many([archive.path_of(name) for name in expired])
+        if not expired or len(expired) < len(numbers):
+            return True
+        if trio.current_time() > until_s:
+            return False
+        after = numbers[-1]

@@ -1,0 +1,159 @@
+"""Collects the packs that the root checkpoints need, directly and through the lists of their spans."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from itertools import chain
+
+import trio
+
+from plait.archive.errors import DamagedObject
+from plait.archive.findings import Findings
+from plait.archive.format import SHARED_TIER_SUFFIX, Checkpoint, Index, blobs_of, number_of
+from plait.archive.reader import Archive
+from plait.archive.tiers.span_lists import PackUse, SpanLists
+from plait.archive.upkeep.deletion import root_numbers
+from plait.backup_protocol.tiers import Blob, Span
+
+LIST_PACKS_PER_STEP = 8
+STEPS_MAX = 60
+"""A new archiver reads every list once. In a large archive it reads more per step, to finish in this many."""
+
+
+class References:
+    """`advance` can be repeated after a failure. The other members are valid once it has returned True."""
+
+    def __init__(
+        self, archive: Archive, lists: SpanLists, findings: Findings, oldest: int, latest: Checkpoint, index: Index
+    ) -> None:
+        self._archive = archive
+        self._lists = lists
+        self._findings = findings
+        self._index = index
+        self._unread_roots = [number for number in root_numbers(oldest, latest) if number != latest.number]
+        self._direct_blobs: dict[str, set[Blob]] = defaultdict(set)
+        self._unread_lists: list[list[Span]] | None = None  # those of one pack together
+        self._packs_per_step = LIST_PACKS_PER_STEP
+        self.latest = latest
+        self.roots: set[int] = set()
+        self.spans: dict[Span, int] = {}
+        """Each span, with the lowest offset that a root needs of it."""
+        self.needed_bytes: dict[str, int] = {}
+        """Each needed pack, with the size that it must at least have."""
+        self.live_bytes: Counter[str] = Counter()
+        """How much of each shared tier pack the latest checkpoint needs."""
+        self.unread_lists_up_to = 0
+        self._add_root(latest, index)
+
+    async def advance(self, until_s: float) -> bool:
+        """Do one step, and return whether the references are complete."""
+        while self._unread_roots:
+            await self._read_root(self._unread_roots[-1])
+            self._unread_roots.pop()
+        if self._unread_lists is None:
+            self._unread_lists = self._find_unread_lists()
+            self._packs_per_step = max(LIST_PACKS_PER_STEP, len(self._unread_lists) // STEPS_MAX)
+        for _ in range(0, self._packs_per_step, LIST_PACKS_PER_STEP):
+            await self._lists.summarize(chain.from_iterable(self._unread_lists[-LIST_PACKS_PER_STEP:]))
+            del self._unread_lists[-LIST_PACKS_PER_STEP:]
+            if trio.current_time() > until_s:
+                break
+        if self._unread_lists:
+            return False
+        self._add_listed_packs()
+        self._count_live_bytes()
+        return True
+
+    async def blobs_in(self, pack: str) -> list[Blob]:
+        """Return the needed blobs of a pack."""
+        blobs = list(self._direct_blobs.get(pack, ()))
+        spans = [span for span in self.spans if self._use_of(span, pack) is not None]
+        for span, extents in (await self._lists.read(spans)).items():
+            start = self.spans[span]
+            blobs += [extent.blob for extent in extents if extent.blob.pack == pack and extent.end > start]
+        return blobs
+
+    def tiered_records_in(self, pack: str) -> list[str]:
+        """Say which records the nodes cannot read without a pack."""
+        places = []
+        for saved in self._index.values():
+            end = 0
+            for span in saved.spans:
+                use = self._use_of(span, pack)
+                if span.blob.pack == pack:
+                    end = span.end
+                elif use is not None:
+                    end = use.end_offset
+            if end > saved.tier.start:
+                places.append(f"{saved.part.name}/{saved.part.partition} before offset {end}")
+        return places
+
+    def _use_of(self, span: Span, pack: str) -> PackUse | None:
+        summary = self._lists.summary(span)
+        return summary.packs.get(pack) if summary else None
+
+    async def _read_root(self, number: int) -> None:
+        try:
+            checkpoint = await self._archive.checkpoint(number)
+            self._add_root(checkpoint, await self._archive.index(checkpoint))
+        except DamagedObject as error:
+            self._findings.add_damage(error)
+
+    def _add_root(self, checkpoint: Checkpoint, index: Index) -> None:
+        self.roots.add(checkpoint.number)
+        for blob in chain(checkpoint.deltas, blobs_of(index)):
+            self._add_blob(blob)
+        for saved in index.values():
+            if saved.has_tier_copy and saved.tier.spans:  # normally their lists are in another archive
+                self._note_unread(*saved.tier.spans)
+            for span in saved.spans + saved.offered_spans:
+                if span.cluster_id == self._archive.cluster_id:
+                    self._add_blob(span.blob)
+                    self.spans[span] = min(saved.tier.start, self.spans.get(span, saved.tier.start))
+
+    def _add_blob(self, blob: Blob) -> None:
+        self._direct_blobs[blob.pack].add(blob)
+        self._need(blob.pack, blob.end)
+
+    def _need(self, pack: str, end_bytes: int) -> None:
+        self.needed_bytes[pack] = max(end_bytes, self.needed_bytes.get(pack, 0))
+
+    def _note_unread(self, *spans: Span) -> None:
+        for span in spans:
+            self.unread_lists_up_to = max(self.unread_lists_up_to, number_of(span.blob.pack))
+
+    def _find_unread_lists(self) -> list[list[Span]]:
+        by_pack = defaultdict(list)
+        for span in self.spans:
+            if self._lists.summary(span) is None:
+                by_pack[span.blob.pack].append(span)
+        return list(by_pack.values())
+
+    def _add_listed_packs(self) -> None:
+        for span, start in self.spans.items():
+            summary = self._lists.summary(span)
+            if summary is None:
+                self._note_unread(span)
+                continue
+            for pack, use in summary.packs.items():
+                if use.end_offset > start:
+                    self._need(pack, use.end_bytes)
+
+    def _count_live_bytes(self) -> None:
+        def add(pack: str, stored_bytes: int) -> None:
+            if pack.endswith(SHARED_TIER_SUFFIX):
+                self.live_bytes[pack] += stored_bytes
+
+        for saved in self._index.values():
+            tier = saved.tier.accepting(saved.offer) if saved.offer else saved.tier
+            for extent in saved.extents:
+                if extent.end > tier.end:
+                    add(extent.blob.pack, extent.blob.stored_bytes)
+            for span in tier.spans:
+                add(span.blob.pack, span.blob.stored_bytes)
+                summary = self._lists.summary(span)
+                if summary is None:
+                    continue
+                for pack, use in summary.packs.items():
+                    if use.end_offset > tier.start:
+                        add(pack, use.stored_bytes)

@@ -1,0 +1,174 @@
+"""Runs the steps of the upkeep between checkpoints. The package's docstring lists them."""
+
+from __future__ import annotations
+
+import math
+from itertools import islice
+
+import trio
+from msgspec import Struct
+
+from plait.archive.errors import StoreFailed, abridged
+from plait.archive.findings import Findings
+from plait.archive.format import Checkpoint, Index, is_checkpoint_name
+from plait.archive.reader import Archive
+from plait.archive.settings import ArchiveSettings
+from plait.archive.tiers.span_lists import SpanLists
+from plait.archive.upkeep.deletion import Expiry, Needs, may_delete
+from plait.archive.upkeep.expiry import delete_checkpoints, find_expiry
+from plait.archive.upkeep.references import References
+from plait.archive.upkeep.scrub import Scrub
+from plait.archive.upkeep.sweep import Sweep
+from plait.backup_protocol.operations import Cluster, DescribeTarget
+from plait.wire.errors import PlaitError
+
+ROUND_CHECKPOINTS = 60
+ROUND_S_MAX = 3_600
+ROUNDS_PER_RETENTION = 10
+"""A round and a merge are due after the shortest of these three periods."""
+DAMAGE_SHOWN = 2
+
+
+class _Round(Struct):
+    expiry: Expiry | None
+    no_restore_after: int | None
+    """See `Needs`."""
+    references: References | None = None
+    sweep: Sweep | None = None
+
+
+class Upkeep:
+    def __init__(
+        self, cluster: Cluster, archive: Archive, settings: ArchiveSettings, lists: SpanLists, findings: Findings
+    ) -> None:
+        self._cluster = cluster
+        self._archive = archive
+        self._settings = settings
+        self._lists = lists
+        self._findings = findings
+        self._scrub = Scrub(archive, findings, settings.interval_ms)
+        self._round: _Round | None = None
+        self._references: References | None = None
+        """The last complete ones."""
+        self._period_s = min(ROUND_CHECKPOINTS * settings.interval_ms / 1_000, ROUND_S_MAX)
+        if settings.keep_ms is not None:
+            self._period_s = min(self._period_s, settings.keep_ms / 1_000 / ROUNDS_PER_RETENTION)
+        self._next_period_s = trio.current_time()
+        self._is_round_due = True
+        self._round_failure = ""
+        self.is_merge_due = False
+        """Whether the next checkpoint should merge the tiers' small extents."""
+        self.failure = ""
+        """Why the last step or round failed."""
+
+    async def advance(self, latest: Checkpoint, index: Index) -> None:
+        """Call this after each confirmed checkpoint, which proves that this process may delete."""
+        self._scrub.add_checkpoint(latest)
+        self.is_merge_due = False
+        if trio.current_time() >= self._next_period_s:
+            self._next_period_s = trio.current_time() + self._period_s
+            self._is_round_due = True
+            self.is_merge_due = True
+        try:
+            if self._settings.interval_ms:
+                await self._do_step(latest, index)
+            elif self._settings.keep_ms is not None:
+                await self._do_whole_round(latest, index)
+            self.failure = self._round_failure
+        except PlaitError as error:
+            self.failure = f"old objects were not deleted or checked: {error.message}"
+        in_use = (saved.spans + saved.offered_spans for saved in index.values())
+        self._lists.forget_lists_except({span.blob for spans in in_use for span in spans})
+
+    def describe_damage(self) -> list[str]:
+        damage = self._findings.damage
+        lines = [self._describe(name) for name in islice(sorted(damage), DAMAGE_SHOWN)]
+        if len(damage) > DAMAGE_SHOWN:
+            lines.insert(0, f"{len(damage):,} objects are missing or damaged")
+        return lines
+
+    def _describe(self, name: str) -> str:
+        finding = self._archive.damaged(name, self._findings.damage[name]).finding
+        if is_checkpoint_name(name):
+            return f"{finding}, so that checkpoint cannot be restored"
+        records = self._references.tiered_records_in(name) if self._references else []
+        if records:
+            return f"{finding}; put it back, because it has the only copy of records of {abridged(records)}"
+        return f"{finding}; what the nodes still have of it is copied again, but earlier checkpoints need it"
+
+    async def _do_step(self, latest: Checkpoint, index: Index) -> None:
+        until_s = trio.current_time() + self._settings.interval_ms / 1_000 / 4
+        if self._round is not None and await self._continue(self._round, latest, index, until_s):
+            self._round = None
+            self._end_round()
+        if self._round is None and self._is_round_due:
+            self._round = await self._begin_round(latest, until_s)
+        if self._references is not None:
+            await self._scrub.advance(self._references, until_s)
+
+    async def _do_whole_round(self, latest: Checkpoint, index: Index) -> None:
+        """A single checkpoint has no next one, so it deletes no tier pack. The nodes' archiver does that."""
+        current = await self._begin_round(latest, math.inf)
+        assert current is not None
+        is_complete = current.expiry is None
+        while not is_complete:
+            is_complete = await self._continue(current, latest, index, math.inf)
+        self._end_round()
+
+    async def _begin_round(self, latest: Checkpoint, until_s: float) -> _Round | None:
+        """Delete the expired checkpoints. Return None if that needs more time."""
+        first = await self._archive.first_number() or latest.number
+        expiry = None
+        if self._settings.keep_ms is not None:
+            expiry = await find_expiry(self._archive, first, latest, self._settings.keep_ms)
+        self._findings.oldest_kept = expiry.oldest.number if expiry else first
+        try:
+            if expiry is not None and not await delete_checkpoints(self._archive, expiry, until_s):
+                return None
+        except StoreFailed as error:  # the round then only looks for damage
+            self._findings.deletion_failure = error.message
+            expiry = None
+
+        no_restore_after = None
+        if expiry is not None and not (await self._cluster.run(DescribeTarget())).loading:
+            no_restore_after = latest.number
+        self._is_round_due = False
+        return _Round(expiry, no_restore_after)
+
+    def _end_round(self) -> None:
+        cause = self._findings.deletion_failure
+        self._round_failure = f"old checkpoints were not deleted: {cause}" if cause else ""
+        self._findings.deletion_failure = ""
+
+    async def _continue(self, current: _Round, latest: Checkpoint, index: Index, until_s: float) -> bool:
+        """Do the next step of a round, and return whether that was its last."""
+        if current.references is None:
+            oldest = self._findings.oldest_kept
+            current.references = References(self._archive, self._lists, self._findings, oldest, latest, index)
+        if current.sweep is None:
+            if not await current.references.advance(until_s):
+                return False
+            if self._references is None:  # the merger has just learned of the existing spans
+                self.is_merge_due = True
+            self._references = current.references
+            self._lists.forget_summaries_except({span.blob for span in current.references.spans})
+            current.sweep = self._new_sweep(current, current.references)
+        return await current.sweep.advance(until_s)
+
+    def _new_sweep(self, current: _Round, references: References) -> Sweep:
+        needs = Needs(
+            latest=references.latest,
+            roots=frozenset(references.roots),
+            packs=references.needed_bytes,
+            unread_lists_up_to=references.unread_lists_up_to,
+            no_restore_after=current.no_restore_after,
+        )
+
+        def is_unneeded(pack: str) -> bool:
+            if current.expiry is None or is_checkpoint_name(pack):
+                return False
+            return may_delete(pack, current.expiry, needs)
+
+        expected_bytes = self._scrub.expected_bytes(references)
+        oldest = self._findings.oldest_kept
+        return Sweep(self._archive, self._findings, references, oldest, expected_bytes, is_unneeded)

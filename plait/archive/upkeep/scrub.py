@@ -1,0 +1,130 @@
+"""Reads the archive's objects in turn, so that a changed one is found before a reader needs it."""
+
+from __future__ import annotations
+
+from collections import deque
+from itertools import islice
+
+import trio
+
+from plait.archive.codec import checksum_of
+from plait.archive.errors import DamagedObject
+from plait.archive.findings import Findings
+from plait.archive.format import Checkpoint, UploadedPack, is_checkpoint_name, number_of, numbered
+from plait.archive.reader import CHANGED, Archive, size_problem
+from plait.archive.upkeep.references import References
+
+CYCLE_MS = 30 * 86_400_000
+"""Each object is read about this often. Each step reads at least `OBJECT_BYTES`, so a small archive is faster."""
+OBJECT_BYTES = 1 << 20
+"""A smaller object counts as this much, which bounds the requests."""
+CHECKPOINTS_PER_STEP = 2
+RECHECKS_PER_STEP = 1
+
+
+class Scrub:
+    """The roots name only some packs. The others are known from the checkpoints for which they were written."""
+
+    def __init__(self, archive: Archive, findings: Findings, interval_ms: int) -> None:
+        self._archive = archive
+        self._findings = findings
+        self._interval_ms = interval_ms
+        self._uploads: dict[str, UploadedPack] = {}
+        self._unread_checkpoint: int | None = None
+        """The newest checkpoint of an earlier archiver whose packs are not in `_uploads`."""
+        self._queue: deque[str] = deque()
+        self._step_bytes = OBJECT_BYTES
+        self._credit_bytes = 0
+
+    def add_checkpoint(self, checkpoint: Checkpoint) -> None:
+        if self._unread_checkpoint is None:
+            self._unread_checkpoint = checkpoint.number - 1
+        for pack in checkpoint.packs:
+            self._uploads[pack.name] = pack
+
+    def expected_bytes(self, references: References) -> dict[str, int]:
+        """Return the least size of each pack that must exist, and forget the others."""
+        self._uploads = {name: pack for name, pack in self._uploads.items() if self._is_kept(name, references)}
+        self._findings.damage = {
+            name: problem for name, problem in self._findings.damage.items() if self._is_kept(name, references)
+        }
+        return references.needed_bytes | {name: pack.size_bytes for name, pack in self._uploads.items()}
+
+    async def advance(self, references: References, until_s: float) -> None:
+        await self._read_earlier_checkpoints()
+        for name in list(islice(self._findings.damage, RECHECKS_PER_STEP)):
+            await self._check(name, references)
+
+        if not self._queue:
+            self._begin_cycle(references)
+        self._credit_bytes = min(self._credit_bytes, 0) + self._step_bytes
+        while self._queue and self._credit_bytes > 0:
+            name = self._queue.popleft()
+            self._findings.scrubbed = name if self._queue else ""
+            if self._is_kept(name, references):
+                self._credit_bytes -= self._cost_bytes(name, references)
+                await self._check(name, references)
+                if trio.current_time() > until_s:
+                    return
+
+    def _is_kept(self, name: str, references: References) -> bool:
+        if is_checkpoint_name(name):
+            return number_of(name) >= self._findings.oldest_kept
+        if number_of(name) > self._findings.oldest_kept:
+            return True
+        return name in references.needed_bytes
+
+    def _cost_bytes(self, name: str, references: References) -> int:
+        if name in self._uploads:
+            return max(OBJECT_BYTES, self._uploads[name].size_bytes)
+        return max(OBJECT_BYTES, references.needed_bytes.get(name, 0))
+
+    def _begin_cycle(self, references: References) -> None:
+        """Queue all objects, the oldest first. After a restart, continue the previous archiver's cycle."""
+        checkpoints = map(numbered, range(self._findings.oldest_kept, references.latest.number + 1))
+        names = sorted({*references.needed_bytes, *self._uploads, *checkpoints})
+        self._queue = deque([name for name in names if name > self._findings.scrubbed] or names)
+        total_bytes = sum(self._cost_bytes(name, references) for name in names)
+        self._step_bytes = max(OBJECT_BYTES, total_bytes * self._interval_ms // CYCLE_MS)
+
+    async def _read_earlier_checkpoints(self) -> None:
+        for _ in range(CHECKPOINTS_PER_STEP):
+            if not self._unread_checkpoint or self._unread_checkpoint < self._findings.oldest_kept:
+                return
+            try:
+                self.add_checkpoint(await self._archive.checkpoint(self._unread_checkpoint))
+            except DamagedObject as error:
+                self._findings.add_damage(error)
+            self._unread_checkpoint -= 1
+
+    async def _check(self, name: str, references: References) -> None:
+        damage = self._findings.damage
+        try:
+            problem = await self._find_problem(name, references) if self._is_kept(name, references) else ""
+        except DamagedObject as error:  # in the checkpoint that has the pack's checksum
+            self._findings.add_damage(error)
+            problem = damage.get(name, "")
+        damage.pop(name, None)
+        if problem:
+            damage[name] = problem
+
+    async def _find_problem(self, name: str, references: References) -> str:
+        """Read an object, and return what is wrong with it, or ""."""
+        if is_checkpoint_name(name):
+            await self._archive.checkpoint(number_of(name))
+            return ""
+        if name not in self._uploads and name not in references.needed_bytes:
+            self.add_checkpoint(await self._archive.checkpoint(number_of(name)))
+        if name in self._uploads:
+            return await self._compare_checksum(self._uploads[name])
+        blobs = await references.blobs_in(name)
+        if not blobs:  # there is nothing to compare it with
+            return self._findings.damage.get(name, "")
+        damage = await self._archive.verify(blobs)
+        return next((error.problem for error in damage.values()), "")
+
+    async def _compare_checksum(self, pack: UploadedPack) -> str:
+        data = await self._archive.store.read(self._archive.path_of(pack.name))
+        if data is not None and checksum_of(data) == pack.checksum:
+            return ""
+        return size_problem(None if data is None else len(data), pack.size_bytes) or CHANGED

@@ -1,0 +1,108 @@
+"""Goes through the listing, a few pages at a time. It deletes packs, and notes missing and sparse ones."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Mapping
+
+import trio
+
+from plait.archive.errors import StoreFailed
+from plait.archive.findings import Findings
+from plait.archive.format import is_tier_pack, numbered
+from plait.archive.reader import MISSING, TRUNCATED, Archive, size_problem
+from plait.archive.store import PAGE_NAMES
+from plait.archive.upkeep.references import References
+
+PAGES_PER_STEP = 4
+"""A page that is mostly deleted does not count, so that a flooded archive shrinks as fast as the time allows."""
+DEAD_BYTES_MIN = 64 << 10
+"""Less is not worth rewriting a pack."""
+
+
+class Sweep:
+    """`advance` can be repeated after a failure."""
+
+    def __init__(
+        self,
+        archive: Archive,
+        findings: Findings,
+        references: References,
+        oldest: int,
+        expected_bytes: Mapping[str, int],
+        may_delete: Callable[[str], bool],
+    ) -> None:
+        """`expected_bytes` has the least size of each pack that must exist."""
+        self._archive = archive
+        self._findings = findings
+        self._references = references
+        self._expected_bytes = expected_bytes
+        self._may_delete = may_delete
+        self._unseen_packs = deque(sorted(expected_bytes))
+        self._pack_cursor = ""
+        self._has_more_packs = True
+        self._checkpoint_cursor = oldest - 1
+        self._sparse: set[str] = set()
+
+    async def advance(self, until_s: float) -> bool:
+        """Do one step, and return whether the sweep is complete."""
+        pages = 0
+        while self._checkpoint_cursor < self._references.latest.number:
+            if pages == PAGES_PER_STEP:
+                return False
+            if not self._has_more_packs:
+                await self._check_checkpoints()
+                pages += 1
+            elif await self._sweep_packs() < PAGE_NAMES // 2:
+                pages += 1
+            elif trio.current_time() > until_s:
+                return False
+        self._findings.sparse_tier_packs = self._sparse
+        return True
+
+    async def _sweep_packs(self) -> int:
+        """Handle the next page, and return how many packs were deleted."""
+        archive = self._archive
+        page = await archive.store.page(archive.packs, self._pack_cursor)
+        unneeded = [name for name in page if self._may_delete(name)]
+        assert not any(name in self._expected_bytes for name in unneeded)
+        try:
+            await archive.store.delete_many([f"{archive.packs}/{name}" for name in unneeded])
+        except StoreFailed as error:  # one locked object must not keep the later pages from their turn
+            self._findings.deletion_failure = error.message
+            unneeded = []
+
+        self._has_more_packs = len(page) == PAGE_NAMES
+        self._pack_cursor = max(page, default="")
+        while self._unseen_packs and (self._unseen_packs[0] <= self._pack_cursor or not self._has_more_packs):
+            pack = self._unseen_packs.popleft()
+            self._check_pack(pack, page.get(pack))
+        return len(unneeded)
+
+    def _check_pack(self, pack: str, size_bytes: int | None) -> None:
+        self._note(pack, size_problem(size_bytes, self._expected_bytes[pack]))
+        if size_bytes is None:
+            return
+        if not is_tier_pack(pack):
+            self._findings.pack_bytes[pack] = size_bytes
+        live_bytes = self._references.live_bytes[pack]
+        if live_bytes and size_bytes - live_bytes > max(live_bytes, DEAD_BYTES_MIN):
+            self._sparse.add(pack)
+
+    async def _check_checkpoints(self) -> None:
+        """Look for gaps in the next page of checkpoints."""
+        numbers, has_more = await self._archive.number_page(self._checkpoint_cursor)
+        last = self._references.latest.number
+        if has_more:
+            last = min(last, numbers[-1])
+        present = set(numbers)
+        for number in range(self._checkpoint_cursor + 1, last + 1):
+            self._note(numbered(number), "" if number in present else MISSING)
+        self._checkpoint_cursor = last
+
+    def _note(self, name: str, problem: str) -> None:
+        damage = self._findings.damage
+        if problem:
+            damage[name] = problem
+        elif damage.get(name) in (MISSING, TRUNCATED):  # it was put back
+            del damage[name]
