@@ -1,0 +1,121 @@
+"""An archive has one history: copied disks, empty mount points, and moves. The node is simulated."""
+
+from copy import deepcopy
+
+import pytest
+import trio
+
+from plait.archive.archiver import Archiver
+from plait.archive.errors import BackupInvalid, WrongHistory
+from plait.archive.reader import Archive
+from plait.archive.relocation import check_destination, copy_archive
+from plait.archive.settings import ArchiveSettings
+from plait.backup_protocol.operations import ConfirmCheckpoint
+from tests.integration.backup.simulated_archive import Site
+from tests.integration.backup.test_tier_upkeep import read, tiered
+from tests.integration.backup.two_sites import of_kind, one_site
+from tests.integration.virtual_time import in_virtual_time
+from tests.sim.cluster.gateways.archives import restored_values
+from tests.sim.object_store import Objects, SimStore
+
+
+def archiver(site, objects, **fields):
+    settings = ArchiveSettings("s3://simulated", b"", 1_000, None, **fields)
+    return Archiver(site.cluster, SimStore(objects), settings, site.random)
+
+
+async def assert_refused(site, objects, reason, is_node=True):
+    before = dict(objects)
+    with pytest.raises(WrongHistory, match=reason):
+        await archiver(site, objects, is_node=is_node).write()
+    assert dict(objects) == before
+
+
+@in_virtual_time
+async def test_older_catalogue_is_refused_until_it_takes_over(plait_broker):
+    catalogue = plait_broker.node.metadata.catalogue
+    async with tiered(plait_broker) as (_, site, _, texts):
+        await site.write()
+        copied = deepcopy(catalogue.archives)
+        await site.write(1)
+        original = catalogue.archives
+        catalogue.archives = copied
+        await assert_refused(site, site.objects, "checkpoint 2 .* is from another history")
+
+        site.archiver = archiver(site, site.objects, takes_over=True)
+        backup = await site.write()
+        assert backup.checkpoint.series == 3
+        assert await restored_values(backup, "test.log") == texts
+        await archiver(site, site.objects, is_node=True).write()
+        catalogue.archives = original
+        await assert_refused(site, site.objects, "another history")
+
+
+@in_virtual_time
+async def test_empty_mount_point_gets_nothing(plait_broker):
+    async with plait_broker.connect() as client:
+        site = Site(client, plait_broker.objects)
+        await site.write()
+        mounted = dict(site.objects)
+        site.objects.clear()
+        with pytest.raises(WrongHistory, match="lacks checkpoint 1"):
+            await site.write()
+        await assert_refused(site, site.objects, "check the mount")
+        site.objects.update(mounted)
+        assert (await site.write()).checkpoint.series == 1
+
+
+@in_virtual_time
+async def test_same_url_for_another_place_gets_all_tiered_records(plait_broker):
+    async with tiered(plait_broker) as (client, site, _, texts):
+        await site.write()
+        elsewhere = Site(client)
+        elsewhere.random.seed(1)
+        assert await restored_values(await elsewhere.write(1), "test.log") == texts
+        await assert_refused(site, Objects(site.objects), "do not see what is written there", is_node=False)
+        assert (await site.write()).checkpoint.number == 2
+
+
+@in_virtual_time
+async def test_moved_archive_continues_only_when_it_is_complete(plait_broker):
+    async with tiered(plait_broker) as (client, site, topic, texts):
+        moved = Objects()
+        old, new = (Archive(SimStore(objects), client.cluster_id, b"") for objects in (site.objects, moved))
+        await site.write()
+        await copy_archive(old, new)
+        await topic.publish("meanwhile")
+        await site.write(1)
+        await assert_refused(site, moved, "lacks checkpoint 2")
+
+        await check_destination(old, new)
+        await copy_archive(old, new)
+        assert moved == site.objects
+        await archiver(site, moved, is_node=True).write()
+        await assert_refused(site, site.objects, "lacks checkpoint 3")
+        assert (await copy_archive(old, new)).objects == 0
+        assert await read(topic) == [*texts, "meanwhile"]
+
+
+@in_virtual_time
+async def test_archive_is_not_copied_into_another(plait_broker):
+    async with plait_broker.connect() as client:
+        site = Site(client)
+        places = Objects(), Objects()
+        for objects in places:
+            await archiver(site, objects).write()
+        with pytest.raises(BackupInvalid, match="another history"):
+            await check_destination(*(Archive(SimStore(objects), client.cluster_id, b"") for objects in places))
+
+
+@in_virtual_time
+async def test_checkpoint_that_was_stored_but_not_confirmed_is_continued(plait_broker):
+    async with one_site(plait_broker) as sites:
+        site = Site(sites.old, plait_broker.objects)
+        site.cluster = sites.link
+        for _ in range(2):
+            await sites.link.interrupt(site.new_archiver().write(), of_kind(ConfirmCheckpoint))
+            await trio.sleep(1)
+        catalogue = plait_broker.node.metadata.catalogue
+        catalogue.archives = catalogue.archives.from_sections(catalogue.archives.to_sections())
+        checkpoint = (await site.write()).checkpoint
+        assert (checkpoint.number, checkpoint.series) == (3, 1)
