@@ -21,7 +21,7 @@ from plait.archive import child as archiver_child
 from plait.archive.archiver import report
 from plait.archive.errors import BackupInvalid
 from plait.archive.location import check_url, read_key
-from plait.archive.pipe import Pipe
+from plait.archive.pipe import NO_REQUEST, Pipe
 from plait.archive.reader import Archive
 from plait.archive.settings import ArchiveSettings
 from plait.archive.store import Store
@@ -49,7 +49,8 @@ _logger = structlog.get_logger("plait.archive")
 
 def archive_settings(settings: Settings) -> ArchiveSettings:
     try:
-        url, key = check_url(settings.archive), read_key(settings.archive_key_file)
+        url = check_url(settings.archive)
+        key = read_key(settings.archive_key_file)
     except BackupInvalid as error:
         raise SettingsError(f"setting archive: {error.message}") from None
     return ArchiveSettings(
@@ -99,9 +100,12 @@ class ArchiverSupervisor:
 
     async def _wait_until(self, *, is_responsible: bool) -> None:
         """Wait for the same answer twice in a row, because nodes do not start at exactly the same time."""
-        was = False
-        while not ((now := await self._is_responsible() == is_responsible) and was):
-            was = now
+        matched_before = False
+        while True:
+            matches = await self._is_responsible() == is_responsible
+            if matches and matched_before:
+                return
+            matched_before = matches
             await trio.sleep(POLL_S)
 
     async def _run_while_responsible(self) -> str:
@@ -174,7 +178,7 @@ class _Restores:
 
 
 class _Child:
-    """A process that sends backup operations to this node. Its frames with the number 0 are reports."""
+    """A process that sends backup operations to this node."""
 
     def __init__(
         self,
@@ -185,7 +189,9 @@ class _Child:
         on_report: Callable[[Buffer], None] = lambda _: None,
     ) -> None:
         self._node = node
-        self._name, self._module, self._url = name, module, url
+        self._name = name
+        self._module = module
+        self._url = url
         self._on_report = on_report
 
     async def run(self, arguments: object) -> str:
@@ -214,13 +220,15 @@ class _Child:
         failure = f"the {self._name} process ended unexpectedly"
         async with trio.open_nursery() as nursery:
             with suppress(trio.BrokenResourceError):
-                await pipe.send(0, False, msgpack.encode(arguments))
-                while not (frame := await pipe.receive())[1]:
-                    if frame[0]:
-                        nursery.start_soon(self._answer, pipe, frame[0], frame[2])
+                await pipe.send(NO_REQUEST, False, msgpack.encode(arguments))
+                frame = await pipe.receive()
+                while not frame.is_error:
+                    if frame.number == NO_REQUEST:
+                        self._on_report(frame.payload)
                     else:
-                        self._on_report(frame[2])
-                failure = frame[2].decode()
+                        nursery.start_soon(self._answer, pipe, frame.number, frame.payload)
+                    frame = await pipe.receive()
+                failure = frame.payload.decode()
             nursery.cancel_scope.cancel()
         return failure
 

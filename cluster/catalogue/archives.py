@@ -32,11 +32,22 @@ class Archives:
             case RecordClaim():
                 self._histories.claim(msgpack.decode(command.claim, type=Claim))
             case RecordCheckpoint():
-                self._histories.confirm(command.archive_id, command.checkpoint_id, command.damaged_objects)
+                self._confirm(command)
             case RecordArchive(role="forgotten"):
                 self._reports = {key: report for key, report in self._reports.items() if report.url != command.url}
             case RecordArchive():
                 self._record(command)
+
+    def _confirm(self, command: RecordCheckpoint) -> None:
+        """After a move, the old URL's last error no longer holds, and no checkpoint is due there."""
+        before = self._histories.histories.get(command.archive_id)
+        self._histories.confirm(command.archive_id, command.checkpoint_id, command.damaged_objects)
+        new_url = self._histories.histories[command.archive_id].node_url
+        if before is None or before.node_url == new_url:
+            return
+        key = before.node_url, "archive"
+        if key in self._reports:
+            self._reports[key] = replace(self._reports[key], interval_ms=0, error=f"it has moved to {new_url}")
 
     def _record(self, report: RecordArchive) -> None:
         # Before the first checkpoint, the age counts from the first attempt.

@@ -16,7 +16,7 @@ import trio
 from msgspec import msgpack
 
 from plait.archive.archiver import Archiver
-from plait.archive.pipe import Pipe
+from plait.archive.pipe import NO_REQUEST, Frame, Pipe
 from plait.archive.settings import ArchiveSettings
 from plait.archive.store import Store
 from plait.backup_protocol.operations import Cluster
@@ -24,27 +24,29 @@ from plait.wire.errors import PlaitError, from_wire
 
 
 class _Broker:
+    """Sends operations over the pipe, and matches the responses to them."""
+
     def __init__(self, pipe: Pipe) -> None:
         self._pipe = pipe
         self._numbers = count(1)
-        self._waiting: dict[int, trio.MemorySendChannel[tuple[bool, bytearray]]] = {}
+        self._waiting: dict[int, trio.MemorySendChannel[Frame]] = {}
 
     async def call(self, operation: bytes) -> bytearray:
         number = next(self._numbers)
-        self._waiting[number], answers = trio.open_memory_channel[tuple[bool, bytearray]](1)
+        self._waiting[number], answers = trio.open_memory_channel[Frame](1)
         with trio.CancelScope(shield=True), suppress(trio.BrokenResourceError):  # never half a frame
             await self._pipe.send(number, False, operation)
-        is_error, payload = await answers.receive()
-        if is_error:
-            code, message = msgpack.decode(payload)
+        response = await answers.receive()
+        if response.is_error:
+            code, message = msgpack.decode(response.payload)
             raise from_wire(code, message, {})
-        return payload
+        return response.payload
 
     async def receive(self) -> NoReturn:
         with suppress(trio.BrokenResourceError):
             while True:
-                number, is_error, payload = await self._pipe.receive()
-                self._waiting.pop(number).send_nowait((is_error, payload))
+                response = await self._pipe.receive()
+                self._waiting.pop(response.number).send_nowait(response)
         os._exit(0)  # a thread may be in a long upload
 
 
@@ -52,7 +54,9 @@ async def run_child(work: Callable[[Cluster, Pipe, bytearray], Awaitable[None]])
     """Run `work` with the broker's first frame, and send its error, or an empty one, as the last frame."""
     pipe = Pipe(trio.SocketStream(trio.socket.from_stdlib_socket(socket.socket(fileno=0))))
     with suppress(trio.BrokenResourceError):
-        arguments, broker, failure = (await pipe.receive())[2], _Broker(pipe), ""
+        arguments = (await pipe.receive()).payload
+        broker = _Broker(pipe)
+        failure = ""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(broker.receive)
             try:
@@ -60,7 +64,7 @@ async def run_child(work: Callable[[Cluster, Pipe, bytearray], Awaitable[None]])
             except PlaitError as error:
                 failure = error.message
             with suppress(trio.BrokenResourceError):
-                await pipe.send(0, True, failure.encode(errors="replace"))
+                await pipe.send(NO_REQUEST, True, failure.encode(errors="replace"))
 
 
 async def _archive(cluster: Cluster, pipe: Pipe, arguments: bytearray) -> None:

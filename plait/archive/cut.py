@@ -52,25 +52,25 @@ async def open_cut(cluster: Cluster, skip_unavailable: bool, known_version: int 
 
 
 def check_omitted(omitted: list[Omitted], skip_unavailable: bool) -> None:
-    has_offsets = any(each.name == OFFSETS_TOPIC for each in omitted)
-    if has_offsets or (omitted and not skip_unavailable):
-        advice = (
-            "because committed offsets cannot be skipped"
-            if has_offsets
-            else "or pass --skip-unavailable to back up the rest"
-        )
-        raise Unavailable(
-            f"cannot read {abridged(omitted)}; no backup was written: bring the nodes back, {advice}"
-        )
+    """Raise Unavailable unless a backup may lack these partitions."""
+    if any(partition.name == OFFSETS_TOPIC for partition in omitted):
+        advice = "because committed offsets cannot be skipped"
+    elif omitted and not skip_unavailable:
+        advice = "or pass --skip-unavailable to back up the rest"
+    else:
+        return
+    raise Unavailable(f"cannot read {abridged(omitted)}; no backup was written: bring the nodes back, {advice}")
 
 
 async def state_chunks(cluster: Cluster, cut: Cut, part: Part) -> AsyncIterator[StateChunk]:
     """Yield at least one chunk."""
-    position, size_bytes = 0, 1
-    while position < size_bytes:
+    position = 0
+    while True:
         chunk = await cluster.run(ReadState(cut.id, part, position))
-        position, size_bytes = position + len(chunk.data), chunk.size_bytes
         yield chunk
+        position += len(chunk.data)
+        if position >= chunk.size_bytes:
+            return
 
 
 async def batch_pages(cluster: Cluster, cut: Cut, part: Part, first: int, end: int) -> AsyncIterator[Batches]:

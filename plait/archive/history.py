@@ -62,6 +62,7 @@ class History:
         """The accepted claim for the next checkpoint. A cluster below feature level 9 has none."""
         self.serves_nodes = settings.is_node
         """Whether the nodes read tiered records from this very place. Known after `admit`."""
+        self.take_over_warning = ""
 
     @property
     def parent(self) -> Checkpoint | None:
@@ -85,10 +86,10 @@ class History:
             self.serves_nodes = await self._probe(ask_node=bool(cut.archive_url))
         if not self._takes_over:
             problem = self._rollback_problem(cut, index) or self._report_problem(cut)
-            if is_first and not problem:
-                problem = await self._tier_problem(cut)
             if problem:
                 raise await self._refusal(problem)
+        if is_first and self.serves_nodes:
+            await self._check_tiers(cut)
         if cut.has_histories:
             claim = self._new_claim(cut)
             await self._ask(ClaimCheckpoint(claim))
@@ -123,6 +124,7 @@ class History:
         self._last_number = checkpoint.number
         self.claim = None
         self._takes_over = False
+        self.take_over_warning = ""
 
     def _new_claim(self, cut: Cut) -> Claim:
         archive_id = ""
@@ -170,20 +172,31 @@ class History:
                 return lacks_checkpoint(self._settings.url, report.checkpoint)
         return ""
 
+    async def _check_tiers(self, cut: Cut) -> None:
+        """Before the nodes change to another archive or history, check that it has their latest tiered records."""
+        if not self._takes_over and self._is_known_to_serve_nodes(cut):
+            return
+        problem = await self._tier_problem(cut)
+        if not problem:
+            return
+        if not self._takes_over:
+            advice = "mount the archive that has them, or copy it here with `plait backup OLD_URL --copy-to URL`"
+            raise await self._refusal(f"{problem}; {advice}")
+        self.take_over_warning = f"{problem}; they cannot be read until you put their objects back"
+        if self._last_number:
+            self.take_over_warning += (
+                f"; checkpoint {self._last_number} may have them, so save them before it expires: "
+                f"`plait restore URL --checkpoint {self._last_number} --only NAME --as COPY`"
+            )
+
     async def _tier_problem(self, cut: Cut) -> str:
-        """Before the nodes change to another archive, check that it has their latest tiered records."""
-        if not self.serves_nodes or self._is_known_to_serve_nodes(cut):
-            return ""
         for part in cut.parts:
             if part.kind != "messages":
                 continue
             state = await self._cluster.run(ReadState(cut.id, part, AFTER_ANY_STATE))
             own = [span.blob for span in state.tier.spans if span.cluster_id == self._archive.cluster_id]
             for error in (await self._archive.verify(own[-1:])).values():
-                return (
-                    f"{self._settings.url} lacks the tiered records of {part.name!r}: {error.finding}; mount the "
-                    "archive that has them, or copy it here with `plait backup OLD_URL --copy-to URL`"
-                )
+                return f"{self._settings.url} lacks the tiered records of {part.name!r}: {error.finding}"
         return ""
 
     def _is_known_to_serve_nodes(self, cut: Cut) -> bool:
@@ -223,4 +236,7 @@ class History:
         return WrongHistory(problem)
 
     def _fenced(self) -> Fenced:
-        return Fenced(f"another process has written a checkpoint to {self._archive.url}; this one has stopped")
+        return Fenced(
+            f"another process has written a checkpoint to {self._archive.url}; this one has stopped: "
+            "run one archiver at a time, and none by hand if that is the nodes' --archive"
+        )

@@ -1,14 +1,24 @@
-"""The frames between a broker and its archiver process: a request number, an error flag and a payload."""
+"""The frames between a broker and its child process, which archives or restores."""
 
 from __future__ import annotations
 
 from struct import Struct
+from typing import NamedTuple
 
 import trio
 
 from plait.wire import Buffer
 
+NO_REQUEST = 0
+"""The number of the child's arguments, of its reports, and of its last frame."""
 _HEAD = Struct("<Q?I")
+
+
+class Frame(NamedTuple):
+    number: int
+    """The same in a request and its response."""
+    is_error: bool
+    payload: bytearray
 
 
 class Pipe:
@@ -22,14 +32,15 @@ class Pipe:
         async with self._lock:
             await self._stream.send_all(_HEAD.pack(number, is_error, len(payload)) + payload)
 
-    async def receive(self) -> tuple[int, bool, bytearray]:
+    async def receive(self) -> Frame:
         number, is_error, size_bytes = _HEAD.unpack(await self._read(_HEAD.size))
-        return number, is_error, await self._read(size_bytes)
+        return Frame(number, is_error, await self._read(size_bytes))
 
     async def _read(self, size_bytes: int) -> bytearray:
         data = bytearray()
         while len(data) < size_bytes:
-            if not (chunk := await self._stream.receive_some(size_bytes - len(data))):
+            chunk = await self._stream.receive_some(size_bytes - len(data))
+            if not chunk:
                 raise trio.BrokenResourceError
             data += chunk
         return data

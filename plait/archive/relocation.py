@@ -22,7 +22,7 @@ COPIES_IN_FLIGHT = 8
 class Copied(Struct):
     cluster_id: str
     checkpoint: int
-    """The last one that both places have."""
+    """The source's last one when the copy began."""
     objects: int = 0
     size_bytes: int = 0
 

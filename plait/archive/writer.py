@@ -154,6 +154,8 @@ class Writer:
                     )
                 may_reuse = self._history.may_reuse_parent(cut)
                 await self._history.admit(cut, self.index)
+                if self._history.take_over_warning:
+                    self.warnings.append(self._history.take_over_warning)
                 if may_reuse:
                     await self._copier.copy(cut, self.index, self._history.serves_nodes)
                     self._warn_of_empty_place(cut)

@@ -8,7 +8,7 @@ import trio
 from msgspec import msgpack
 
 from plait.archive.child import run_child
-from plait.archive.pipe import Pipe
+from plait.archive.pipe import NO_REQUEST, Pipe
 from plait.archive.settings import ArchiveSettings
 from plait.backup_protocol.operations import Cluster
 from plait.backup_protocol.restores import RestoreJob
@@ -31,9 +31,9 @@ async def _restore(cluster: Cluster, pipe: Pipe, arguments: bytearray) -> None:
     async def report() -> None:
         with suppress(trio.BrokenResourceError):
             while job.state == "running":
-                await pipe.send(0, False, msgpack.encode(job))
+                await pipe.send(NO_REQUEST, False, msgpack.encode(job))
                 await trio.sleep(REPORT_S)
-            await pipe.send(0, False, msgpack.encode(job))
+            await pipe.send(NO_REQUEST, False, msgpack.encode(job))
 
     Progress.listener = note
     async with trio.open_nursery() as nursery:

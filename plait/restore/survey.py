@@ -35,7 +35,8 @@ class Survey(Struct):
         """Raise BackupInvalid if loading checkpoint `number` would replace the data of another archive."""
         if self.is_other_history:
             raise BackupInvalid(
-                f"the cluster was loaded from another archive than {archive.url}; pass that archive's URL, "
+                f"the cluster was loaded from another archive than {archive.url}, or before its --take-over; "
+                f"pass that archive's URL, "
                 f"or --checkpoint {number} to discard what it holds"
             )
 

@@ -31,7 +31,10 @@ HOST = "broker"
 
 
 def in_virtual_time(test: Callable[..., Awaitable[None]]) -> Callable[..., None]:
-    """Decorate an async test whose first parameter is `plait_broker`. It has `connect`, `node` and `objects`."""
+    """Decorate an async test whose first parameter is `plait_broker`.
+
+    That has `connect`, `node`, the archive's `objects`, and the node's reader of them, `stored`.
+    """
 
     async def scenario(random: Random, arguments: dict[str, Any]) -> None:
         internet = Internet(random)
@@ -52,7 +55,7 @@ def in_virtual_time(test: Callable[..., Awaitable[None]]) -> Callable[..., None]
             connect = partial(
                 plait.connect, f"{HOST}:{NATIVE_PORT}", namespace="test", environment=client_environment
             )
-            await test(SimpleNamespace(connect=connect, node=node, objects=objects), **arguments)
+            await test(SimpleNamespace(connect=connect, node=node, objects=objects, stored=stored), **arguments)
             nursery.cancel_scope.cancel()
 
     @wraps(test)

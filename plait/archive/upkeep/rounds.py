@@ -121,7 +121,10 @@ class Upkeep:
         expiry = None
         if self._settings.keep_ms is not None:
             expiry = await find_expiry(self._archive, first, latest, self._settings.keep_ms)
-        self._findings.oldest_kept = expiry.oldest.number if expiry else first
+        if expiry is not None:
+            self._findings.oldest_kept = expiry.oldest.number
+        elif not self._findings.oldest_kept:  # later, a higher first number means that checkpoints were lost
+            self._findings.oldest_kept = first
         try:
             if expiry is not None and not await delete_checkpoints(self._archive, expiry, until_s):
                 return None

@@ -181,7 +181,8 @@ async def _copy_archives(options: Options, settings: ArchiveSettings, url: str) 
     for source, destination in pairs:
         copied = await copy_archive(source, destination)
         summary = (
-            f"copied {plural(copied.objects, 'object')}: {destination.url} has checkpoint {copied.checkpoint}"
+            f"copied {plural(copied.objects, 'object')}: {destination.url} "
+            f"has all that the original needs for checkpoint {copied.checkpoint}"
         )
         emit(options, to_builtins(copied), summary)
 

@@ -119,3 +119,31 @@ async def test_checkpoint_that_was_stored_but_not_confirmed_is_continued(plait_b
         catalogue.archives = catalogue.archives.from_sections(catalogue.archives.to_sections())
         checkpoint = (await site.write()).checkpoint
         assert (checkpoint.number, checkpoint.series) == (3, 1)
+
+
+@in_virtual_time
+async def test_old_url_is_not_late_after_a_move(plait_broker):
+    async with plait_broker.connect() as client:
+        site = Site(client, plait_broker.objects)
+        await site.write()
+        await trio.sleep(100)
+        plait_broker.stored.url = "s3://new"
+        settings = ArchiveSettings("s3://new", b"", 1_000, None, is_node=True)
+        await Archiver(site.cluster, SimStore(Objects(site.objects)), settings, site.random).write()
+        old, new = (await client.cluster_status())["archives"]
+        assert (old["late"], old["error"]) == (False, "it has moved to s3://new")
+        assert new["checkpoint"] == 2
+
+
+@in_virtual_time
+async def test_take_over_warns_of_tiered_records_that_are_gone(plait_broker):
+    async with tiered(plait_broker) as (_, site, _, _):
+        await site.write()
+        for name in [name for name in site.objects if "-g" in name]:
+            del site.objects[name]
+        warnings = []
+        taking = archiver(site, site.objects, takes_over=True)
+        taking.on_problem = warnings.append
+        await taking.write()
+        assert "lacks the tiered records of 'test.log'" in warnings[0]
+        assert "--checkpoint 1 --only" in warnings[0]

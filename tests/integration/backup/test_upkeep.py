@@ -105,3 +105,13 @@ async def test_store_that_refuses_deletions_still_gets_checkpoints_and_checks(pl
         assert "Access Denied" in (await status_after(client, site, 1))["error"]
         del site.objects[max(site.objects, key=lambda name: len(site.objects[name]))]
         assert (await status_after(client, site, 8))["damaged_objects"] == 1
+
+
+@pytest.mark.parametrize("number", [1, 2])
+@in_virtual_time
+async def test_lost_checkpoint_stays_counted(plait_broker, number):
+    async with plait_broker.connect() as client:
+        site = Site(client, plait_broker.objects)
+        await status_after(client, site, 3)
+        del site.objects[f"{client.cluster_id}/checkpoints/{number:010}"]
+        assert (await status_after(client, site, 12))["damaged_objects"] == 1
