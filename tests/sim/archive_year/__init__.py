@@ -1,0 +1,1 @@
+"""A year of the real archiver in virtual time, against a model of the cluster."""
