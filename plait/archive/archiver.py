@@ -22,6 +22,7 @@ from plait.wire.errors import AuthenticationFailed, Closed, PermissionDenied, Pl
 RETRY_S = 1.0
 RETRY_S_MAX = 60.0
 REPORT_S = 10
+SINGLE_ATTEMPTS = 5
 
 
 class _OpenArchive(Struct):
@@ -59,6 +60,15 @@ class Archiver:
                 due_s = trio.current_time() + min(retry_s, interval_s)
                 retry_s = min(2 * retry_s, RETRY_S_MAX)
             await trio.sleep_until(due_s)
+
+    async def write_single(self) -> None:
+        """Write one checkpoint, and start again if another archiver's comes first."""
+        for _ in range(SINGLE_ATTEMPTS - 1):
+            with suppress(Fenced):
+                await self.write()
+                return
+            self._opened = None
+        await self.write()
 
     async def write(self) -> None:
         """Write one checkpoint, and then do some upkeep."""

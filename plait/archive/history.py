@@ -202,10 +202,14 @@ class History:
     def _is_known_to_serve_nodes(self, cut: Cut) -> bool:
         if self.last is None or cut.archives is None:
             return False
+        reports = [
+            report for report in cut.archives.reports if report.url == cut.archive_url and report.checkpoint
+        ]
+        if not reports:  # a tool may have copied the checkpoints to this new URL before their packs
+            return False
         if self.last.id:
             return self.last.archive_id == cut.archives.nodes_archive_id
-        reported = [(report.url, report.time_ms) for report in cut.archives.reports]
-        return not cut.archives.nodes_archive_id and (cut.archive_url, self.last.time_ms) in reported
+        return not cut.archives.nodes_archive_id and reports[0].time_ms == self.last.time_ms
 
     async def _probe(self, ask_node: bool) -> bool:
         """Check the store with a new object. Return whether a node finds that object in its own archive."""

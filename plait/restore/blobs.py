@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import AsyncIterator, Iterable, Iterator
 
-from plait.archive.errors import Damaged
+from plait.archive.errors import Damaged, abridged
 from plait.archive.format import SavedPart
 from plait.archive.reader import Archive
 from plait.archive.tasks import for_each
@@ -36,7 +36,7 @@ async def verify_blobs(archive: Archive, blobs: Iterable[Blob], progress: Progre
 
 async def find_tier_damage(archive: Archive, starts: Iterable[tuple[SavedPart, int]]) -> list[str]:
     """Describe the missing and truncated objects of each part's tier, from an offset on."""
-    findings = []
+    places: dict[str, list[str]] = {}  # by finding, because partitions share packs
     last_blobs: dict[str, dict[str, Blob]] = defaultdict(dict)  # by cluster and pack
     ends: dict[str, dict[str, int]] = defaultdict(dict)  # by pack and partition
     for saved, start in starts:
@@ -47,7 +47,7 @@ async def find_tier_damage(archive: Archive, starts: Iterable[tuple[SavedPart, i
             try:
                 extents = await archive.extents(span, start)
             except Damaged as error:
-                findings.append(f"{error.finding} ({partition}, before offset {span.end})")
+                places.setdefault(error.finding, []).append(f"{partition}, before offset {span.end}")
                 continue
             by_pack = last_blobs[span.cluster_id]
             for extent in extents:
@@ -59,8 +59,8 @@ async def find_tier_damage(archive: Archive, starts: Iterable[tuple[SavedPart, i
         damaged = await archive.of_cluster(cluster_id).find_damage(list(by_pack.values()))
         for pack, damage in damaged.items():
             for partition, end in ends[pack].items():
-                findings.append(f"{damage.finding} ({partition}, before offset {end})")
-    return findings
+                places.setdefault(damage.finding, []).append(f"{partition}, before offset {end}")
+    return [f"{finding} ({abridged(partitions)})" for finding, partitions in places.items()]
 
 
 def _grouped(blobs: Iterable[Blob]) -> Iterator[list[Blob]]:

@@ -255,7 +255,10 @@ class ArchivedBackup:
             # Every checkpoint needs those objects, so a refusal would leave no way to restore the rest.
             self._tier_damage = findings
         elif findings:
-            raise Damaged(abridged(findings), "put it back, or restore into a cluster that has the same --archive")
+            raise Damaged(
+                abridged(findings),
+                "put it back, or restore only the other records, into a cluster that has the same --archive",
+            )
 
     def _downloaded(self, saved: SavedPart, start: int = 0) -> list[Span]:
         """Return the spans from `start` on whose records the restore copies to the nodes."""

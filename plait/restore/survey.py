@@ -36,8 +36,7 @@ class Survey(Struct):
         if self.is_other_history:
             raise BackupInvalid(
                 f"the cluster was loaded from another archive than {archive.url}, or before its --take-over; "
-                f"pass that archive's URL, "
-                f"or --checkpoint {number} to discard what it holds"
+                f"pass that archive's URL, or --checkpoint {number} or a later one to discard what it holds"
             )
 
     def check_not_beyond(self, archive: Archive, last: int, number: int) -> None:

@@ -168,7 +168,7 @@ async def _archive(options: Options, settings: ArchiveSettings, client: Client) 
     archiver = Archiver(cluster_of(client), Store(settings.url), settings, Random())
     archiver.on_checkpoint = partial(print_checkpoint, options, "wrote")
     archiver.on_problem = warn
-    await (archiver.follow() if settings.interval_ms else archiver.write())
+    await (archiver.follow() if settings.interval_ms else archiver.write_single())
 
 
 async def _copy_archives(options: Options, settings: ArchiveSettings, url: str) -> None:

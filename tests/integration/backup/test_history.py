@@ -147,3 +147,13 @@ async def test_take_over_warns_of_tiered_records_that_are_gone(plait_broker):
         await taking.write()
         assert "lacks the tiered records of 'test.log'" in warnings[0]
         assert "--checkpoint 1 --only" in warnings[0]
+
+
+@pytest.mark.parametrize("copied", ["checkpoints", "nothing"])
+@in_virtual_time
+async def test_new_url_without_the_tiered_records_is_refused(plait_broker, copied):
+    async with tiered(plait_broker) as (_, site, _, _):
+        await site.write()
+        plait_broker.stored.url = "s3://new"
+        unfinished = Objects({name: data for name, data in site.objects.items() if copied in name})
+        await assert_refused(site, unfinished, "lacks the tiered records of 'test.log'")

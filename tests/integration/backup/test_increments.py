@@ -86,6 +86,8 @@ async def test_writer_is_fenced_even_if_its_next_number_has_expired(plait_broker
         with pytest.raises(Fenced):
             await stale.write()
         assert site.objects == before
+        await stale.write_single()
+        assert (await client.cluster_status())["archives"][0]["checkpoint"] == 5
         site.objects.create = site.objects.__setitem__
         with pytest.raises(BackupInvalid, match="If-None-Match"):
             await site.new_archiver().write()
