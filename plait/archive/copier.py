@@ -14,8 +14,8 @@ from plait.archive.codec import digest_of
 from plait.archive.cut import batch_pages, state_chunks
 from plait.archive.findings import Findings
 from plait.archive.format import DEFINITIONS_GROUP, Index, SavedPart, blobs_of, is_tier_pack
-from plait.archive.packs import LARGE_TIERED, SMALL_TIERED, UNTIERED, PackWriter, own_packs
-from plait.archive.small_extents import count_batches, is_small_page, small_tail, worth_merging
+from plait.archive.packs import UNTIERED, PackWriter, own_packs, shared_packs
+from plait.archive.small_extents import count_batches, small_tail, worth_merging
 from plait.archive.tasks import for_each
 from plait.backup_protocol.operations import RANGES_MAX, Cluster, CountRecords, Cut, Part, StateChunk
 from plait.backup_protocol.pages import PAGE_BYTES
@@ -153,10 +153,8 @@ class Copier:
                 kind = UNTIERED
             elif is_busy:
                 kind = own_packs(part.group)
-            elif is_small_page(len(page.data), batches):
-                kind = SMALL_TIERED
             else:
-                kind = LARGE_TIERED
+                kind = shared_packs(len(page.data), batches)
             blob = await self._packs.add(page.data, kind)
             extents.append(Extent(first, page.end, page.records, blob, *page.latest, batches=batches))
             first = page.end

@@ -36,6 +36,13 @@ class StoreFailed(PlaitError):
     code = "io_error"
 
 
+class ReadFailed(StoreFailed):
+    def __init__(self, url: str, cause: str) -> None:
+        super().__init__(f"cannot read {url}: {cause}")
+        self.object_name = url.rpartition("/")[2]
+        self.cause = cause
+
+
 class Fenced(PlaitError):
     """Another process has written to the same archive."""
 

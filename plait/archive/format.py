@@ -17,6 +17,7 @@ LEVEL_8_FORMAT = 2
 """Written until the cluster has feature level 9, so that version 0.3 can continue the archive."""
 CHECKPOINTS = "checkpoints"
 PACKS = "packs"
+HOLDS = "holds"
 NUMBER_DIGITS = 10
 DEFINITIONS_GROUP = 0
 TIER_MARK = "-g"

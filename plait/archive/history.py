@@ -15,7 +15,8 @@ from msgspec.structs import replace
 
 from plait.archive.codec import digest_of
 from plait.archive.errors import Fenced, StoreFailed, WrongHistory
-from plait.archive.format import Checkpoint, Index, numbered
+from plait.archive.format import Checkpoint, Index, number_of, numbered
+from plait.archive.holds import Hold, store_hold
 from plait.archive.packs import new_pack_name
 from plait.archive.reader import Archive
 from plait.archive.settings import ArchiveSettings
@@ -30,7 +31,7 @@ from plait.backup_protocol.operations import (
     ReadState,
 )
 from plait.backup_protocol.tiers import Blob, Span
-from plait.wire.errors import InUse
+from plait.wire.errors import InUse, PlaitError
 
 PROBE = b"probe"
 AFTER_ANY_STATE = 1 << 40
@@ -81,6 +82,15 @@ class History:
 
     async def admit(self, cut: Cut, index: Index) -> None:
         """Check that the cut may become the next checkpoint, and claim an id for that. `index` is the parent's."""
+        try:
+            await self._admit(cut, index)
+        except WrongHistory as error:
+            has_another_owner = error.message == written_by_another(self._settings.url, self._last_number)
+            if has_another_owner and self.serves_nodes:
+                await self._hold_tiers(cut)
+            raise
+
+    async def _admit(self, cut: Cut, index: Index) -> None:
         is_first = not self._is_admitted
         if is_first and not self._settings.is_node:
             self.serves_nodes = await self._probe(ask_node=bool(cut.archive_url))
@@ -94,7 +104,7 @@ class History:
             claim = self._new_claim(cut)
             await self._ask(ClaimCheckpoint(claim))
             self.claim = claim
-        if is_first and self._settings.is_node:  # only now, so that a refused node writes nothing
+        if is_first and self._settings.is_node:  # only now, so that an empty mount point stays empty
             await self._probe(ask_node=False)
         self._is_admitted = True
 
@@ -190,14 +200,31 @@ class History:
             )
 
     async def _tier_problem(self, cut: Cut) -> str:
+        topics = await self._newest_lists(cut)
+        for blob, error in (await self._archive.verify(topics)).items():
+            return f"{self._settings.url} lacks the tiered records of {topics[blob]!r}: {error.finding}"
+        return ""
+
+    async def _hold_tiers(self, cut: Cut) -> None:
+        """A list is written after the packs that it names, so the newest list bounds them all."""
+        with suppress(PlaitError):  # the refusal matters more, and the next attempt repeats this
+            numbers = [number_of(blob.pack) for blob in await self._newest_lists(cut)]
+            if cut.omitted:  # the tier of an unavailable partition is unknown
+                numbers.append(self._last_number)
+            if numbers:
+                await store_hold(self._archive, Hold(self._last_number, max(numbers)))
+
+    async def _newest_lists(self, cut: Cut) -> dict[Blob, str]:
+        """Return the newest list of extents that each partition has in this folder, with its topic's name."""
+        topics = {}
         for part in cut.parts:
             if part.kind != "messages":
                 continue
             state = await self._cluster.run(ReadState(cut.id, part, AFTER_ANY_STATE))
             own = [span.blob for span in state.tier.spans if span.cluster_id == self._archive.cluster_id]
-            for error in (await self._archive.verify(own[-1:])).values():
-                return f"{self._settings.url} lacks the tiered records of {part.name!r}: {error.finding}"
-        return ""
+            if own:
+                topics[max(own, key=lambda blob: blob.pack)] = part.name
+        return topics
 
     def _is_known_to_serve_nodes(self, cut: Cut) -> bool:
         if self.last is None or cut.archives is None:

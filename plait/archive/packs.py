@@ -10,6 +10,7 @@ from msgspec import Struct
 from plait.archive.codec import checksum_of, digest_of
 from plait.archive.format import SHARED_TIER_SUFFIX, TIER_MARK, UploadedPack, is_tier_pack, numbered
 from plait.archive.reader import Archive
+from plait.archive.small_extents import is_small_page
 from plait.archive.tasks import for_each
 from plait.backup_protocol.tiers import Blob
 
@@ -28,6 +29,11 @@ UNTIERED = PackKind("states, indexes and untiered extents", "")
 SMALL_TIERED = PackKind("tiered extents that will be merged", SHARED_TIER_SUFFIX)
 LARGE_TIERED = PackKind("tiered extents that are large enough to stay", SHARED_TIER_SUFFIX)
 SPAN_LISTS = PackKind("lists of extents", SHARED_TIER_SUFFIX)
+
+
+def shared_packs(size_bytes: int, batches: int) -> PackKind:
+    """Return the kind for a tiered extent that shares a pack with those of other partitions."""
+    return SMALL_TIERED if is_small_page(size_bytes, batches) else LARGE_TIERED
 
 
 def own_packs(group: int) -> PackKind:

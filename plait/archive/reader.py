@@ -10,7 +10,7 @@ from msgspec import msgpack
 
 from plait.archive.codec import Codec
 from plait.archive.errors import BackupInvalid, Damaged, DamagedObject, StoreFailed, abridged
-from plait.archive.format import CHECKPOINTS, PACKS, Checkpoint, Delta, Index, is_checkpoint_name, numbered
+from plait.archive.format import CHECKPOINTS, HOLDS, PACKS, Checkpoint, Delta, Index, is_checkpoint_name, numbered
 from plait.archive.store import PAGE_NAMES, Store
 from plait.archive.tasks import for_each
 from plait.archive.timeline import checkpoint_at
@@ -43,6 +43,7 @@ class Archive:
         self.url = f"{store.url}/{folder}".rstrip("/")
         self.checkpoints = f"{folder}/{CHECKPOINTS}".lstrip("/")
         self.packs = f"{folder}/{PACKS}".lstrip("/")
+        self.holds = f"{folder}/{HOLDS}".lstrip("/")
         self.cluster_id = self.url.rpartition("/")[2]
 
     def of_cluster(self, cluster_id: str) -> Archive:
@@ -76,9 +77,9 @@ class Archive:
                 return numbers, has_more
             cursor = max(names)
 
-    async def numbers(self, first: int = 1) -> list[int]:
+    async def numbers(self) -> list[int]:
         """List every checkpoint, which no routine step may do."""
-        numbers, has_more = await self.number_page(first - 1)
+        numbers, has_more = await self.number_page(0)
         while has_more:
             more, has_more = await self.number_page(numbers[-1])
             numbers += more
@@ -149,9 +150,6 @@ class Archive:
     async def read(self, blob: Blob) -> bytes:
         (data,) = await self.read_run([blob])
         return data
-
-    async def read_all(self, blobs: Iterable[Blob]) -> bytes:
-        return b"".join(await self.read_many(list(blobs)))
 
     async def read_many(self, blobs: Sequence[Blob]) -> list[bytes]:
         outcomes: dict[Blob, ReadOutcome] = {}

@@ -38,7 +38,15 @@ async def check_destination(source: Archive, destination: Archive) -> None:
         newest = await source.checkpoint(ours)
         is_same = newest.archive_id == (await destination.checkpoint(theirs)).archive_id
     else:
-        is_same = await source.checkpoint(common) == await destination.checkpoint(common)
+        original = await source.checkpoint(common)
+        copy = await destination.checkpoint(common)
+        is_same = original == copy
+        if not is_same and copy.parent_id and copy.parent_id == original.parent_id:
+            raise BackupInvalid(
+                f"each place has its own checkpoint {common}; nothing was copied: if `plait cluster status` shows "
+                "new checkpoints in the new place, the move is complete; otherwise delete "
+                f"{destination.store.url}/{destination.path_of(numbered(common))}, and run the command again"
+            )
     if not is_same:
         raise BackupInvalid(
             f"{destination.url} has checkpoints of another history; nothing was copied: choose an empty place"

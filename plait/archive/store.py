@@ -11,7 +11,7 @@ import trio
 from plait.archive.backends.bucket import Bucket
 from plait.archive.backends.directory import Directory
 from plait.archive.backends.interface import Backend, ConditionRejected
-from plait.archive.errors import BackupInvalid, StoreFailed
+from plait.archive.errors import BackupInvalid, ReadFailed, StoreFailed
 
 T = TypeVar("T")
 PAGE_NAMES = 1_000
@@ -135,6 +135,8 @@ class Store:
             raise self._lacks_conditional_writes(_one_line(error)) from None
         except Exception as error:  # from the backend, or from the caller's `decode`
             cause = _one_line(error)
+        if verb == "read":
+            raise ReadFailed(f"{self.url}/{name}", cause)
         raise StoreFailed(f"cannot {verb} {self.url}/{name}: {cause}")
 
     async def _run(self, request: Callable[[], T]) -> T:

@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import AsyncIterator, Iterable, Iterator
 
+from msgspec import Struct
+
 from plait.archive.errors import Damaged, abridged
 from plait.archive.format import SavedPart
-from plait.archive.reader import Archive
+from plait.archive.reader import Archive, ReadOutcome
 from plait.archive.tasks import for_each
-from plait.backup_protocol.tiers import Blob
+from plait.backup_protocol.tiers import Blob, decode_extents
 from plait.progress import Progress
 
 READS_IN_FLIGHT = 8
@@ -34,33 +36,55 @@ async def verify_blobs(archive: Archive, blobs: Iterable[Blob], progress: Progre
     await for_each(_grouped(as_stored), read, READS_IN_FLIGHT)
 
 
+class _NeededSpan(Struct):
+    partition: str
+    start: int
+    end: int
+
+
 async def find_tier_damage(archive: Archive, starts: Iterable[tuple[SavedPart, int]]) -> list[str]:
     """Describe the missing and truncated objects of each part's tier, from an offset on."""
-    places: dict[str, list[str]] = {}  # by finding, because partitions share packs
-    last_blobs: dict[str, dict[str, Blob]] = defaultdict(dict)  # by cluster and pack
-    ends: dict[str, dict[str, int]] = defaultdict(dict)  # by pack and partition
+    by_cluster: dict[str, dict[Blob, list[_NeededSpan]]] = defaultdict(dict)
     for saved, start in starts:
         partition = f"{saved.part.name}/{saved.part.partition}"
         for span in saved.spans:
-            if span.end <= start:
+            if span.end > start:
+                needed = _NeededSpan(partition, start, span.end)
+                by_cluster[span.cluster_id].setdefault(span.blob, []).append(needed)
+    findings = []
+    for cluster_id, spans in by_cluster.items():
+        findings += await _find_span_damage(archive.of_cluster(cluster_id), spans)
+    return findings
+
+
+async def _find_span_damage(archive: Archive, spans: dict[Blob, list[_NeededSpan]]) -> list[str]:
+    """The keys of `spans` are their lists of extents."""
+    damage: dict[str, Damaged] = {}  # by pack
+    last_blobs: dict[str, Blob] = {}  # by pack
+    ends: dict[str, dict[str, int]] = defaultdict(dict)  # by pack and partition
+
+    def need(blob: Blob, partition: str, end: int) -> None:
+        ends[blob.pack][partition] = max(end, ends[blob.pack].get(partition, 0))
+        if blob.pack not in last_blobs or blob.start > last_blobs[blob.pack].start:
+            last_blobs[blob.pack] = blob
+
+    def on_list(blob: Blob, outcome: ReadOutcome) -> None:
+        for span in spans[blob]:
+            if isinstance(outcome, Damaged):
+                damage[blob.pack] = outcome
+                need(blob, span.partition, span.end)
                 continue
-            try:
-                extents = await archive.extents(span, start)
-            except Damaged as error:
-                places.setdefault(error.finding, []).append(f"{partition}, before offset {span.end}")
-                continue
-            by_pack = last_blobs[span.cluster_id]
-            for extent in extents:
-                blob = extent.blob
-                ends[blob.pack][partition] = extent.end
-                if blob.pack not in by_pack or blob.start > by_pack[blob.pack].start:
-                    by_pack[blob.pack] = blob
-    for cluster_id, by_pack in last_blobs.items():
-        damaged = await archive.of_cluster(cluster_id).find_damage(list(by_pack.values()))
-        for pack, damage in damaged.items():
-            for partition, end in ends[pack].items():
-                places.setdefault(damage.finding, []).append(f"{partition}, before offset {end}")
-    return [f"{finding} ({abridged(partitions)})" for finding, partitions in places.items()]
+            for extent in decode_extents(outcome):
+                if extent.end > span.start:
+                    need(extent.blob, span.partition, extent.end)
+
+    await archive.read_each(spans, on_list)
+    damage.update(await archive.find_damage(last_blobs.values()))
+    findings = []
+    for pack, error in sorted(damage.items()):
+        places = [f"{partition}, before offset {end}" for partition, end in sorted(ends[pack].items())]
+        findings.append(f"{error.finding} ({abridged(places)})")
+    return findings
 
 
 def _grouped(blobs: Iterable[Blob]) -> Iterator[list[Blob]]:

@@ -7,9 +7,8 @@ from msgspec.structs import replace
 
 from plait.archive.errors import Damaged, StoreFailed
 from plait.archive.format import SavedPart
-from plait.archive.packs import LARGE_TIERED, PACK_BYTES, SMALL_TIERED, PackWriter
+from plait.archive.packs import PACK_BYTES, PackWriter, shared_packs
 from plait.archive.reader import Archive
-from plait.archive.small_extents import is_small
 from plait.archive.tiers.merge_plan import split_by_weight
 from plait.archive.tiers.span_lists import SpanLists
 from plait.backup_protocol.tiers import Extent, Span
@@ -64,7 +63,7 @@ class BorrowedSpans:
             self._failed_at[span] = some
             blobs = await source.read_many([extent.blob for extent in some])
             for extent, data in zip(some, blobs, strict=True):
-                kind = SMALL_TIERED if is_small(extent) else LARGE_TIERED
+                kind = shared_packs(len(data), extent.batches)
                 copies.append(replace(extent, blob=await self._packs.add(data, kind)))
         self._failed_at.pop(span, None)
         return await self._lists.write(span.first, copies)

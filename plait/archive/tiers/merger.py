@@ -15,9 +15,9 @@ from msgspec import Struct
 from plait.archive.errors import DamagedObject, StoreFailed
 from plait.archive.findings import Findings
 from plait.archive.format import SavedPart
-from plait.archive.packs import LARGE_TIERED, SMALL_TIERED, PackWriter
+from plait.archive.packs import PackWriter, shared_packs
 from plait.archive.reader import Archive, ReadOutcome
-from plait.archive.small_extents import count_batches, is_small_page, join_batches
+from plait.archive.small_extents import count_batches, join_batches
 from plait.archive.tiers.merge_plan import SPAN_EXTENTS, Rewrite, plan_rewrites, split_by_weight
 from plait.archive.tiers.span_lists import CACHED_EXTENTS, SpanLists
 from plait.backup_protocol.pages import PAGE_BATCHES
@@ -144,7 +144,7 @@ class Merger:
         for extents in split_by_weight(rewrite, lambda extent: count_batches(data[extent.blob]), PAGE_BATCHES):
             joined = join_batches(data[extent.blob] for extent in extents)
             batches = count_batches(joined)
-            kind = SMALL_TIERED if is_small_page(len(joined), batches) else LARGE_TIERED
+            kind = shared_packs(len(joined), batches)
             merged.append(
                 Extent(
                     first=extents[0].first,

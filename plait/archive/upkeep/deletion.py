@@ -12,7 +12,7 @@ the needs of a few checkpoints, the *roots*, and relies on these invariants for 
 
 By 1 and 2, a pack up to the oldest kept checkpoint's number is needed only if that checkpoint or a later anchor
 needs it. By 3 and 4, the nodes need nothing more, if no topic was loading at some time between the deletion of
-the older checkpoints and the cut of the latest.
+the older checkpoints and the cut of the latest. A cluster with another history states its needs in a hold.
 
 A checkpoint's age counts only time that a monotonic clock has confirmed, so a wrong clock deletes nothing early.
 """
@@ -60,6 +60,8 @@ class Needs(Struct, frozen=True):
     """The highest number of a pack with such a list that could not be read, or 0."""
     no_restore_after: int | None
     """If no topic was loading after the expired checkpoints were deleted: the latest checkpoint at that time."""
+    held_up_to: int
+    """The highest number of a tier pack that a refused cluster may read (plait/archive/holds.py), or 0."""
 
 
 def may_delete(name: str, expiry: Expiry, needs: Needs | None = None) -> bool:
@@ -85,6 +87,8 @@ def may_delete(name: str, expiry: Expiry, needs: Needs | None = None) -> bool:
     if not needs.roots.issuperset(root_numbers(oldest.number, needs.latest)):
         return False
     if number_of(name) <= needs.unread_lists_up_to:  # the list may name it
+        return False
+    if number_of(name) <= needs.held_up_to:
         return False
     if needs.latest.omitted:  # the tier of an unavailable partition is unknown
         return False

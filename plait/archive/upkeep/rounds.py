@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import math
+from collections import Counter
 from itertools import islice
 
 import trio
 from msgspec import Struct
 
-from plait.archive.errors import StoreFailed, abridged
+from plait.archive.errors import ReadFailed, StoreFailed, abridged
 from plait.archive.findings import Findings
-from plait.archive.format import Checkpoint, Index, is_checkpoint_name
+from plait.archive.format import Checkpoint, Index, is_checkpoint_name, is_tier_pack
+from plait.archive.holds import Hold, prune_holds
 from plait.archive.reader import Archive
 from plait.archive.settings import ArchiveSettings
 from plait.archive.tiers.span_lists import SpanLists
@@ -27,6 +29,10 @@ ROUND_S_MAX = 3_600
 ROUNDS_PER_RETENTION = 10
 """A round and a merge are due after the shortest of these three periods."""
 DAMAGE_SHOWN = 2
+READ_ATTEMPTS = 3
+"""An object counts as damaged if its read fails after this many checkpoints, each of which the store has taken."""
+FRESH_HOLD_CHECKPOINTS = 2
+"""A hold that is no older than this comes from a cluster that is still running."""
 
 
 class _Round(Struct):
@@ -56,6 +62,9 @@ class Upkeep:
         self._next_period_s = trio.current_time()
         self._is_round_due = True
         self._round_failure = ""
+        self._holds: list[Hold] = []
+        self._hold_warning = ""
+        self._failed_reads: Counter[str] = Counter()
         self.is_merge_due = False
         """Whether the next checkpoint should merge the tiers' small extents."""
         self.failure = ""
@@ -74,9 +83,12 @@ class Upkeep:
                 await self._do_step(latest, index)
             elif self._settings.keep_ms is not None:
                 await self._do_whole_round(latest, index)
-            self.failure = self._round_failure
+            self.failure = self._round_failure or self._hold_warning
+            self._failed_reads.clear()
         except PlaitError as error:
             self.failure = f"old objects were not deleted or checked: {error.message}"
+            if isinstance(error, ReadFailed):
+                self._count_failed_read(error)
         in_use = (saved.spans + saved.offered_spans for saved in index.values())
         self._lists.forget_lists_except({span.blob for spans in in_use for span in spans})
 
@@ -87,10 +99,17 @@ class Upkeep:
             lines.insert(0, f"{len(damage):,} objects are missing or damaged")
         return lines
 
+    def _count_failed_read(self, error: ReadFailed) -> None:
+        self._failed_reads[error.object_name] += 1
+        if self._failed_reads[error.object_name] >= READ_ATTEMPTS:
+            self._findings.damage[error.object_name] = f"cannot be read ({error.cause})"
+
     def _describe(self, name: str) -> str:
         finding = self._archive.damaged(name, self._findings.damage[name]).finding
         if is_checkpoint_name(name):
             return f"{finding}, so that checkpoint cannot be restored"
+        if self._references is None and is_tier_pack(name):
+            return f"{finding}; put it back, because it may have the only copy of tiered records"
         records = self._references.tiered_records_in(name) if self._references else []
         if records:
             return f"{finding}; put it back, because it has the only copy of records of {abridged(records)}"
@@ -126,8 +145,10 @@ class Upkeep:
         elif not self._findings.oldest_kept:  # later, a higher first number means that checkpoints were lost
             self._findings.oldest_kept = first
         try:
-            if expiry is not None and not await delete_checkpoints(self._archive, expiry, until_s):
-                return None
+            if expiry is not None:
+                if not await delete_checkpoints(self._archive, expiry, until_s):
+                    return None
+                await self._read_holds(expiry)
         except StoreFailed as error:  # the round then only looks for damage
             self._findings.deletion_failure = error.message
             expiry = None
@@ -137,6 +158,16 @@ class Upkeep:
             no_restore_after = latest.number
         self._is_round_due = False
         return _Round(expiry, no_restore_after)
+
+    async def _read_holds(self, expiry: Expiry) -> None:
+        self._holds = await prune_holds(self._archive, expiry.oldest.number)
+        fresh_from = max(expiry.latest.number - FRESH_HOLD_CHECKPOINTS, expiry.latest.series)
+        self._hold_warning = ""
+        if any(hold.checkpoint >= fresh_from for hold in self._holds):
+            self._hold_warning = (
+                "another cluster with the same id uses this archive, so its tiered records are not deleted; "
+                "one of the two runs on copied disks: stop that one, or remove its --archive"
+            )
 
     def _end_round(self) -> None:
         cause = self._findings.deletion_failure
@@ -165,6 +196,7 @@ class Upkeep:
             packs=references.needed_bytes,
             unread_lists_up_to=references.unread_lists_up_to,
             no_restore_after=current.no_restore_after,
+            held_up_to=max((hold.packs_up_to for hold in self._holds), default=0),
         )
 
         def is_unneeded(pack: str) -> bool:

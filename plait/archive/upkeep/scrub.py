@@ -8,7 +8,7 @@ from itertools import islice
 import trio
 
 from plait.archive.codec import checksum_of
-from plait.archive.errors import DamagedObject
+from plait.archive.errors import DamagedObject, ReadFailed
 from plait.archive.findings import Findings
 from plait.archive.format import Checkpoint, UploadedPack, is_checkpoint_name, number_of, numbered
 from plait.archive.reader import CHANGED, Archive, size_problem
@@ -59,13 +59,15 @@ class Scrub:
             self._begin_cycle(references)
         self._credit_bytes = min(self._credit_bytes, 0) + self._step_bytes
         while self._queue and self._credit_bytes > 0:
-            name = self._queue.popleft()
-            self._findings.scrubbed = name if self._queue else ""
-            if self._is_kept(name, references):
-                self._credit_bytes -= self._cost_bytes(name, references)
+            name = self._queue[0]  # after a failure, the next step tries it again
+            is_kept = self._is_kept(name, references)
+            if is_kept:
                 await self._check(name, references)
-                if trio.current_time() > until_s:
-                    return
+                self._credit_bytes -= self._cost_bytes(name, references)
+            self._queue.popleft()
+            self._findings.scrubbed = name if self._queue else ""
+            if is_kept and trio.current_time() > until_s:
+                return
 
     def _is_kept(self, name: str, references: References) -> bool:
         if is_checkpoint_name(name):
@@ -95,6 +97,9 @@ class Scrub:
                 self.add_checkpoint(await self._archive.checkpoint(self._unread_checkpoint))
             except DamagedObject as error:
                 self._findings.add_damage(error)
+            except ReadFailed as error:
+                if error.object_name not in self._findings.damage:
+                    raise
             self._unread_checkpoint -= 1
 
     async def _check(self, name: str, references: References) -> None:
@@ -103,6 +108,10 @@ class Scrub:
             problem = await self._find_problem(name, references) if self._is_kept(name, references) else ""
         except DamagedObject as error:  # in the checkpoint that has the pack's checksum
             self._findings.add_damage(error)
+            problem = damage.get(name, "")
+        except ReadFailed as error:
+            if error.object_name not in damage:
+                raise
             problem = damage.get(name, "")
         damage.pop(name, None)
         if problem:

@@ -7,12 +7,13 @@ import trio
 
 from plait.archive.archiver import Archiver
 from plait.archive.errors import BackupInvalid, WrongHistory
+from plait.archive.holds import Hold, store_hold
 from plait.archive.reader import Archive
 from plait.archive.relocation import check_destination, copy_archive
 from plait.archive.settings import ArchiveSettings
 from plait.backup_protocol.operations import ConfirmCheckpoint
-from tests.integration.backup.simulated_archive import Site
-from tests.integration.backup.test_tier_upkeep import read, tiered
+from tests.integration.backup.simulated_archive import KEEP_S, Site
+from tests.integration.backup.test_tier_upkeep import read, settled_bytes, tiered
 from tests.integration.backup.two_sites import of_kind, one_site
 from tests.integration.virtual_time import in_virtual_time
 from tests.sim.cluster.gateways.archives import restored_values
@@ -28,6 +29,8 @@ async def assert_refused(site, objects, reason, is_node=True):
     before = dict(objects)
     with pytest.raises(WrongHistory, match=reason):
         await archiver(site, objects, is_node=is_node).write()
+    if "another history" in reason:
+        before |= {name: data for name, data in objects.items() if "/holds/" in name}
     assert dict(objects) == before
 
 
@@ -157,3 +160,42 @@ async def test_new_url_without_the_tiered_records_is_refused(plait_broker, copie
         plait_broker.stored.url = "s3://new"
         unfinished = Objects({name: data for name, data in site.objects.items() if copied in name})
         await assert_refused(site, unfinished, "lacks the tiered records of 'test.log'")
+
+
+@in_virtual_time
+async def test_hold_keeps_tiered_records_only_while_it_is_renewed(plait_broker):
+    async with tiered(plait_broker) as (client, site, _, _):
+        await site.write()
+        packs = {name for name in site.objects if "-g" in name}
+        await client.delete("log")
+        archive = Archive(SimStore(site.objects), client.cluster_id, b"")
+        for number in range(1, 10):
+            await store_hold(archive, Hold(number, packs_up_to=1))
+            await site.write(KEEP_S + 1)
+        assert packs <= site.objects.keys()
+        assert sum("/holds/" in name for name in site.objects) == 1
+        assert "another cluster with the same id" in (await client.cluster_status())["archives"][0]["error"]
+
+        assert await settled_bytes(site) < 20_000
+        assert not any("/holds/" in name for name in site.objects)
+        assert not (await client.cluster_status())["archives"][0]["error"]
+
+
+@in_virtual_time
+async def test_move_continues_after_both_places_stored_the_same_number(plait_broker):
+    async with one_site(plait_broker) as sites:
+        site = Site(sites.old, plait_broker.objects)
+        await site.write()
+        moved = Objects(site.objects)
+        site.cluster = sites.link
+        await sites.link.interrupt(archiver(site, moved, is_node=True).write(), of_kind(ConfirmCheckpoint))
+        await site.write(1)
+
+        old, new = (Archive(SimStore(objects), sites.old.cluster_id, b"") for objects in (site.objects, moved))
+        with pytest.raises(BackupInvalid, match=r"otherwise delete .*/0000000002,"):
+            await check_destination(old, new)
+        del moved[new.path_of("0000000002")]
+        await check_destination(old, new)
+        await copy_archive(old, new)
+        await archiver(site, moved, is_node=True).write()
+        assert (await new.choose()).number == 3

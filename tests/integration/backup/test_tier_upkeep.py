@@ -192,3 +192,31 @@ async def test_neighbouring_extents_share_a_request_but_not_their_damage(plait_b
                     found += [each.value.decode()]
         assert found == texts[: 6 - is_damaged]
         assert is_damaged or sum(each > 100_000 for each in sizes) == 2
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@in_virtual_time
+async def test_an_object_that_stays_unreadable_counts_as_damaged(plait_broker, restarts):
+    async def status_after_a_while():
+        for _ in range(20):
+            await site.write(0.1)
+        return (await client.cluster_status())["archives"][0]
+
+    def read_unless_tiered(name, *arguments):
+        if name in frozen:
+            raise OSError("it is in an archival storage class")
+        return read_any(name, *arguments)
+
+    async with tiered(plait_broker) as (client, site, _, _):
+        await site.write()
+        await site.write(1)
+        frozen = {name for name in site.objects if "-g" in name}
+        read_any = site.objects.read
+        site.objects.read = read_unless_tiered
+        if restarts:
+            site.archiver = site.new_archiver()
+        status = await status_after_a_while()
+        assert status["damaged_objects"]
+        assert "cannot be read (it is in an archival storage class); put it back" in status["error"]
+        frozen.clear()
+        assert not (await status_after_a_while())["damaged_objects"]

@@ -76,14 +76,15 @@ class Checker:
             checkpoint = await archive.checkpoint(number)
             confirmed = self._cluster.cuts[checkpoint.id]
             index = await archive.index(checkpoint)
-            groups = msgpack.decode(await archive.read_all(index.pop(DEFINITIONS_GROUP).state))
+            groups = msgpack.decode(b"".join(await archive.read_many(index.pop(DEFINITIONS_GROUP).state)))
             assert groups == sorted(index) == sorted(confirmed.partitions), f"checkpoint {number} has wrong topics"
             for group, partition in confirmed.partitions.items():
                 saved = index[group]
                 where = f"{partition.name} in checkpoint {number}"
                 found = await _read_records(archive, saved.spans, saved.extents, partition.start)
                 assert found == partition.batches[partition.start : partition.end], f"{where} has wrong records"
-                assert await archive.read_all(saved.state) == partition.state().data, f"{where} has a wrong state"
+                state = b"".join(await archive.read_many(saved.state))
+                assert state == partition.state().data, f"{where} has a wrong state"
         except Damaged as error:
             raise AssertionError(f"checkpoint {number} is unreadable: {error.finding}") from None
         return confirmed

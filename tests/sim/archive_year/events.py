@@ -60,6 +60,19 @@ async def copy_writes_first(world):
     world.restart()
 
 
+async def copy_outlives_the_kept_checkpoints(world):
+    """The copy owns the archive and deletes its topics, while the real cluster is refused."""
+    other = world.cluster.fork()
+    archiver = world.new_archiver(other)
+    for group in list(other.partitions):
+        other.delete(group)
+    for _ in range(KEPT + 2 * ROUND_CHECKPOINTS):
+        await world.write(archiver)
+        assert await world.write(world.new_archiver(world.cluster)), "both histories were continued"
+    assert not await world.write(world.new_archiver(world.cluster, takes_over=True))
+    world.restart()
+
+
 async def move(world, restarts_early=False):
     cluster = world.cluster
     old = cluster.objects
@@ -130,6 +143,7 @@ EVENTS = (
     restore_deleted_topic,
     copy_writes_second,
     copy_writes_first,
+    copy_outlives_the_kept_checkpoints,
     move,
     move_and_restart_early,
     empty_mount_point,

@@ -6,6 +6,7 @@ import pytest
 
 from cluster.catalogue.archive_histories import ArchiveHistories
 from plait.archive import writer
+from plait.archive.upkeep import rounds
 from tests.sim.archive_year import events
 from tests.sim.run import run_sim
 
@@ -46,3 +47,13 @@ def test_mutant_without_anchors_is_caught(monkeypatch):
     monkeypatch.setattr(writer, "adds_old_spans", lambda *_: False)
     with pytest.raises(AssertionError, match="is unreadable"):
         simulate(0, 100, [events.restore_deleted_topic])
+
+
+@pytest.mark.verify
+def test_mutant_that_ignores_holds_is_caught(monkeypatch):
+    async def no_holds(*_):
+        return []
+
+    monkeypatch.setattr(rounds, "prune_holds", no_holds)
+    with pytest.raises(AssertionError, match="is unreadable"):
+        simulate(0, 30, [events.copy_outlives_the_kept_checkpoints])

@@ -46,7 +46,7 @@ def test_exactly_the_packs_that_no_kept_checkpoint_uses_are_deleted(history, dat
     roots = root_numbers(oldest, latest)
     unreadable = data.draw(st.sets(st.sampled_from(roots), max_size=1))
     read = frozenset(roots) - unreadable
-    needs = Needs(latest, read, {name for root in read for name in uses[root]}, 0, latest.number - 1)
+    needs = Needs(latest, read, {name for root in read for name in uses[root]}, 0, latest.number - 1, 0)
 
     stored = set().union(*uses.values())
     needed = {name for number in uses if number >= oldest for name in uses[number]}
@@ -71,7 +71,7 @@ def test_steady_time_never_goes_back_or_outruns_the_real_time(steps):
 
 
 EXPIRY = Expiry(checkpoint(5), checkpoint(6), checkpoint(9), 4 * MINUTE_MS)
-NEEDS = Needs(checkpoint(10), frozenset({5, 10}), set(), 0, 9)
+NEEDS = Needs(checkpoint(10), frozenset({5, 10}), set(), 0, 9, 0)
 DOUBTS = {
     "too young": (replace(EXPIRY, keep_ms=5 * MINUTE_MS), NEEDS),
     "a clock jumped": (replace(EXPIRY, latest=checkpoint(9, unproven_ms=MINUTE_MS)), NEEDS),
@@ -79,6 +79,7 @@ DOUBTS = {
     "another archive": (replace(EXPIRY, oldest=checkpoint(5, archive_id="other")), NEEDS),
     "version 0.3": (replace(EXPIRY, oldest=checkpoint(5, archive_id="")), NEEDS),
     "needs unknown": (EXPIRY, None),
+    "a hold": (EXPIRY, replace(NEEDS, held_up_to=3)),
     "a lost list": (EXPIRY, replace(NEEDS, unread_lists_up_to=3)),
     "a running restore": (EXPIRY, replace(NEEDS, no_restore_after=None)),
     "a restore after the cut": (EXPIRY, replace(NEEDS, no_restore_after=10)),
