@@ -46,7 +46,7 @@ class _Slot(Struct):
 
 class _Pool:
     def __init__(self) -> None:
-        self.slots: OrderedDict[Download, _Slot] = OrderedDict()  # the least recently used first
+        self.slots: OrderedDict[Download, _Slot] = OrderedDict()  # the next to evict first
         self.size_bytes = 0
 
     def add(self, slot: _Slot) -> None:
@@ -137,6 +137,7 @@ class ArchiveCache:
         if slot is None or slot.download.first_read_ns is None:
             return None
         self._spare.take(slot)
+        self._spare.slots.move_to_end(slot.download, last=False)  # so that a long replay does not flush the cache
         return (self._clock.monotonic_ns() - slot.download.first_read_ns) / NS_PER_MS
 
     @property

@@ -98,3 +98,15 @@ async def test_the_cache_shrinks_after_a_reader_has_left(plait_broker):
     assert cache._size_bytes > CACHE_BYTES
     await trio.sleep((LONG_HOLD_MS + 2 * EXPIRY_INTERVAL_MS) / 1_000)
     assert cache._size_bytes <= CACHE_BYTES
+
+
+@long
+@in_virtual_time
+async def test_a_replay_that_exceeds_the_cache_does_not_flush_it(plait_broker, monkeypatch):
+    monkeypatch.setattr("node.records.archive_cache.CACHE_BYTES", 4 * CACHE_BYTES)
+    async with archived_topic(plait_broker):
+        for partition in [*range(PARTITIONS)] * 2:
+            positions = {partition: 0}
+            while positions[partition] < RECORDS:
+                await fetch_once(plait_broker, positions, 250_000)
+    assert downloads_per_byte(plait_broker) < 1.5
