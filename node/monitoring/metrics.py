@@ -58,7 +58,7 @@ ARCHIVE_LATE = Metric(
     "archive_late", "gauge", "1 if that age exceeds three intervals and a minute.", ("archive", "role")
 )
 ARCHIVE_DAMAGED = Metric(
-    "archive_damaged_objects", "gauge", "Needed objects that the archiver found missing or changed.", ("archive",)
+    "archive_damaged_objects", "gauge", "Needed objects that are missing, changed or unreadable.", ("archive",)
 )
 EXPIRY_PAUSED = Metric("expiry_paused", "gauge", "Restored queues and topics whose expiry is still paused.")
 

@@ -85,8 +85,7 @@ class History:
         try:
             await self._admit(cut, index)
         except WrongHistory as error:
-            has_another_owner = error.message == written_by_another(self._settings.url, self._last_number)
-            if has_another_owner and self.serves_nodes:
+            if self._names_another_history(error.message) and self.serves_nodes:
                 await self._hold_tiers(cut)
             raise
 
@@ -195,8 +194,9 @@ class History:
         self.take_over_warning = f"{problem}; they cannot be read until you put their objects back"
         if self._last_number:
             self.take_over_warning += (
-                f"; checkpoint {self._last_number} may have them, so save them before it expires: "
-                f"`plait restore URL --checkpoint {self._last_number} --only NAME --as COPY`"
+                "; unless the other history has deleted them, save them before its checkpoints expire: "
+                f"`plait restore URL --checkpoint {self._last_number} --only NAME --as COPY`, "
+                "which also gets the records that the other history has added"
             )
 
     async def _tier_problem(self, cut: Cut) -> str:
@@ -262,12 +262,17 @@ class History:
 
     async def _refusal(self, problem: str) -> WrongHistory | Fenced:
         """A writer that was merely overtaken looks like one with an old copy of the archive."""
+        if self._names_another_history(problem):
+            return WrongHistory(problem)
         if await self._archive.first_number(after=self._last_number):
             return self._fenced()
         return WrongHistory(problem)
 
+    def _names_another_history(self, problem: str) -> bool:
+        return problem == written_by_another(self._settings.url, self._last_number)
+
     def _fenced(self) -> Fenced:
         return Fenced(
             f"another process has written a checkpoint to {self._archive.url}; this one has stopped: "
-            "run one archiver at a time, and none by hand if that is the nodes' --archive"
+            "unless that was a move's copy, run one archiver at a time, and none by hand on the nodes' --archive"
         )

@@ -11,6 +11,7 @@ from plait.archive.holds import Hold, store_hold
 from plait.archive.reader import Archive
 from plait.archive.relocation import check_destination, copy_archive
 from plait.archive.settings import ArchiveSettings
+from plait.archive.writer import Writer
 from plait.backup_protocol.operations import ConfirmCheckpoint
 from tests.integration.backup.simulated_archive import KEEP_S, Site
 from tests.integration.backup.test_tier_upkeep import read, settled_bytes, tiered
@@ -140,7 +141,7 @@ async def test_old_url_is_not_late_after_a_move(plait_broker):
 
 @in_virtual_time
 async def test_take_over_warns_of_tiered_records_that_are_gone(plait_broker):
-    async with tiered(plait_broker) as (_, site, _, _):
+    async with tiered(plait_broker) as (client, site, topic, _):
         await site.write()
         for name in [name for name in site.objects if "-g" in name]:
             del site.objects[name]
@@ -150,6 +151,14 @@ async def test_take_over_warns_of_tiered_records_that_are_gone(plait_broker):
         await taking.write()
         assert "lacks the tiered records of 'test.log'" in warnings[0]
         assert "--checkpoint 1 --only" in warnings[0]
+
+        site.archiver = site.new_archiver()
+        for _ in range(3):
+            await site.write(1)
+        assert "test.log/0 before offset 100" in (await client.cluster_status())["archives"][0]["error"]
+        await plait_broker.node.broker.logs.delete_records("test.log", 0, 100).wait()
+        await topic.publish("after the gap")
+        assert await read(topic) == ["after the gap"]
 
 
 @pytest.mark.parametrize("copied", ["checkpoints", "nothing"])
@@ -199,3 +208,20 @@ async def test_move_continues_after_both_places_stored_the_same_number(plait_bro
         await copy_archive(old, new)
         await archiver(site, moved, is_node=True).write()
         assert (await new.choose()).number == 3
+
+
+@in_virtual_time
+async def test_busy_other_history_is_not_taken_for_a_second_archiver(plait_broker):
+    catalogue = plait_broker.node.metadata.catalogue
+    async with tiered(plait_broker) as (client, site, _, _):
+        await site.write()
+        copied = deepcopy(catalogue.archives)
+        await site.write(1)
+        settings = ArchiveSettings("s3://simulated", b"", 1_000, None, is_node=True)
+        archive = Archive(SimStore(site.objects), client.cluster_id, b"")
+        late = await Writer.open(site.cluster, archive, settings, site.random)
+        await site.write(1)
+        catalogue.archives = copied
+        with pytest.raises(WrongHistory, match="another history"):
+            await late.write(merges_tiers=False)
+        assert Hold(2, packs_up_to=1).path_in(archive) in site.objects
