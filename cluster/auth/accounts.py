@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 from msgspec.structs import asdict
 
 from cluster.auth.issuers import Issuers
-from cluster.auth.passwords import SHA_512, derived_salt, has_two_spellings, is_imported, is_scram, parse_hash
+from cluster.auth.passwords import derived_salt, has_two_spellings, is_imported, is_same_password, is_scram, parse_hash, parse_pair
 from cluster.auth.patterns import split_rules
 from cluster.auth.principal import Principal
 from cluster.auth.users import EVERYONE, NO_PERMISSIONS, TAGS_MAX, Permissions, User, Users
@@ -38,7 +38,7 @@ from cluster.model.account_commands import (
 )
 from cluster.model.definition_commands import ClearPermissions, DeleteUser, PutUser
 from plait.wire.errors import AlreadyExists, BadRequest, InUse, NotFound, PlaitError
-from plait.wire.passwords import ITERATIONS, MECHANISM
+from plait.wire.passwords import MECHANISM, SHA_512, Salting, split_pair
 
 ADMIN = "admin"
 """The user that --admin-password-file creates."""
@@ -57,6 +57,9 @@ class OldPassword(NamedTuple):
     """By SCRAM mechanism."""
     kept_ms: int
     until_ms: int
+
+    def matches(self, sha256: str, sha512: str) -> bool:
+        return sha256 == self.hashes[MECHANISM] or (bool(sha512) and sha512 == self.hashes[SHA_512])
 
 
 class Accounts:
@@ -94,12 +97,28 @@ class Accounts:
         kept = old.hashes[mechanism] if old is not None and now_ms < old.until_ms else ""
         return [each for each in (self.password_hash(name, mechanism), kept) if each]
 
-    def salting(self, name: str) -> tuple[bytes, int]:
-        """Return the salt and iterations with which a rotation must hash the new password. Raises NotFound."""
-        if is_scram(stored := self._find(name).password):
-            verifier = parse_hash(stored)
-            return verifier.salt, verifier.iterations
-        return self.upgrade_salt(stored or name), ITERATIONS
+    def saltings(self, name: str) -> dict[str, Salting]:
+        """Return how a rotation must hash the new password, by mechanism. Raises NotFound."""
+        user = self._find(name)
+        if is_scram(user.password):
+            sha256 = parse_hash(user.password).salting
+        else:
+            sha256 = Salting(self.upgrade_salt(user.password or name))
+        old = self.old_passwords.get(name)
+        if user.password_sha512:
+            sha512 = parse_hash(user.password_sha512, SHA_512).salting
+        elif old is not None and old.hashes[SHA_512]:  # an older client has rotated only the first hash
+            sha512 = parse_hash(old.hashes[SHA_512], SHA_512).salting
+        else:
+            sha512 = Salting(derived_salt(self.decoy_key, f"{SHA_512} {sha256.salt.hex()}"))
+        return {MECHANISM: sha256, SHA_512: sha512}
+
+    def has_password(self, name: str, pair: str) -> bool:
+        """Return whether a pair made with `saltings` is the user's current password, for each of its mechanisms."""
+        sha256, sha512 = split_pair(pair)
+        if sha512 and not is_same_password(sha512, self.password_hash(name, SHA_512), SHA_512):
+            return False
+        return is_same_password(sha256, self.password_hash(name), MECHANISM)
 
     def principal(self, name: str) -> Principal:
         user = self._users.get(name)
@@ -179,7 +198,8 @@ class Accounts:
         if existing is None:
             return self._put(command.name, command.password_hash, [ADMINISTRATOR] if command.administrator else [])
         is_same_role = command.password_hash or command.administrator == (ADMINISTRATOR in existing.tags)
-        if existing.password == command.password_hash and is_same_role:  # with a random salt, only a retry
+        sha256, _ = split_pair(command.password_hash)
+        if existing.password == sha256 and is_same_role:  # with a random salt, only a retry
             return False
         raise AlreadyExists(
             f"user {command.name!r} already exists; to change its password, use `plait user passwd`"
@@ -195,23 +215,34 @@ class Accounts:
         return self._put(command.name, stored if is_kept else given, command.tags, keeps_logins)
 
     def _rotate(self, command: RotatePassword) -> bool:
-        user, new, old = self._find(command.name), command.password_hash, self.old_passwords.get(command.name)
-        verifier, now_ms = parse_hash(new), command.log_time_ms
-        if (verifier.salt, verifier.iterations) != self.salting(user.name):
-            raise InUse(f"the password of user {user.name!r} changed meanwhile; nothing was done; try again")
+        user = self._find(command.name)
+        saltings = self.saltings(user.name)
+        for mechanism, verifier in parse_pair(command.password_hash).items():
+            if verifier.salting != saltings[mechanism]:
+                raise InUse(f"the password of user {user.name!r} changed meanwhile; nothing was done; try again")
+        sha256, sha512 = split_pair(command.password_hash)
+        now_ms = command.log_time_ms
+        old = self.old_passwords.get(user.name)
         kept = old if old is not None and now_ms < old.until_ms else None
-        if new == user.password:
+        if not _is_new_password(user, sha256, sha512):
+            is_completed = self._pair_with(user.name, sha512)
             if kept is None or kept.kept_ms == command.keep_old_ms:
-                return False
+                return is_completed
             hashes = kept.hashes
-        elif kept is not None and kept.hashes[MECHANISM] != new:
+        elif kept is not None and not kept.matches(sha256, sha512):
             raise InUse(
                 f"user {user.name!r} has two valid passwords for another {(kept.until_ms - now_ms) // 1_000} s; "
                 "nothing was done: wait, or end the older one by setting the current one with --keep-old 0s"
             )
         else:
-            hashes = {MECHANISM: user.password, SHA_512: user.password_sha512}
-            self._users.store(replace(user, password=new, password_sha512=kept.hashes[SHA_512] if kept else ""))
+            hashes = {  # a hash that stays current must not expire
+                MECHANISM: "" if user.password == sha256 else user.password,
+                SHA_512: "" if user.password_sha512 == sha512 else user.password_sha512,
+            }
+            restored = kept.hashes[SHA_512] if kept else ""
+            self._users.store(
+                replace(user, password=sha256, password_sha512=sha512 or restored, is_paired=bool(sha512))
+            )
         self.old_passwords[user.name] = OldPassword(hashes, command.keep_old_ms, now_ms + command.keep_old_ms)
         return True
 
@@ -260,21 +291,43 @@ class Accounts:
                 self._put(name, "", [])
         user = self._find(name)
         if command.mechanism == SHA_512:
-            return self._users.store(replace(user, password_sha512=password_hash))
+            return self._set_separate_sha512(user, password_hash)
         if not password_hash:
             self._check_not_last_administrator(name, "left without a password")
-        if password_hash != user.password:
-            self.old_passwords.pop(name, None)
+        if password_hash == user.password:
+            return False
+        self.old_passwords.pop(name, None)
+        if user.is_paired:  # the old password must stop working
+            user = replace(user, password_sha512="", is_paired=False)
         return self._users.store(replace(user, password=password_hash))
 
-    def _put(self, name: str, password_hash: str, tags: list[str], keeps_logins: bool = False) -> bool:
+    def _set_separate_sha512(self, user: User, sha512: str) -> bool:
+        if sha512 == user.password_sha512:
+            return False
+        old = self.old_passwords.get(user.name)
+        if old is not None and user.is_paired:
+            self.old_passwords[user.name] = old._replace(hashes=old.hashes | {SHA_512: ""})
+        return self._users.store(replace(user, password_sha512=sha512, is_paired=False))
+
+    def _put(self, name: str, pair: str, tags: list[str], keeps_logins: bool = False) -> bool:
+        sha256, sha512 = split_pair(pair)
+        if sha512:
+            parse_pair(pair)
         old = self._users.get(name)
-        changed = self._users.put(PutUser(name, password_hash, False, tags, 0))
-        if old is None or old.password != password_hash:
+        changed = self._users.put(PutUser(name, sha256, False, tags, 0))
+        changed |= self._pair_with(name, sha512)
+        if old is None or _is_new_password(old, sha256, sha512):
             self.old_passwords.pop(name, None)
             if self.next_epoch and not (old and keeps_logins):
                 self.epochs[name] = self.next_epoch
         return changed
+
+    def _pair_with(self, name: str, sha512: str) -> bool:
+        """Store the second hash of the user's password, if there is one."""
+        user = self._find(name)
+        if sha512 in ("", user.password_sha512):
+            return False
+        return self._users.store(replace(user, password_sha512=sha512, is_paired=True))
 
     def to_sections(self) -> dict[str, object]:
         """Return the sections of a snapshot that are not empty."""
@@ -299,6 +352,13 @@ class Accounts:
         if user is None:
             raise NotFound(f"there is no user {name!r:.300}; nothing was done")
         return user
+
+
+def _is_new_password(user: User, sha256: str, sha512: str) -> bool:
+    """A password that only gains its second hash is not new."""
+    if sha512 and user.password_sha512 and sha512 != user.password_sha512:
+        return True
+    return sha256 != user.password
 
 
 def _changed_pattern(command: ChangeRights, right: str, pattern: str) -> str:

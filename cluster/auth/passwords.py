@@ -7,9 +7,11 @@ import hashlib
 import hmac
 import re
 from base64 import b64decode
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 
+from cluster.model.features import LEVEL_8, LEVEL_9
 from plait.wire.errors import BadRequest
 from plait.wire.passwords import (
     IMPORTED,
@@ -17,16 +19,18 @@ from plait.wire.passwords import (
     ITERATIONS_MAX,
     MECHANISM,
     SALT_BYTES,
+    SHA_512,
+    Salting,
     hash_spellings,
     parse_imported,
     spellings,
+    split_pair,
     with_one_spelling,
 )
 
-SHA_512 = "SCRAM-SHA-512"
 HASH_CHARACTERS_MAX = 256
 """For SCRAM-SHA-256 and one spelling. The keys of SCRAM-SHA-512 are twice as long."""
-KEY_BYTES = 32
+KEY_BYTES = {MECHANISM: 32, SHA_512: 64}
 
 _BASE64 = "([A-Za-z0-9+/=]+)"
 _KEYS = rf"\${_BASE64}:{_BASE64}"
@@ -42,6 +46,10 @@ class Verifier:
     """StoredKey and ServerKey of each spelling."""
     iterations: int
 
+    @property
+    def salting(self) -> Salting:
+        return Salting(self.salt, self.iterations)
+
 
 def parse_hash(password_hash: str, mechanism: str = MECHANISM) -> Verifier:
     """Raises BadRequest without revealing the hash."""
@@ -54,6 +62,30 @@ def parse_hash(password_hash: str, mechanism: str = MECHANISM) -> Verifier:
             if salt and all(keys):
                 return Verifier(salt, list(zip(keys[::2], keys[1::2], strict=True)), int(parsed[1]))
     raise BadRequest(f"the password hash is not in {mechanism} format; nothing was done")
+
+
+def parse_pair(pair: str) -> dict[str, Verifier]:
+    """Return the one or two verifiers, by mechanism. Raises BadRequest."""
+    sha256, sha512 = split_pair(pair)
+    verifiers = {MECHANISM: parse_hash(sha256)}
+    if sha512:
+        verifiers[SHA_512] = parse_hash(sha512, SHA_512)
+    return verifiers
+
+
+def readable_at(level: int, pair: str) -> str:
+    """Return as much of a pair as the nodes at a feature level can read."""
+    if level >= LEVEL_9:
+        return pair
+    sha256, _ = split_pair(pair)
+    return sha256 if level >= LEVEL_8 else with_one_spelling(sha256)
+
+
+def is_same_password(one: str, other: str, mechanism: str) -> bool:
+    """Compare two hashes, of which one may lack a spelling. Hashes with different salts never match."""
+    if not (is_scram(one) and is_scram(other)):
+        return one == other
+    return not set(parse_hash(one, mechanism).keys).isdisjoint(parse_hash(other, mechanism).keys)
 
 
 def check_hash(password_hash: str) -> str:
@@ -104,16 +136,21 @@ def derived_salt(key: bytes, source: str) -> bytes:
     return hmac.digest(key, b"\xff" + source.encode(), "sha256")[:SALT_BYTES]
 
 
-def check_new_hash(password_hash: str) -> str:
-    """Require the parameters that decoys have, so that no challenge reveals a real user. Raises BadRequest."""
-    parsed = parse_hash(password_hash)
-    sizes = len(parsed.salt), {len(key) for pair in parsed.keys for key in pair}
-    if parsed.iterations != ITERATIONS or sizes != (SALT_BYTES, {KEY_BYTES}):
-        raise BadRequest(
-            f"a password hash must have {ITERATIONS} iterations, a salt of {SALT_BYTES} bytes and keys of "
-            f"{KEY_BYTES} bytes; nothing was done"
-        )
-    return password_hash
+def check_new_hash(pair: str, current: Mapping[str, Salting] | None = None) -> str:
+    """Require the parameters that decoys have, so that no challenge reveals a real user. Raises BadRequest.
+
+    The user's `current` saltings pass too, although Kafka's tools may have chosen them.
+    """
+    for mechanism, verifier in parse_pair(pair).items():
+        is_like_decoy = verifier.iterations == ITERATIONS and len(verifier.salt) == SALT_BYTES
+        is_current = current is not None and verifier.salting == current[mechanism]
+        key_sizes = {len(key) for keys in verifier.keys for key in keys}
+        if not (is_like_decoy or is_current) or key_sizes != {KEY_BYTES[mechanism]}:
+            raise BadRequest(
+                f"a password hash must have {ITERATIONS} iterations, a salt of {SALT_BYTES} bytes and keys of "
+                f"{KEY_BYTES[mechanism]} bytes; nothing was done"
+            )
+    return pair
 
 
 def decoy(key: bytes, user: str, mechanism: str = MECHANISM) -> Verifier:

@@ -45,7 +45,9 @@ class User:
     namespace: str = ""
     """The namespace of the user's Kafka, SQS and Redis clients."""
     password_sha512: str = field(default="", repr=False)
-    """A verifier for SCRAM-SHA-512, which only Kafka's clients set and use."""
+    """A verifier for SCRAM-SHA-512, which only Kafka's clients use."""
+    is_paired: bool = False
+    """Whether `password_sha512` was set together with `password`, and not separately through Kafka's API."""
 
 
 class Permissions(Struct, frozen=True):
@@ -120,7 +122,7 @@ class Users:
             )
         user = replace(existing or User(command.name, ""), password=password, tags=tags)
         if existing is not None and password != existing.password:  # the old password must stop working
-            user = replace(user, password_sha512="")
+            user = replace(user, password_sha512="", is_paired=False)
         return self.store(user)
 
     def store(self, user: User) -> bool:
@@ -181,16 +183,18 @@ class Users:
         return user
 
     def to_snapshot(self) -> list[list[list[Any]]]:
-        users = [
-            _trimmed([user.name, user.password, list(user.tags), user.namespace, user.password_sha512], 3)
-            for user in self._users.values()
-        ]
+        users = [_user_row(user) for user in self._users.values()]
         rows = [_trimmed([*key, *structs.astuple(granted)], 5) for key, granted in self._permissions.items()]
         return [users, rows]
 
     def restore(self, users: Sequence[Sequence[Any]], permissions: Sequence[Sequence[Any]]) -> None:
         self._users = {name: User(name, password, tuple(tags), *rest) for name, password, tags, *rest in users}
         self._permissions = {(user, host): Permissions(*granted) for user, host, *granted in permissions}
+
+
+def _user_row(user: User) -> list[Any]:
+    row = [user.name, user.password, list(user.tags), user.namespace, user.password_sha512]
+    return [*row, True] if user.is_paired else _trimmed(row, 3)
 
 
 def _trimmed(row: list[Any], known: int) -> list[Any]:

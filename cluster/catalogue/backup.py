@@ -9,7 +9,7 @@ from msgspec import UNSET
 
 from cluster.auth.access_keys import check_key
 from cluster.auth.acls import fits_level_7
-from cluster.auth.passwords import SHA_512
+from plait.wire.passwords import SHA_512, join_pair
 from cluster.auth.patterns import split_rules
 from cluster.auth.users import EVERYONE
 from cluster.catalogue.machine import Catalogue
@@ -21,6 +21,7 @@ from cluster.model.account_commands import (
     ChangeAcls,
     ChangeRights,
     CreateAccessKey,
+    PutAccount,
     PutIssuer,
     SetCredential,
     SetDefaultNamespace,
@@ -193,7 +194,9 @@ def restore_commands(entry: Entry, catalogue: Catalogue, now_ms: int, avoid: lis
             commands: list[Command] = [PutUser(name, password_hash, False, tags, now_ms)]
             if entry.namespace:
                 commands.append(SetDefaultNamespace(name, check_namespace(entry.namespace), now_ms))
-            if entry.password_sha512:
+            if entry.is_paired:
+                commands.append(PutAccount(name, join_pair(password_hash, entry.password_sha512), False, tags, now_ms))
+            elif entry.password_sha512:
                 commands.append(SetCredential(name, SHA_512, entry.password_sha512, now_ms))
             return commands
         case PermissionEntry(user, host, configure, write, read):

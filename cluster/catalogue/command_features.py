@@ -9,8 +9,9 @@ from cluster.catalogue.cluster_settings import ClusterSettings
 from cluster.exchanges.table import is_consistent_hash
 from cluster.model.commands import ChangeTopic, Command, feature_of
 from cluster.model.definition_commands import ChangeClusterSettings, DeclareExchange, PutUser
-from cluster.model.features import LEVEL_7, LEVEL_8
+from cluster.model.features import LEVEL_7, LEVEL_8, LEVEL_9
 from cluster.model.topic_settings import declared_feature
+from plait.wire.passwords import split_pair
 
 _CHANGED_AT_LEVEL_5 = (
     *("timestamps", "attributes", "max_priority"),
@@ -22,9 +23,11 @@ _CHANGED_AT_LEVEL_5 = (
 def feature_to_propose(command: Command) -> int:
     if isinstance(command, ChangeClusterSettings):
         return max(feature_of(command), declared_feature(ClusterSettings, [*command.values, *command.reset]))
-    if has_two_spellings(
-        command.password if isinstance(command, PutUser) else getattr(command, "password_hash", "")
-    ):
+    pair = command.password if isinstance(command, PutUser) else getattr(command, "password_hash", "")
+    sha256, sha512 = split_pair(pair)
+    if sha512:
+        return LEVEL_9
+    if has_two_spellings(sha256):
         return LEVEL_8
     if isinstance(command, PutUser) and is_imported(command.password):
         return LEVEL_7

@@ -1,4 +1,7 @@
-"""Catalogue commands that turn authentication on and manage user accounts."""
+"""Catalogue commands that turn authentication on and manage user accounts.
+
+From feature level 9, a command that sets a user's password takes a pair of hashes (see plait/wire/passwords.py).
+"""
 
 from __future__ import annotations
 

@@ -28,7 +28,8 @@ FEATURES = 9
    policies, tags in their given order, logins that outlast a password, two spellings of a password, token
    issuers, and Kafka ACLs that deny, or are for `User:*`, any operation or a new principal. Also cuts,
    archives, tiering and apply.
-9: archives' histories, joined spans of tiers, the origins of imports, and redrives that keep delays and TTLs.
+9: archives' histories, joined spans of tiers, the origins of imports, redrives that keep delays and TTLs,
+   and pairs of password hashes.
 """
 FIRST_FEATURE = 0
 """The level that every version supports."""

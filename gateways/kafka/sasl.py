@@ -82,8 +82,7 @@ class Exchange:
 def handshake(request: Request) -> Response:
     session, mechanism = request.session, request.body.mechanism
     exchange = session.state(Exchange)
-    # Without authentication, any password passes. SCRAM cannot, because the broker must prove that it knows it.
-    mechanisms = [PLAIN, *SCRAM.values()] if session.login.required else [PLAIN]
+    mechanisms = [PLAIN, *SCRAM.values()]
     if mechanism == OAUTHBEARER or session.node.auth.accounts.issuers.by_name:  # its refusal names the fix
         mechanisms.append(OAUTHBEARER)
     if not (may_begin := exchange.may_begin(mechanism, request.version)) or mechanism not in mechanisms:

@@ -56,6 +56,7 @@ class UserEntry(_Entry, tag="user", omit_defaults=True):
     tags: list[str]
     namespace: str = ""
     password_sha512: str = ""
+    is_paired: bool = False
 
 
 class PermissionEntry(_Entry, tag="permission", omit_defaults=True):

@@ -16,8 +16,8 @@ import anyio
 
 from plait.client.network.connection import Connection
 from plait.client.network.login import Login
-from plait.wire.errors import BadRequest
-from plait.wire.native.features import FEATURE_IDENTITY
+from plait.wire.errors import BadRequest, NotFound
+from plait.wire.native.features import FEATURE_IDENTITY, FEATURE_SHA_512
 from plait.wire.native.requests.permissions import (
     ChangeRights,
     GrantPermissions,
@@ -36,7 +36,7 @@ from plait.wire.native.requests.users import (
     SetPassword,
 )
 from plait.wire.native.responses import Described, Empty, Listed
-from plait.wire.passwords import SALT_BYTES, hash_password, import_hash, with_one_spelling
+from plait.wire.passwords import SALT_BYTES, Salting, hash_pair, import_hash, with_one_spelling
 
 KEY_ID_PREFIX = "PLAK"
 Patterns = str | Sequence[str]
@@ -73,8 +73,7 @@ async def set_password(connection: Connection, name: str | None, password: str, 
         password_hash = await _hash(connection, password)
         await connection.request(lambda: SetPassword(0, name, password_hash), Empty)
     elif 0 <= keep_old_s * 1_000 <= KEEP_OLD_MS_MAX:
-        old = (await connection.request(lambda: PasswordSalt(0, name), Described)).description
-        password_hash = await anyio.to_thread.run_sync(hash_password, password, old["salt"], old["iterations"])
+        password_hash = await hash_for_user(connection, name, password)
         await connection.request(lambda: RotatePassword(0, name, password_hash, round(keep_old_s * 1_000)), Empty)
     else:
         raise BadRequest(f"The old password can stay valid for up to 366 days, got {keep_old_s:g} s.")
@@ -86,8 +85,27 @@ def _adopt(connection: Connection, name: str, password: str) -> None:
         connection.login.password = password  # the broker closes the connection when the old one ends
 
 
+async def hash_for_user(connection: Connection, name: str, password: str) -> str:
+    """Return a pair of hashes with the user's current salts, or with random ones if there is no such user.
+
+    The broker can therefore tell whether the password is unchanged, and can keep the old one valid beside it.
+    """
+    try:
+        current = (await connection.request(lambda: PasswordSalt(0, name), Described)).description
+    except NotFound:
+        return await _hash(connection, password)
+    sha512 = _salting(current["sha512"]) if "sha512" in current else None
+    return await anyio.to_thread.run_sync(hash_pair, password, _salting(current), sha512)
+
+
+def _salting(description: dict[str, Any]) -> Salting:
+    return Salting(description["salt"], description["iterations"])
+
+
 async def _hash(connection: Connection, password: str) -> str:
-    hashed = await anyio.to_thread.run_sync(hash_password, password, secrets.token_bytes(SALT_BYTES))
+    sha256 = Salting(secrets.token_bytes(SALT_BYTES))
+    sha512 = Salting(secrets.token_bytes(SALT_BYTES)) if connection.supports(FEATURE_SHA_512) else None
+    hashed = await anyio.to_thread.run_sync(hash_pair, password, sha256, sha512)
     return hashed if connection.supports(FEATURE_IDENTITY) else with_one_spelling(hashed)
 
 

@@ -7,7 +7,7 @@ from plait.config.settings import Settings, SettingsError
 
 
 def admin_password_hash(settings: Settings) -> str:
-    """Return the hash of the password in --admin-password-file, or "" without it. Raises SettingsError."""
+    """Return the hashes of the password in --admin-password-file, or "" without it. Raises SettingsError."""
     if not settings.admin_password_file:
         if settings.reset_admin_password:
             raise SettingsError("setting reset_admin_password: give the new password with --admin-password-file")
@@ -16,12 +16,12 @@ def admin_password_hash(settings: Settings) -> str:
 
     from plait.password_file import read_password_file, space_warning
     from plait.wire.errors import BadRequest
-    from plait.wire.passwords import SALT_BYTES, hash_password
+    from plait.wire.passwords import SALT_BYTES, Salting, hash_pair
 
     try:
         password = read_password_file(settings.admin_password_file)
         if warning := space_warning(password, settings.admin_password_file):
             print_error(warning)
-        return hash_password(password, secrets.token_bytes(SALT_BYTES))
+        return hash_pair(password, Salting(secrets.token_bytes(SALT_BYTES)), Salting(secrets.token_bytes(SALT_BYTES)))
     except BadRequest as error:
         raise SettingsError(f"setting admin_password_file: {error.message}") from None

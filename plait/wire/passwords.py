@@ -1,23 +1,29 @@
-"""Password hashing for SCRAM-SHA-256 (RFC 5802 and RFC 7677), shared by the SDK and the broker.
+"""Password hashing for SCRAM (RFC 5802 and RFC 7677), shared by the SDK and the broker.
 
 Hashes use PostgreSQL's format, `SCRAM-SHA-256$iterations:salt$StoredKey:ServerKey`. Hashing takes milliseconds and
 the first call imports scramp, so call these functions in a thread. Never log or display a password or hash.
 
 Kafka's clients hash a password's own bytes, and others apply SASLprep first. If that makes a difference, a second
 `$StoredKey:ServerKey` follows, for the password's own bytes.
+
+A request or command that sets a password has a pair: the SCRAM-SHA-256 hash, a space and the SCRAM-SHA-512 hash.
+Older clients and clusters below feature level 9 have only the first.
 """
 
 from __future__ import annotations
 
+import hashlib
 import hmac
 from base64 import b64decode, b64encode
 from contextlib import suppress
 from dataclasses import dataclass
-from hashlib import pbkdf2_hmac, sha256
 
 from plait.wire.errors import BadRequest
 
 MECHANISM = "SCRAM-SHA-256"
+SHA_512 = "SCRAM-SHA-512"
+"""Only Kafka's clients use it."""
+ALGORITHMS = {MECHANISM: "sha256", SHA_512: "sha512"}
 ITERATIONS = 16_384
 """PBKDF2 rounds of a new password. RFC 7677 asks for at least 4,096."""
 ITERATIONS_MAX = 1_000_000
@@ -41,24 +47,49 @@ class Keys:
     server: bytes
 
 
-def derive_keys(spelling: bytes, salt: bytes, iterations: int) -> Keys:
-    salted = pbkdf2_hmac("sha256", spelling, salt, iterations)
-    client = hmac.digest(salted, b"Client Key", "sha256")
-    return Keys(client, sha256(client).digest(), hmac.digest(salted, b"Server Key", "sha256"))
+@dataclass(frozen=True, slots=True)
+class Salting:
+    salt: bytes
+    iterations: int = ITERATIONS
 
 
-def hash_password(password: str, salt: bytes, iterations: int = ITERATIONS) -> str:
+def derive_keys(spelling: bytes, salt: bytes, iterations: int, mechanism: str = MECHANISM) -> Keys:
+    algorithm = ALGORITHMS[mechanism]
+    salted = hashlib.pbkdf2_hmac(algorithm, spelling, salt, iterations)
+    client = hmac.digest(salted, b"Client Key", algorithm)
+    return Keys(client, hashlib.new(algorithm, client).digest(), hmac.digest(salted, b"Server Key", algorithm))
+
+
+def hash_password(password: str, salt: bytes, iterations: int = ITERATIONS, mechanism: str = MECHANISM) -> str:
     """Hash a new password. Raises BadRequest if it is invalid."""
     found = spellings(password)
     if min(password) < " ":
         raise BadRequest("the password has control characters or line breaks, which SASLprep prohibits")
-    return hash_spellings(found, salt, iterations)
+    return hash_spellings(found, salt, iterations, mechanism)
 
 
-def hash_spellings(found: list[bytes], salt: bytes, iterations: int) -> str:
-    keys = (derive_keys(each, salt, iterations) for each in found)
-    pairs = b"$".join(b64encode(each.stored) + b":" + b64encode(each.server) for each in keys)
-    return f"{MECHANISM}${iterations}:{b64encode(salt).decode()}${pairs.decode()}"
+def hash_pair(password: str, sha256: Salting, sha512: Salting | None) -> str:
+    """Hash a new password for each mechanism that has a salting. Raises BadRequest if it is invalid."""
+    first = hash_password(password, sha256.salt, sha256.iterations)
+    if sha512 is None:
+        return first
+    return join_pair(first, hash_password(password, sha512.salt, sha512.iterations, SHA_512))
+
+
+def join_pair(sha256: str, sha512: str) -> str:
+    return f"{sha256} {sha512}" if sha512 else sha256
+
+
+def split_pair(pair: str) -> tuple[str, str]:
+    """Return the hashes for SCRAM-SHA-256 and SCRAM-SHA-512. The second may be empty."""
+    sha256, _, sha512 = pair.partition(" ")
+    return (sha256, sha512) if sha256 and sha512 else (pair, "")
+
+
+def hash_spellings(found: list[bytes], salt: bytes, iterations: int, mechanism: str = MECHANISM) -> str:
+    keys = (derive_keys(each, salt, iterations, mechanism) for each in found)
+    encoded = b"$".join(b64encode(each.stored) + b":" + b64encode(each.server) for each in keys)
+    return f"{mechanism}${iterations}:{b64encode(salt).decode()}${encoded.decode()}"
 
 
 def with_one_spelling(password_hash: str) -> str:

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from base64 import b64decode, b64encode
 
-from cluster.auth.passwords import SHA_512, is_imported, parse_hash
+from cluster.auth.passwords import is_imported, parse_hash
 from cluster.auth.patterns import NO_NAME, expression_of, rules_of
 from cluster.auth.users import User as StoredUser
 from cluster.model.features import LEVEL_8
 from node.broker import BrokerSession, Grant
 from plait.rabbitmq_definitions import Permission, User
 from plait.wire.errors import BadRequest
-from plait.wire.passwords import IMPORTED, MECHANISM, parse_imported
+from plait.wire.passwords import IMPORTED, MECHANISM, SHA_512, parse_imported
 
 SCRAM = "plait_scram"
 """The `hashing_algorithm` of an exported user whose `password_hash` holds SCRAM verifiers."""

@@ -255,7 +255,8 @@ class Importer:
         if [*old.tags] != user.tag_list:
             return False
         if user.password:
-            return await self._broker.users.hash_for(old.name, user.password) == old.password
+            pair = await self._broker.users.hash_for(old.name, user.password)
+            return self._broker.access.catalogue.accounts.has_password(old.name, pair)
         if user.password_hash is None or user.hashing_algorithm == accounts.SCRAM:
             return user.password_hash in (None, accounts.exported_login(old)["password_hash"])
         return self._broker.access.catalogue.accounts.has_hash(old.name, import_hash("", user.password_hash))

@@ -32,6 +32,7 @@ from plait.wire.native.features import (
     FEATURE_RECEIVE,
     FEATURE_SEEK,
     FEATURE_SEEN,
+    FEATURE_SHA_512,
     FEATURE_WAIT,
     OPTION_HEARTBEAT,
     OPTION_LEADERS,
@@ -149,6 +150,7 @@ def _welcome(session: Session, request: core.Hello) -> None:
             FEATURE_ATTEMPT,
             FEATURE_IDENTITY,
             FEATURE_CUTS,
+            FEATURE_SHA_512,
         ],
     }
     if (login := session.login).principal.is_external:

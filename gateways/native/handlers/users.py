@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from dataclasses import asdict
+
 from gateways.native.handlers.declaration import handles
 from gateways.native.session import Session
 from plait.wire.native.requests import users
+from plait.wire.passwords import MECHANISM, SHA_512, Salting
 
 
 @handles(users.CreateUser)
@@ -60,8 +63,11 @@ def delete_access_key(session: Session, request: users.DeleteAccessKey, _: memor
 
 @handles(users.PasswordSalt)
 def password_salt(session: Session, request: users.PasswordSalt, _: memoryview) -> None:
-    promise = session.broker.users.salting(request.name)
-    session.reply(request.correlation, promise.map(lambda found: {"salt": found[0], "iterations": found[1]}))
+    session.reply(request.correlation, session.broker.users.saltings(request.name).map(_describe_saltings))
+
+
+def _describe_saltings(saltings: dict[str, Salting]) -> dict[str, object]:
+    return asdict(saltings[MECHANISM]) | {"sha512": asdict(saltings[SHA_512])}
 
 
 @handles(users.RotatePassword)

@@ -14,7 +14,7 @@ from node.broker.admin.virtual_hosts import NamespaceInfo
 from node.broker.auth.permissions import AclEditor, Grant, UserPermissions
 from node.broker.auth.users import AccessKeyInfo, UserInfo
 from node.broker.results import ClusterStatus, SettingInfo
-from plait.wire.passwords import import_hash
+from plait.wire.passwords import Salting, import_hash
 from replication.runtime.promise import Promise, resolved
 
 
@@ -122,9 +122,9 @@ class SessionUsers(GuardedService):
         self._require_self_or_administrator(name, "change another user's password")
         await self.set_password(name, await self._broker.users.hash_for(name, password)).wait()
 
-    def salting(self, name: str) -> Promise[tuple[bytes, int]]:
+    def saltings(self, name: str) -> Promise[dict[str, Salting]]:
         self._require_self_or_administrator(name, "change another user's password")
-        return self._broker.users.salting(name)
+        return self._broker.users.saltings(name)
 
     def rotate_password(self, name: str, password_hash: str, keep_old_ms: int) -> Promise[None]:
         self._require_self_or_administrator(name, "change another user's password")

@@ -17,7 +17,7 @@ import trio
 from msgspec.structs import replace
 
 from cluster.auth.access_keys import AccessKey
-from cluster.auth.passwords import SHA_512, is_imported
+from cluster.auth.passwords import is_imported, readable_at
 from cluster.auth.principal import Principal
 from cluster.auth.throttle import LoginThrottle
 from cluster.model.account_commands import EnableAuthentication
@@ -28,7 +28,7 @@ from node.broker.auth.plain_passwords import PlainPasswords
 from node.broker.auth.scram import ScramExchange, import_mechanism
 from node.broker.service import BrokerContext, BrokerService
 from plait.wire.errors import AuthenticationFailed, BadRequest, LimitReached, PlaitError, Unavailable
-from plait.wire.passwords import MECHANISM, with_one_spelling
+from plait.wire.passwords import MECHANISM, SHA_512
 from replication.runtime.promise import Promise, spawn
 
 _logger = structlog.get_logger("plait.auth")
@@ -122,10 +122,9 @@ class Authenticator(BrokerService):
             await self._clock.sleep_ms(ENABLE_RETRY_MS)
 
     async def _submit(self, command: EnableAuthentication) -> bool:
-        if self._catalogue.features_supported < LEVEL_8:
-            command = replace(command, password_hash=with_one_spelling(command.password_hash))
+        readable = readable_at(self._catalogue.features_supported, command.password_hash)
         try:
-            await self._metadata.submit(command)
+            await self._metadata.submit(replace(command, password_hash=readable))
         except PlaitError as error:
             if not error.retriable:
                 raise
@@ -274,7 +273,8 @@ class Login:
     def finish_scram(self, client_final: str) -> str:
         """Verify the client's proof, set `principal` and return the broker's proof (server-final-message).
 
-        Raises AuthenticationFailed, BadRequest, LimitReached or Unavailable.
+        While authentication is off, the client stays anonymous. Its password must still be right, because the
+        broker's proof depends on it. Raises AuthenticationFailed, BadRequest, LimitReached or Unavailable.
         """
         auth, scram, self._scram = self._auth, self._scram, None
         if scram is None:
@@ -286,7 +286,11 @@ class Login:
             details = {"fix": SCRAM_FIX} if is_imported(auth.accounts.password_hash(who.user)) else {}
             auth.record_failure(who, "credentials", **details)
             raise self._wrong_password(who.user)
-        self._admit(who.user, _Password((stored,), scram.mechanism))
+        if self.required:
+            auth.check_enabled()
+            self._admit(who.user, _Password((stored,), scram.mechanism))
+        else:
+            self.skip()
         return server_final
 
     async def check_password(self, user: str, password: str) -> None:
@@ -420,7 +424,8 @@ class Login:
 
     async def _catch_up(self) -> None:
         self._current = await self._auth.catch_up()
-        self._auth.check_enabled()
+        if self.required:
+            self._auth.check_enabled()
 
     def _admit(self, user: str, credential: _Password | _Token | None) -> None:
         auth = self._auth

@@ -11,7 +11,6 @@ from msgspec.structs import replace
 from cluster.auth.access_keys import check_key
 from cluster.auth.accounts import ADMINISTRATOR
 from cluster.auth.passwords import (
-    SHA_512,
     check_hash,
     check_new_hash,
     completed_hash,
@@ -19,6 +18,7 @@ from cluster.auth.passwords import (
     is_imported,
     is_scram,
     parse_hash,
+    readable_at,
 )
 from cluster.model.account_commands import (
     AccountCommand,
@@ -38,7 +38,7 @@ from cluster.model.features import LEVEL_8
 from cluster.model.field_tables import check_short_text
 from node.broker.service import BrokerService, spawned
 from plait.wire.errors import NameInvalid, NotFound
-from plait.wire.passwords import MECHANISM, hash_password, normalize, with_one_spelling
+from plait.wire.passwords import MECHANISM, SHA_512, Salting, hash_pair, hash_spellings, join_pair, normalize, spellings
 from replication.runtime.promise import Promise
 
 
@@ -103,17 +103,17 @@ class UserAdmin(BrokerService):
 
     def set_password(self, name: str, password_hash: str) -> Promise[None]:
         """Change a password, which closes the user's connections. Fails with NotFound or BadRequest."""
-        command = ChangePassword(name, check_new_hash(password_hash), self._clock.wall_ms())
+        command = ChangePassword(name, self._check_new(name, password_hash), self._clock.wall_ms())
         return self._spawn("set password", self._submit(command))
 
     @spawned("password salt")
-    async def salting(self, name: str) -> tuple[bytes, int]:
+    async def saltings(self, name: str) -> dict[str, Salting]:
         await self._metadata.read_barrier()
-        return self._catalogue.accounts.salting(name)
+        return self._catalogue.accounts.saltings(name)
 
     @spawned("rotate password")
     async def rotate_password(self, name: str, password_hash: str, keep_old_ms: int) -> None:
-        """The hash must be made with `salting`. Fails with NotFound, BadRequest or InUse."""
+        """The hash must be made with `saltings`. Fails with NotFound, BadRequest or InUse."""
         await self._submit(RotatePassword(name, password_hash, keep_old_ms, self._clock.wall_ms()))
 
     @spawned("disconnect user")
@@ -173,28 +173,33 @@ class UserAdmin(BrokerService):
         await self._submit(command)
 
     async def hash_for(self, name: str, password: str) -> str:
-        """Return the stored hash if the password is the same, so that the user's connections stay open."""
+        """Return a pair of hashes. The same password keeps its salts, so that the user's connections stay open."""
         accounts = self._catalogue.accounts
         stored = accounts.password_hash(name)
+        current = accounts.saltings(name) if is_scram(stored) else None
         unique = f"{name} {self._clock.wall_ms()} {self._clock.monotonic_ns()}"
-        salt = derived_salt(accounts.decoy_key, unique)
+        sha256 = Salting(derived_salt(accounts.decoy_key, unique))
+        sha512 = Salting(derived_salt(accounts.decoy_key, f"{unique} {SHA_512}"))
 
         def work() -> str:
-            return (
-                stored
-                if is_scram(stored) and completed_hash(password, stored, salt)
-                else hash_password(password, salt)
-            )
+            if current is None or not completed_hash(password, stored, sha256.salt):
+                return hash_pair(password, sha256, sha512)
+            kept = current[SHA_512]
+            return join_pair(stored, hash_spellings(spellings(password), kept.salt, kept.iterations, SHA_512))
 
-        return await self._tasks.offload("auth", work)
+        return readable_at(self._catalogue.features, await self._tasks.offload("auth", work))
+
+    def _check_new(self, name: str, pair: str) -> str:
+        accounts = self._catalogue.accounts
+        return check_new_hash(pair, accounts.saltings(name) if accounts.exists(name) else None)
 
     async def _check_name(self, name: str) -> None:
         if name != "*" or not self._catalogue.accounts.exists(name):
             await self._tasks.offload("auth", partial(check_new_name, name))
 
     async def _submit(self, command: AccountCommand) -> None:
-        if self._catalogue.features < LEVEL_8 and (given := getattr(command, "password_hash", "")):
-            command = replace(command, password_hash=with_one_spelling(given))
+        if given := getattr(command, "password_hash", ""):
+            command = replace(command, password_hash=readable_at(self._catalogue.features, given))
         await self._metadata.submit(command)
 
 

@@ -37,6 +37,8 @@ FEATURE_IDENTITY = "identity"
 """Broker feature: tokens, issuers, password rotation, DISCONNECT_USER, and hashes with two spellings."""
 FEATURE_CUTS = "cuts"
 """Broker feature: BACKUP."""
+FEATURE_SHA_512 = "sha512"
+"""Broker feature: a request that sets a password can have a pair of hashes."""
 FEATURE_ID = "id"
 """Broker feature: DELETE and PURGE can check a `topic_id`, and DESCRIBE can use local statistics (`known`)."""
 

@@ -6,8 +6,9 @@ from confluent_kafka import admin as kafka
 
 import plait
 from tests.integration.amqp.broker import wait_until
-from tests.integration.auth.identity import produce, running_site
+from tests.integration.auth.identity import Site, produce, running_site
 from tests.integration.auth.logins import ADMIN, cli
+from tests.integration.kafka.broker import running
 
 
 @pytest.fixture(scope="module")
@@ -16,8 +17,8 @@ def site(tmp_path_factory):
         yield site
 
 
-def set_through_kafka(site, user, password):
-    info = kafka.ScramCredentialInfo(kafka.ScramMechanism.SCRAM_SHA_256, 4_096)
+def set_through_kafka(site, user, password, mechanism=kafka.ScramMechanism.SCRAM_SHA_256):
+    info = kafka.ScramCredentialInfo(mechanism, 4_096)
     admin = kafka.AdminClient(site.kafka("PLAIN", *ADMIN.values()))
     admin.alter_user_scram_credentials([kafka.UserScramCredentialUpsertion(user, info, password.encode())])[
         user
@@ -30,6 +31,14 @@ def set_through_rabbitmq(site, user, password):
 
 def set_through_sdk(site, user, password):
     site.admin.change_password(password, user=user)
+
+
+def set_through_console(site, user, password):
+    assert site.api("http", "PATCH", f"/api/v1/users/{user}", {"password": password})[0] == 200
+
+
+def valid_with_sha_512(site, user, *passwords):
+    return [each for each in passwords if produce(site.kafka("SCRAM-SHA-512", user, each), "events") is None]
 
 
 def is_valid(site, user, password):
@@ -90,3 +99,33 @@ def test_password_that_saslprep_changes_or_prohibits_works_everywhere(site, set_
         set_password(site, user := site.user(), password)
         assert is_valid(site, user, password)
         assert produce(site.kafka("SCRAM-SHA-256", user, password), "spellings") is None
+
+
+def test_admin_password_file_sets_both_mechanisms(site):
+    assert valid_with_sha_512(site, "admin", ADMIN["password"])
+
+
+@pytest.mark.parametrize("set_password", [set_through_rabbitmq, set_through_sdk, set_through_console])
+def test_new_password_replaces_the_sha_512_credential(site, set_password):
+    user = site.user()
+    set_through_kafka(site, user, "old", kafka.ScramMechanism.SCRAM_SHA_512)
+    set_password(site, user, "new")
+    assert valid_with_sha_512(site, user, "old", "new") == ["new"]
+
+
+def test_rotation_overlaps_for_a_sha_512_credential_from_kafka(site):
+    user = site.user()
+    set_through_kafka(site, user, "old", kafka.ScramMechanism.SCRAM_SHA_512)
+    site.admin.change_password("new", user=user, keep_old_s=600)
+    set_through_console(site, user, "new")
+    assert valid_with_sha_512(site, user, "old", "new") == ["old", "new"]
+    site.admin.change_password("old", user=user, keep_old_s=0)
+    assert valid_with_sha_512(site, user, "old", "new") == ["old"]
+
+
+def test_scram_clients_work_before_authentication_is_on(tmp_path):
+    site = Site(tmp_path)
+    with running(site), site.native() as client:
+        client.create_user("shop", "right")
+        assert produce(site.kafka("SCRAM-SHA-256", "shop", "right"), "events") is None
+        assert valid_with_sha_512(site, "shop", "right", "wrong") == ["right"]

@@ -85,7 +85,7 @@ class DeleteAccessKey(Request):
 
 @request(223, "PASSWORD_SALT", read_only=True)
 class PasswordSalt(Request):
-    """Get the `salt` and `iterations` for ROTATE_PASSWORD."""
+    """Get the `salt` and `iterations` for ROTATE_PASSWORD, and under `sha512` those of the second hash."""
 
     name: str
 

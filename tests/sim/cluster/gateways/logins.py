@@ -11,12 +11,13 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from cluster.model.account_commands import EnableAuthentication
 from plait.wire.errors import AuthenticationFailed, PlaitError
-from plait.wire.passwords import MECHANISM, hash_password
+from plait.wire.passwords import MECHANISM, SHA_512, hash_password, join_pair
 from tests.sim.cluster.gateways.workload import Workload, surely, until
 
 KEY = Ed25519PrivateKey.from_private_bytes(bytes(32))
 KEY_SET = json.dumps({"keys": [jwt.algorithms.OKPAlgorithm.to_jwk(KEY.public_key(), True)]}).encode()
 OLD, NEW = (hash_password(each, bytes(16), 1_000) for each in ("old", "new"))
+OLD_512, NEW_512 = (hash_password(each, bytes(16), 1_000, SHA_512) for each in ("old", "new"))
 YEAR_MS = 365 * 86_400_000
 KEEPING = ("credential", "account", "rotation", "issuer")
 ENDING = ("disconnection", "recreation", "short rotation", "removed issuer", "expiry")
@@ -40,6 +41,8 @@ class Logins(Workload):
         await broker.auth.enable(EnableAuthentication(OLD, bytes(32), False, 0))
         for user in USERS:
             await broker.users.set_credential(user, MECHANISM, OLD).wait()
+            if user.startswith("rotation"):
+                await broker.users.set_credential(user, SHA_512, OLD_512).wait()
             if _uses_token(user):
                 await broker.issuers.put({"name": user, "url": "url", "audience": user}, KEY_SET).wait()
         self.is_prepared = True
@@ -77,6 +80,11 @@ class Logins(Workload):
 
     async def finish(self, client) -> None:
         await trio.sleep(10)
+        await surely(client, lambda: client.broker.users.names().wait())
+        for user in sorted(self._changed):
+            valid = client.broker.auth.accounts.valid_hashes(user, 0, SHA_512)
+            if user.startswith("rotation") and valid != [NEW_512, OLD_512]:
+                self.broken(f"{user} has {len(valid)} of 2 passwords for {SHA_512}")
         for (holder, user), ends_ms in list(self._open.items()):
             if ends_ms > holder.broker.auth.clock.wall_ms() - 3_000:  # all clocks went back
                 continue
@@ -98,7 +106,7 @@ async def _change(broker, user: str) -> None:
         case "account":
             await users.put(user, None, "", [], keeps_logins=True).wait()
         case "rotation":
-            await users.rotate_password(user, NEW, YEAR_MS).wait()
+            await users.rotate_password(user, join_pair(NEW, NEW_512), YEAR_MS).wait()
         case "short rotation":
             await users.rotate_password(user, NEW, 1_000).wait()
         case "disconnection":

@@ -59,6 +59,7 @@ def test_welcome_has_broker_identity_and_limits() -> None:
                     "attempt",
                     "identity",
                     "cuts",
+                    "sha512",
                 ],
             },
         )
