@@ -9,7 +9,7 @@ from functools import partial
 import structlog
 import trio
 
-from cluster.auth.certificates import user_in
+from cluster.auth.certificates import user_names
 from node.monitoring import metrics
 from node.monitoring.prometheus import Page
 from plait.config.certificates import Certificate
@@ -31,7 +31,7 @@ class BrokerTls:
         peer: Certificate | None,
         client_user: str | None,
     ) -> None:
-        self._user_in = partial(user_in, client_user) if client_user else None
+        self._user_names = partial(user_names, client_user) if client_user else None
         self._environment = environment
         self._client, self._peer = client, peer
         self._certificates = [each for each in (client, peer) if each is not None]
@@ -40,7 +40,7 @@ class BrokerTls:
     def for_clients(self, port_name: str) -> Environment:
         """Return the environment for a gateway, whose listeners use TLS if there is a certificate."""
         accept = self._client.accept_context if self._client else None
-        return self._with(TlsNetwork(self._environment.network, port_name, accept, user_in=self._user_in))
+        return self._with(TlsNetwork(self._environment.network, port_name, accept, user_names=self._user_names))
 
     def for_peers(self, mode: str) -> Environment:
         """Return the environment for the node, which uses the network only to reach other nodes."""

@@ -40,7 +40,7 @@ def start(session: Session) -> None:
     }
     # PLAIN is first, because some clients take the first mechanism.
     mechanisms = b"PLAIN AMQPLAIN" if session.login.required else b"PLAIN AMQPLAIN ANONYMOUS"
-    mechanisms += b" EXTERNAL" if session.certificate_user else b""
+    mechanisms += b" EXTERNAL" if session.certificate_names else b""
     session.send(methods.ConnectionStart(0, 9, properties, mechanisms, b"en_US"))
     session.handshake_step = partial(_advance, methods.ConnectionStartOk)
 
@@ -65,11 +65,11 @@ async def _log_in(session: Session, method: methods.ConnectionStartOk) -> None:
     capabilities = method.client_properties.get("capabilities")
     if isinstance(capabilities, dict):
         session.capabilities = frozenset(name for name in CAPABILITIES if capabilities.get(name) is True)
-    is_external = method.mechanism == "EXTERNAL" and bool(session.certificate_user)
-    user, password = (session.certificate_user, "") if is_external else _credentials(method)
+    is_external = method.mechanism == "EXTERNAL" and bool(session.certificate_names)
+    user, password = (session.certificate_names[0], "") if is_external else _credentials(method)
     try:
         if is_external and session.login.required:
-            await session.login.check_certificate(user)
+            await session.login.check_certificate(session.certificate_names)
         elif password is None:
             session.login.skip()
         else:

@@ -89,7 +89,7 @@ class Session:
         self.limits = limits
         self.refused_protocol = ""
         self.login = node.auth.new_login(driver.peer_host(), self._on_login_revoked, "amqp")
-        self.certificate_user = driver.certificate_user()
+        self.certificate_names = driver.certificate_names()
         self.handshake_step: Callable[[Session, int, Command], None] | None = None
         """Takes the next command of the handshake, with its channel number. None before the protocol header."""
         self.user = ""

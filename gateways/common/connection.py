@@ -162,8 +162,8 @@ class Connection:
     def peer_host(self) -> str:
         return self._stream.peer_host()
 
-    def certificate_user(self) -> str:
-        return self._stream.certificate_user()
+    def certificate_names(self) -> tuple[str, ...]:
+        return self._stream.certificate_names()
 
     def output_ready(self) -> None:
         if self._writer_idle:

@@ -53,7 +53,7 @@ class PipelinedSession(ABC, Generic[W, R]):
         """Identifies the connection to the broker."""
         self.driver = driver
         self.peer_host = driver.peer_host()
-        self.certificate_user = driver.certificate_user()
+        self.certificate_names = driver.certificate_names()
         self.login = self.new_login()
         self.established = self.closing = self.reading_paused = False
         self.throttle_ms = self.bytes_received = 0

@@ -15,8 +15,8 @@ class Driver(Protocol):
     def peer_host(self) -> str:
         """Return the client's IP address."""
 
-    def certificate_user(self) -> str:
-        """Return the user that the client's certificate names, or ""."""
+    def certificate_names(self) -> tuple[str, ...]:
+        """Return the names that the user of the client's certificate may have, if any."""
 
     def output_ready(self) -> None:
         """Signal that the write buffer is no longer empty."""

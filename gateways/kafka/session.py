@@ -270,11 +270,11 @@ class Session(PipelinedSession[memoryview, Request]):
         login = self.login
         if not login.required:
             login.skip()
-        elif not (self.certificate_user and login.try_certificate(self.certificate_user)):
+        elif not (self.certificate_names and login.try_certificate(self.certificate_names)):
             if api.key in LOGIN_KEYS:
                 return
-            if self.certificate_user:
-                login.refuse_certificate(self.certificate_user)
+            if self.certificate_names:
+                login.refuse_certificate(self.certificate_names)
             raise Malformed(f"{api.name} came before a login; configure SASL PLAIN or SCRAM-SHA-256")
         try:
             self.open()

@@ -52,7 +52,7 @@ class Session:
         "accepts_pending",
         "broker",
         "bytes_received",
-        "certificate_user",
+        "certificate_names",
         "client",
         "client_name",
         "closed",
@@ -93,7 +93,7 @@ class Session:
         self.counters = counters
         self.max_frame_bytes = broker.limits.max_batch_bytes + FRAME_BYTES_MARGIN
         self.login = broker.auth.new_login(driver.peer_host(), self._on_login_revoked, "native")
-        self.certificate_user = driver.certificate_user()
+        self.certificate_names = driver.certificate_names()
         self.hello: Hello | None = None
         """The HELLO to answer once the client has logged in."""
         self.client_name = ""

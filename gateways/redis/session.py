@@ -375,13 +375,13 @@ class Session(PipelinedSession[Parsed, Request]):
             login = self.new_login()
             login.skip()
             self.log_in(login)
-        elif self.certificate_user and (login := self.new_login()).try_certificate(self.certificate_user):
+        elif self.certificate_names and (login := self.new_login()).try_certificate(self.certificate_names):
             with suppress(LimitReached):
                 self.log_in(login)
 
     def log_unknown_certificate(self) -> None:
-        if self.certificate_user and not self.node.auth.accounts.exists(self.certificate_user):
-            self.login.refuse_certificate(self.certificate_user)
+        if self.certificate_names and not any(map(self.node.auth.accounts.exists, self.certificate_names)):
+            self.login.refuse_certificate(self.certificate_names)
 
     def error_reply(self, error: Exception) -> RedisError:
         """Translate and count an error. Logs an unexpected exception."""

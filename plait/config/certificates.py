@@ -12,10 +12,11 @@ from datetime import UTC, datetime
 from functools import partial
 
 from plait.config.settings import Settings, SettingsError
+from plait.wire.der import validity_of
 from plait.wire.tls import explain, load_certificate
 
 _PEM = re.compile(r"-----BEGIN CERTIFICATE-----.*?-----END CERTIFICATE-----", re.DOTALL)
-_DER_VERSION, _DER_UTC_TIME = 0xA0, 0x17
+_DER_UTC_TIME = 0x17
 
 
 @dataclass(frozen=True, slots=True)
@@ -164,23 +165,9 @@ def _expiry_s(file: str) -> float:
     try:
         with open(file, encoding="ascii", errors="replace") as opened:
             der = ssl.PEM_cert_to_DER_cert(_PEM.findall(opened.read())[0])
-        signed = _der_items(_der_items(der)[0][1])[0][1]
-        validity = [content for tag, content in _der_items(signed) if tag != _DER_VERSION][3]
-        tag, text = _der_items(validity)[1]
-        century = "" if tag != _DER_UTC_TIME else "20" if text < b"50" else "19"
+        _, not_after = validity_of(der).children()
+        text = not_after.content
+        century = "" if not_after.tag != _DER_UTC_TIME else "20" if text < b"50" else "19"
         return datetime.strptime(century + text.decode(), "%Y%m%d%H%M%S%z").timestamp()
     except (OSError, ValueError, IndexError):
         raise SettingsError(f"cannot read the expiry time of the certificate in {file}; use PEM format") from None
-
-
-def _der_items(der: bytes) -> list[tuple[int, bytes]]:
-    """Split DER into the tags and contents of its top-level items."""
-    items = []
-    while der:
-        start, size = 2, der[1]
-        if size & 0x80:
-            start += size & 0x7F
-            size = int.from_bytes(der[2:start])
-        items.append((der[0], der[start : start + size]))
-        der = der[start + size :]
-    return items

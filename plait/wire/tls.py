@@ -47,6 +47,9 @@ class TlsCodec:
         """Return the fields of the other side's verified certificate, or none."""
         return (self.established and self._tls.getpeercert()) or {}
 
+    def peer_certificate_der(self) -> bytes:
+        return (self.established and self._tls.getpeercert(binary_form=True)) or b""
+
     def decrypt(self, data: Buffer) -> bytes:
         """Advance the handshake, and return the plaintext of all complete records."""
         self._incoming.write(data)
@@ -88,6 +91,15 @@ def explain(error: OSError) -> str:
         return error.strerror or str(error)
     reason = getattr(error, "reason", None) or ""
     return _CAUSES.get(reason) or reason.lower().replace("_", " ") or "the data is not in PEM format"
+
+
+def client_context(ca_file: str | None = None) -> ssl.SSLContext:
+    """Return a context that verifies servers with `ca_file`, or else with the system's CAs. Raises OSError."""
+    context = ssl.create_default_context(cafile=ca_file)
+    context.minimum_version = ssl.TLSVersion.TLSv1_2
+    # Python 3.13 sets this flag. It rejects a CA without a key usage, which is what `openssl req -x509` makes.
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    return context
 
 
 def load_certificate(context: ssl.SSLContext, certificate: str, key: str | None) -> None:

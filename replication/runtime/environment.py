@@ -120,9 +120,9 @@ class Stream(trio.abc.HalfCloseableStream):
         """Return the TCP port of the other end, or 0 if it is unknown."""
         return 0
 
-    def certificate_user(self) -> str:
-        """Return the user that the other end's verified certificate names, if certificates name users."""
-        return ""
+    def certificate_names(self) -> tuple[str, ...]:
+        """Return the names that the user of the other end's verified certificate may have, if any."""
+        return ()
 
     @abstractmethod
     async def receive_each(self, on_data: Callable[[bytes], bool]) -> bool:

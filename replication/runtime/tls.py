@@ -44,13 +44,13 @@ class TlsNetwork:
         dial: Context | None = None,
         *,
         allow_plaintext: bool = False,
-        user_in: Callable[[dict[str, Any]], str] | None = None,
+        user_names: Callable[[dict[str, Any], bytes], tuple[str, ...]] | None = None,
     ) -> None:
         """Listeners are plaintext without `accept`, and outgoing connections without `dial`."""
         self.accept_context = accept
         self.requires_tls = accept is not None and not allow_plaintext
         self.port_name = port_name
-        self.user_in = user_in
+        self.user_names = user_names
         self.failures = 0
         self._inner = inner
         self._dial = dial
@@ -115,9 +115,10 @@ class TlsStream(Stream):
     def peer_port(self) -> int:
         return self._inner.peer_port()
 
-    def certificate_user(self) -> str:
-        user_in = self._network.user_in
-        return user_in(self._codec.peer_certificate()) if user_in and self._codec else ""
+    def certificate_names(self) -> tuple[str, ...]:
+        if self._network.user_names is None or self._codec is None:
+            return ()
+        return self._network.user_names(self._codec.peer_certificate(), self._codec.peer_certificate_der())
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes | bytearray:
         await self._start()

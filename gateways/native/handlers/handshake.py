@@ -54,8 +54,8 @@ def hello(session: Session, request: core.Hello, _: memoryview) -> None:
         _challenge(session, request, client_first)
     elif session.login.required and isinstance(token := request.options.get(users.OPTION_TOKEN), str):
         _welcome_after(session, request, session.login.check_token(token))
-    elif session.login.required and session.certificate_user:
-        _welcome_after(session, request, session.login.check_certificate(session.certificate_user))
+    elif session.login.required and session.certificate_names:
+        _welcome_after(session, request, session.login.check_certificate(session.certificate_names))
     else:
         _admit_anonymous(session, knows_login=client_first is not None)
         _welcome(session, request)

@@ -320,19 +320,23 @@ class Login:
         if why := await self._try_token(text):
             raise self.refuse(why, self.principal.user)
 
-    async def check_certificate(self, user: str) -> None:
-        """Log in as the user that a verified certificate names. Raises AuthenticationFailed or Unavailable."""
+    async def check_certificate(self, names: tuple[str, ...]) -> None:
+        """Log in as the first existing user that a certificate names. Raises AuthenticationFailed or Unavailable."""
         await self._catch_up()
-        if not self.try_certificate(user):
-            raise self.refuse_certificate(user)
+        if not self.try_certificate(names):
+            raise self.refuse_certificate(names)
 
-    def try_certificate(self, user: str) -> bool:
+    def try_certificate(self, names: tuple[str, ...]) -> bool:
         """Like `check_certificate`, at once and without a refusal, for a client that may still send a password."""
-        if is_known := self._auth.accounts.enabled and self._auth.accounts.exists(user):
-            self._admit(user, None)
-        return is_known
+        accounts = self._auth.accounts
+        user = next(filter(accounts.exists, names), None)
+        if user is None or not accounts.enabled:
+            return False
+        self._admit(user, None)
+        return True
 
-    def refuse_certificate(self, user: str) -> PlaitError:
+    def refuse_certificate(self, names: tuple[str, ...]) -> PlaitError:
+        user = names[-1]
         return self.refuse(f"the client certificate names user {user!r:.300}, who does not exist", user)
 
     def refuse_size(self, bytes_max: int) -> None:

@@ -15,7 +15,7 @@ from plait.client.network.sockets import RECEIVE_BYTES_MAX
 from plait.config.paths import expand_home
 from plait.wire.addresses import join_address
 from plait.wire.errors import BadRequest, TlsFailed
-from plait.wire.tls import TlsCodec, explain, load_certificate
+from plait.wire.tls import TlsCodec, client_context, explain, load_certificate
 
 FilePath = str | os.PathLike[str]
 
@@ -50,10 +50,9 @@ def tls_context(
     if key and not cert:
         raise BadRequest(f"The key {key} has no certificate: set `tls_cert` or PLAIT_TLS_CLIENT_CERT too.")
     try:
-        context = ssl.create_default_context(cafile=ca)
+        context = client_context(ca)
     except OSError as error:
         raise BadRequest(f"Cannot load the CA in {ca} (`tls_ca` or PLAIT_TLS_CA): {explain(error)}.") from None
-    context.minimum_version = ssl.TLSVersion.TLSv1_2
     if cert:
         try:
             load_certificate(context, os.fspath(cert), os.fspath(key) if key else None)

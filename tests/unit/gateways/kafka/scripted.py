@@ -16,7 +16,7 @@ class Scripted:
         self.started = []
         """The requests whose handlers have run, each with the promise of its response."""
         self.driver, node = Mock(), Mock()
-        self.driver.certificate_user.return_value = ""
+        self.driver.certificate_names.return_value = ()
         node.auth.new_login.return_value.required = login_required
         node.auth.new_login.return_value.principal = ANONYMOUS
         node.pressure = NodePressure()

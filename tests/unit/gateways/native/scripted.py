@@ -206,8 +206,8 @@ class Talk:
     def peer_host(self) -> str:
         return "127.0.0.1"
 
-    def certificate_user(self) -> str:
-        return ""
+    def certificate_names(self) -> tuple[str, ...]:
+        return ()
 
     def output_ready(self) -> None:
         self.events.append("output")

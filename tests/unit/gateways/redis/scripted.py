@@ -22,7 +22,7 @@ class Scripted:
         node.access.listeners, node.siblings.count = {}, 1
         env.clock.monotonic_ns.return_value = env.clock.wall_ms.return_value = 0
         node.pressure = NodePressure()
-        self.driver.certificate_user.return_value = ""
+        self.driver.certificate_names.return_value = ()
         node.auth.new_login.return_value.required = login_required
         node.auth.new_login.return_value.principal = ANONYMOUS
         table = {

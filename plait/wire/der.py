@@ -1,0 +1,64 @@
+"""Reads the parts of a certificate (RFC 5280, 4.1) that the `ssl` module does not give as they are encoded.
+
+OpenSSL has parsed the certificate before. Other input raises IndexError or ValueError.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+_VERSION_TAG = 0xA0
+_MORE = 0x80
+"""Marks a length that has further bytes, or a byte of an object identifier that is not its number's last."""
+
+
+@dataclass(frozen=True, slots=True)
+class Item:
+    tag: int
+    content: bytes
+    encoded: bytes
+    """The tag, the length and the content."""
+
+    def children(self) -> list[Item]:
+        return read_items(self.content)
+
+
+def read_items(der: bytes) -> list[Item]:
+    items = []
+    while der:
+        start = 2
+        size = der[1]
+        if size & _MORE:
+            start += size - _MORE
+            size = int.from_bytes(der[2:start])
+        end = start + size
+        items.append(Item(der[0], der[start:end], der[:end]))
+        der = der[end:]
+    return items
+
+
+def validity_of(certificate: bytes) -> Item:
+    return _signed_fields(certificate)[3]
+
+
+def subject_of(certificate: bytes) -> Item:
+    return _signed_fields(certificate)[4]
+
+
+def dotted(identifier: Item) -> str:
+    """Return an object identifier in the form 2.5.4.3."""
+    numbers = []
+    number = 0
+    for byte in identifier.content:
+        number = number << 7 | byte & ~_MORE
+        if not byte & _MORE:
+            numbers.append(number)
+            number = 0
+    root = min(numbers[0] // 40, 2)  # the first number encodes two
+    return ".".join(map(str, [root, numbers[0] - 40 * root, *numbers[1:]]))
+
+
+def _signed_fields(certificate: bytes) -> list[Item]:
+    """Return the serial number, signature algorithm, issuer, validity, subject and later fields."""
+    signed = read_items(certificate)[0].children()[0]
+    return [field for field in signed.children() if field.tag != _VERSION_TAG]
