@@ -574,6 +574,7 @@ class Node:
             environment.clock,
             self._settings.limits,
             environment.download,
+            environment.download_from_kubernetes,
             environment.objects,
         )
         topology = Topology(context, self._announcements, self.groups)

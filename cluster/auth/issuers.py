@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any
+from typing import Annotated, Any, Literal
 
 import msgspec
 from msgspec import Meta, Struct, field
 from msgspec.structs import replace
 
+from cluster.auth.claims import SCOPES, Claims, nested_claim, texts_in
 from cluster.model.account_commands import DeleteIssuer, IssuerCommand, PutIssuer
 from plait.wire.errors import AlreadyExists, BadRequest, LimitReached, NotFound
 
@@ -15,6 +16,8 @@ ISSUERS_MAX = 32
 Text = Annotated[str, Meta(min_length=1, max_length=1_000)]
 Key = dict[str, str]
 """The public fields of a JSON Web Key."""
+LEVEL_9_FIELDS = ("audience_claim", "expand_claim", "kubernetes")
+"""Older nodes refuse an issuer that has one of these fields, so they are stored only when they are in use."""
 
 
 class Issuer(Struct, frozen=True, forbid_unknown_fields=True):
@@ -30,16 +33,46 @@ class Issuer(Struct, frozen=True, forbid_unknown_fields=True):
     keys: list[Key] = field(default_factory=list)
     revision: int = 0
     """The catalogue version of the last change."""
+    audience_claim: Literal["aud", "client_id"] = "aud"
+    """The claim that must have `audience`. Amazon Cognito's access tokens have no `aud`."""
+    expand_claim: bool = False
+    """Whether dots in `user_claim` lead into nested claims, and each word of a scope is a value to map."""
+    kubernetes: bool = False
+    """Whether the keys come from the API server of the Kubernetes cluster in which the nodes run."""
 
     def issues(self, url: object) -> bool:
         return isinstance(url, str) and url.removesuffix("/") == self.url.removesuffix("/")
+
+    def is_audience_of(self, claims: Claims) -> bool:
+        return self.audience in texts_in(claims.get(self.audience_claim))
+
+    def claim_in(self, claims: Claims) -> object:
+        return nested_claim(claims, self.user_claim) if self.expand_claim else claims.get(self.user_claim)
 
     def user_of(self, claim: object) -> str:
         """Return the user that a claim selects, or ""."""
         if not self.users:
             return claim if isinstance(claim, str) else ""
-        values = {each for each in (claim if isinstance(claim, list) else [claim]) if isinstance(each, str)}
+        values = texts_in(claim)
+        if self.expand_claim and self.user_claim in SCOPES and isinstance(claim, str):
+            values.update(claim.split(" "))
         return next((user for value, user in self.users if value in values), "")
+
+    def mappings(self) -> dict[str, str]:
+        """Return the user of each value, in order. A repeated value never matches, so it is left out."""
+        users: dict[str, str] = {}
+        for value, user in self.users:
+            users.setdefault(value, user)
+        return users
+
+    def to_fields(self) -> dict[str, Any]:
+        """Return the form for commands, snapshots and backups."""
+        fields: dict[str, Any] = msgspec.to_builtins(self)
+        defaults = Issuer(self.name, self.url, self.audience)
+        for name in LEVEL_9_FIELDS:
+            if fields[name] == getattr(defaults, name):
+                del fields[name]
+        return fields
 
 
 def issuer_from(fields: dict[str, Any]) -> Issuer:
@@ -71,7 +104,8 @@ class Issuers:
         if old is None and len(self.by_name) >= ISSUERS_MAX:
             raise LimitReached(f"a cluster has at most {ISSUERS_MAX} issuers; remove one first", reason="issuers")
         for each in self.by_name.values():
-            if each is not old and each.issues(new.url) and each.audience == new.audience:
+            is_same_audience = each.audience == new.audience and each.audience_claim == new.audience_claim
+            if each is not old and each.issues(new.url) and is_same_audience:
                 raise AlreadyExists(f"issuer {each.name!r} has this URL and audience; change or remove that one")
         if old is not None and old == replace(new, revision=old.revision):
             return False
@@ -79,7 +113,7 @@ class Issuers:
         return True
 
     def to_snapshot(self) -> list[dict[str, Any]]:
-        return [msgspec.to_builtins(each) for each in self.by_name.values()]
+        return [issuer.to_fields() for issuer in self.by_name.values()]
 
     def restore(self, rows: list[dict[str, Any]]) -> None:
         self.by_name = {each.name: each for each in map(issuer_from, rows)}

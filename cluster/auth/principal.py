@@ -15,6 +15,12 @@ class Principal(Struct, frozen=True):
     protocol: str = ""
     is_external: bool = False
     """Whether a token or certificate vouched for the user."""
+    subject: str = ""
+    """The `sub` of the client's token."""
+    issuer: str = ""
+    """The name of that token's issuer."""
+    subject_name: str = ""
+    """That token's `preferred_username` or `email`, which its holder may have chosen."""
 
 
 ANONYMOUS = Principal()

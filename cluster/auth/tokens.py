@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from typing import Any
 
 import jwt
 import msgspec
 from jwt.algorithms import RSAAlgorithm  # noqa: F401 - fails if `cryptography` is missing
 
+from cluster.auth.claims import is_security_event
 from cluster.auth.issuers import Issuer, Key
 from plait.wire.errors import AuthenticationFailed, BadRequest
 from plait.wire.passwords import TOKEN_CHARACTERS_MAX
@@ -46,26 +47,43 @@ class Token:
             parts = jwt.decode_complete(text, options={"verify_signature": False})
         except _INVALID:
             raise AuthenticationFailed("it is not a JSON Web Token") from None
-        self._text, self._claims, self._algorithm = text, parts["payload"], parts["header"].get("alg")
+        self._text = text
+        self._algorithm = parts["header"].get("alg")
+        self.claims = parts["payload"]
         self.key_id: str = parts["header"].get("kid", "")
         if not isinstance(self._algorithm, str) or self._algorithm not in ALGORITHMS:
             raise AuthenticationFailed("it is not signed with an RSA, EC or EdDSA key")
-        if not (trusted := [each for each in issuers if each.issues(self._claims.get("iss"))]):
-            raise AuthenticationFailed("its iss is not the URL of a trusted issuer; see `plait issuer list`")
-        audiences = named if isinstance(named := self._claims.get("aud"), list) else [named]
-        if not (trusted := [each for each in trusted if each.audience in audiences]):
-            raise AuthenticationFailed("it is for another audience")
-        self.issuer = trusted[0]
-        self.keys = [each for each in self.issuer.keys if self.key_id in ("", each.get("kid", self.key_id))]
-        self.claim: object = self._claims.get(self.issuer.user_claim)
+        if is_security_event(parts["header"], self.claims):
+            raise AuthenticationFailed("it reports a logout or another security event")
+        self.issuer = self._issuer_among(issuers)
+        self.keys = self._keys_of(self.issuer)
+
+    @cached_property
+    def signing_key(self) -> Key | None:
+        """The issuer's key that made the signature, if any."""
+        return next(filter(self._is_signed_by, self.keys), None)
+
+    def user_for(self, issuer: Issuer) -> str:
+        """Return the user that an issuer's mappings select, or ""."""
+        return issuer.user_of(issuer.claim_in(self.claims))
+
+    def user_under(self, issuers: Iterable[Issuer]) -> str:
+        """Return the user that a login would get with other issuers, or "". This ignores the expiry."""
+        try:
+            issuer = self._issuer_among(issuers)
+        except AuthenticationFailed:
+            return ""
+        keys = self._keys_of(issuer)
+        is_genuine = self.signing_key in keys or any(map(self._is_signed_by, keys))
+        return self.user_for(issuer) if is_genuine else ""
 
     def verify(self, now_ms: int) -> int:
         """Return when the token expires. PyJWT would check the times by this machine's clock."""
         if not self.keys:
             raise AuthenticationFailed("its key is not among the issuer's keys")
-        if not any(map(self._is_signed_by, self.keys)):
+        if self.signing_key is None:
             raise AuthenticationFailed("its signature is wrong")
-        begins_s, ends_s = self._claims.get("nbf", 0), self._claims.get("exp")
+        begins_s, ends_s = self.claims.get("nbf", 0), self.claims.get("exp")
         if not all(type(each) in (int, float) and abs(each) < 1e12 for each in (begins_s, ends_s)):
             raise AuthenticationFailed("its exp or nbf is not a time in seconds")
         if ends_s * 1_000 <= now_ms:
@@ -73,6 +91,20 @@ class Token:
         if begins_s * 1_000 > now_ms + CLOCK_SKEW_MS:
             raise AuthenticationFailed("it is not valid yet")
         return int(ends_s * 1_000)
+
+    def _issuer_among(self, issuers: Iterable[Issuer]) -> Issuer:
+        trusted = [issuer for issuer in issuers if issuer.issues(self.claims.get("iss"))]
+        if not trusted:
+            raise AuthenticationFailed("its iss is not the URL of a trusted issuer; see `plait issuer list`")
+        addressed = [issuer for issuer in trusted if issuer.is_audience_of(self.claims)]
+        if addressed:
+            return addressed[0]
+        if any(issuer.audience == self.claims.get("client_id") for issuer in trusted):
+            raise AuthenticationFailed("only its client_id has the audience; see --audience-claim")
+        raise AuthenticationFailed("it is for another audience")
+
+    def _keys_of(self, issuer: Issuer) -> list[Key]:
+        return [key for key in issuer.keys if self.key_id in ("", key.get("kid", self.key_id))]
 
     def _is_signed_by(self, key: Key) -> bool:
         if key.get("alg", self._algorithm) != self._algorithm or key.get("kty") != ALGORITHMS[self._algorithm]:

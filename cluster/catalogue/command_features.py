@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from cluster.auth.issuers import LEVEL_9_FIELDS
+from cluster.model.account_commands import PutIssuer
 from cluster.auth.passwords import has_two_spellings, is_imported
 from cluster.catalogue.cluster_settings import ClusterSettings
 from cluster.exchanges.table import is_consistent_hash
@@ -23,6 +25,8 @@ _CHANGED_AT_LEVEL_5 = (
 def feature_to_propose(command: Command) -> int:
     if isinstance(command, ChangeClusterSettings):
         return max(feature_of(command), declared_feature(ClusterSettings, [*command.values, *command.reset]))
+    if isinstance(command, PutIssuer) and any(name in command.fields for name in LEVEL_9_FIELDS):
+        return LEVEL_9
     pair = command.password if isinstance(command, PutUser) else getattr(command, "password_hash", "")
     sha256, sha512 = split_pair(pair)
     if sha512:

@@ -29,7 +29,7 @@ FEATURES = 9
    issuers, and Kafka ACLs that deny, or are for `User:*`, any operation or a new principal. Also cuts,
    archives, tiering and apply.
 9: archives' histories, joined spans of tiers, the origins of imports, redrives that keep delays and TTLs,
-   and pairs of password hashes.
+   pairs of password hashes, and an issuer's `audience_claim`, `expand_claim` and `kubernetes`.
 """
 FIRST_FEATURE = 0
 """The level that every version supports."""

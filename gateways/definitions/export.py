@@ -93,7 +93,7 @@ class Exporter:
             case entries.UserEntry(name, _, tags, namespace):
                 yield ("users", name), schema.User(tags, namespace)
             case entries.IssuerEntry(name, stored):
-                given = {key: stored[key] for key in schema.Issuer.__struct_fields__}
+                given = {key: stored[key] for key in schema.Issuer.__struct_fields__ if key in stored}
                 yield ("issuers", name), schema.Issuer(**given | ({"keys": []} if stored["fetches_keys"] else {}))
             case entries.PermissionEntry(user, host):
                 rules = [split_rules(getattr(entry, right)) for right in schema.Permission.__struct_fields__]

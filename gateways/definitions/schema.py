@@ -52,6 +52,9 @@ class Issuer(Body):
     users: list[tuple[str, str]] = []
     close_on_expiry: bool = True
     keys: list[Table] = []
+    audience_claim: str = "aud"
+    expand_claim: bool = False
+    kubernetes: bool = False
 
 
 class Permission(Body):

@@ -16,7 +16,7 @@ from node.routing.rpc_client import RpcClient, is_transient
 from node.rpc.base import Rpc
 from plait.wire.batch import BatchLimits
 from replication.peers.peers import Peers
-from replication.runtime.environment import Clock, ObjectStore, Tasks, no_download
+from replication.runtime.environment import Clock, Download, ObjectStore, Tasks, no_download
 from replication.runtime.promise import Promise, all_of, spawn
 
 T = TypeVar("T")
@@ -34,7 +34,8 @@ class BrokerContext(Struct, frozen=True):
     tasks: Tasks
     clock: Clock
     limits: BatchLimits
-    download: Callable[[str], Awaitable[bytes]] = no_download
+    download: Download = no_download
+    download_from_kubernetes: Download = no_download
     objects: ObjectStore | None = None
 
 

@@ -337,21 +337,40 @@ class Client:
         user_claim: str = "sub",
         users: Mapping[str, str] | None = None,
         close_on_expiry: bool = True,
+        audience_claim: str = "aud",
+        expand_claim: bool | None = None,
+        kubernetes: bool = False,
+        claim_is_user: bool = False,
+        force: bool = False,
     ) -> None:
         """Trust the tokens of an OpenID Connect provider, or replace the issuer of this name. Raises BadRequest.
 
         With `keys`, the text of a JSON Web Key Set, nothing is fetched. `user_claim` names an existing user.
         With `users`, only those values of the claim log in, each as its user.
+
+        - `audience_claim`: "aud", or "client_id" for Amazon Cognito's access tokens.
+        - `expand_claim`: follow the dots in `user_claim` into nested claims, and split a scope at spaces. It is
+          on for a new `user_claim`, and otherwise stays as it is.
+        - `kubernetes`: fetch the keys from the API server of the nodes' Kubernetes cluster.
+        - `claim_is_user`: confirm the removal of all `users`, after which the claim can name any user.
+        - `force`: confirm a change of `users` after which a token with several values can get another user.
         """
         if keys is not None and not (keys and isinstance(keys, str | bytes)):
             raise BadRequest("`keys` must be the text of a JSON Web Key Set; nothing was changed.")
         fields: dict[str, Any] = {"name": name, "url": url, "audience": audience, "user_claim": user_claim}
         fields |= {"users": [[*each] for each in (users or {}).items()], "close_on_expiry": close_on_expiry}
+        # Older brokers refuse the following fields, so they are sent only when they are in use.
+        flags = {"kubernetes": kubernetes, "claim_is_user": claim_is_user, "force": force}
+        fields |= {flag: value for flag, value in flags.items() if value}
+        if audience_claim != "aud":
+            fields["audience_claim"] = audience_claim
+        if expand_claim is not None:
+            fields["expand_claim"] = expand_claim
         payload = [keys.encode() if isinstance(keys, str) else keys or b""]
         await self._connection.request(lambda: PutIssuer(0, fields), Empty, payload=payload, response_s=DEADLINE_S)
 
     async def issuers(self) -> Sequence[dict[str, Any]]:
-        """List the issuers, each with the arguments of `add_issuer`. `keys` has the ids of its keys."""
+        """List the issuers, each with its settings, the ids of its `keys`, and `warnings` about whom it admits."""
         return (await self._connection.request(lambda: ListIssuers(0), Listed)).items
 
     async def remove_issuer(self, name: str) -> None:

@@ -202,6 +202,9 @@ class ObjectStore(Protocol):
         """Return the verified bytes of adjacent blobs. Raises OSError, which names the object."""
 
 
+Download = Callable[[str], Awaitable[bytes]]
+
+
 async def no_download(url: str) -> bytes:
     raise OSError("this environment has no web access")
 
@@ -219,6 +222,8 @@ class Environment:
     memory: Callable[[], Memory] = unknown_memory
     release_memory: Callable[[bool], None] = lambda collect: None
     """Returns freed memory to the operating system. With `collect`, it first collects all garbage."""
-    download: Callable[[str], Awaitable[bytes]] = no_download
+    download: Download = no_download
     """Gets a small document over HTTPS. Raises OSError."""
+    download_from_kubernetes: Download = no_download
+    """Gets a path from the API server of this pod's cluster, as the pod's service account. Raises OSError."""
     objects: ObjectStore | None = None

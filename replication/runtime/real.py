@@ -18,7 +18,7 @@ import trio
 
 from replication.runtime import portable
 from replication.runtime.cgroups import memory_limit_bytes
-from replication.runtime.download import download
+from replication.runtime.download import download, download_from_kubernetes
 from replication.runtime.environment import TIMER_S_MAX, Buffer, Clock, Environment, Memory, Stream
 from replication.runtime.poller import Poller
 from replication.runtime.sockets import PolledListener, PolledStream
@@ -300,4 +300,5 @@ def real_environment(
         memory=real_memory,
         release_memory=portable.release_memory,
         download=download,
+        download_from_kubernetes=download_from_kubernetes,
     )

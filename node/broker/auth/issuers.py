@@ -10,8 +10,13 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 import structlog
 import trio
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
+from cluster.auth.claims import can_expand
+from cluster.auth.fetch_limit import FetchLimit
+from cluster.auth.issuer_changes import check_keeps_mappings, check_no_fallthrough, reach_warnings
+from cluster.model.features import LEVEL_9
+from node.broker.auth.discovery import download_key_set
 from cluster.auth.issuers import Issuer, Key, issuer_from
 from cluster.model.account_commands import DeleteIssuer, PutIssuer, SetIssuerKeys
 from node.broker.service import BrokerContext, BrokerService, spawned
@@ -21,40 +26,55 @@ from replication.runtime.environment import NS_PER_MS
 if TYPE_CHECKING:
     from cluster.auth.tokens import Token
 
-FETCH_S = 8
 LOGIN_WAIT_S = 3
 """How long a login with an unknown key waits for a fetch."""
 REFRESH_MS = 5 * 60_000
 """The interval at which the catalogue's leader fetches, so that withdrawn keys stop working."""
-UNKNOWN_KEYS_MAX, UNKNOWN_KEYS_WINDOW_MS = 3, 30_000
-"""How many unknown keys of an issuer cause a fetch. With only one, a stale client could delay a key rotation."""
 NEEDS_EXTRA = "tokens need PyJWT on every node: pip install 'plait[oidc]'"
 
 _logger = structlog.get_logger("plait.auth")
-
-
-class _Discovery(msgspec.Struct):
-    issuer: str
-    jwks_uri: str
 
 
 class IssuerService(BrokerService):
     def __init__(self, context: BrokerContext) -> None:
         super().__init__(context)
         self._download = context.download
+        self._download_from_kubernetes = context.download_from_kubernetes
         self._table = self._catalogue.accounts.issuers
         self._has_library = False
         self._fetches: dict[str, trio.Event] = {}  # those that run, by issuer
-        self._unknown_keys: dict[str, set[str]] = {}  # of this window, by issuer
-        self._window_ends_ns = self._refresh_at_ns = 0
+        self._fetch_limits: dict[str, FetchLimit] = {}  # by issuer
+        self._refresh_at_ns = 0
 
     @spawned("put issuer")
-    async def put(self, fields: dict[str, Any], key_set: bytes) -> None:
-        """Add or replace an issuer. Without `key_set`, its keys are fetched."""
-        await self._metadata.submit_nowait(PutIssuer(await self.with_keys(fields, key_set), 0)).wait()
+    async def put(self, request: dict[str, Any], key_set: bytes) -> None:
+        """Add or replace an issuer. Without `key_set`, its keys are fetched.
+
+        Beside the fields of an `Issuer`, a request may have the confirmations `claim_is_user` and `force`.
+        """
+        fields = dict(request)
+        claim_is_user = fields.pop("claim_is_user", False) is True
+        is_forced = fields.pop("force", False) is True
+        new = issuer_from(await self.with_keys(fields, key_set))
+        await self._metadata.read_barrier()  # the fetch may have taken seconds
+        old = self._table.by_name.get(new.name)
+        check_keeps_mappings(old, new, claim_is_user)
+        if old is not None and not is_forced:
+            check_no_fallthrough(old, new)
+        if "expand_claim" not in fields:
+            new = replace(new, expand_claim=self._expands_by_default(old, new))
+        await self._metadata.submit_nowait(PutIssuer(new.to_fields(), 0)).wait()
+
+    def _expands_by_default(self, old: Issuer | None, new: Issuer) -> bool:
+        """A claim keeps its meaning, so that repeating a request after an upgrade lets no new tokens in."""
+        if old is not None and old.user_claim == new.user_claim:
+            return old.expand_claim
+        return can_expand(new.user_claim) and self._catalogue.features >= LEVEL_9
 
     async def with_keys(self, fields: dict[str, Any], key_set: bytes) -> dict[str, Any]:
         issuer = issuer_from(fields | {"fetches_keys": not key_set})
+        if issuer.kubernetes and key_set:
+            raise BadRequest("an issuer's keys are either given or fetched from Kubernetes; nothing was changed")
         await self._metadata.read_barrier()
         old = self._table.by_name.get(issuer.name)
         try:
@@ -64,17 +84,20 @@ class IssuerService(BrokerService):
                 raise BadRequest(f"{error.message}; nothing was changed") from None
             _logger.warning("issuer keys not refreshed", issuer=issuer.name, why=error.message)
             keys = old.keys
-        return dict(msgspec.to_builtins(replace(issuer, keys=keys)))
+        return replace(issuer, keys=keys).to_fields()
 
     @spawned("list issuers")
     async def all(self) -> list[dict[str, Any]]:
         """List the issuers, with only the ids of their keys."""
         await self._metadata.read_barrier()
-        rows = self._table.to_snapshot()
-        return [
-            row | {"users": dict(row["users"]), "keys": [key.get("kid", "") for key in row["keys"]]}
-            for row in rows
-        ]
+        return [self._describe(issuer) for issuer in self._table.by_name.values()]
+
+    def _describe(self, issuer: Issuer) -> dict[str, Any]:
+        return asdict(issuer) | {
+            "users": issuer.mappings(),
+            "keys": [key.get("kid", "") for key in issuer.keys],
+            "warnings": reach_warnings(issuer, self._table.by_name.values(), self._catalogue.definitions.users),
+        }
 
     @spawned("delete issuer")
     async def delete(self, name: str) -> None:
@@ -89,17 +112,22 @@ class IssuerService(BrokerService):
         from cluster.auth.tokens import Token
 
         token = Token(text, self._table.by_name.values())
-        if token.keys or not token.issuer.fetches_keys:
+        if token.signing_key is not None or not token.issuer.fetches_keys:
             return token
-        if (now_ns := self._clock.monotonic_ns()) >= self._window_ends_ns:
-            self._unknown_keys, self._window_ends_ns = {}, now_ns + UNKNOWN_KEYS_WINDOW_MS * NS_PER_MS
-        unknown = self._unknown_keys.setdefault(token.issuer.name, set())
-        if token.key_id not in unknown and len(unknown) < UNKNOWN_KEYS_MAX and self._start_fetch(token.issuer):
-            unknown.add(token.key_id)
-        if (fetch := self._fetches.get(token.issuer.name)) is not None:
-            with trio.move_on_after(LOGIN_WAIT_S):
-                await fetch.wait()
+        if token.issuer.name not in self._fetches:
+            if not self._admit_fetch(token):
+                return token
+            self._start_fetch(token.issuer)
+        with trio.move_on_after(LOGIN_WAIT_S):
+            await self._fetches[token.issuer.name].wait()
         return Token(text, self._table.by_name.values())
+
+    def _admit_fetch(self, token: Token) -> bool:
+        for removed in sorted(self._fetch_limits.keys() - self._table.by_name.keys()):
+            del self._fetch_limits[removed]
+        limit = self._fetch_limits.setdefault(token.issuer.name, FetchLimit())
+        now_ms = self._clock.monotonic_ns() // NS_PER_MS
+        return limit.admit_wrong_signature(now_ms) if token.keys else limit.admit_unknown_key(token.key_id, now_ms)
 
     def refresh_due(self) -> None:
         if self._metadata.replica.ready and (now_ns := self._clock.monotonic_ns()) >= self._refresh_at_ns:
@@ -107,12 +135,10 @@ class IssuerService(BrokerService):
             for each in self._table.by_name.values():
                 self._start_fetch(each)
 
-    def _start_fetch(self, issuer: Issuer) -> bool:
-        if not issuer.fetches_keys or issuer.name in self._fetches:
-            return False
-        self._fetches[issuer.name] = trio.Event()
-        self._spawn("fetch keys", self._refresh(issuer))
-        return True
+    def _start_fetch(self, issuer: Issuer) -> None:
+        if issuer.fetches_keys and issuer.name not in self._fetches:
+            self._fetches[issuer.name] = trio.Event()
+            self._spawn("fetch keys", self._refresh(issuer))
 
     async def _refresh(self, issuer: Issuer) -> None:
         try:
@@ -128,16 +154,7 @@ class IssuerService(BrokerService):
         """Raises BadRequest."""
         if not await self._load_library():
             raise BadRequest(NEEDS_EXTRA)
-        url = issuer.url.removesuffix("/") + "/.well-known/openid-configuration"
-        try:
-            with trio.move_on_after(FETCH_S):
-                found = msgspec.json.decode(await self._download(url), type=_Discovery)
-                if not issuer.issues(found.issuer):
-                    raise BadRequest(f"the provider's tokens name it {found.issuer!r:.300}; use that URL")
-                return await self._parse(await self._download(url := found.jwks_uri))
-            raise OSError(f"no response came within {FETCH_S} s")
-        except (OSError, ValueError, RecursionError, msgspec.MsgspecError) as error:
-            raise BadRequest(f"cannot read {url!r:.300}: {error}; check the URL, or give the keys") from None
+        return await self._parse(await download_key_set(issuer, self._download, self._download_from_kubernetes))
 
     async def _parse(self, key_set: bytes) -> list[Key]:
         if not await self._load_library():

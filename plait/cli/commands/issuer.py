@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import json
-from typing import Annotated
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import Annotated, Any, Literal
 
 from cyclopts import App, Parameter
 
-from plait import Client
+from plait import BadRequest, Client, PlaitError
 from plait.cli.common.options import DEFAULT_OPTIONS, Flag, Options
 from plait.cli.common.output import emit, print_json, print_table
 from plait.cli.common.session import connected, usage_error, with_client
+from plait.config.exit_codes import print_error
 from plait.config.paths import expand_home
 
 KEYS_BYTES_MAX = 1 << 20
@@ -29,6 +32,11 @@ def add(
     user_claim: Annotated[str, Parameter(metavar="CLAIM")] = "sub",
     map_: Annotated[list[str] | None, Parameter(name="--map", metavar="VALUE=USER", negative=())] = None,
     keep_expired: Flag = False,
+    audience_claim: Literal["aud", "client_id"] = "aud",
+    expand_claim: bool | None = None,
+    kubernetes: Flag = False,
+    claim_is_user: Flag = False,
+    force: Flag = False,
     options: Options = DEFAULT_OPTIONS,
 ) -> int:
     """Trust an OpenID Connect provider, or replace the issuer of this name. A token selects an existing user.
@@ -49,35 +57,70 @@ def add(
         Let only tokens whose claim has VALUE log in, as USER. Can be repeated; the first match counts.
     keep_expired
         Keep a connection open after its token has expired, for clients that cannot renew.
+    audience_claim
+        The claim that has the audience. Amazon Cognito's access tokens need client_id.
+    expand_claim
+        Follow the claim's dots into nested claims, and split a scope at spaces. On for a new claim.
+    kubernetes
+        Fetch the keys from the API server of the nodes' Kubernetes cluster.
+    claim_is_user
+        Confirm the removal of all mappings, after which the claim can name any user.
+    force
+        Confirm a change of mappings after which a token with several values can get another user.
     """
-    users = dict(each.rpartition("=")[::2] for each in map_ or ())
-    if not all((*users, *users.values())):
-        return usage_error("--map takes VALUE=USER, such as billing-service=billing")
-    key_set = None
     try:
-        if keys is not None:
-            with open(expand_home(keys), "rb") as file:
-                key_set = json.dumps(json.loads(file.read(KEYS_BYTES_MAX)))  # also reads UTF-16
+        settings = {
+            "users": _parse_mappings(map_ or []),
+            "keys": None if keys is None else _read_key_set(keys),
+            "url": url,
+            "audience": audience,
+            "audience_claim": audience_claim,
+            "user_claim": user_claim,
+            "expand_claim": expand_claim,
+            "close_on_expiry": not keep_expired,
+            "kubernetes": kubernetes,
+            "claim_is_user": claim_is_user,
+            "force": force,
+        }
+    except BadRequest as error:
+        return usage_error(error.message)
+    return with_client(options, lambda client: _add(client, name, settings, options))
+
+
+async def _add(client: Client, name: str, settings: dict[str, Any], options: Options) -> None:
+    await client.add_issuer(name, **settings)
+    emit(options, {"added": name}, f"issuer {name} is trusted")
+    with suppress(PlaitError):  # the change may have ended this client's own login
+        _print_warnings(await client.issuers())
+
+
+def _print_warnings(issuers: Iterable[dict[str, Any]]) -> None:
+    for issuer in issuers:
+        for warning in issuer.get("warnings", ()):
+            print_error(f"warning: {warning}")
+
+
+def _parse_mappings(rules: list[str]) -> dict[str, str]:
+    users: dict[str, str] = {}
+    for rule in rules:
+        value, _, user = rule.rpartition("=")
+        if not value or not user:
+            raise BadRequest("--map takes VALUE=USER, such as billing-service=billing")
+        if users.setdefault(value, user) != user:
+            raise BadRequest(f"--map gives {value!r} two users, but a token logs in as one; remove a mapping")
+    return users
+
+
+def _read_key_set(path: str) -> str:
+    try:
+        with open(expand_home(path), "rb") as file:
+            return json.dumps(json.loads(file.read(KEYS_BYTES_MAX)))  # also reads UTF-16
     except OSError as error:
-        return usage_error(f"cannot read the keys from {keys}: {error.strerror}")
+        raise BadRequest(f"cannot read the keys from {path}: {error.strerror}") from None
     except (ValueError, RecursionError):
-        return usage_error(
-            f'{keys} is not a JSON Web Key Set of up to 1 MiB, which has the form {{"keys": [...]}}'
-        )
-
-    async def work(client: Client) -> None:
-        await client.add_issuer(
-            name,
-            url=url,
-            audience=audience,
-            keys=key_set,
-            user_claim=user_claim,
-            users=users,
-            close_on_expiry=not keep_expired,
-        )
-        emit(options, {"added": name}, f"issuer {name} is trusted")
-
-    return with_client(options, work)
+        raise BadRequest(
+            f'{path} is not a JSON Web Key Set of up to 1 MiB, which has the form {{"keys": [...]}}'
+        ) from None
 
 
 @app.command(name="list")
@@ -89,6 +132,7 @@ async def list_(client: Client, *, options: Options = DEFAULT_OPTIONS) -> None:
         print_json(found)
     elif found:
         print_table(found, ["name", "url", "audience", "user_claim", "users", "fetches_keys", "keys"])
+        _print_warnings(found)
     else:
         print("no issuers")
 

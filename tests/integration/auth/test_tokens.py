@@ -2,6 +2,7 @@
 
 import json
 import time
+from functools import partial
 from threading import Event
 
 import confluent_kafka
@@ -30,7 +31,11 @@ def site(tmp_path_factory):
         added = cli(
             site, "issuer", "add", "main", "--url", PROVIDER.url, "--audience", AUDIENCE, "--keys", str(keys)
         )
-        assert added == (0, "issuer main is trusted\n")
+        assert added == (
+            0,
+            "issuer main is trusted\nplait: warning: issuer 'main' has no mappings, so a token's sub can select "
+            "an administrator ('admin'); map the values that may log in\n",
+        )
         yield site
 
 
@@ -172,6 +177,55 @@ def test_fetched_keys_follow_a_rotation_and_outlast_the_provider(site):
     wait_until(lambda: not site.connected(user))
 
 
+def test_provider_may_replace_a_key_and_keep_its_id(site):
+    user = site.user()
+    with Provider().serving() as provider:
+        site.admin.add_issuer("same id", url=provider.url, audience=AUDIENCE)
+        withdrawn = provider.token(user)
+        provider.keys.clear()
+        provider.rotate()
+        assert logged_in_as(site, provider.token(user)) == user
+        assert site.api("http", "GET", "/api/v1/queues", token=withdrawn)[0] == 401
+    site.admin.remove_issuer("same id")
+
+
+def test_removing_a_mapping_ends_its_logins_and_widens_nothing_unasked(site):
+    reader = site.user()
+    add = partial(site.admin.add_issuer, "roles", url=PROVIDER.url, audience="roles", keys=PROVIDER.key_set, user_claim="realm_access.roles")
+
+    def token(roles):
+        return token_of("kim", aud="roles", realm_access={"roles": roles})
+
+    add(users={"trainee": reader, "staff": "admin"})
+    trainee = site.amqp("", token(["staff", "trainee"]))
+    with site.amqp("", token(["staff"])) as staff:
+        with pytest.raises(plait.BadRequest, match="remove the issuer"):
+            add(force=True)
+        with pytest.raises(plait.BadRequest, match="log in as 'admin'"):
+            add(users={"staff": "admin"})
+        assert trainee.channel().is_open
+        add(users={"staff": "admin"}, force=True)
+        with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="no longer maps"):
+            trainee.sleep(30)
+        assert staff.channel().is_open
+    add(claim_is_user=True)
+    assert logged_in_as(site, token(reader)) == reader
+    site.admin.remove_issuer("roles")
+
+
+def test_scope_of_an_existing_issuer_is_split_only_on_request(site):
+    user = site.user()
+    add = partial(site.admin.add_issuer, "pool", url=PROVIDER.url, audience="app", audience_claim="client_id", keys=PROVIDER.key_set, user_claim="scope", users={"orders/write": user})
+    token = token_of("app", aud=None, client_id="app", scope="openid orders/write")
+    add(expand_claim=False)
+    add()
+    with pytest.raises(plait.AuthenticationFailed, match="expand_claim"):
+        logged_in_as(site, token)
+    add(expand_claim=True)
+    assert logged_in_as(site, token) == user
+    site.admin.remove_issuer("pool")
+
+
 def test_backup_restores_token_logins(site, tmp_path):
     user = site.user()
     assert cli(site, "backup", str(tmp_path / "backup"))[0] == 0
@@ -188,6 +242,7 @@ def test_issuer_commands_explain_mistakes_and_read_back(site, tmp_path):
     assert "not a JSON Web Key Set" in cli(site, *add, *keys)[1]
     (tmp_path / "keys.json").write_text(PROVIDER.key_set)
     assert "VALUE=USER" in cli(site, *add, *keys, "--map", "billing")[1]
+    assert "two users" in cli(site, *add, *keys, "--map", "a=billing", "--map", "a=admin")[1]
     assert cli(site, *add, *keys, "--map", "a=b=billing")[0] == 0
     listed = {each["name"]: each for each in json.loads(cli(site, "issuer", "list", "--json")[1])}
     assert listed["second"]["users"] == {"a=b": "billing"}

@@ -20,7 +20,7 @@ OLD, NEW = (hash_password(each, bytes(16), 1_000) for each in ("old", "new"))
 OLD_512, NEW_512 = (hash_password(each, bytes(16), 1_000, SHA_512) for each in ("old", "new"))
 YEAR_MS = 365 * 86_400_000
 KEEPING = ("credential", "account", "rotation", "issuer")
-ENDING = ("disconnection", "recreation", "short rotation", "removed issuer", "expiry")
+ENDING = ("disconnection", "recreation", "short rotation", "removed issuer", "remapped issuer", "expiry")
 USERS = [f"{change}/{number}" for change in KEEPING + ENDING for number in range(2)]
 
 
@@ -67,7 +67,8 @@ class Logins(Workload):
         auth, secret, ends_ms = client.broker.auth, "old", 0
         if _uses_token(user):
             ends_ms = auth.clock.wall_ms() + (5_000 if user.startswith("expiry") else YEAR_MS)
-            secret = jwt.encode({"iss": "url", "aud": user, "sub": user, "exp": ends_ms // 1_000}, KEY, "EdDSA")
+            claims = {"iss": "url", "aud": user, "client_id": user, "sub": user, "pod": {"name": user}}
+            secret = jwt.encode(claims | {"exp": ends_ms // 1_000}, KEY, "EdDSA")
         try:
             await auth.new_login(client.name, revoked).check_password(user, secret)
         except AuthenticationFailed as error:
@@ -115,6 +116,10 @@ async def _change(broker, user: str) -> None:
             await users.delete(user).wait()
             await users.set_credential(user, MECHANISM, OLD).wait()
         case "issuer":
-            await broker.issuers.put({"name": user, "url": "url/", "audience": user}, KEY_SET).wait()
+            claims = {"audience_claim": "client_id", "user_claim": "pod.name", "expand_claim": True}
+            await broker.issuers.put({"name": user, "url": "url/", "audience": user, **claims}, KEY_SET).wait()
+        case "remapped issuer":
+            fields = {"name": user, "url": "url", "audience": user, "users": [("other", user)]}
+            await broker.issuers.put(fields, KEY_SET).wait()
         case "removed issuer":
             await broker.issuers.delete(user).wait()

@@ -9,6 +9,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 from jwt.utils import base64url_encode
 
+from msgspec.structs import replace
+
+from cluster.auth.fetch_limit import FetchLimit
 from cluster.auth.issuers import Issuer
 from cluster.auth.tokens import Token, signing_keys
 from plait.wire.errors import AuthenticationFailed, BadRequest
@@ -65,3 +68,58 @@ def test_malformed_token_is_refused(header, claims):
     ]
     with pytest.raises(AuthenticationFailed):
         expiry_ms(b".".join(parts).decode())
+
+
+@pytest.mark.parametrize(
+    ("header", "claims"),
+    [
+        ({"typ": "logout+jwt"}, {}),
+        ({"typ": "application/SecEvent+JWT"}, {}),
+        ({}, {"events": {"http://schemas.openid.net/event/backchannel-logout": {}}}),
+    ],
+)
+def test_security_event_is_no_login(header, claims):
+    with pytest.raises(AuthenticationFailed, match="logout"):
+        expiry_ms(jwt.encode(CLAIMS | claims, EDWARDS, "EdDSA", header))
+
+
+def test_own_claim_named_events_is_no_security_event():
+    assert expiry_ms(jwt.encode(CLAIMS | {"events": {"read": True}}, EDWARDS, "EdDSA", {"typ": "at+jwt"}))
+
+
+@pytest.mark.parametrize(("audience_claim", "other"), [("aud", "client_id"), ("client_id", "aud")])
+def test_only_the_chosen_claim_has_the_audience(audience_claim, other):
+    issuers = [replace(ISSUER, audience_claim=audience_claim)]
+    assert Token(jwt.encode({"iss": "url", audience_claim: "plait"}, EDWARDS, "EdDSA"), issuers).signing_key
+    with pytest.raises(AuthenticationFailed, match="audience"):
+        Token(jwt.encode({"iss": "url", other: "plait"}, EDWARDS, "EdDSA"), issuers)
+
+
+@pytest.mark.parametrize(
+    ("name", "claims", "plain", "expanded"),
+    [
+        ("realm_access.roles", {"realm_access": {"roles": ["x", "shop"]}}, "", "kim"),
+        ("resource_access.my.app.roles", {"resource_access": {"my": {}, "my.app": {"roles": ["shop"]}}}, "", "kim"),
+        ("kubernetes.io.namespace", {"kubernetes.io": {"namespace": "shop"}}, "", "kim"),
+        ("https://example.com/roles", {"https://example.com/roles": ["shop"]}, "kim", "kim"),
+        ("a.b", {"a.b": "x", "a": {"b": "shop"}}, "", ""),
+        ("a.b", {"a": "b"}, "", ""),
+        ("a.b", {}, "", ""),
+        ("scope", {"scope": "openid shop"}, "", "kim"),
+        ("scope", {"scope": "openid shops"}, "", ""),
+        ("scp", {"scp": ["openid", "shop"]}, "kim", "kim"),
+        ("groups", {"groups": "former shop staff"}, "", ""),
+    ],
+)
+def test_nested_claims_and_scopes(name, claims, plain, expanded):
+    token = Token(jwt.encode(CLAIMS | claims, EDWARDS, "EdDSA"), [ISSUER])
+    issuer = replace(ISSUER, user_claim=name, users=[("shop", "kim")])
+    assert token.user_for(issuer) == plain
+    assert token.user_for(replace(issuer, expand_claim=True)) == expanded
+
+
+def test_bad_tokens_cause_few_fetches_and_delay_no_new_key():
+    limit = FetchLimit()
+    assert [*filter(limit.admit_wrong_signature, range(0, 30_000, 100))] == [0, 10_000, 20_000]
+    assert [key for key in "aabcd" if limit.admit_unknown_key(key, 20_000)] == ["a", "b", "c"]
+    assert limit.admit_unknown_key("d", 50_000)

@@ -1,0 +1,54 @@
+"""Reads the claims of a token."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+Claims = Mapping[str, object]
+
+SCOPES = ("scope", "scp")
+"""Claims whose values are separated by spaces."""
+SINGLE_VALUED = ("sub", "azp", "client_id", "appid", "oid", "email", "preferred_username", "username", "upn")
+"""Claims that providers define as one string."""
+SHOWN_CHARACTERS_MAX = 256
+
+
+def can_expand(name: str) -> bool:
+    return "." in name or name in SCOPES
+
+
+def nested_claim(claims: Claims, path: str) -> object:
+    """Follow a path such as `realm_access.roles`, or return None.
+
+    Names may contain dots, as in `kubernetes.io.namespace`. At each level, the longest name that fits counts.
+    """
+    while path not in claims:
+        name = max((name for name in claims if path.startswith(f"{name}.")), key=len, default=None)
+        if name is None:
+            return None
+        inner = claims[name]
+        if not isinstance(inner, dict):
+            return None
+        claims = inner
+        path = path.removeprefix(f"{name}.")
+    return claims[path]
+
+
+def texts_in(claim: object) -> set[str]:
+    """Return the values of a claim that is a string or a list."""
+    values = claim if isinstance(claim, list) else [claim]
+    return {value for value in values if isinstance(value, str)}
+
+
+def shown_claim(claims: Claims, name: str) -> str:
+    """Return a claim in a form that is safe to log, or "" if it is no string."""
+    value = claims.get(name)
+    return value[:SHOWN_CHARACTERS_MAX].encode(errors="replace").decode() if isinstance(value, str) else ""
+
+
+def is_security_event(header: Claims, claims: Claims) -> bool:
+    """Recognize a logout token or another token of RFC 8417. Providers sign them like the tokens for logins."""
+    if shown_claim(header, "typ").lower().removeprefix("application/") in ("logout+jwt", "secevent+jwt"):
+        return True
+    events = claims.get("events")
+    return isinstance(events, dict) and any(":" in name for name in events)  # an event's name is a URI

@@ -1,0 +1,33 @@
+"""Decides which unverifiable tokens make a node fetch an issuer's keys. Anyone can send such tokens."""
+
+from __future__ import annotations
+
+UNKNOWN_KEYS_MAX = 3
+"""How many unknown keys cause a fetch in one window. With only one, a stale client could delay a key rotation."""
+UNKNOWN_KEYS_WINDOW_MS = 30_000
+WRONG_SIGNATURE_INTERVAL_MS = 10_000
+"""How often a wrong signature causes a fetch. The provider may have replaced a key and kept its id."""
+
+
+class FetchLimit:
+    """For one issuer. A method that returns True has counted the fetch."""
+
+    def __init__(self) -> None:
+        self._unknown_keys: set[str] = set()
+        self._window_ends_ms = 0
+        self._next_wrong_signature_ms = 0
+
+    def admit_unknown_key(self, key_id: str, now_ms: int) -> bool:
+        if now_ms >= self._window_ends_ms:
+            self._unknown_keys.clear()
+            self._window_ends_ms = now_ms + UNKNOWN_KEYS_WINDOW_MS
+        if key_id in self._unknown_keys or len(self._unknown_keys) >= UNKNOWN_KEYS_MAX:
+            return False
+        self._unknown_keys.add(key_id)
+        return True
+
+    def admit_wrong_signature(self, now_ms: int) -> bool:
+        if now_ms < self._next_wrong_signature_ms:
+            return False
+        self._next_wrong_signature_ms = now_ms + WRONG_SIGNATURE_INTERVAL_MS
+        return True

@@ -1,0 +1,91 @@
+"""Finds the access that a change of an issuer would grant by surprise.
+
+Invariant: if a change only removes or reorders mappings, passes `check_keeps_mappings` and has no
+`fallthrough_users`, then every token selects the same user as before, or nobody.
+
+A node runs these checks before it submits a command. Logged commands replay without them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from cluster.auth.accounts import ADMINISTRATOR
+from cluster.auth.claims import SINGLE_VALUED
+from cluster.auth.issuers import Issuer
+from cluster.auth.users import Users
+from plait.wire.errors import BadRequest
+
+NAMES_SHOWN = 5
+
+
+def check_keeps_mappings(old: Issuer | None, new: Issuer, claim_is_user: bool) -> None:
+    """Raise BadRequest if the last mapping goes, unless the request says that the claim is the user's name."""
+    if claim_is_user and new.users:
+        raise BadRequest(f"issuer {new.name!r} has both mappings and claim_is_user; nothing was changed: keep one")
+    if old is not None and old.users and not new.users and not claim_is_user:
+        raise BadRequest(
+            f"without mappings, a token of issuer {new.name!r} would log in as any user that its {new.user_claim} "
+            "names; nothing was changed: remove the issuer to let nobody in, or confirm this with claim_is_user "
+            "(`plait issuer add --claim-is-user`)"
+        )
+
+
+def fallthrough_users(old: Issuer, new: Issuer) -> list[str]:
+    """Return the users that a token may newly select only because mappings were removed or reordered.
+
+    That happens to a kept mapping when one for another user no longer comes before it, and a token can match both.
+    """
+    old_mappings = old.mappings()
+    old_ranks = {value: rank for rank, value in enumerate(old_mappings)}
+    old_rules = set(old.users)
+    unmatched = dict(old_mappings)  # those whose tokens no earlier mapping of `new` takes
+    reached = set()
+    for value, user in new.mappings().items():
+        unmatched.pop(value, None)
+        if (value, user) not in old_rules:
+            continue
+        if old_mappings[value] != user:
+            reached.add(user)
+        elif new.user_claim not in SINGLE_VALUED and user not in reached:
+            rival = next((other for other, selected in unmatched.items() if selected != user), None)
+            if rival is not None and old_ranks[rival] < old_ranks[value]:
+                reached.add(user)
+    return sorted(reached)
+
+
+def check_no_fallthrough(old: Issuer, new: Issuer) -> None:
+    """Raises BadRequest."""
+    if users := fallthrough_users(old, new):
+        raise BadRequest(
+            f"a token whose {new.user_claim} matched a removed or moved mapping of issuer {new.name!r} could now "
+            f"match another, and log in as {_listed(users)}; nothing was changed: confirm this with --force"
+        )
+
+
+def reach_warnings(issuer: Issuer, issuers: Iterable[Issuer], users: Users) -> list[str]:
+    """Name the administrators and other issuers' users that an issuer without mappings can select."""
+    if issuer.users:
+        return []
+    reached = []
+    administrators = [user.name for user in users.all() if ADMINISTRATOR in user.tags]
+    if administrators:
+        reached.append(f"an administrator ({_listed(administrators)})")
+    for other in issuers:
+        if other.name == issuer.name:
+            continue
+        if other.users:
+            reached.append(f"a user of issuer {other.name!r} ({_listed(other.mappings().values())})")
+        elif not (other.issues(issuer.url) and other.user_claim == issuer.user_claim):
+            reached.append(f"any user of issuer {other.name!r}")
+    return [
+        f"issuer {issuer.name!r} has no mappings, so a token's {issuer.user_claim} can select {whom}; "
+        "map the values that may log in"
+        for whom in reached
+    ]
+
+
+def _listed(users: Iterable[str]) -> str:
+    names = sorted(set(users))
+    shown = ", ".join(map(repr, names[:NAMES_SHOWN]))
+    return f"{shown} and {len(names) - NAMES_SHOWN} more" if len(names) > NAMES_SHOWN else shown
