@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from contextlib import suppress
 from functools import lru_cache
 
 from cluster.patterns.structure import Part, Structure
@@ -12,8 +13,8 @@ SIZE_MAX = 30_000
 """Maximum atoms after unrolling. Compiling takes about two microseconds for each."""
 WORK_MAX = 1_000_000
 """The library matches a name if it cannot need more steps than this."""
-TIMEOUT_S, TIMEOUT_S_MIN = 0.002, 0.0001
-"""CPU time for a name. Each timeout halves a pattern's allowance, because one request may check every name."""
+TIMEOUT_S = 0.002
+"""How long the library may try a name that needs backtracking, before counted steps decide."""
 COMPILED_MAX = 4_096
 
 _LITERAL = re.compile(r"\\[^A-Za-z0-9]|[^.^$]")
@@ -34,7 +35,6 @@ class Pattern:
         except (regex.error, OverflowError) as error:
             raise ValueError(getattr(error, "msg", error)) from None
         self._whole, self._run = whole, compiled.fullmatch if whole else compiled.search
-        self._timeout_s = TIMEOUT_S
         self._safe_length = length = QUALIFIED_NAME_BYTES_MAX
         while length >= 0 and size * sum(self._ways(each, length + 1) for each in structure.root.parts) > WORK_MAX:
             self._safe_length = length = length * 2 // 3 - 1
@@ -63,14 +63,16 @@ class Pattern:
         """Return None if that takes too much work."""
         if len(name) <= self._safe_length:
             return self._run(name, concurrent=False) is not None
+        from cluster.patterns.backtracking import Backtracking
         from cluster.patterns.positions import Positions
 
         try:
-            if self.structure.needs_backtracking:
-                return self._run(name, concurrent=False, timeout=self._timeout_s) is not None
-            return Positions(name).matches(self.structure.root, self._whole)
+            if not self.structure.needs_backtracking:
+                return Positions(name).matches(self.structure.root, self._whole)
+            with suppress(TimeoutError):  # which may only mean that the machine is busy
+                return self._run(name, concurrent=False, timeout=TIMEOUT_S) is not None
+            return Backtracking(self.structure, name).matches(self._whole)
         except TimeoutError:
-            self._timeout_s = max(TIMEOUT_S_MIN, self._timeout_s / 2)
             return None
 
 

@@ -34,6 +34,14 @@ class Part(Struct, eq=False):
     parts: list[Part] = []
     low: int = 1
     high: float = 1
+    mode: str = ""
+    """What follows a repetition: "?" if it is lazy, and "+" if it is possessive."""
+    captures: int = 0
+    """The number of a capturing group."""
+    reference: str = ""
+    """The name or number of the group that a backreference or a condition refers to."""
+    flags: str = ""
+    """Those of an atom."""
 
     @property
     def size(self) -> int:
@@ -58,6 +66,8 @@ class Structure:
         """The pattern as the library spells it."""
         self.needs_backtracking = self.has_lookaround = False
         self._pattern, self._is_python, self._at = pattern, is_python, 0
+        self.groups: dict[str, int] = {}
+        """The number of each capturing group, by that number as text and by its name."""
         self.root = self._group("", "", 0)
 
     def _group(self, opening: str, flags: str, depth: int) -> Part:
@@ -66,6 +76,7 @@ class Structure:
         self.text += opening
         self.has_lookaround |= opening.endswith(("=", "!"))
         self.needs_backtracking |= opening.startswith(("(?>", "(?("))
+        captures = self._number_group(opening)
         branches = [Part("sequence")]
         while found := _TOKEN.match(self._pattern, self._at):
             token, self._at, parts = found[0], found.end(), branches[-1].parts
@@ -97,16 +108,30 @@ class Structure:
                     break
                 branches.append(Part("sequence"))
             else:
-                self.needs_backtracking |= bool(found["reference"])
                 parts.append(self._atom(token, flags))
-        return Part("choice", opening, branches)
+                if found["reference"]:
+                    self.needs_backtracking = True
+                    parts[-1].reference = _group_name(token)
+        reference = _group_name(opening) if opening.startswith("(?(") else ""
+        return Part("choice", opening, branches, captures=captures, reference=reference)
+
+    def _number_group(self, opening: str) -> int:
+        """Return 0 for a group that captures nothing. Groups of one name share a number."""
+        is_named = "<" in opening and opening.endswith(">")
+        if opening != "(" and not is_named:
+            return 0
+        number = max(self.groups.values(), default=0) + 1
+        if is_named:
+            number = self.groups.setdefault(_group_name(opening), number)
+        self.groups[str(number)] = number
+        return number
 
     def _repeat(self, parts: list[Part], bounds: str, token: str) -> None:
         low, comma, high = _BOUNDS.get(bounds, bounds[1:-1]).partition(",")
         most = float(high or "inf") if comma else int(low)
         if not parts or parts[-1].kind == "repeat" or int(low or 0) > most:
             raise ValueError(f"the repetition {token} is invalid")
-        parts[-1] = Part("repeat", "", [parts[-1]], int(low or 0), most)
+        parts[-1] = Part("repeat", "", [parts[-1]], int(low or 0), most, mode=token.removeprefix(bounds))
         self.needs_backtracking |= token == bounds + "+"
         self.text += token
 
@@ -120,4 +145,9 @@ class Structure:
         flags = flags.replace("x", "") + ("a" if is_ascii and r"\p" not in text.lower() else "")
         text = f"(?{flags}:{text})" if flags else text
         self.text += text
-        return Part("atom", text)
+        return Part("atom", text, flags=flags)
+
+
+def _group_name(token: str) -> str:
+    """Return the name or number in a token such as `(?P=name)` or `(?(1)`."""
+    return str(re.findall(r"\w+", token)[-1]).lstrip("0")

@@ -3,6 +3,7 @@
 import re
 from contextlib import suppress
 from itertools import product
+from unittest.mock import Mock
 
 import pytest
 import re2
@@ -10,6 +11,7 @@ from hypothesis import assume, example, given, settings
 from hypothesis import strategies as st
 
 from cluster.auth.patterns import compile_rules, expression_of, rules_of
+from cluster.patterns.backtracking import Backtracking
 from cluster.patterns.pattern import Pattern
 from cluster.patterns.positions import Positions
 from cluster.policies.patterns import PatternSet
@@ -103,3 +105,27 @@ def test_a_permission_of_rabbitmq_keeps_its_text_and_its_meaning(expression, all
     assert [
         name for each in compile_rules("".join(rules)) for name in ("t-7", "Pay") if each.matches(name)
     ] == allowed
+
+
+BACKTRACKING_FORMS = [*FORMS, "(?:{})*+{}", "(?:{}){{2,3}}?{}", "(?<={}){}", "(?<!{}){}", "(?(1)(?:{})|(?:{}))"]
+BACKTRACKING = st.recursive(
+    st.sampled_from([*"aA.^$", r"\b", r"\1", "(?P=n)", "a*", ".+?", "(?(n)a)"]),
+    lambda inner: st.builds(str.format, st.sampled_from(BACKTRACKING_FORMS), inner, inner),
+    max_leaves=4,
+)
+
+
+@settings(max_examples=200)
+@given(BACKTRACKING, st.booleans())
+@example(r"(?i:\1)(?<=\2(.))", True)
+def test_counted_backtracking_agrees_with_the_library(rest, whole):
+    pattern = Pattern(f"(?P<n>a|..)?{rest}", whole=whole, is_python=True)
+    for name in ("".join(each) for size in range(4) for each in product("aA.", repeat=size)):
+        assert Backtracking(pattern.structure, name).matches(whole) == bool(pattern._run(name)), name
+
+
+def test_a_busy_machine_changes_no_result():
+    pattern = Pattern(r"(\w+)\.(\w+)\.(\w+)\..*\.\1", whole=True, is_python=True)
+    pattern._run = Mock(side_effect=TimeoutError)
+    start = "shop.orders.created." + "x" * 200
+    assert [pattern.matches(f"{start}.{end}") for end in ("shop", "bank")] == [True, False]
