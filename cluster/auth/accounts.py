@@ -9,7 +9,15 @@ from typing import Any, NamedTuple
 from msgspec.structs import asdict
 
 from cluster.auth.issuers import Issuers
-from cluster.auth.passwords import derived_salt, has_two_spellings, is_imported, is_same_password, is_scram, parse_hash, parse_pair
+from cluster.auth.passwords import (
+    derived_salt,
+    has_two_spellings,
+    is_imported,
+    is_same_password,
+    is_scram,
+    parse_hash,
+    parse_pair,
+)
 from cluster.auth.patterns import split_rules
 from cluster.auth.principal import Principal
 from cluster.auth.users import EVERYONE, NO_PERMISSIONS, TAGS_MAX, Permissions, User, Users
@@ -114,7 +122,7 @@ class Accounts:
         return {MECHANISM: sha256, SHA_512: sha512}
 
     def has_password(self, name: str, pair: str) -> bool:
-        """Return whether a pair made with `saltings` is the user's current password, for each of its mechanisms."""
+        """Return whether a pair made with `saltings` is the user's password, for each of its mechanisms."""
         sha256, sha512 = split_pair(pair)
         if sha512 and not is_same_password(sha512, self.password_hash(name, SHA_512), SHA_512):
             return False
@@ -131,9 +139,11 @@ class Accounts:
     def has_hash(self, name: str, given: str) -> bool:
         """Return whether a user has this hash, or the verifier that has replaced it."""
         stored = self.password_hash(name)
-        is_upgradable = is_imported(given) and is_scram(stored)
-        is_upgradable &= name not in self.old_passwords  # a rotation keeps the salt
-        return stored == given or (is_upgradable and parse_hash(stored).salt == self.upgrade_salt(given))
+        if not (is_imported(given) and is_scram(stored)):
+            return stored == given
+        if name in self.old_passwords:  # a rotation keeps the salt
+            return False
+        return parse_hash(stored).salt == self.upgrade_salt(given)
 
     def apply(self, command: AccountCommand) -> bool:
         """Apply a command and return whether the state changed. A PlaitError leaves the state unchanged."""

@@ -9,7 +9,6 @@ from msgspec import UNSET
 
 from cluster.auth.access_keys import check_key
 from cluster.auth.acls import fits_level_7
-from plait.wire.passwords import SHA_512, join_pair
 from cluster.auth.patterns import split_rules
 from cluster.auth.users import EVERYONE
 from cluster.catalogue.machine import Catalogue
@@ -65,6 +64,7 @@ from plait.backup_protocol.entries import (
     UserEntry,
     encode_entry,
 )
+from plait.wire.passwords import SHA_512, join_pair
 
 
 def encoded_entries(catalogue: Catalogue, *, with_loading: bool = True) -> Iterator[bytes]:
@@ -195,7 +195,9 @@ def restore_commands(entry: Entry, catalogue: Catalogue, now_ms: int, avoid: lis
             if entry.namespace:
                 commands.append(SetDefaultNamespace(name, check_namespace(entry.namespace), now_ms))
             if entry.is_paired:
-                commands.append(PutAccount(name, join_pair(password_hash, entry.password_sha512), False, tags, now_ms))
+                commands.append(
+                    PutAccount(name, join_pair(password_hash, entry.password_sha512), False, tags, now_ms)
+                )
             elif entry.password_sha512:
                 commands.append(SetCredential(name, SHA_512, entry.password_sha512, now_ms))
             return commands

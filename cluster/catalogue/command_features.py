@@ -5,10 +5,10 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from cluster.auth.issuers import LEVEL_9_FIELDS
-from cluster.model.account_commands import PutIssuer
 from cluster.auth.passwords import has_two_spellings, is_imported
 from cluster.catalogue.cluster_settings import ClusterSettings
 from cluster.exchanges.table import is_consistent_hash
+from cluster.model.account_commands import PutIssuer
 from cluster.model.commands import ChangeTopic, Command, feature_of
 from cluster.model.definition_commands import ChangeClusterSettings, DeclareExchange, PutUser
 from cluster.model.features import LEVEL_7, LEVEL_8, LEVEL_9

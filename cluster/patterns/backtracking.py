@@ -41,7 +41,9 @@ class Backtracking:
     def _ends(self, part: Part, start: _State, forward: bool) -> Iterator[_State]:
         self._count_step()
         if part.kind == "atom":
-            return self._backreference(part, start, forward) if part.reference else self._atom(part, start, forward)
+            return (
+                self._backreference(part, start, forward) if part.reference else self._atom(part, start, forward)
+            )
         if part.kind == "sequence":
             return self._sequence(part, start, forward)
         if part.text.endswith(("=", "!")):

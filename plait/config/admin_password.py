@@ -22,6 +22,8 @@ def admin_password_hash(settings: Settings) -> str:
         password = read_password_file(settings.admin_password_file)
         if warning := space_warning(password, settings.admin_password_file):
             print_error(warning)
-        return hash_pair(password, Salting(secrets.token_bytes(SALT_BYTES)), Salting(secrets.token_bytes(SALT_BYTES)))
+        return hash_pair(
+            password, Salting(secrets.token_bytes(SALT_BYTES)), Salting(secrets.token_bytes(SALT_BYTES))
+        )
     except BadRequest as error:
         raise SettingsError(f"setting admin_password_file: {error.message}") from None

@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any
 
 import structlog
 import trio
 from msgspec.structs import replace
 
 from cluster.auth.access_keys import AccessKey
-from cluster.auth.passwords import is_imported, readable_at
+from cluster.auth.passwords import readable_at
 from cluster.auth.principal import Principal
 from cluster.auth.throttle import LoginThrottle
 from cluster.model.account_commands import EnableAuthentication
@@ -22,11 +21,10 @@ from node.broker.audit import AuditLog
 from node.broker.auth.issuers import IssuerService
 from node.broker.auth.login import EXPIRY_GRACE_MS, TOKEN, Login
 from node.broker.auth.plain_passwords import PlainPasswords
-from node.broker.auth.scram import ScramExchange, import_mechanism
+from node.broker.auth.scram import import_mechanism
 from node.broker.service import BrokerContext, BrokerService
-from plait.wire.errors import AuthenticationFailed, BadRequest, LimitReached, PlaitError, Unavailable
+from plait.wire.errors import LimitReached, PlaitError, Unavailable
 from plait.wire.passwords import MECHANISM, SHA_512
-from replication.runtime.promise import Promise, spawn
 
 _logger = structlog.get_logger("plait.auth")
 

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-import msgspec
 import structlog
 import trio
 from msgspec.structs import asdict, replace
@@ -15,10 +14,10 @@ from msgspec.structs import asdict, replace
 from cluster.auth.claims import can_expand
 from cluster.auth.fetch_limit import FetchLimit
 from cluster.auth.issuer_changes import check_keeps_mappings, check_no_fallthrough, reach_warnings
-from cluster.model.features import LEVEL_9
-from node.broker.auth.discovery import download_key_set
 from cluster.auth.issuers import Issuer, Key, issuer_from
 from cluster.model.account_commands import DeleteIssuer, PutIssuer, SetIssuerKeys
+from cluster.model.features import LEVEL_9
+from node.broker.auth.discovery import download_key_set
 from node.broker.service import BrokerContext, BrokerService, spawned
 from plait.wire.errors import AuthenticationFailed, BadRequest, PlaitError
 from replication.runtime.environment import NS_PER_MS

@@ -9,28 +9,18 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 import structlog
-import trio
 from msgspec.structs import replace
 
-from cluster.auth.access_keys import AccessKey
 from cluster.auth.accounts import Accounts
 from cluster.auth.claims import can_expand, shown_claim
-from cluster.auth.passwords import is_same_password, is_imported, readable_at
+from cluster.auth.passwords import is_imported, is_same_password
 from cluster.auth.principal import Principal
-from cluster.auth.throttle import LoginThrottle
-from cluster.model.account_commands import EnableAuthentication
-from cluster.model.features import LEVEL_6, LEVEL_8
-from node.broker.audit import AuditLog
-from node.broker.auth.issuers import IssuerService
-from node.broker.auth.plain_passwords import PlainPasswords
-from node.broker.auth.scram import ScramExchange, import_mechanism
-from node.broker.service import BrokerContext, BrokerService
+from node.broker.auth.scram import ScramExchange
 from plait.wire.errors import AuthenticationFailed, BadRequest, LimitReached, PlaitError, Unavailable
-from plait.wire.passwords import MECHANISM, SHA_512
+from plait.wire.passwords import MECHANISM
 from replication.runtime.promise import Promise, spawn
 
 if TYPE_CHECKING:
@@ -166,7 +156,7 @@ class Login:
             raise self.refuse(why, self.principal.user)
 
     async def check_certificate(self, names: tuple[str, ...]) -> None:
-        """Log in as the first existing user that a certificate names. Raises AuthenticationFailed or Unavailable."""
+        """Log in as the first of a certificate's users. Raises AuthenticationFailed or Unavailable."""
         await self._catch_up()
         if not self.try_certificate(names):
             raise self.refuse_certificate(names)
@@ -343,7 +333,8 @@ def _with_holder(principal: Principal, token: Token) -> Principal:
 
 def _why_no_user(token: Token) -> str:
     issuer = token.issuer
-    why = f"the token's {issuer.user_claim} is {issuer.claim_in(token.claims)!r:.300}, which selects no existing user"
+    claim = issuer.claim_in(token.claims)
+    why = f"the token's {issuer.user_claim} is {claim!r:.300}, which selects no existing user"
     if can_expand(issuer.user_claim) and not issuer.expand_claim:
         return f"{why}; nested claims and scopes with spaces need the issuer's expand_claim"
     return why

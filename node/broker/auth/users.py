@@ -38,7 +38,16 @@ from cluster.model.features import LEVEL_8
 from cluster.model.field_tables import check_short_text
 from node.broker.service import BrokerService, spawned
 from plait.wire.errors import NameInvalid, NotFound
-from plait.wire.passwords import MECHANISM, SHA_512, Salting, hash_pair, hash_spellings, join_pair, normalize, spellings
+from plait.wire.passwords import (
+    MECHANISM,
+    SHA_512,
+    Salting,
+    hash_pair,
+    hash_spellings,
+    join_pair,
+    normalize,
+    spellings,
+)
 from replication.runtime.promise import Promise
 
 

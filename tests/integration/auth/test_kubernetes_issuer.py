@@ -1,10 +1,10 @@
 """Keys from a stand-in for Kubernetes' API server, which alone may see the pod's token."""
 
 import json
+import shutil
 import ssl
 import threading
 from http.server import BaseHTTPRequestHandler, HTTPServer
-from pathlib import Path
 
 import pytest
 
@@ -29,7 +29,7 @@ class ApiServer(BaseHTTPRequestHandler):
 def api(tmp_path, monkeypatch):
     """The issuer's URL, its `jwks_uri`, redirects and the proxy all lead to a server that must get no request."""
     authority = Authority(tmp_path, "ca")
-    Path(authority.file).rename(tmp_path / "ca.crt")
+    shutil.copy(authority.file, tmp_path / "ca.crt")
     (tmp_path / "token").write_text("first\n")
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(authority.issue("api"))
@@ -69,7 +69,7 @@ async def test_redirect_or_refusal_is_reported(api):
 
 
 async def test_server_of_another_ca_gets_no_token(api, tmp_path):
-    Path(Authority(tmp_path, "other").file).replace(tmp_path / "ca.crt")
+    shutil.copy(Authority(tmp_path, "other").file, tmp_path / "ca.crt")
     with pytest.raises(BadRequest, match="certificate"):
         await fetch(api.other_url)
     assert api.logins == []

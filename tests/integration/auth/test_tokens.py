@@ -191,7 +191,14 @@ def test_provider_may_replace_a_key_and_keep_its_id(site):
 
 def test_removing_a_mapping_ends_its_logins_and_widens_nothing_unasked(site):
     reader = site.user()
-    add = partial(site.admin.add_issuer, "roles", url=PROVIDER.url, audience="roles", keys=PROVIDER.key_set, user_claim="realm_access.roles")
+    add = partial(
+        site.admin.add_issuer,
+        "roles",
+        url=PROVIDER.url,
+        audience="roles",
+        keys=PROVIDER.key_set,
+        user_claim="realm_access.roles",
+    )
 
     def token(roles):
         return token_of("kim", aud="roles", realm_access={"roles": roles})
@@ -215,7 +222,16 @@ def test_removing_a_mapping_ends_its_logins_and_widens_nothing_unasked(site):
 
 def test_scope_of_an_existing_issuer_is_split_only_on_request(site):
     user = site.user()
-    add = partial(site.admin.add_issuer, "pool", url=PROVIDER.url, audience="app", audience_claim="client_id", keys=PROVIDER.key_set, user_claim="scope", users={"orders/write": user})
+    add = partial(
+        site.admin.add_issuer,
+        "pool",
+        url=PROVIDER.url,
+        audience="app",
+        audience_claim="client_id",
+        keys=PROVIDER.key_set,
+        user_claim="scope",
+        users={"orders/write": user},
+    )
     token = token_of("app", aud=None, client_id="app", scope="openid orders/write")
     add(expand_claim=False)
     add()

@@ -8,7 +8,6 @@ from cryptography.hazmat.primitives.asymmetric import ed25519, rsa
 from hypothesis import given
 from hypothesis import strategies as st
 from jwt.utils import base64url_encode
-
 from msgspec.structs import replace
 
 from cluster.auth.fetch_limit import FetchLimit
@@ -99,7 +98,12 @@ def test_only_the_chosen_claim_has_the_audience(audience_claim, other):
     ("name", "claims", "plain", "expanded"),
     [
         ("realm_access.roles", {"realm_access": {"roles": ["x", "shop"]}}, "", "kim"),
-        ("resource_access.my.app.roles", {"resource_access": {"my": {}, "my.app": {"roles": ["shop"]}}}, "", "kim"),
+        (
+            "resource_access.my.app.roles",
+            {"resource_access": {"my": {}, "my.app": {"roles": ["shop"]}}},
+            "",
+            "kim",
+        ),
         ("kubernetes.io.namespace", {"kubernetes.io": {"namespace": "shop"}}, "", "kim"),
         ("https://example.com/roles", {"https://example.com/roles": ["shop"]}, "kim", "kim"),
         ("a.b", {"a.b": "x", "a": {"b": "shop"}}, "", ""),
