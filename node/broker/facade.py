@@ -15,8 +15,8 @@ from node.broker.admin.purge_and_redrive import QueueAdmin
 from node.broker.admin.topics import TopicAdmin
 from node.broker.admin.virtual_hosts import HostAdmin
 from node.broker.auth.access_control import AccessControl
-from node.broker.auth.authenticator import Authenticator
 from node.broker.auth.issuers import IssuerService
+from node.broker.auth.login import Authenticator
 from node.broker.auth.permissions import PermissionAdmin
 from node.broker.auth.users import UserAdmin
 from node.broker.auto_delete.exclusive_queues import ExclusiveQueues

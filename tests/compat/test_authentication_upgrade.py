@@ -58,6 +58,8 @@ def test_passwords_and_issuers_change_during_an_upgrade_from_level_8(tmp_path_fa
             return True
 
     with three_nodes(release, tmp_path) as (first, *others):
+        for broker in (first, *others):
+            broker.ready()
         upgrade(first)
         for user, broker in (("through new", first), ("through old", others[0])):
             with plait.blocking.connect(broker.address) as client:

@@ -16,8 +16,7 @@ from msgspec.structs import replace
 from cluster.auth.principal import Principal
 from gateways.common.http.messages import HttpRequest
 from node.broker import Broker
-from node.broker.auth.authenticator import Authenticator
-from node.broker.auth.login import Login
+from node.broker.auth.login import Authenticator, Login
 from plait.wire.errors import AuthenticationFailed
 from replication.runtime.environment import Clock
 

@@ -1,4 +1,4 @@
-"""The login of one client connection.
+"""Authentication for all gateways (`Broker.auth`). Each client connection has one `Login`.
 
 A password, token or certificate selects an existing user. The login then lasts until the user's epoch changes,
 the credential expires, or its token no longer selects that user.
@@ -9,23 +9,29 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, NamedTuple
+from functools import partial
+from typing import Any
 
 import structlog
+import trio
 from msgspec.structs import replace
 
+from cluster.auth.access_keys import AccessKey
 from cluster.auth.accounts import Accounts
-from cluster.auth.claims import can_expand, shown_claim
-from cluster.auth.passwords import is_imported, is_same_password
+from cluster.auth.passwords import is_imported, readable_at
 from cluster.auth.principal import Principal
-from node.broker.auth.scram import ScramExchange
+from cluster.auth.throttle import LoginThrottle
+from cluster.model.account_commands import EnableAuthentication
+from cluster.model.features import LEVEL_6, LEVEL_8
+from node.broker.audit import AuditLog
+from node.broker.auth.credentials import UsedPassword, UsedToken, selects_user, why_no_user, with_holder
+from node.broker.auth.issuers import IssuerService
+from node.broker.auth.plain_passwords import PlainPasswords
+from node.broker.auth.scram import ScramExchange, import_mechanism
+from node.broker.service import BrokerContext, BrokerService
 from plait.wire.errors import AuthenticationFailed, BadRequest, LimitReached, PlaitError, Unavailable
-from plait.wire.passwords import MECHANISM
+from plait.wire.passwords import MECHANISM, SHA_512
 from replication.runtime.promise import Promise, spawn
-
-if TYPE_CHECKING:
-    from cluster.auth.tokens import Token
-    from node.broker.auth.authenticator import Authenticator
 
 _logger = structlog.get_logger("plait.auth")
 
@@ -33,20 +39,171 @@ EXPIRY_GRACE_MS = 1_000
 """Lets a renewal that was sent just in time arrive."""
 TOKEN = re.compile(r"e[wy][\w=-]{10,}\.[\w=-]+\.[\w=-]*", re.ASCII)
 """The look of a JSON Web Token."""
+USER_CHARACTERS_MAX = 256
+"""A longer name, which no user has, is truncated in logs and rate limits."""
+CATCH_UP_S = 0.5
+"""How long a login waits for the latest users before it uses this node's copy."""
+ENABLE_RETRY_MS = 200
 SCRAM_FIX = (
     "SCRAM cannot check this user's password hash from RabbitMQ; log in once with AMQP, HTTP, Redis or "
     "Kafka's PLAIN, or run `plait user passwd`"
 )
 
 
-class _Password(NamedTuple):
-    hashes: tuple[str, ...]
-    mechanism: str = MECHANISM
+class Authenticator(BrokerService):
+    def __init__(self, context: BrokerContext, issuers: IssuerService, audit: AuditLog) -> None:
+        super().__init__(context)
+        self.failures = {"credentials": 0, "anonymous": 0, "throttled": 0}
+        """Refused logins by reason."""
+        self.accounts = self._catalogue.accounts
+        self.tasks, self.clock, self.issuers = context.tasks, context.clock, issuers
+        self.logins: dict[Login, None] = {}
+        """The completed logins of open connections."""
+        self.expiring: dict[Login, int] = {}
+        """Those of them that end at a time."""
+        self._audit = audit
+        self._throttle = LoginThrottle(self._valid_hashes)
+        self._is_enabled_here = False
+        self._mechanisms: dict[str, Any] = {}
+        self._hashing = trio.Lock()
+        self._passwords = PlainPasswords(context)
+        self._queue = trio.Lock()
+        self._arrivals = self._caught_up = 0
+        """How many logins have arrived, and how many of them before the last read barrier began."""
+        self._is_current = False
 
+    @property
+    def required(self) -> bool:
+        """Whether clients must log in: the cluster says so, or this node is about to make it say so."""
+        return self._is_enabled_here or self.accounts.enabled
 
-class _Token(NamedTuple):
-    token: Token
-    expires_ms: int
+    @property
+    def has_epochs(self) -> bool:
+        return self._catalogue.features >= LEVEL_8
+
+    def new_login(self, source: str, on_revoked: Callable[[str], None], protocol: str = "") -> Login:
+        """`source` is the client's IP address. `on_revoked` gets a reason and must close the connection."""
+        return Login(self, Principal(source=source, protocol=protocol), on_revoked)
+
+    async def enable(self, command: EnableAuthentication) -> None:
+        """Refuse anonymous clients from now on, and turn authentication on for the cluster as soon as possible."""
+        self._is_enabled_here = True
+        if self.accounts.enabled and not command.reset:
+            _logger.info("authentication is already on; the admin password file is not used")
+        elif not await self._submit(command):
+            _logger.warning(
+                "refusing all clients until authentication is on",
+                needs=f"a majority of the nodes, and feature level {LEVEL_6} on all of them",
+            )
+            self._tasks.spawn("enable authentication", self._retry, command)
+
+    def on_users_changed(self) -> None:
+        """Close the connections whose login is no longer valid."""
+        self._passwords.verified.clear()
+        for login in list(self.logins):
+            login.revalidate()
+
+    def close_expired(self) -> None:
+        due_ms = self._clock.wall_ms() - EXPIRY_GRACE_MS
+        for login in [each for each, ends_ms in self.expiring.items() if ends_ms <= due_ms]:
+            login.revalidate()
+
+    async def find_access_key(self, key_id: str) -> AccessKey | None:
+        """Look for a key that may be newer than this node's copy. Raises Unavailable if it cannot tell."""
+        current = await self.catch_up()
+        self.check_enabled()
+        key = self.accounts.keys.get(key_id)
+        if key is None and not current:
+            raise Unavailable(
+                "the access key is wrong, or newer than this node's copy, which it cannot update now"
+            )
+        return key
+
+    async def _retry(self, command: EnableAuthentication) -> None:
+        while not await self._submit(command):
+            await self._clock.sleep_ms(ENABLE_RETRY_MS)
+
+    async def _submit(self, command: EnableAuthentication) -> bool:
+        readable = readable_at(self._catalogue.features_supported, command.password_hash)
+        try:
+            await self._metadata.submit(replace(command, password_hash=readable))
+        except PlaitError as error:
+            if not error.retriable:
+                raise
+            return False
+        self._audit.request(Principal(protocol="serve"), "set the password from --admin-password-file", "admin")
+        if command.reset:
+            _logger.warning("admin password reset", fix="remove --reset-admin-password before the next start")
+        else:
+            _logger.info("authentication is on")
+        return True
+
+    # called by Login
+
+    async def mechanism(self, name: str) -> Any:
+        if name not in self._mechanisms:
+            self._mechanisms[name] = await self._tasks.offload("auth", partial(import_mechanism, name))
+        return self._mechanisms[name]
+
+    async def catch_up(self) -> bool:
+        """Wait for all committed changes to users. Return False if they cannot be confirmed.
+
+        Logins that arrive together share one barrier. They leave one at a time, so other clients run in between.
+        """
+        number = self._arrivals = self._arrivals + 1
+        async with self._queue:
+            if self._caught_up < number:
+                arrivals, is_current = self._arrivals, False
+                with trio.move_on_after(CATCH_UP_S), suppress(PlaitError):
+                    await self._metadata.read_barrier()
+                    is_current = True
+                self._caught_up, self._is_current = arrivals if is_current else self._arrivals, is_current
+            return self._is_current
+
+    def check_enabled(self) -> None:
+        if not self.accounts.enabled:
+            raise Unavailable(
+                "this node refuses clients until authentication is on, for which all nodes must be upgraded"
+            )
+
+    async def verify(self, who: Principal, password: str, **details: str) -> tuple[str, ...]:
+        """Return the hashes that stand for `password`, or none if it is wrong. Raises LimitReached."""
+        async with self._hashing:  # one at a time, so that parallel connections get no extra guesses
+            self.check_rate(who, **details)
+            if not (hashes := await self._passwords.verify(who.user, password)):
+                self.record_failure(who, "credentials", **details)
+            return hashes
+
+    def check_rate(self, who: Principal, **details: str) -> None:
+        if wait_ms := self._throttle.wait_ms(who.source, who.user[:USER_CHARACTERS_MAX], self._now_ms()):
+            self.log_failure(who, "throttled", **details)
+            raise LimitReached(
+                "too many failed logins from this address; check the user name and password, and try again later",
+                reason="failed_logins",
+                retry_after_ms=wait_ms,
+            )
+
+    def record_failure(self, who: Principal, reason: str, **details: str) -> None:
+        """Log a failure that may be a guess, and count it toward the rate limits."""
+        user, now_ms = who.user[:USER_CHARACTERS_MAX], self._now_ms()
+        if not self._throttle.wait_ms(who.source, user, now_ms):
+            self._throttle.failed(who.source, user, now_ms)
+        self.log_failure(who, reason, **details)
+
+    def log_failure(self, who: Principal, reason: str, **details: str) -> None:
+        self.failures[reason] += 1
+        user = "" if TOKEN.match(who.user) else who.user[:USER_CHARACTERS_MAX].encode(errors="replace").decode()
+        self._audit.refused_login(replace(who, user=user), reason, **details)
+
+    def record_success(self, who: Principal) -> None:
+        self._throttle.succeeded(who.source, who.user)
+        _logger.debug("logged in", user=who.user, source=who.source)
+
+    def _valid_hashes(self, user: str) -> list[list[str]]:
+        return [self.accounts.valid_hashes(user, self._clock.wall_ms(), each) for each in (MECHANISM, SHA_512)]
+
+    def _now_ms(self) -> int:
+        return self._clock.monotonic_ns() // 1_000_000
 
 
 class Login:
@@ -70,7 +227,7 @@ class Login:
         """Whether any change of the password ends the login, as it should a browser's session."""
         self._auth = auth
         self._on_revoked = on_revoked
-        self._credential: _Password | _Token | None = None
+        self._credential: UsedPassword | UsedToken | None = None
         self._epoch: int | None = None
         self._scram: ScramExchange | None = None
         self._is_closed = False
@@ -83,7 +240,7 @@ class Login:
 
     @property
     def has_token(self) -> bool:
-        return isinstance(self._credential, _Token)
+        return isinstance(self._credential, UsedToken)
 
     @property
     def token_lifetime_ms(self) -> int:
@@ -123,7 +280,7 @@ class Login:
             raise self._wrong_password(who.user)
         if self.required:
             auth.check_enabled()
-            self._admit(who.user, _Password((stored,), scram.mechanism))
+            self._admit(who.user, UsedPassword((stored,), scram.mechanism))
         else:
             self.skip()
         return server_final
@@ -209,15 +366,7 @@ class Login:
         user = self.principal.user
         if not user:
             return not accounts.enabled
-        if not accounts.exists(user):
-            return False
-        match self._credential:
-            case _Token(token):
-                return token.user_under(accounts.issuers.by_name.values()) == user
-            case _Password(hashes, mechanism):
-                valid = accounts.valid_hashes(user, self._auth.clock.wall_ms(), mechanism)
-                return any(is_same_password(used, stored, mechanism) for used in hashes for stored in valid)
-        return True  # a certificate needs only its user
+        return accounts.exists(user) and selects_user(self._credential, user, accounts, self._auth.clock.wall_ms())
 
     def close(self) -> None:
         self._is_closed = True
@@ -229,12 +378,14 @@ class Login:
         if not user:
             return "authentication was turned on" if self.required else ""
         follows_hash = self.ends_with_password or not self._auth.has_epochs
-        is_replaced = follows_hash and isinstance(credential, _Password) and not self._is_valid(user, credential)
+        is_replaced = (
+            follows_hash and isinstance(credential, UsedPassword) and not self._is_valid(user, credential)
+        )
         if is_replaced or not accounts.exists(user) or accounts.epochs.get(user) != self._epoch:
             return f"user {user!r} was deleted or has a new password, or an administrator disconnected it"
         if self.principal.namespace != accounts.principal(user).namespace:
             return f"user {user!r} has a new default namespace"
-        if isinstance(credential, _Token):
+        if isinstance(credential, UsedToken):
             issuer = accounts.issuers.by_name.get(self.principal.issuer)
             if issuer is None:
                 return f"issuer {self.principal.issuer!r} was removed"
@@ -244,7 +395,7 @@ class Login:
 
     def _ends_ms(self) -> int | None:
         accounts, credential = self._auth.accounts, self._credential
-        if isinstance(credential, _Token):
+        if isinstance(credential, UsedToken):
             issuer = accounts.issuers.by_name.get(self.principal.issuer)
             return credential.expires_ms if issuer is not None and issuer.close_on_expiry else None
         old = accounts.old_passwords.get(self.principal.user)
@@ -253,7 +404,7 @@ class Login:
         )
 
     async def _try_password(self, user: str, password: str, **details: str) -> bool:
-        credential = _Password(await self._auth.verify(self._as(user), password, **details))
+        credential = UsedPassword(await self._auth.verify(self._as(user), password, **details))
         if is_valid := self._is_valid(user, credential):
             self._admit(user, credential)
         return is_valid
@@ -267,10 +418,10 @@ class Login:
             return f"the token is refused: {error.message}"
         user = token.user_for(token.issuer)
         if not self._auth.accounts.exists(user):
-            return _why_no_user(token)
+            return why_no_user(token)
         if self.has_token and user != self.principal.user:
             return f"the token is for user {user!r}, but this connection is logged in as {self.principal.user!r}"
-        self._admit(user, _Token(token, expires_ms))
+        self._admit(user, UsedToken(token, expires_ms))
         return ""
 
     async def _challenge(self, client_first: str, mechanism: str) -> str:
@@ -288,7 +439,7 @@ class Login:
         if self.required:
             self._auth.check_enabled()
 
-    def _admit(self, user: str, credential: _Password | _Token | None) -> None:
+    def _admit(self, user: str, credential: UsedPassword | UsedToken | None) -> None:
         auth = self._auth
         if self._is_closed:
             raise Unavailable("the connection is closing")
@@ -296,10 +447,10 @@ class Login:
             auth.accounts.principal(user),
             source=self.principal.source,
             protocol=self.principal.protocol,
-            is_external=not isinstance(credential, _Password),
+            is_external=not isinstance(credential, UsedPassword),
         )
-        if isinstance(credential, _Token):
-            self.principal = _with_holder(self.principal, credential.token)
+        if isinstance(credential, UsedToken):
+            self.principal = with_holder(self.principal, credential.token)
         self._credential = credential
         self._epoch = auth.accounts.epochs.get(user)
         auth.record_success(self.principal)
@@ -309,7 +460,7 @@ class Login:
     def _as(self, user: str) -> Principal:
         return replace(self.principal, user=user)
 
-    def _is_valid(self, user: str, password: _Password) -> bool:
+    def _is_valid(self, user: str, password: UsedPassword) -> bool:
         valid = self._auth.accounts.valid_hashes(user, self._auth.clock.wall_ms(), password.mechanism)
         return any(each in valid for each in password.hashes)
 
@@ -320,21 +471,3 @@ class Login:
         if self._current:
             return AuthenticationFailed(why)
         return Unavailable(f"{why}; or the login is newer than this node's copy, which it cannot update now")
-
-
-def _with_holder(principal: Principal, token: Token) -> Principal:
-    return replace(
-        principal,
-        subject=shown_claim(token.claims, "sub"),
-        issuer=token.issuer.name,
-        subject_name=shown_claim(token.claims, "preferred_username") or shown_claim(token.claims, "email"),
-    )
-
-
-def _why_no_user(token: Token) -> str:
-    issuer = token.issuer
-    claim = issuer.claim_in(token.claims)
-    why = f"the token's {issuer.user_claim} is {claim!r:.300}, which selects no existing user"
-    if can_expand(issuer.user_claim) and not issuer.expand_claim:
-        return f"{why}; nested claims and scopes with spaces need the issuer's expand_claim"
-    return why

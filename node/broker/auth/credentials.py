@@ -1,0 +1,54 @@
+"""What a login remembers of its password or token, and what follows from that."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple
+
+from msgspec.structs import replace
+
+from cluster.auth.accounts import Accounts
+from cluster.auth.claims import can_expand, shown_claim
+from cluster.auth.passwords import is_same_password
+from cluster.auth.principal import Principal
+from plait.wire.passwords import MECHANISM
+
+if TYPE_CHECKING:
+    from cluster.auth.tokens import Token
+
+
+class UsedPassword(NamedTuple):
+    hashes: tuple[str, ...]
+    mechanism: str = MECHANISM
+
+
+class UsedToken(NamedTuple):
+    token: Token
+    expires_ms: int
+
+
+def selects_user(credential: UsedPassword | UsedToken | None, user: str, accounts: Accounts, now_ms: int) -> bool:
+    match credential:
+        case UsedToken(token):
+            return token.user_under(accounts.issuers.by_name.values()) == user
+        case UsedPassword(hashes, mechanism):
+            valid = accounts.valid_hashes(user, now_ms, mechanism)
+            return any(is_same_password(used, stored, mechanism) for used in hashes for stored in valid)
+    return True  # a certificate needs only its user
+
+
+def with_holder(principal: Principal, token: Token) -> Principal:
+    return replace(
+        principal,
+        subject=shown_claim(token.claims, "sub"),
+        issuer=token.issuer.name,
+        subject_name=shown_claim(token.claims, "preferred_username") or shown_claim(token.claims, "email"),
+    )
+
+
+def why_no_user(token: Token) -> str:
+    issuer = token.issuer
+    claim = issuer.claim_in(token.claims)
+    why = f"the token's {issuer.user_claim} is {claim!r:.300}, which selects no existing user"
+    if can_expand(issuer.user_claim) and not issuer.expand_claim:
+        return f"{why}; nested claims and scopes with spaces need the issuer's expand_claim"
+    return why
