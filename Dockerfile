@@ -37,9 +37,10 @@ RUN python3 -m pip --python /opt/plait/bin/python3 install --no-compile "$(echo 
     && /opt/plait/bin/python3 -m compileall -q /opt/plait/lib
 
 FROM ${PYTHON_IMAGE}
+# OpenShift runs the image with an arbitrary user id, in group 0.
 RUN groupadd --gid 10001 plait \
     && useradd --uid 10001 --gid plait --no-create-home --home-dir /data --shell /usr/sbin/nologin plait \
-    && install -d -o plait -g plait -m 0750 /data /archive
+    && install -d -o plait -g 0 -m 0770 /data /archive
 COPY --from=build /opt/plait /opt/plait
 ENV PATH=/opt/plait/bin:$PATH PYTHONUNBUFFERED=1 PYTHONDONTWRITEBYTECODE=1 \
     PLAIT_DATA=/data PLAIT_NATIVE=0.0.0.0:4150 PLAIT_LOG__FORMAT=json
