@@ -38,7 +38,7 @@ class Hooks:
         try:
             if not _resolves(self._service):
                 return
-            status = await self._status()
+            status = await self._first_status()
         except (PlaitError, trio.TooSlowError) as error:
             if isinstance(error, TlsFailed) and not self._server.startswith("plaits:"):
                 sys.exit("this cluster is secured, and cannot return to an open revision")
@@ -69,11 +69,15 @@ class Hooks:
         """Run `plait apply` once all nodes have this version."""
         await self._wait(lambda now: self._incomplete(now, int(replicas)))
         await trio.sleep(POLL_S)  # the feature level follows
-        done = await trio.run_process(
-            [sys.executable, "-m", "plait", "apply", *arguments], stderr=STDOUT, check=False
-        )
+        command = [sys.executable, "-m", "plait", "apply", *arguments]
+        version = os.environ.get("DEFINITIONS_VERSION")
+        was_forced = version is not None and version == os.environ.get("LAST_FORCED_VERSION")
+        if was_forced and "--force" in command:
+            # A value that stays in a file must not delete what clients have created since.
+            command.remove("--force")
+        done = await trio.run_process(command, stderr=STDOUT, check=False)
         if done.returncode:
-            sys.exit("the pods keep running. In the chart, --force is the value apply.forceAtRevision")
+            sys.exit(f"the pods keep running. {self._how_to_force(version, was_forced)}")
 
     async def test(self, replicas: str) -> None:
         """Check that all nodes are ready, and send a message through each."""
@@ -89,6 +93,14 @@ class Hooks:
                 await messages[0].ack()
             print(f"{node['name']} stored and delivered a message")
 
+    def _how_to_force(self, version: str | None, was_forced: bool) -> str:
+        if version is None:  # the chart of 0.3
+            return "In the chart, --force is the value apply.forceAtRevision"
+        advice = f"In the chart, --force is the value apply.forceVersion={version}"
+        if was_forced:
+            return f"{advice}. It was used already; to use it again, delete the ConfigMap {self._name}-forced"
+        return advice
+
     def _surplus(self, status: Status, count: int) -> list[Status]:
         ordinals = ((each, each["name"].removeprefix(f"{self._name}-")) for each in status["nodes"])
         return [each for each, ordinal in ordinals if ordinal.isdecimal() and int(ordinal) >= count]
@@ -103,6 +115,19 @@ class Hooks:
             async with connect(self._server) as client:
                 return await client.cluster_status()
 
+    async def _first_status(self) -> Status:
+        """Retry for a while: a new pod may have to wait for its sidecar, or for the network policy to admit it."""
+        deadline_s = trio.current_time() + ASK_S
+        while True:
+            try:
+                return await self._status()
+            except AuthenticationFailed:
+                raise
+            except PlaitError:
+                if trio.current_time() >= deadline_s:
+                    raise
+            await trio.sleep(POLL_S)
+
     async def _wait(self, obstacle: Callable[[Status], str], limit_s: float = math.inf) -> str:
         """Return the obstacle that remains after the limit, or ""."""
         shown = ""
@@ -116,7 +141,8 @@ class Hooks:
                 except (PlaitError, trio.TooSlowError) as error:
                     cause = f"the cluster does not answer: {error}"
                 if cause != shown:
-                    print(f"waiting: {(shown := cause)}", flush=True)
+                    print(f"waiting: {cause}", flush=True)
+                    shown = cause
                 await trio.sleep(POLL_S)
         return shown or "the cluster does not answer"
 

@@ -23,6 +23,10 @@ def rendered(source: Path, values: dict) -> dict:
     manifests = filter(None, yaml.safe_load_all(helm.stdout))
     objects = {f"{manifest['kind']} {manifest['metadata']['name']}": manifest for manifest in manifests}
     stateful_set = objects["StatefulSet mq"]["spec"]
+    for claim in stateful_set["volumeClaimTemplates"]:
+        # Kubernetes fills in these two, so stating them changes nothing.
+        assert claim.pop("apiVersion", "v1") == "v1"
+        assert claim.pop("kind", "PersistentVolumeClaim") == "PersistentVolumeClaim"
     return {
         "immutable": {field: stateful_set[field] for field in IMMUTABLE_FIELDS},
         "objects": {name: _ports_or_flags(manifest) for name, manifest in objects.items()},

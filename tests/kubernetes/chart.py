@@ -17,9 +17,9 @@ HEADER = """\
 """
 
 
-def render(values, *flags, name="plait"):
+def render(values, *flags, name="plait", chart=CHART):
     """Raises ValueError with Helm's message."""
-    command = [install.helm(), "template", name, CHART, "--values=-", *flags]
+    command = [install.helm(), "template", name, chart, "--values=-", *flags]
     done = subprocess.run(command, input=json.dumps(values), capture_output=True, text=True)
     if done.returncode:
         raise ValueError(done.stderr)

@@ -7,6 +7,10 @@ imagePullSecrets: []
 # Replaces NAME, for example in a subchart.
 fullnameOverride: ""
 clusterDomain: cluster.local
+# IPv4 or IPv6: the family of the pods' and Services' first address. The nodes listen only on that.
+ipFamily: IPv4
+# Omits the user and group ids of podSecurityContext, so that OpenShift assigns them.
+openShift: false
 
 # For a trial: no TLS, no logins and no Secrets. Every pod that reaches the cluster has full access.
 insecure: false
@@ -41,7 +45,7 @@ certManager:
   issuer: {}
   # Must sign nothing else, because each of its certificates can act as a node.
   peerIssuer: {}
-# Further host names (no wildcards) or IPv4 addresses by which clients and browsers reach the cluster.
+# Further host names (no wildcards) or IP addresses by which clients and browsers reach the cluster.
 hosts: []
 
 resources:
@@ -62,7 +66,7 @@ service:
   annotations: {}
 # A Service per pod, for Kafka clients outside Kubernetes.
 kafkaExternal:
-  # The HOST:PORT at which clients reach each pod, in the pods' order
+  # The HOST:PORT at which clients reach each pod, in the pods' order. An IPv6 address goes in brackets.
   addresses: []
   # LoadBalancer, NodePort or ClusterIP. With NodePort, PORT is the node port.
   type: LoadBalancer
@@ -88,10 +92,12 @@ apply:
   passwordsSecret: ""
   # Passes --prune, also for `issuers`.
   prune: false
-  # Passes --force in the upgrade with this revision number. Give it with --set, and not in a file.
+  # Passes --force once, for this version of the definitions. The log of the refused job names the version.
+  forceVersion: ""
+  # Passes --force in the Helm upgrade with this revision number. Give it with --set, and not in a file.
   forceAtRevision: 0
 # Token issuers by name, as in the section `issuers` of the definitions. A removed one stays trusted unless
-# `apply.prune` is set. To remove the last one, set {}.
+# `apply.prune` is set. To remove the last one, set {}. With `kubernetes: true`, the nodes mount their service account.
 issuers: null
 
 disruptionBudget:
@@ -101,6 +107,8 @@ networkPolicy:
   enabled: true
   # The NetworkPolicy peers that may reach the other ports, including Prometheus. Default: all
   from: []
+  # Set false if the network plugin has no port ranges. The policy then lists the ports of all 64 possible shards.
+  endPort: true
 # Both need the Prometheus operator. The rules cover all clusters, so enable them in one release.
 prometheus:
   podMonitor: false
@@ -111,15 +119,20 @@ prometheus:
 terminationGracePeriodSeconds: 180
 podSecurityContext: {runAsUser: 10001, runAsGroup: 10001, fsGroup: 10001}
 serviceAccountAnnotations: {}
+# For every pod, including those of the hooks
 podAnnotations: {}
 podLabels: {}
+# Further or other values for the hooks' pods, for example to keep a sidecar out of them
+hooks:
+  podAnnotations: {}
+  podLabels: {}
 priorityClassName: ""
 nodeSelector: {}
 tolerations: []
 affinity: {}
 # Flags of `plait serve`
 extraArgs: []
-# These three also reach the hooks.
+# These three also reach the hooks that log in.
 extraEnv: []
 extraVolumes: []
 extraVolumeMounts: []

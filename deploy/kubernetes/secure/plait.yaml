@@ -20,14 +20,14 @@ spec:
         - {protocol: TCP, port: sqs}
         - {protocol: TCP, port: http}
         # The shards' own native and Kafka ports
-        - {protocol: TCP, port: 5150, endPort: 5213}
-        - {protocol: TCP, port: 10092, endPort: 10155}
+        - {protocol: TCP, port: 5150}
+        - {protocol: TCP, port: 5151, endPort: 5213}
+        - {protocol: TCP, port: 10092}
+        - {protocol: TCP, port: 10093, endPort: 10155}
+    # Only nodes reach the other ports, which are for peers.
     - from:
         - podSelector:
             matchLabels: {app.kubernetes.io/name: plait}
-      ports:
-        - {protocol: TCP, port: peer}
-        - {protocol: TCP, port: 6152, endPort: 6214}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -47,6 +47,17 @@ metadata:
   labels: {app.kubernetes.io/name: plait}
 ---
 apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: plait-installed
+  labels: {app.kubernetes.io/name: plait}
+data:
+  HAS_LOGINS: "true"
+  HAS_CLUSTER_SECRET: "true"
+  INITIAL_REPLICAS: "3"
+  IS_RUNNING: "true"
+---
+apiVersion: v1
 kind: Service
 metadata:
   name: plait-nodes
@@ -59,7 +70,8 @@ spec:
   ports:
     - {name: native, port: 4150, targetPort: native}
     - {name: peer, port: 4151, targetPort: peer}
-    - {name: http, port: 4152, targetPort: http}
+    # A service mesh would take the name for plaintext HTTP, but the port also serves TLS.
+    - {name: http, port: 4152, targetPort: http, appProtocol: tcp}
 ---
 apiVersion: v1
 kind: Service
@@ -70,12 +82,12 @@ spec:
   type: ClusterIP
   selector: {app.kubernetes.io/name: plait}
   ports:
-    - {name: amqp, port: 5672, targetPort: amqp}
-    - {name: kafka, port: 9092, targetPort: kafka}
-    - {name: native, port: 4150, targetPort: native}
-    - {name: rabbitmq-api, port: 15672, targetPort: rabbitmq-api}
-    - {name: redis, port: 6379, targetPort: redis}
-    - {name: sqs, port: 9324, targetPort: sqs}
+    - {name: amqp, port: 5672, targetPort: amqp, appProtocol: tcp}
+    - {name: kafka, port: 9092, targetPort: kafka, appProtocol: tcp}
+    - {name: native, port: 4150, targetPort: native, appProtocol: tcp}
+    - {name: rabbitmq-api, port: 15672, targetPort: rabbitmq-api, appProtocol: tcp}
+    - {name: redis, port: 6379, targetPort: redis, appProtocol: tcp}
+    - {name: sqs, port: 9324, targetPort: sqs, appProtocol: tcp}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -224,7 +236,9 @@ spec:
         - {name: secret, secret: {secretName: "plait-cluster", defaultMode: 0440}}
         - {name: tls, secret: {secretName: "plait-tls", defaultMode: 0440}}
   volumeClaimTemplates:
-    - metadata:
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata:
         name: data
       spec:
         accessModes: [ReadWriteOnce]

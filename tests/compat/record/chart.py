@@ -8,7 +8,7 @@ import yaml
 
 from tests.compat.chart import CHART, rendered
 from tests.compat.processes import RELEASES, extract_paths
-from tests.unit.deploy.test_chart import EVERYTHING
+from tests.unit.deploy.chart_helpers import EVERYTHING
 
 source = Path(sys.argv[1])
 extract_paths(source, RELEASES[-1], "deploy")

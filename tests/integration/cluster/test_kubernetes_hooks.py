@@ -5,11 +5,12 @@ import shutil
 import pytest
 import trio
 
+from plait import TimedOut
 from plait.config.removed import MARKER, empty_if_removed
 from plait.kubernetes import hooks
 from tests.integration.amqp.broker import wait_until
 from tests.integration.clusters import free_port
-from tests.integration.kafka.broker import KafkaBroker, running
+from tests.integration.kafka.broker import KafkaBroker, running, running_broker
 
 SERVICE = "mq-nodes.shop.svc"
 
@@ -53,7 +54,43 @@ def test_scaling_down_removes_a_node_and_a_restart_waits_for_the_others(tmp_path
 def test_a_cluster_that_does_not_answer_can_be_repaired_but_not_scaled_down(monkeypatch):
     monkeypatch.setattr(hooks, "_resolves", {SERVICE, f"mq-4.{SERVICE}"}.__contains__)
     monkeypatch.setattr(hooks, "ASK_S", 0.1)
+    monkeypatch.setattr(hooks, "POLL_S", 0.01)
     run = hooks.Hooks(SERVICE, f"127.0.0.1:{free_port()}")
     trio.run(run.before_upgrade, "5")
     with pytest.raises(SystemExit, match="cannot lower replicas"):
         trio.run(run.before_upgrade, "3")
+
+
+def test_a_sidecar_that_starts_late_does_not_skip_the_check(monkeypatch):
+    failures = [TimedOut("the sidecar is starting")]
+
+    async def status(_):
+        if failures:
+            raise failures.pop()
+        return {"has_majority": True, "under_replicated": 1, "nodes": [{"name": "mq-0", "heard": False}]}
+
+    monkeypatch.setattr(hooks.Hooks, "_status", status)
+    monkeypatch.setattr(hooks, "_resolves", {SERVICE}.__contains__)
+    monkeypatch.setattr(hooks, "POLL_S", 0.01)
+    monkeypatch.setattr(hooks, "HEALTHY_WAIT_S", 0.01)
+    with pytest.raises(SystemExit, match="a restart could stop partitions"):
+        trio.run(hooks.Hooks(SERVICE, "unused").before_upgrade, "3")
+
+
+@pytest.mark.verify
+def test_a_version_is_forced_only_once(tmp_path, monkeypatch):
+    file = tmp_path / "definitions.yaml"
+    file.write_text("queues: {}")
+    with running_broker(tmp_path / "node", "--name=mq-0") as node, node.native() as client:
+        client.queue("unlisted").publish(b"lost")
+        monkeypatch.setenv("PLAIT_SERVER", node.ready["native"])
+        monkeypatch.setenv("DEFINITIONS_VERSION", "v2")
+        apply = hooks.Hooks(SERVICE, node.ready["native"]).apply
+
+        monkeypatch.setenv("LAST_FORCED_VERSION", "v2")
+        with pytest.raises(SystemExit, match=r"forceVersion=v2.*delete the ConfigMap mq-forced"):
+            trio.run(apply, "1", str(file), "--prune", "--force")
+
+        monkeypatch.setenv("LAST_FORCED_VERSION", "v1")
+        trio.run(apply, "1", str(file), "--prune", "--force")
+        assert not client.list()

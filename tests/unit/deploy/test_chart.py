@@ -8,52 +8,13 @@ import pytest
 import yaml
 
 import plait
-from plait.config.settings import load
 from plait.config.startup import find_addresses
-from plait.kubernetes.prepare import prepare
 from tests.compare import install
 from tests.kubernetes.chart import CHART, MANIFESTS, manifest, render
+from tests.unit.deploy.chart_helpers import EVERYTHING, needs_helm, objects, settings_of
 from tests.unit.deploy.kubernetes_helpers import ROOT, VERSIONS
 
-pytestmark = pytest.mark.skipif(
-    not (install.cache() / "helm").exists(), reason="`python -m tests.kubernetes.chart` installs Helm"
-)
-EVERYTHING = {
-    "replicas": 5,
-    "shards": 2,
-    "protocols": {"sqs": False},
-    "secrets": {"cluster": "new", "previousCluster": "old"},
-    "certManager": {"issuer": {"name": "clients"}, "peerIssuer": {"name": "nodes"}},
-    "hosts": ["broker.example.com", "192.0.2.1"],
-    "storage": {"size": "1Ti", "className": "fast"},
-    "zones": {"enabled": True},
-    "kafkaExternal": {"addresses": [f"k{n}.example.com:9094" for n in range(5)], "annotations": {"dns": "{host}"}},
-    "archive": {"url": "s3://bucket/a: b", "credentialsSecret": "store", "keySecret": "123"},
-    "apply": {"definitions": {"topics": {"no": {"retention_ms": 2**50}}}, "passwordsSecret": "p", "prune": True},
-    "issuers": {"sso": {"url": "https://sso.example.com", "audience": "plait"}},
-    "networkPolicy": {"from": [{"namespaceSelector": {}}]},
-    "prometheus": {"podMonitor": True, "rules": True},
-    "nodeSelector": {"disk": "ssd"},
-    "tolerations": [{"operator": "Exists"}],
-    "podLabels": {"team": "a"},
-    "extraArgs": ["--log-level=debug"],
-    "extraEnv": [{"name": "TZ", "value": "UTC"}],
-    "extraVolumes": [{"name": "more", "emptyDir": {}}],
-    "extraVolumeMounts": [{"name": "more", "mountPath": "/more"}],
-}
-
-
-def objects(values, name="mq"):
-    found = filter(None, yaml.safe_load_all(render(values, "--namespace=shop", name=name)))
-    return {(each["kind"], each["metadata"]["name"]): each for each in found}
-
-
-def settings_of(found, pod, folder):
-    spec = found["StatefulSet", "mq"]["spec"]["template"]["spec"]
-    variables = {each["name"]: each.get("value") for each in spec["initContainers"][0]["env"]}
-    prepare(folder, folder / "plait.toml", variables | {"POD_NAME": pod, "ZONE_LABEL": ""})
-    text = "\n".join(spec["containers"][0]["args"]).replace("/run/plait/pod", str(folder))
-    return load(text.replace("$(POD_NAME)", pod).replace("$(POD_NAMESPACE)", "shop").splitlines(), {})
+pytestmark = needs_helm
 
 
 @pytest.fixture(scope="module")
@@ -108,7 +69,7 @@ def test_pods_join_the_survivor_of_a_recovery(survivor, tmp_path):
 
 def test_an_open_cluster_needs_no_secret_and_stopping_all_pods_removes_no_node():
     assert "secretName" not in render({"insecure": True})
-    assert "kind: Job" not in render({"replicas": 0})
+    assert [name for kind, name in objects({"replicas": 0}) if kind == "Job"] == ["mq-guard"]
 
 
 def test_the_last_issuer_is_pruned():

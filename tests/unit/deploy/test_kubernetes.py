@@ -105,11 +105,13 @@ def test_selectors_match_the_same_pods() -> None:
 def test_peer_port_is_restricted_to_cluster_pods() -> None:
     anyone, nodes = named("NetworkPolicy")["spec"]["ingress"]
     offset, last = Settings().shard_port_offset, SHARDS_MAX - 1
-    clients, peers = ([(port["port"], port.get("endPort")) for port in rule["ports"]] for rule in (anyone, nodes))
+    clients = [(port["port"], port.get("endPort")) for port in anyone["ports"]]
     named_ports = [(name, None) for name in ("amqp", "kafka", "native", "rabbitmq-api", "redis", "sqs", "http")]
-    assert clients == [*named_ports, *((port + offset, port + offset + last) for port in (4150, 9092))]
-    assert peers == [("peer", None), (4151 + 2 * offset + 1, 4151 + 2 * offset + last)]
-    assert nodes["from"] == [{"podSelector": {"matchLabels": LABELS}}]
+    shard_ports = []
+    for first in 4150 + offset, 9092 + offset:
+        shard_ports += [(first, None), (first + 1, first + last)]
+    assert clients == named_ports + shard_ports
+    assert nodes == {"from": [{"podSelector": {"matchLabels": LABELS}}]}
 
 
 def test_pod_is_unprivileged_and_runs_as_the_image_user() -> None:

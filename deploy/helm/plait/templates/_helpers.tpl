@@ -44,13 +44,18 @@ archive-key: {{ quote . }}
 {{- end }}
 {{- end }}
 
+{{/* Takes HOST:PORT, and returns the host without the brackets of IPv6. */}}
+{{- define "plait.host" -}}
+{{ regexReplaceAll ":[0-9]+$" . "" | trimAll "[]" }}
+{{- end }}
+
 {{/* The names that the certificate for clients needs. */}}
 {{- define "plait.hosts" -}}
 {{- $name := include "plait.name" . }}
 {{- $svc := printf "%s.svc" .Release.Namespace }}
 {{- $hosts := list $name (print $name "." .Release.Namespace) (print $name "." $svc) (print $name "." $svc "." .Values.clusterDomain) (print "*." $name "-nodes." $svc) "localhost" }}
 {{- range .Values.kafkaExternal.addresses }}
-{{- $hosts = append $hosts (splitList ":" . | first) }}
+{{- $hosts = append $hosts (include "plait.host" .) }}
 {{- end }}
 {{- concat $hosts .Values.hosts | uniq | toYaml }}
 {{- end }}
@@ -60,7 +65,11 @@ automountServiceAccountToken: false
 enableServiceLinks: false
 securityContext:
   {{- $fixed := dict "runAsNonRoot" true "fsGroupChangePolicy" "OnRootMismatch" "seccompProfile" (dict "type" "RuntimeDefault") }}
-  {{- mergeOverwrite $fixed (.Values.podSecurityContext | default dict) | toYaml | nindent 2 }}
+  {{- $given := .Values.podSecurityContext | default dict }}
+  {{- if .Values.openShift }}
+  {{- $given = omit $given "runAsUser" "runAsGroup" "fsGroup" }}
+  {{- end }}
+  {{- mergeOverwrite $fixed $given | toYaml | nindent 2 }}
 {{- range $key, $value := pick .Values "imagePullSecrets" "nodeSelector" "tolerations" "priorityClassName" }}
 {{- if $value }}
 {{ dict $key $value | toYaml }}

@@ -2,7 +2,7 @@
 {{- with .Values.certManager.issuer }}
 {{- $names := dict "dnsNames" list "ipAddresses" list }}
 {{- range include "plait.hosts" $ | fromYamlArray }}
-{{- $kind := regexMatch "^[0-9.]+$" . | ternary "ipAddresses" "dnsNames" }}
+{{- $kind := regexMatch "^[0-9.]+$|:" . | ternary "ipAddresses" "dnsNames" }}
 {{- $_ := set $names $kind (append (get $names $kind) .) }}
 {{- end }}
 ---

@@ -18,7 +18,7 @@
 {{- $parts := splitList ":" $address }}
 {{- range prepend (untilStep 1000 (gt (int $v.shards) 1 | ternary (add 1000 $v.shards) 1000 | int) 1) 0 }}
 {{- $port := add (last $parts) . }}
-{{- $key := printf "%s:%d" (eq $v.kafkaExternal.type "NodePort" | ternary "" (first $parts)) $port }}
+{{- $key := printf "%s:%d" (eq $v.kafkaExternal.type "NodePort" | ternary "" (include "plait.host" $address)) $port }}
 {{- if or (hasKey $used $key) (gt $port 65535) }}
 {{- fail (printf "kafkaExternal.addresses: %s needs port %d, which is taken or too high; keep the ports at least `shards` apart" $address $port) }}
 {{- end }}
@@ -40,22 +40,15 @@
 {{- fail "an archive in a directory needs a volume that all pods share; set extraVolumes and extraVolumeMounts" }}
 {{- end }}
 {{- if or (gt (int $v.apply.forceAtRevision) .Release.Revision) (eq (int $v.apply.forceAtRevision) 1) }}
-{{- fail (printf "apply.forceAtRevision could force a later upgrade or install; this is revision %d, so correct or remove it" .Release.Revision) }}
+{{- fail (printf "apply.forceAtRevision could force a later upgrade or install; this is revision %d, so correct it, or use apply.forceVersion instead" .Release.Revision) }}
 {{- end }}
-{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (include "plait.name" .) }}
-{{- $args := (first .spec.template.spec.containers).args }}
-{{- $wasOpen := not (join " " $args | contains "--admin-password-file") }}
-{{- if and $v.insecure (not $wasOpen) }}
-{{- fail "this cluster has logins, which cannot be turned off; remove insecure" }}
-{{- end }}
-{{- $changesSecret := ne (join " " $args | contains "--cluster-secret-file") (hasKey (include "plait.secrets" $ | fromYaml) "secret") }}
-{{- $skipsMode := and $wasOpen (not $v.insecure) (ne $v.peerTlsMode "accept") }}
-{{- if and .status.replicas $v.replicas (or $changesSecret $skipsMode) }}
-{{- fail "this change of insecure or secrets.cluster would cut restarted pods off from the others; nothing was changed. Set replicas to 0 first; see \"Secure an open cluster\" in docs/operations/kubernetes.md" }}
-{{- end }}
-{{- range $args }}
-{{- if and (hasPrefix "--initial=" .) (ne (splitList "," . | len) (int $v.initialReplicas)) }}
-{{- fail (printf "initialReplicas cannot change; set it to %d" (splitList "," . | len)) }}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- $facts := include "plait.installedFacts" . | fromYaml }}
+{{- range include "plait.guards" $ | fromYamlArray }}
+{{- $installed := get $facts .fact }}
+{{- $applies := or (not .onlyWhileRunning) (eq $facts.IS_RUNNING "true") }}
+{{- if and $applies $installed (ne $installed .required) }}
+{{- fail (replace "{installed}" $installed .refusal) }}
 {{- end }}
 {{- end }}
 {{- end }}

@@ -10,6 +10,16 @@ spec:
     matchLabels: {{ include "plait.labels" . }}
 {{- end }}
 {{- if .Values.networkPolicy.enabled }}
+{{- $firstPorts := list 5150 10092 }}
+{{- if .Values.kafkaExternal.addresses }}
+{{- $firstPorts = append $firstPorts 10192 }}
+{{- end }}
+{{- /* Some network plugins ignore endPort. So the ranges only serve old pods, while a rollout lowers `shards`. */}}
+{{- $shardsMax := 64 }}
+{{- $listedShards := int .Values.shards }}
+{{- if not (dig "endPort" true .Values.networkPolicy) }}
+{{- $listedShards = $shardsMax }}
+{{- end }}
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -24,12 +34,17 @@ spec:
         - {protocol: TCP, port: {{ $name }}}
         {{- end }}
         - {protocol: TCP, port: http}
-        # The shards' own native and Kafka ports
-        - {protocol: TCP, port: 5150, endPort: 5213}
-        - {protocol: TCP, port: 10092, endPort: 10155}
         {{- if .Values.kafkaExternal.addresses }}
         - {protocol: TCP, port: 9192}
-        - {protocol: TCP, port: 10192, endPort: 10255}
+        {{- end }}
+        # The shards' own native and Kafka ports
+        {{- range $first := $firstPorts }}
+        {{- range $shard := until $listedShards }}
+        - {protocol: TCP, port: {{ add $first $shard }}}
+        {{- end }}
+        {{- if lt $listedShards $shardsMax }}
+        - {protocol: TCP, port: {{ add $first $listedShards }}, endPort: {{ add $first $shardsMax -1 }}}
+        {{- end }}
         {{- end }}
       {{- with .Values.networkPolicy.from }}
       from:
@@ -38,10 +53,8 @@ spec:
               - {key: app.kubernetes.io/name, operator: In, values: [{{ include "plait.name" $ }}, {{ include "plait.name" $ }}-hook]}
         {{- toYaml . | nindent 8 }}
       {{- end }}
+    # Only nodes reach the other ports, which are for peers.
     - from:
         - podSelector:
             matchLabels: {{ include "plait.labels" . }}
-      ports:
-        - {protocol: TCP, port: peer}
-        - {protocol: TCP, port: 6152, endPort: 6214}
 {{- end }}

@@ -9,7 +9,8 @@ spec:
   ports:
     - {name: native, port: 4150, targetPort: native}
     - {name: peer, port: 4151, targetPort: peer}
-    - {name: http, port: 4152, targetPort: http}
+    # A service mesh would take the name for plaintext HTTP, but the port also serves TLS.
+    - {name: http, port: 4152, targetPort: http, appProtocol: tcp}
 ---
 apiVersion: v1
 kind: Service
@@ -22,7 +23,7 @@ spec:
   selector: {{ include "plait.labels" . }}
   ports:
     {{- range $name, $port := include "plait.ports" . | fromYaml }}
-    - {name: {{ $name }}, port: {{ $port }}, targetPort: {{ $name }}}
+    - {name: {{ $name }}, port: {{ $port }}, targetPort: {{ $name }}, appProtocol: tcp}
     {{- end }}
 {{- $external := .Values.kafkaExternal }}
 {{- range $pod, $address := $external.addresses }}
@@ -32,7 +33,7 @@ spec:
 apiVersion: v1
 kind: Service
 {{ include "plait.metadata" (list $ (printf "-%d-kafka" $pod)) }}
-  annotations: {{ toJson $external.annotations | replace "{host}" (splitList ":" $address | first) }}
+  annotations: {{ toJson $external.annotations | replace "{host}" (include "plait.host" $address) }}
 spec:
   type: {{ $external.type }}
   # A node can lead partitions before it is ready.

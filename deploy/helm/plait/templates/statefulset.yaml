@@ -5,11 +5,20 @@
 {{- $ports := include "plait.ports" . | fromYaml }}
 {{- $secrets := include "plait.secrets" . | fromYaml }}
 {{- $isRecovered := not (kindIs "invalid" $v.recoveredFrom) }}
+{{- $needsAccount := include "plait.needsAccount" . }}
+{{- $any := eq ($v.ipFamily | default "IPv4") "IPv6" | ternary "[::]" "0.0.0.0" }}
 {{- $peers := list }}
 {{- range append (until (int $v.initialReplicas)) (int $v.recoveredFrom) | uniq }}
 {{- $peers = append $peers (printf "%s-%d.%s:4151" $name . $nodes) }}
 {{- end }}
-{{- $svc := print $name ".$(POD_NAMESPACE)" -}}
+{{- $svc := print $name ".$(POD_NAMESPACE)" }}
+{{- $httpHosts := list $name $svc (print $svc ".svc") (print $svc ".svc." $v.clusterDomain) }}
+{{- range $v.hosts }}
+{{- /* An IPv6 address is always accepted. */}}
+{{- if not (contains ":" .) }}
+{{- $httpHosts = append $httpHosts . }}
+{{- end }}
+{{- end -}}
 apiVersion: apps/v1
 kind: StatefulSet
 {{ include "plait.metadata" (list . "") }}
@@ -89,20 +98,20 @@ spec:
             - --previous-cluster-secret-file=/run/plait/previous-secret/secret
             {{- end }}
             {{- range $flag, $port := omit $ports "kafka" }}
-            - --{{ $flag }}=0.0.0.0:{{ $port }}
+            - --{{ $flag }}={{ $any }}:{{ $port }}
             {{- end }}
             {{- if $v.kafkaExternal.addresses }}
-            - --kafka=0.0.0.0:9192
-            - --kafka-internal=0.0.0.0:9092
+            - --kafka={{ $any }}:9192
+            - --kafka-internal={{ $any }}:9092
             {{- else if $v.protocols.kafka }}
-            - --kafka=0.0.0.0:9092
+            - --kafka={{ $any }}:9092
             - --advertise-kafka={{ $own }}:9092
             {{- end }}
             - --advertise-native={{ $own }}:4150
-            - --peer=0.0.0.0:4151
+            - --peer={{ $any }}:4151
             - --advertise-peer={{ $own }}:4151
-            - --http=0.0.0.0:4152
-            - --http-hosts={{ concat (list $name $svc (print $svc ".svc") (print $svc ".svc." $v.clusterDomain)) $v.hosts | join "," }}
+            - --http={{ $any }}:4152
+            - --http-hosts={{ join "," $httpHosts }}
             # Further pods and replacements join these.
             - --{{ $isRecovered | ternary "join" "initial" }}={{ join "," $peers }}
             - --name=$(POD_NAME)
@@ -162,13 +171,16 @@ spec:
             {{- range append (keys $secrets | sortAlpha) "pod" }}
             - {name: {{ . }}, mountPath: {{ eq . "secret" | ternary "/etc/plait" (print "/run/plait/" .) }}, readOnly: true}
             {{- end }}
+            {{- if $needsAccount }}
+            - {name: account, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
+            {{- end }}
             {{- with $v.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
       volumes:
         - {name: pod, emptyDir: {medium: Memory}}
         {{- range $kind, $secret := $secrets }}
         - {name: {{ $kind }}, secret: {secretName: {{ quote $secret }}, defaultMode: 0440}}
         {{- end }}
-        {{- if $v.zones.enabled }}
+        {{- if or $v.zones.enabled $needsAccount }}
         - name: account
           projected:
             sources:
@@ -177,7 +189,10 @@ spec:
         {{- end }}
         {{- with $v.extraVolumes }}{{ toYaml . | nindent 8 }}{{ end }}
   volumeClaimTemplates:
-    - metadata:
+    {{- /* Kubernetes would add the first two fields, and Argo CD can report that as a difference. */}}
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata:
         name: data
       spec:
         accessModes: [ReadWriteOnce]
