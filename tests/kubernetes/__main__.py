@@ -1,5 +1,6 @@
 """Runs scripts/kubernetes-check."""
 
+import argparse
 import os
 import shutil
 import subprocess
@@ -12,34 +13,42 @@ from pathlib import Path
 
 from tests.compare import install
 from tests.kubernetes import images, isolation, node
-from tests.kubernetes.steps import RELEASE, Steps
+from tests.kubernetes.helm_steps import OpenSteps, SecuredSteps
+from tests.kubernetes.template_steps import Ipv6Steps, TemplateSteps
 
+SCENARIOS = {"secured": SecuredSteps, "open": OpenSteps, "template": TemplateSteps, "ipv6": Ipv6Steps}
+"""Each gets a new Kubernetes and an empty working directory. Its public methods are its steps, in order."""
 DIAGNOSIS = """kubectl get pods; kubectl get events --field-selector=type=Warning | tail -8
 for pod in $(kubectl get pods -o name); do kubectl logs --prefix --all-containers --tail=6 $pod || true; done"""
 
 
-def in_kubernetes(archives, command):
+def in_kubernetes(archives, command, scenario="secured"):
+    """Run the scenario's steps, or else a command in its network. Return the exit code."""
     install.helm(), install.kubernetes(), install.minio()
     work = tempfile.mkdtemp(prefix="plait-kubernetes-")
     for each in images.pause(), *archives:
         os.symlink(each, Path(work, each.name))
     try:
-        return isolation.run_isolated([sys.executable, "-u", "-m", "tests.kubernetes", "--inside", work, *command])
+        program = sys.executable, "-u", "-m", "tests.kubernetes"
+        return isolation.run_isolated([*program, "--inside", work, scenario, *command])
     finally:
         shutil.rmtree(work)
 
 
-def inside(work, *command):
+def inside(work, scenario, *command):
     for name in [each for each in os.environ if each.startswith("AWS_") or each.lower().endswith("_proxy")]:
         del os.environ[name]
     os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
-    isolation.set_up(Path(work))
-    node.start(Path(work), sorted(Path(work).glob("*.tar")))
+    steps = SCENARIOS[scenario]
+    isolation.set_up(Path(work), steps.network)
+    node.start(Path(work), sorted(Path(work).glob("*.tar")), steps.network)
     if command:
         return subprocess.run(command).returncode
     os.chdir(work)
+    os.symlink(install.ROOT / "deploy", "deploy")
+    node.shell("kubectl label namespace default pod-security.kubernetes.io/enforce=restricted")
     try:
-        run_steps(Steps())
+        run_steps(steps())
     except Exception:
         print(node.shell(DIAGNOSIS, check=False))
         traceback.print_exc()
@@ -50,9 +59,11 @@ def inside(work, *command):
 def run_steps(steps):
     warnings.simplefilter("ignore")  # pika's, for each connection
     longest_s = 0
-    for name in (each for each in vars(Steps) if not each.startswith("_")):
+    for name, step in vars(type(steps)).items():
+        if name.startswith("_") or not callable(step):
+            continue
         began_s, was_loaded = time.monotonic(), bool(steps.loads)
-        getattr(steps, name)()
+        step(steps)
         for each in steps.loads:
             each.catch_up()
         pauses = {type(each).__name__: each.longest_pauses_s(began_s) for each in steps.loads if was_loaded}
@@ -62,10 +73,29 @@ def run_steps(steps):
         )
         print(f"{name.replace('_', ' ')}: passed in {time.monotonic() - began_s:.0f} s{listed}")
         assert not (found := node.shell("grep -rsh -A30 Traceback /var/log/pods", check=False)), found
-    print(f"nothing confirmed was lost; the longest pause was {longest_s:.1f} s")
+    for load in steps.loads:
+        load.stop()
+    if longest_s:
+        print(f"nothing confirmed was lost; the longest pause was {longest_s:.1f} s")
+
+
+def main(arguments):
+    parser = argparse.ArgumentParser("scripts/kubernetes-check")
+    parser.add_argument("--only", choices=SCENARIOS)
+    parser.add_argument("command", nargs=argparse.REMAINDER)
+    options = parser.parse_args(arguments)
+    archives = [images.released(images.RELEASE), images.current()]
+    if options.command or options.only:
+        return in_kubernetes(archives, options.command, options.only or "secured")
+    for scenario in SCENARIOS:
+        print(f"== {scenario}", flush=True)
+        code = in_kubernetes(archives, [], scenario)
+        if code:
+            return code
+    return 0
 
 
 if __name__ == "__main__":
     if sys.argv[1:2] == ["--inside"]:
         sys.exit(inside(*sys.argv[2:]))
-    sys.exit(in_kubernetes([images.released(RELEASE), images.current()], sys.argv[1:]))
+    sys.exit(main(sys.argv[1:]))

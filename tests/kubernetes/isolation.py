@@ -3,11 +3,24 @@
 import os
 import subprocess
 from contextlib import suppress
+from dataclasses import dataclass
+from ipaddress import ip_network
 from pathlib import Path
 
 from tests.compare.install import run
 
-NODE, NODE_IP, PODS, SERVICES = "node", "10.244.0.1", "10.244.0.0/24", "10.96.0.0/24"
+
+@dataclass(frozen=True)
+class Network:
+    node_ip: str
+    api_ip: str
+    pods: str
+    services: str
+
+
+IPV4 = Network("10.244.0.1", "10.96.0.1", pods="10.244.0.0/24", services="10.96.0.0/24")
+IPV6 = Network("fd00:244::1", "fd00:96::1", pods="fd00:244::/64", services="fd00:96::/112")
+NODE = "node"
 KERNEL_SETTINGS = {
     "vm/overcommit_memory": 1,
     "vm/panic_on_oom": 0,
@@ -56,7 +69,7 @@ def run_isolated(command):
                 os.rmdir(folder)
 
 
-def set_up(work):
+def set_up(work, network):
     """Give the new namespaces private directories, and a network without a route out."""
     assert os.getppid() == 1, "this must run under run_isolated"
     cgroups = _cgroup_mounts()
@@ -66,7 +79,7 @@ def set_up(work):
     for path, kind, options in cgroups:
         run("mount", "--mkdir", "-t", kind, "-o", options, kind, path)
     files = {f"/proc/sys/{name}": value for name, value in KERNEL_SETTINGS.items()}
-    files["/etc/resolv.conf"] = f"nameserver {NODE_IP}\nsearch cluster.local\noptions ndots:5"
+    files["/etc/resolv.conf"] = f"nameserver {network.node_ip}\nsearch cluster.local\noptions ndots:5"
     for path in filter(os.path.exists, files):
         (own := work / os.path.basename(path)).write_text(f"{files[path]}\n")
         run("mount", "--bind", own, path)
@@ -75,12 +88,14 @@ def set_up(work):
         run("mount", "--bind", own, path)
     run("mount", "--make-rshared", "/")
     run("hostname", NODE)
+    if network == IPV6:  # otherwise the bridge's address is unusable until it has been probed for duplicates
+        Path("/proc/sys/net/ipv6/conf/default/accept_dad").write_text("0")
     for command in (
         "link set lo up",
         "link add cni0 address 02:00:00:00:00:01 type bridge",
-        f"address add {NODE_IP}/24 dev cni0",
+        f"address add {network.node_ip}/{ip_network(network.pods).prefixlen} dev cni0",
         "link set cni0 up",
-        f"route add {SERVICES} dev cni0",
+        f"route add {network.services} dev cni0",
     ):
         run("ip", *command.split())
 

@@ -8,9 +8,10 @@ import time
 
 import trustme
 
+from plait.wire.addresses import join_address
 from tests.compare import install
 from tests.compare.processes import Processes
-from tests.kubernetes.isolation import NODE, NODE_IP, PODS, SERVICES
+from tests.kubernetes.isolation import NODE
 
 ZONE = "zone-a"
 VOLUMES = 40
@@ -33,7 +34,6 @@ BRIDGE = {
     "bridge": "cni0",
     "isDefaultGateway": True,
     "hairpinMode": True,
-    "ipam": {"type": "host-local", "subnet": PODS},
 }
 KUBELET = {
     "apiVersion": "kubelet.config.k8s.io/v1beta1",
@@ -41,7 +41,6 @@ KUBELET = {
     "authentication": {"anonymous": {"enabled": True}, "webhook": {"enabled": False}},
     "authorization": {"mode": "AlwaysAllow"},
     "featureGates": {"KubeletInUserNamespace": True},
-    "clusterDNS": [NODE_IP],
     "clusterDomain": "cluster.local",
     "failSwapOn": False,
     "imageGCHighThresholdPercent": 100,
@@ -66,20 +65,20 @@ def wait_until(condition, what):
         time.sleep(1)
 
 
-def start(work, images):
+def start(work, images, network):
     """Afterwards, kubectl and helm are on PATH and reach the cluster."""
     os.environ["PATH"] = f"{install.helm().parent}:{install.kubernetes()}:{os.environ['PATH']}"
     os.environ |= {"KUBECONFIG": str(work / "kubeconfig"), "KUBECACHEDIR": str(work / "cache")}
     processes = Processes(work / "kubernetes")
-    _write_files(processes.folder)
+    _write_files(processes.folder, network)
 
     def spawn(command):
         processes.spawn(*command.split())
 
     spawn("containerd --config=containerd.toml")
     spawn("etcd --data-dir=/var/lib/etcd --unsafe-no-fsync")
-    spawn(f"""kube-apiserver --etcd-servers=http://127.0.0.1:2379 --advertise-address={NODE_IP}
-        --service-cluster-ip-range={SERVICES} --tls-cert-file=api.pem --tls-private-key-file=api.pem
+    spawn(f"""kube-apiserver --etcd-servers=http://127.0.0.1:2379 --advertise-address={network.node_ip}
+        --service-cluster-ip-range={network.services} --tls-cert-file=api.pem --tls-private-key-file=api.pem
         --token-auth-file=tokens --authorization-mode=RBAC --kubelet-preferred-address-types=InternalIP
         --service-account-issuer=https://kubernetes.default.svc --service-account-key-file=api.pem
         --service-account-signing-key-file=api.pem""")
@@ -92,25 +91,25 @@ def start(work, images):
         --flex-volume-plugin-dir={KUBELET["volumePluginDir"]}""")
     spawn(f"kube-scheduler {login} --leader-elect=false")
     spawn(
-        f"kubelet {login} --config=kubelet.json --node-ip={NODE_IP} "
+        f"kubelet {login} --config=kubelet.json --node-ip={network.node_ip} "
         f"--node-labels=topology.kubernetes.io/zone={ZONE}"
     )
-    spawn(f"kube-proxy {login} --conntrack-max-per-core=0 --cluster-cidr={PODS}")
+    spawn(f"kube-proxy {login} --conntrack-max-per-core=0 --cluster-cidr={network.pods}")
     spawn("coredns")
     shell("kubectl create -f -", "".join(json.dumps(_volume(number)) for number in range(VOLUMES)))
     processes.wait_until(lambda: time.sleep(1) or " Ready" in shell("kubectl get nodes"), "the node")
 
 
-def _write_files(folder):
+def _write_files(folder, network):
     authority, token = trustme.CA(), secrets.token_hex()
     authority.cert_pem.write_to_path(folder / "ca.pem")
-    certificate = authority.issue_cert(NODE_IP, SERVICES.replace("0/24", "1"))
+    certificate = authority.issue_cert(network.node_ip, network.api_ip, "kubernetes.default.svc")
     certificate.private_key_and_cert_chain_pem.write_to_path(folder / "api.pem")
     files = {
         "tokens": f"{token},admin,admin,system:masters",
         "containerd.toml": CONTAINERD.format(folder / "cni"),
-        "cni/bridge.conf": json.dumps(BRIDGE),
-        "kubelet.json": json.dumps(KUBELET),
+        "cni/bridge.conf": json.dumps(BRIDGE | {"ipam": {"type": "host-local", "subnet": network.pods}}),
+        "kubelet.json": json.dumps(KUBELET | {"clusterDNS": [network.node_ip]}),
         # The template stands in for the servers outside, which know no name of this cluster.
         "Corefile": f"cluster.local {{\nkubernetes {{\nkubeconfig {os.environ['KUBECONFIG']} test\n}}\n}}\n"
         ". {\ntemplate ANY ANY {\nrcode NXDOMAIN\n}\n}\n",
@@ -118,7 +117,7 @@ def _write_files(folder):
     (folder / "cni").mkdir()
     for name, text in files.items():
         (folder / name).write_text(text)
-    shell(f"""kubectl config set-cluster test --server=https://{NODE_IP}:6443
+    shell(f"""kubectl config set-cluster test --server=https://{join_address(network.node_ip, 6443)}
         kubectl config set-cluster test --certificate-authority={folder}/ca.pem
         kubectl config set-credentials admin --token={token}
         kubectl config set-context test --cluster=test --user=admin

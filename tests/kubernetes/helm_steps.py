@@ -1,7 +1,6 @@
-"""The runbooks of docs/operations/kubernetes.md, in one sequence, with clients running."""
+"""The runbooks of docs/operations/kubernetes.md, run with Helm."""
 
 import json
-import os
 import re
 import ssl
 import time
@@ -16,33 +15,32 @@ from tests.compare.install import ROOT
 from tests.integration.backup.minio import Minio
 from tests.kubernetes import images
 from tests.kubernetes.chart import CHART
-from tests.kubernetes.isolation import NODE_IP
+from tests.kubernetes.fixtures import (
+    HOST,
+    POD_ISSUER,
+    RANDOM,
+    create_secrets,
+    issue_certificates,
+    no_disruption,
+    pod_ids,
+    pod_token,
+    put_secret,
+    released_chart,
+    rolled_out,
+    version_to_force,
+)
+from tests.kubernetes.isolation import IPV4
 from tests.kubernetes.load import Amqp, Kafka, Sdk, connect, kafka_config
 from tests.kubernetes.node import ZONE, shell, wait_until
 
-RELEASE = "8c70b11f"
-HOST = "plait.default.svc"
+NODE_IP = IPV4.node_ip
 SMALL = "--set image=plait:current,resources.requests.cpu=50m --timeout=10m"
-MAKE_SECRETS = f"deploy/make-secrets first plait {HOST} '*.plait-nodes.default.svc' {NODE_IP}"
-TLS_SECRETS = {
-    "plait-tls": "tls.crt=first/server.pem,tls.key=first/server.key,ca.crt=first/ca.pem",
-    "plait-peer-tls": "tls.crt=first/peer.pem,tls.key=first/peer.key,ca.crt=first/peer-ca.pem",
-}
-RANDOM = '"$(openssl rand -base64 32)"'
 ARCHIVE = {"url": Minio.url, "interval": "5s", "credentialsSecret": "store", "keySecret": "archive-key"}
 DEFINITIONS = {
     "queues": {"declared": {"message_ttl_ms": 604_800_000}},
     "users": {"app": {"password_file": "passwords/app"}},
     "permissions": {"app": {"write": "declared"}},
 }
-
-
-def put_secret(name, source):
-    shell(f"kubectl create secret generic {name} {source} --dry-run=client -o json | kubectl apply -f -")
-
-
-def rolled_out(name="plait"):
-    shell(f"kubectl rollout status statefulset/{name} --timeout=10m")
 
 
 def upgrade(flags, name="plait"):
@@ -55,19 +53,14 @@ def stop(name):
     wait_until(lambda: not shell(f"kubectl get pods -o name -l app.kubernetes.io/name={name}"), "the pods to end")
 
 
-def pod_ids():
-    pods = json.loads(shell("kubectl get pods -l app.kubernetes.io/name=plait -o json"))["items"]
-    return {each["metadata"]["name"]: each["metadata"]["uid"] for each in pods}
+class SecuredSteps:
+    """A cluster with TLS, logins and an archive, and with clients running."""
 
-
-class Steps:
-    """Each public method is a step. They run in this order, in an empty working directory."""
+    network = IPV4
 
     def __init__(self):
         self.loads = []
-        os.symlink(ROOT / "deploy", "deploy")
-        shell(f"kubectl label namespace default pod-security.kubernetes.io/enforce=restricted; {MAKE_SECRETS}")
-        self._login = Path("first/admin-password").read_text().strip(), Path("first/ca.pem").absolute()
+        self._login = create_secrets(NODE_IP)
         (store := Minio(Path("minio").absolute(), NODE_IP)).start()
         put_secret("store", " ".join(f"--from-literal={name}={value}" for name, value in store.variables.items()))
 
@@ -89,11 +82,7 @@ class Steps:
         rolled_out()
 
     def install_the_released_manifests(self):
-        for name, files in TLS_SECRETS.items():
-            put_secret(name, f"--from-file={files}")
-        put_secret("plait-admin", "--from-file=password=first/admin-password")
-        put_secret("plait-cluster", f"--from-literal=secret={RANDOM}")
-        images.extract(RELEASE, Path("released").absolute())
+        images.extract(images.RELEASE, Path("released").absolute())
         shell("kubectl kustomize released/deploy | sed s/plait:latest/plait:released/ | kubectl apply -f -")
         rolled_out()
         shell("kubectl exec plait-0 -- plait topic create events --partitions 3")
@@ -103,14 +92,12 @@ class Steps:
         shell("kubectl apply --dry-run=server -k deploy/; kubectl apply --dry-run=server -f deploy/kubernetes/")
         put_secret("archive-key", f"--from-literal=key={RANDOM}")
         put_secret("passwords", "--from-literal=app=a-first-password")
-        issuer = {"url": "https://kubernetes.default.svc", "audience": "plait"}
-        issuer |= json.loads(shell("kubectl get --raw=/openid/v1/jwks"))
         values = {
             "archive": ARCHIVE,
             "zones": {"enabled": True},
             "kafkaExternal": {"type": "NodePort", "addresses": [f"{NODE_IP}:{30_100 + n}" for n in range(5)]},
             "apply": {"definitions": DEFINITIONS, "passwordsSecret": "passwords"},
-            "issuers": {"pods": issuer | {"users": [["system:serviceaccount:default:default", "app"]]}},
+            "issuers": {"pods": POD_ISSUER},
         }
         before = self._status()["cluster_id"]
         shell(f"helm install plait {CHART} --take-ownership --server-side=false {SMALL} -f -", json.dumps(values))
@@ -122,10 +109,17 @@ class Steps:
         outside = AdminClient(kafka_config(f"{NODE_IP}:30100", *self._login))
         brokers = outside.list_topics(timeout=60).brokers.values()
         assert sorted(f"{each.host}:{each.port}" for each in brokers) == values["kafkaExternal"]["addresses"][:3]
-        token = shell("kubectl create token default --audience=plait").strip()
-        for login in {"token": token}, {"user": "app", "password": "a-first-password"}:
+        for login in {"token": pod_token()}, {"user": "app", "password": "a-first-password"}:
             with plait.blocking.connect(HOST, tls_ca=self._login[1], **login) as client:
                 client.queue("declared", create=False).publish(b"kept")
+
+    def upgrade_without_a_change(self):
+        with no_disruption():
+            upgrade("")
+
+    def refuse_to_turn_logins_off(self):
+        with pytest.raises(AssertionError, match="cannot be turned off"):
+            upgrade("--set insecure=true,issuers=null --no-hooks")
 
     def scale_to_five(self):
         before = pod_ids()
@@ -174,9 +168,7 @@ class Steps:
 
     def rotate_the_certificates(self):
         before = pod_ids()
-        shell(MAKE_SECRETS)
-        for name, files in TLS_SECRETS.items():
-            put_secret(name, f"--from-file={files}")
+        issue_certificates(NODE_IP)
         addresses = [(f"{each}.plait-nodes.default.svc", 4150) for each in before]
         renewed = {Path("first/server.pem").read_text()}
         wait_until(lambda: set(map(ssl.get_server_certificate, addresses)) == renewed, "the new certificate")
@@ -210,19 +202,45 @@ class Steps:
             plait.blocking.connect("second.default.svc", tls_ca="secrets/ca.pem").list()
         shell("helm uninstall second")
 
-    def install_an_open_cluster(self):
-        shell(f"helm install trial {CHART} {SMALL} --set insecure=true --wait; helm test trial")
+
+class OpenSteps:
+    """A cluster without logins."""
+
+    network = IPV4
+    loads = ()
+
+    def install_the_released_chart(self):
+        shell(f"helm install trial {released_chart()} {SMALL} --set insecure=true,image=plait:released --wait")
         with plait.blocking.connect("trial.default.svc") as client:
             assert len(client.cluster_status()["nodes"]) == 3
             for name in "kept", "pruned":
                 client.queue(name).publish(name)
 
-    def force_one_upgrade(self):
+    def upgrade_with_the_released_values(self):
+        shell(f"helm upgrade trial {CHART} {SMALL} --reuse-values --wait; helm test trial")
+
+    def force_one_revision(self):
         flags = """--set apply.prune=true --set-json 'apply.definitions="queues: {kept: }"'"""
-        with pytest.raises(AssertionError, match="forceAtRevision"):
+        with pytest.raises(AssertionError, match="needs --force"):
             upgrade(flags, "trial")
-        upgrade(f"{flags} --set apply.forceAtRevision=3", "trial")
+        upgrade(f"{flags} --set apply.forceAtRevision=4", "trial")
         assert "forced, although queues/pruned" in shell("kubectl logs job/trial-definitions")
+
+    def force_one_version_once(self):
+        def create_an_unlisted_queue():
+            with plait.blocking.connect("trial.default.svc") as client:
+                client.queue("unlisted").publish(b"lost")
+
+        create_an_unlisted_queue()
+        with pytest.raises(AssertionError, match="needs --force") as refusal:
+            upgrade("", "trial")
+        upgrade(f"--set apply.forceVersion={version_to_force(refusal.value)}", "trial")
+        create_an_unlisted_queue()
+        with pytest.raises(AssertionError, match="used already"):
+            upgrade("", "trial")
+        shell("kubectl delete configmap trial-forced")
+        upgrade("", "trial")
+        upgrade("--set apply.forceVersion=", "trial")
 
     def recover_a_lost_majority_after_a_false_start(self):
         guide = (ROOT / "docs/operations/kubernetes.md").read_text()
