@@ -6,7 +6,7 @@ import glob
 import re
 from typing import NamedTuple
 
-from cluster.auth.patterns import REGEX_PREFIX
+from cluster.auth.patterns import REGEX_PREFIX, compile_rules, join_rules
 from plait.wire.errors import BadRequest
 
 RESOURCES = ("topic", "group", "cluster", "transactional_id", "delegation_token", "user")
@@ -44,6 +44,10 @@ class StoredAcl(NamedTuple):
     glob: str
     allows: bool
 
+    @property
+    def text(self) -> str:
+        return f"{'' if self.allows else DENY}{self.resource} {self.operation} {self.glob}"
+
     def operations(self) -> tuple[str, ...]:
         """Return the operations that it decides. A deny rule implies no other operation."""
         if self.operation == "all":
@@ -73,6 +77,16 @@ def parse_acl(text: str) -> StoredAcl:
     if len(parts) < 3 or parts[0] not in RESOURCES or parts[1] not in OPERATIONS:
         raise BadRequest(f"{text!r:.100} is not an ACL that Plait supports; nothing was changed")
     return StoredAcl(parts[0], parts[1], parts[2], not text.startswith(DENY))
+
+
+def normalize_acl(typed: str) -> str:
+    """Return the stored form of a rule that a person has typed. Raises BadRequest if it could never match."""
+    is_deny = typed.split()[:1] == [DENY.strip()]
+    acl = parse_acl(" ".join(typed.strip().split(maxsplit=3 if is_deny else 2)))
+    join_rules([acl.glob])
+    if acl.resource == "cluster" and not any(rule.matches(CLUSTER) for rule in compile_rules(acl.glob)):
+        raise BadRequest(f"{typed!r:.100} has no effect, because the cluster's name is {CLUSTER}")
+    return acl.text
 
 
 def fits_level_7(acls: list[str]) -> bool:

@@ -15,8 +15,7 @@ from cluster.auth.claims import SINGLE_VALUED
 from cluster.auth.issuers import Issuer
 from cluster.auth.users import Users
 from plait.wire.errors import BadRequest
-
-NAMES_SHOWN = 5
+from plait.wire.plural import listing
 
 
 def check_keeps_mappings(old: Issuer | None, new: Issuer, claim_is_user: bool) -> None:
@@ -86,6 +85,4 @@ def reach_warnings(issuer: Issuer, issuers: Iterable[Issuer], users: Users) -> l
 
 
 def _listed(users: Iterable[str]) -> str:
-    names = sorted(set(users))
-    shown = ", ".join(map(repr, names[:NAMES_SHOWN]))
-    return f"{shown} and {len(names) - NAMES_SHOWN} more" if len(names) > NAMES_SHOWN else shown
+    return listing(sorted(set(users)))

@@ -22,6 +22,10 @@ _SEARCH = "re:.*(?:{}).*"
 """The rule for an expression of RabbitMQ, which is searched for in a name."""
 _EVERYTHING = (".*", "^.*", "^.*$")
 EVERY_NAME = ("*", *(form.format(each) for each in _EVERYTHING for form in ("re:{}", _SEARCH)))
+_ANY_CHARACTER = "\0"
+_ANY_TEXT = _ANY_CHARACTER * 256
+"""Stands for a "*" in a sample name. Only another "*" matches it."""
+_GLOB_PART = re.compile(r"\[([^!])\]|(.)", re.DOTALL)
 
 
 class Rule(NamedTuple):
@@ -50,6 +54,22 @@ def compile_rules(pattern: str) -> list[Rule]:
         with suppress(BadRequest):
             compiled += [] if _searched(rule) == "^$" else [Rule(rule, _compile(rule))]
     return compiled
+
+
+def sample_name(rule: str) -> str | None:
+    """Return a name that only this glob and wider ones match. An expression or a character class has none."""
+    if rule in EVERY_NAME:
+        return _ANY_TEXT
+    parts = _GLOB_PART.findall(rule)
+    if rule.startswith(REGEX_PREFIX) or any(plain == "[" for _, plain in parts):
+        return None
+    wildcards = {"*": _ANY_TEXT, "?": _ANY_CHARACTER}
+    return "".join(escaped or wildcards.get(plain, plain) for escaped, plain in parts)
+
+
+def shown_name(sample: str) -> str:
+    """Show a sample name with its wildcards."""
+    return sample.replace(_ANY_TEXT, "*").replace(_ANY_CHARACTER, "?")
 
 
 def rules_of(expression: str, as_given: bool) -> list[str]:

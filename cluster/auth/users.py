@@ -14,9 +14,15 @@ from msgspec import Struct, structs
 
 from cluster.auth.access_keys import AccessKeys
 from cluster.auth.passwords import check_hash
-from cluster.model.definition_commands import ClearPermissions, DeleteUser, PutUser, SetPermissions
+from cluster.model.definition_commands import (
+    ClearPermissions,
+    DeleteUser,
+    PutUser,
+    ReplacePermissions,
+    SetPermissions,
+)
 from cluster.model.field_tables import check_short_text
-from plait.wire.errors import BadRequest, LimitReached, NotFound
+from plait.wire.errors import BadRequest, LimitReached, NotFound, PlaitError
 
 USERS_MAX = 10_000
 """Maximum users per cluster."""
@@ -148,13 +154,7 @@ class Users:
     def store_permissions(self, user: str, host: str, granted: Permissions) -> bool:
         if user != EVERYONE or not granted.acls:
             self._find(user)
-        for right, pattern in structs.asdict(granted).items():
-            limit = ACLS_CHARACTERS_MAX if right == "acls" else PATTERN_CHARACTERS_MAX
-            if len(pattern) > limit:
-                what = "a user's ACLs in one namespace total" if right == "acls" else "a pattern of"
-                raise BadRequest(
-                    f"{what} {len(pattern):,} characters: at most {limit:,} are allowed; nothing was changed"
-                )
+        check_lengths(granted)
         key = user, host
         existing = self._permissions.get(key)
         if existing is None and len(self._permissions) >= PERMISSIONS_MAX:
@@ -165,6 +165,19 @@ class Users:
             )
         self._permissions[key] = granted
         return granted != existing
+
+    def replace_permissions(self, command: ReplacePermissions) -> bool:
+        """Raises NotFound, BadRequest or LimitReached."""
+        before = dict(self._permissions)
+        try:
+            for user in command.cleared:
+                self._permissions.pop((user, command.host), None)
+            for user, patterns in command.granted.items():
+                self.store_permissions(user, command.host, Permissions(**patterns))
+        except PlaitError:
+            self._permissions = before
+            raise
+        return self._permissions != before
 
     def clear_permissions(self, command: ClearPermissions) -> bool:
         """Remove a user's permissions in a virtual host. Raises NotFound."""
@@ -195,6 +208,16 @@ class Users:
 def _user_row(user: User) -> list[Any]:
     row = [user.name, user.password, list(user.tags), user.namespace, user.password_sha512]
     return [*row, True] if user.is_paired else _trimmed(row, 3)
+
+
+def check_lengths(granted: Permissions) -> None:
+    for right, pattern in structs.asdict(granted).items():
+        limit = ACLS_CHARACTERS_MAX if right == "acls" else PATTERN_CHARACTERS_MAX
+        if len(pattern) > limit:
+            what = "a user's ACLs in one namespace total" if right == "acls" else "a pattern of"
+            raise BadRequest(
+                f"{what} {len(pattern):,} characters: at most {limit:,} are allowed; nothing was changed"
+            )
 
 
 def _trimmed(row: list[Any], known: int) -> list[Any]:

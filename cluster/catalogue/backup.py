@@ -36,6 +36,7 @@ from cluster.model.definition_commands import (
     PutPolicy,
     PutUser,
     PutVirtualHost,
+    SetOwnedItems,
     SetPermissions,
     SetQuota,
 )
@@ -54,6 +55,7 @@ from plait.backup_protocol.entries import (
     GroupConfigsEntry,
     IssuerEntry,
     NamespaceEntry,
+    OwnerEntry,
     PermissionEntry,
     PolicyEntry,
     QueueEntry,
@@ -97,6 +99,7 @@ def entries_of(catalogue: Catalogue, *, with_loading: bool) -> Iterator[Entry]:
         (SubscriptionEntry(name, each.name, non_default_settings(each.settings)) for name, each in subscriptions),
         [GroupConfigsEntry(*row) for row in catalogue.definitions.group_configs.to_snapshot()],
         list(_routing_entries(catalogue, names)),
+        [OwnerEntry(*row) for row in sorted(catalogue.definitions.owners.items.items())],
         [DeadlineEntry(name, deadline_ms) for name, deadline_ms in deadlines.items() if name in names],
     )
 
@@ -233,6 +236,8 @@ def restore_commands(entry: Entry, catalogue: Catalogue, now_ms: int, avoid: lis
             return [SetQuota(kind, name, limits, now_ms)]
         case SubscriptionEntry(topic, name, settings):
             return [Subscribe(topic, name, settings, now_ms)]
+        case OwnerEntry(name, items):
+            return [SetOwnedItems(name, items, now_ms)]
         case GroupConfigsEntry(name, values):
             return [ChangeGroupConfigs(name, values, now_ms)]
         case ExchangeEntry(host, name, kind, durable, auto_delete, internal, arguments, attributes):

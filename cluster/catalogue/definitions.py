@@ -10,6 +10,7 @@ from typing import Any
 
 from cluster.auth.users import Users
 from cluster.catalogue.group_configs import GroupConfigs
+from cluster.catalogue.owners import Owners
 from cluster.catalogue.quotas import Quotas
 from cluster.catalogue.topics import Topics
 from cluster.exchanges.table import LEVEL_7_SCALE, Exchanges
@@ -30,6 +31,8 @@ from cluster.model.definition_commands import (
     PutPolicy,
     PutUser,
     PutVirtualHost,
+    ReplacePermissions,
+    SetOwnedItems,
     SetPermissions,
     SetQuota,
     Unbind,
@@ -59,6 +62,8 @@ class Definitions:
         """Stored in a snapshot section of their own."""
         self.quotas = Quotas(topics, self.hosts)
         """Stored in a snapshot section of their own."""
+        self.owners = Owners()
+        """Stored in a snapshot section of their own."""
 
     def apply(self, command: Definition, features: int) -> bool:
         """Apply a command at the active feature level, and return whether the state changed.
@@ -84,6 +89,8 @@ class Definitions:
                 return self.users.delete(command)
             case SetQuota():
                 return self.quotas.change(command)
+            case SetOwnedItems():
+                return self.owners.set(command)
             case DeclareExchange():
                 return self.exchanges.declare(command)
             case DeleteExchange():
@@ -105,6 +112,8 @@ class Definitions:
         match command:
             case SetPermissions():
                 return self.users.set_permissions(command)
+            case ReplacePermissions():
+                return self.users.replace_permissions(command)
             case ClearPermissions():
                 return self.users.clear_permissions(command)
             case PutPolicy() | PutPolicies():

@@ -733,6 +733,8 @@ class Catalogue:
             sections["policies"] = policies
         if quotas := self.definitions.quotas.to_snapshot():
             sections["quotas"] = quotas
+        if self.definitions.owners.items:
+            sections["owners"] = self.definitions.owners.items
         sections |= self.archives.to_sections()
         if sections:
             parts[0] = SECTIONS_SNAPSHOT_FORMAT
@@ -773,6 +775,7 @@ class Catalogue:
         self.keys.restore(sections[0].get("keys", b"") if sections else b"")
         self.definitions.policies.restore(sections[0].get("policies", []) if sections else [])
         self.definitions.quotas.restore(sections[0].get("quotas", []) if sections else [])
+        self.definitions.owners.items = sections[0].get("owners", {}) if sections else {}
         self.archives = Archives.from_sections(sections[0] if sections else {})
         if self.definitions.policies:
             self._topics.apply_policies()

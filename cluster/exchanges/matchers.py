@@ -121,13 +121,7 @@ class HeadersMatcher:
         self._rules: dict[bytes, tuple[Binding, bool, list[tuple[str, bytes | None]]]] = {}
 
     def add(self, key: bytes, binding: Binding) -> None:
-        mode = binding.arguments.get(MATCH, "all")
-        expected = [
-            (name, _header_value(value))
-            for name, value in binding.arguments.items()
-            if name != MATCH and (mode.endswith("-with-x") or not name.startswith("x-"))
-        ]
-        self._rules[key] = binding, mode.startswith("all"), expected
+        self._rules[key] = binding, needs_all_headers(binding), expected_headers(binding)
 
     def remove(self, key: bytes, binding: Binding) -> None:
         del self._rules[key]
@@ -137,6 +131,19 @@ class HeadersMatcher:
             found = (name in headers and value in (None, headers[name]) for name, value in expected)
             if all(found) if needs_all else any(found):
                 yield binding
+
+
+def needs_all_headers(binding: Binding) -> bool:
+    return str(binding.arguments.get(MATCH, "all")).startswith("all")
+
+
+def expected_headers(binding: Binding) -> list[tuple[str, bytes | None]]:
+    with_x = str(binding.arguments.get(MATCH)).endswith("-with-x")
+    return [
+        (name, _header_value(value))
+        for name, value in binding.arguments.items()
+        if name != MATCH and (with_x or not name.startswith("x-"))
+    ]
 
 
 def _header_value(argument: Any) -> bytes | None:

@@ -150,6 +150,26 @@ class ClearPermissions(Struct, frozen=True):
     log_time_ms: int
 
 
+@command(CATALOGUE, 420, since=9)
+class ReplacePermissions(Struct, frozen=True):
+    """Replace several users' permissions in a virtual host, all or none."""
+
+    host: str
+    granted: Mapping[str, Mapping[str, str]]
+    """The fields of `Permissions`, by user."""
+    cleared: list[str]
+    log_time_ms: int
+
+
+@command(CATALOGUE, 421, since=9)
+class SetOwnedItems(Struct, frozen=True):
+    """Record the items of a definitions file that has an owner (see cluster/catalogue/owners.py)."""
+
+    owner: str
+    items: bytes
+    log_time_ms: int
+
+
 @command(CATALOGUE, 23, since=3)
 class ChangeClusterSettings(Struct, frozen=True):
     """Set cluster settings or reset them to their defaults."""
@@ -224,6 +244,8 @@ Definition = (
     | DeleteUser
     | SetPermissions
     | ClearPermissions
+    | ReplacePermissions
+    | SetOwnedItems
     | PutPolicy
     | PutPolicies
     | DeletePolicy

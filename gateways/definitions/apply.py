@@ -1,146 +1,114 @@
-"""Runs `plait apply` and `plait export` for an administrator."""
+"""Runs `plait apply` and `plait export` for an administrator. The package's docstring lists the stages."""
 
 from __future__ import annotations
 
 import zlib
-from contextlib import suppress
-from functools import partial
-from itertools import groupby
+from collections.abc import Callable
+from typing import TypeVar
 
 import msgspec
 
-from cluster.model import definition_commands as definitions
-from cluster.model.commands import ChangeTopic, Command, CreateTopic, DeleteTopic, ResizeTopic
-from cluster.model.subscription_commands import ChangeSubscription, Subscribe, Unsubscribe
+from cluster.auth.accounts import ADMINISTRATOR
+from cluster.auth.issuers import issuer_from
+from cluster.model.definition_commands import PutPolicies
 from cluster.model.topic_settings import check_tiering
+from cluster.policies.policy import Policy
 from gateways.definitions import schema
-from gateways.definitions.export import Exporter
-from gateways.definitions.plan import Plan, Step
-from gateways.definitions.schema import Document, Table
+from gateways.definitions.commands.logins import IssuerWithKeys, parse_user
+from gateways.definitions.document import Document
+from gateways.definitions.execution import Execution
+from gateways.definitions.export import export_file
+from gateways.definitions.mistakes import likely_mistakes
+from gateways.definitions.places import Note, Place
+from gateways.definitions.plan import Plan
+from gateways.definitions.report import make_report
+from gateways.definitions.risks import find_risks
+from gateways.definitions.risks.logins import lost_own_login
+from gateways.definitions.risks.usage import measure_usage
+from gateways.definitions.state import State
 from node.broker import Broker, BrokerSession
-from node.broker.admin.previews import Change
-from plait.wire.errors import BadRequest, InUse, NotFound, PlaitError
+from node.broker.auth.login import Login
+from plait.wire.errors import BadRequest, InUse
 from plait.wire.native.requests.definitions import DOCUMENT_BYTES_MAX, ApplyDefinitions
-from plait.wire.plural import plural
-from replication.runtime.promise import all_of, spawn
 
-STEPS_IN_FLIGHT = 32
-_THREAD = "definitions"
+T = TypeVar("T")
 
 
 async def export(broker: Broker) -> bytes:
-    exporter = Exporter(await broker.definitions.copy(), broker.limits.max_record_bytes)
-    return await broker.tasks.offload(_THREAD, lambda: _encode(exporter.document()))
+    state = await _current_state(broker)
+    return await _in_thread(broker, lambda: _encode(export_file(state)))
 
 
-async def apply(broker: Broker, admin: BrokerSession, user: str, request: ApplyDefinitions, file: bytes) -> bytes:
+async def apply(
+    broker: Broker, admin: BrokerSession, login: Login, request: ApplyDefinitions, file: bytes
+) -> bytes:
     """Return the report. Nothing is changed if it has errors, or has risks and the request does not force them."""
-    document = await broker.tasks.offload(_THREAD, lambda: Document(_decode(file)))
+    document = await _in_thread(broker, lambda: Document(_decode(file)))
+    _check_own_role(document, login.principal.user)
     await _add_keys(broker, document)
     async with broker.definitions.lock:
-        copy, limit_bytes = await broker.definitions.copy(), broker.limits.max_record_bytes
-        plan = await broker.tasks.offload(_THREAD, partial(Plan, copy, document, user, limit_bytes))
-        await broker.tasks.offload(_THREAD, partial(plan.make, request.prune))
-        for step in plan.steps:
-            if step.place[-2] == "topics" and (topic := copy.topic(plan.key_of(step.place))):
-                with document.at(step.place):
-                    old = broker.access.catalogue.topic(topic.name)
-                    check_tiering(topic.declared, broker.has_archive, old.declared if old else None)
-            if step.commands and isinstance(put := step.commands[0], definitions.PutPolicies):
-                with document.at(step.place[:-1]):
-                    await broker.policies.check_speed(put.host, [pattern for _, pattern, *_ in put.policies])
-        risks = [] if document.errors else plan.risks + await _losses(broker, plan)
-        is_refused = bool(document.errors or (risks and not request.force))
-        if not (is_refused or request.dry_run):
-            await _run(broker, admin, plan.steps, request.force)
-    changes = [{"action": each.action, "place": each.place, "fields": each.changes} for each in plan.steps]
-    notes = {"errors": document.errors, "risks": risks, "warnings": plan.warnings}
-    report: Table = {name: [{"place": at, "message": text} for at, text in each] for name, each in notes.items()}
-    report |= {"refused": is_refused, "changes": [] if document.errors else changes, "unlisted": plan.unlisted}
-    return await broker.tasks.offload(_THREAD, partial(_encode, report))
+        before = await _current_state(broker)
+        plan = await _in_thread(broker, lambda: Plan(before, document, request.prune))
+        await _check_with_node(broker, plan)
+
+        risks: list[Note] = []
+        if plan.steps and not document.errors:
+            usage = await measure_usage(broker, plan)
+            risks = await _in_thread(broker, lambda: find_risks(plan, usage))
+            risks += lost_own_login(plan, login)
+        is_refused = bool(document.errors) or (bool(risks) and not request.force)
+        if not is_refused and not request.dry_run:
+            await Execution(broker, admin, plan, request.force).run()
+    return await _in_thread(broker, lambda: _encode(make_report(plan, risks, likely_mistakes(plan), is_refused)))
+
+
+async def _current_state(broker: Broker) -> State:
+    catalogue = await broker.definitions.copy()
+    return State(catalogue, broker.limits.max_record_bytes, broker.auth.clock)
+
+
+async def _in_thread(broker: Broker, work: Callable[[], T]) -> T:
+    return await broker.tasks.offload("definitions", work)
+
+
+def _check_own_role(document: Document, user: str) -> None:
+    place = Place.of("users", user)
+    if not user or not document.lists(place):
+        return
+    body = document.items["users"].pop(place)  # so that the plan reports no second error for it
+    with document.errors_at(place):
+        if ADMINISTRATOR not in parse_user(body).tags:
+            raise InUse(f"this user applies the file, so it needs `tags: [{ADMINISTRATOR}]`")
+        document.items["users"][place] = body
 
 
 async def _add_keys(broker: Broker, document: Document) -> None:
+    """Replace each issuer's body with the issuer to store. That may fetch its keys."""
     for place, body in document.items.pop("issuers", {}).items():
-        with document.at(place):
-            fields = msgspec.structs.asdict(schema.convert(body, schema.Issuer)) | {"name": place[-1]}
-            key_set = msgspec.json.encode({"keys": keys}) if (keys := fields.pop("keys")) else b""
-            document.items["issuers"][place] = await broker.issuers.with_keys(fields, key_set)
+        with document.errors_at(place):
+            given = schema.convert(body, schema.Issuer)
+            fields = {name: value for name, value in msgspec.structs.asdict(given).items() if value is not None}
+            del fields["keys"], fields["claim_is_user"]
+            key_set = msgspec.json.encode({"keys": given.keys}) if given.keys else b""
+            stored = await broker.issuers.with_keys(fields | {"name": place.name}, key_set)
+            document.items["issuers"][place] = IssuerWithKeys(issuer_from(stored), given.claim_is_user)
 
 
-async def _losses(broker: Broker, plan: Plan) -> list[tuple[schema.Place, str]]:
-    found = {}
-    effects = await broker.previews.count([change for each in plan.discarding.values() for change in each])
-    for effect in sorted(effects, key=lambda each: each.removed or 0):
-        place, cause = (
-            plan.exporter.place_of(f"{effect.kind}s", effect.name),
-            effect.note or ", ".join(effect.changes),
-        )
-        if effect.removed is None:
-            found[place] = "is unavailable, so the messages that it would lose cannot be counted"
-        elif count := effect.removed + effect.at_risk:
-            found[place] = f"would lose {'up to ' * bool(effect.at_risk)}{plural(count, 'message')} ({cause})"
-        elif effect.kind == "queue" and effect.note == "deleted":
-            status = await broker.declared.status(effect.name, "", False, False).wait()
-            if status and status.consumers:
-                found[place] = f"would be deleted, which stops {plural(status.consumers, 'consumer')}"
-    return list(found.items())
-
-
-async def _run(broker: Broker, admin: BrokerSession, steps: list[Step], force: bool) -> None:
-    done = []
-
-    async def run(step: Step) -> None:
-        admin.cluster.log_applied(step.action, "/".join(step.place), [*step.changes])
+async def _check_with_node(broker: Broker, plan: Plan) -> None:
+    """Add the errors that the catalogue alone cannot find."""
+    for step in plan.steps:
+        if step.place.kind == "topics" and step.action != "delete":
+            key = plan.after.names.key_at(step.place)
+            old = plan.before.catalogue.topic(key)
+            new = plan.after.catalogue.topic(key)
+            assert new is not None
+            with plan.document.errors_at(step.place):
+                check_tiering(new.declared, broker.has_archive, old.declared if old else None)
         for command in step.commands:
-            is_rebinding = step.action == "replace" and isinstance(command, definitions.Bind)
-            with suppress(*[NotFound] * is_rebinding):  # a temporary queue has gone since
-                await broker.topology.through_election(partial(_submit, broker, command, force))
-        done.append(step)
-
-    for (kind, action), alike in groupby(steps, lambda each: (each.place[-2], each.action)):
-        waiting, size = list(alike), 1 if "policies" in kind or action == "replace" else STEPS_IN_FLIGHT
-        for start in range(0, len(waiting), size):
-            running = {
-                each.place: spawn(broker.tasks, "apply", run(each)) for each in waiting[start : start + size]
-            }
-            await all_of(running.values()).wait()
-            for place, each in running.items():
-                if isinstance(each.error, PlaitError):
-                    advice = f"{len(done):,} of {len(steps):,} changes were made; apply the file again to continue"
-                    raise type(each.error)(f"{'/'.join(place)}: {each.error.message}. {advice}")
-                each.result()
-    await broker.definitions.visibility.wait()
-
-
-async def _submit(broker: Broker, command: Command, force: bool) -> None:
-    """A command that also concerns partitions goes through its service. All are safe to repeat."""
-    match command:
-        case CreateTopic(kind, name, settings):
-            await broker.admin.create(kind, name, dict(settings)).wait()
-        case ChangeTopic(name, settings):
-            await broker.admin.change(name, dict(settings)).wait()
-        case ResizeTopic(name, partitions, replicas):
-            await broker.admin.resize(name, partitions, replicas).wait()
-        case DeleteTopic(name, topic_id):
-            topic = None if force else broker.access.catalogue.topic_by_id(topic_id)
-            counts = await broker.previews.count([Change(topic, topic.settings, None)] if topic else [])
-            if (
-                any(e.messages != 0 for e in counts)
-                or not await broker.declared.delete(name, topic_id, not force).wait()
-            ):
-                raise InUse("it is no longer known to be empty, and was kept")
-        case Subscribe(key, name, settings):
-            await broker.subscriptions.subscribe(key, name, settings).wait()
-        case ChangeSubscription(key, name, settings):
-            await broker.subscriptions.change(key, name, settings).wait()
-        case definitions.ChangeGroupConfigs(group, values):
-            await broker.share_groups.configure(group, values).wait()
-        case definitions.Unbind() | definitions.DeleteExchange() | definitions.DeletePolicy() | Unsubscribe():
-            with suppress(NotFound):
-                await broker.definitions.submit(command)
-        case _:
-            await broker.definitions.submit(command)
+            if isinstance(command, PutPolicies):
+                patterns = [Policy(*row).pattern for row in command.policies]
+                with plan.document.errors_at(step.place.section):
+                    await broker.policies.check_speed(command.host, patterns)
 
 
 def _encode(value: object) -> bytes:

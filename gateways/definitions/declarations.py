@@ -4,10 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import replace
 from typing import Any
-
-import msgspec
 
 from cluster.exchanges.virtual_hosts import VirtualHost
 from cluster.model import kafka_configs
@@ -20,7 +17,7 @@ from cluster.model.topic_settings import (
     settings_from,
     settings_to_mapping,
 )
-from gateways.definitions.schema import Table, convert, with_units
+from gateways.definitions.schema import Table, as_texts, convert, with_units
 from gateways.kafka.errors import KafkaError
 from gateways.kafka.topic_configs import CONFIGS, TopicConfigs
 from gateways.redis.keys import STREAM_SETTINGS
@@ -29,17 +26,12 @@ from gateways.sqs.errors import AwsError
 from gateways.sqs.queue_attributes import RETENTION_S_DEFAULT, SETTABLE, Attributes, checked_values
 from gateways.sqs.queue_tags import tags_of, with_tags
 from gateways.sqs.redrive_policy import REDRIVE_POLICY
-from plait.wire.errors import BadRequest, PlaitError, SettingInvalid
-from plait.wire.queue_arguments import (
-    DECLARED_IN,
-    Declaration,
-    declared_arguments,
-    given_arguments,
-    parse_declaration,
-)
+from plait.wire.errors import BadRequest, PlaitError
+from plait.wire.queue_arguments import DECLARED_IN, Declaration, given_arguments, parse_declaration
 
 PROTOCOLS = {"queue": ("amqp", "sqs"), "topic": ("amqp", "kafka", "redis")}
 _DEFAULTS = {"queue": settings_to_mapping(QueueSettings()), "topic": settings_to_mapping(TopicSettings())}
+_NOT_SETTINGS = {*PROTOCOLS["queue"], *PROTOCOLS["topic"], "exclusive", "subscriptions", "paused"}
 _KEPT = "partitions", "replicas", "paused"
 """Settings that keep their value if the file leaves them out."""
 _RECORDED = DECLARED_IN, sqs.ATTRIBUTE_PREFIX + sqs.MODIFIED, sqs.ATTRIBUTE_PREFIX + REDRIVE_POLICY
@@ -47,121 +39,141 @@ _RECORDED = DECLARED_IN, sqs.ATTRIBUTE_PREFIX + sqs.MODIFIED, sqs.ATTRIBUTE_PREF
 
 
 class Declarations:
+    """The translations for one queue or topic."""
+
     def __init__(self, kind: str, name: str, host: VirtualHost, record_limit_bytes: int) -> None:
-        self._kind, self._name, self._host, self._record_limit_bytes = kind, name, host, record_limit_bytes
+        self._kind = kind
+        self._name = name
+        self._host = host
+        self._record_limit_bytes = record_limit_bytes
 
     def settings(self, body: Table, old: Table) -> Table:
-        """Return all settings. Raises PlaitError, KafkaError or AwsError."""
-        kind, had = self._kind, old.get("attributes") or {}
-        own = with_units({name: value for name, value in body.items() if name not in PROTOCOLS[kind]})
-        if other := own.keys() & {
-            *PROTOCOLS["queue"],
-            *PROTOCOLS["topic"],
-            "exclusive",
-            "subscriptions",
-            "paused",
-        }:
-            raise BadRequest(f"a {kind} in a file cannot have {min(other)}")
-        check_applicable(kind, own)
-        declared = self._declared(body | own, had.get("amqp.x-queue-type"))
+        """Return all settings. `old` is empty for a new item. Raises PlaitError, KafkaError or AwsError."""
+        own = self._own_settings(body)
+        old_attributes = old.get("attributes") or {}
+        declared = self._declared(body | own, old_attributes.get("amqp.x-queue-type"))
+
         attributes = declared["attributes"] | convert(own.get("attributes"), Table)
-        attributes |= {name: had[name] for name in _RECORDED if name in had}
-        if attributes.get(kafka_configs.CREATED) and had.get(kafka_configs.CREATED):
-            attributes[kafka_configs.CREATED] = had[kafka_configs.CREATED]
-        if "sqs" in body and KEEPS_UNMOVED in had:
-            attributes[KEEPS_UNMOVED] = had[KEEPS_UNMOVED]
-        given = declared | {name: old[name] for name in _KEPT if name in old} | own | {"attributes": attributes}
+        inherited = list(_RECORDED)
+        if attributes.get(kafka_configs.CREATED) and old_attributes.get(kafka_configs.CREATED):
+            inherited.append(kafka_configs.CREATED)
+        if "sqs" in body:
+            inherited.append(KEEPS_UNMOVED)
+        attributes |= {name: old_attributes[name] for name in inherited if name in old_attributes}
+
+        kept = {name: old[name] for name in _KEPT if name in old}
+        given = declared | kept | own | {"attributes": attributes}
         if body.get("redis") and given["partitions"] != 1:
             raise BadRequest("a Redis stream needs `partitions: 1`")
-        return settings_to_mapping(settings_from(kind, given, self._record_limit_bytes))
-
-    def refused_clients(self, old: Table, new: Table) -> str:
-        """Return the clients that work with the old settings only, if there are any."""
-        if CREATED_BY_REDIS in (old["attributes"] or {}) and new["partitions"] > old["partitions"] == 1:
-            return "Redis clients"
-        if arguments := given_arguments(old["attributes"]) or (declared_arguments(new) and {"durable": True}):
-            try:
-                self._amqp(arguments, old.get("auto_delete", False), None).check_equivalent(self._kind, new)
-            except SettingInvalid:
-                return "the AMQP clients that declare it as it is now"
-        return ""
+        return settings_to_mapping(settings_from(self._kind, given, self._record_limit_bytes))
 
     def body(self, settings: Table) -> Table:
         """Return the shortest item that gives these settings, also after a change."""
         attributes = {key: value for key, value in (settings["attributes"] or {}).items() if key not in _RECORDED}
-        if any(key.startswith(kafka_configs.ATTRIBUTE_PREFIX) for key in attributes):
+        if _under(attributes, kafka_configs.ATTRIBUTE_PREFIX):
             attributes[kafka_configs.CREATED] = kafka_configs.created_by_kafka(attributes)
-        body, implied = {}, _DEFAULTS[self._kind] | {"attributes": {}}
+
+        body = {}
+        implied = _DEFAULTS[self._kind] | {"attributes": {}}  # what the body gives so far
         with suppress(PlaitError, KafkaError, AwsError):  # native clients can store any attribute
-            found = self._protocols(attributes) if attributes else {}
-            if (declared := self._declared(settings | found, None))["attributes"].keys() <= attributes.keys():
-                body, implied = found, implied | declared | {"auto_delete": False}
-        implied["partitions"] = None
-        hidden = "attributes", "paused", *(SUBSCRIPTION_ONLY if self._kind == "topic" else ())
-        body |= {name: value for name, value in settings.items() if name not in hidden and value != implied[name]}
-        rest = {key: value for key, value in attributes.items() if implied["attributes"].get(key) != value}
-        return body | ({"attributes": rest} if rest else {})
+            protocols = self._protocols(attributes)
+            declared = self._declared(settings | protocols, None)
+            if declared["attributes"].keys() <= attributes.keys():
+                body = protocols
+                implied |= declared | {"auto_delete": False}
+        implied["partitions"] = None  # it is always listed, because it has no default after a change
 
-    def _declared(self, body: Table, queue_type: str | None) -> Table:
-        """Return the settings that each protocol's client would get."""
-        parts: list[Table] = []
-        if "amqp" in body:
-            arguments = convert(body["amqp"], Table)
-            parts.append(self._amqp(arguments, body.get("auto_delete") is True, queue_type).settings())
-        if "sqs" in body:
-            parts.append(self._sqs(convert(body["sqs"], Table), bool(body.get("dead_letter"))))
-        if "kafka" in body:
-            parts.append(TopicConfigs(None, self._record_limit_bytes).to_settings(as_texts(body["kafka"])))
-            parts.append({"attributes": {kafka_configs.CREATED: True}})
-        if convert(body.get("redis", False), bool):
-            parts.insert(0, STREAM_SETTINGS)
-        attributes = {key: value for each in parts for key, value in each.get("attributes", {}).items()}
-        return {name: value for each in parts for name, value in each.items()} | {"attributes": attributes}
+        hidden = ["attributes", "paused"]
+        if self._kind == "topic":
+            hidden += SUBSCRIPTION_ONLY
+        for name, value in settings.items():
+            if name not in hidden and value != implied[name]:
+                body[name] = value
+        others = {key: value for key, value in attributes.items() if implied["attributes"].get(key) != value}
+        if others:
+            body["attributes"] = others
+        return body
 
-    def _amqp(self, given: Table, auto_delete: bool, queue_type: str | None) -> Declaration:
+    def amqp(self, arguments: Table, auto_delete: bool, queue_type: str | None = None) -> Declaration:
+        """`arguments` may include `durable`. Raises PlaitError."""
+        default_type = queue_type or self._host.default_queue_type
         declaration = parse_declaration(
             self._name,
             self._host.vhost,
-            {name: value for name, value in given.items() if name != "durable"},
-            durable=convert(given.get("durable", True), bool),
+            {name: value for name, value in arguments.items() if name != "durable"},
+            durable=convert(arguments.get("durable", True), bool),
             auto_delete=auto_delete,
-            default_type="stream" if self._kind == "topic" else queue_type or self._host.default_queue_type,
+            default_type="stream" if self._kind == "topic" else default_type,
         )
         if declaration.kind != self._kind:
             raise BadRequest(f"with this x-queue-type, it belongs under {declaration.kind}s")
         return declaration
 
+    def _own_settings(self, body: Table) -> Table:
+        """Return the settings that a body gives in Plait's own terms."""
+        own = with_units({name: value for name, value in body.items() if name not in PROTOCOLS[self._kind]})
+        misplaced = own.keys() & _NOT_SETTINGS
+        if misplaced:
+            raise BadRequest(f"a {self._kind} in a file cannot have {min(misplaced)}")
+        check_applicable(self._kind, own)
+        return own
+
+    def _declared(self, body: Table, queue_type: str | None) -> Table:
+        """Return the settings that each protocol's client would get. A later protocol overrides an earlier."""
+        layers: list[Table] = []
+        if convert(body.get("redis", False), bool):
+            layers.append(STREAM_SETTINGS)
+        if "amqp" in body:
+            auto_delete = body.get("auto_delete") is True
+            layers.append(self.amqp(convert(body["amqp"], Table), auto_delete, queue_type).settings())
+        if "sqs" in body:
+            layers.append(self._sqs(convert(body["sqs"], Table), bool(body.get("dead_letter"))))
+        if "kafka" in body:
+            layers.append(TopicConfigs(None, self._record_limit_bytes).to_settings(as_texts(body["kafka"])))
+            layers.append({"attributes": {kafka_configs.CREATED: True}})
+
+        settings: Table = {}
+        attributes: Table = {}
+        for layer in layers:
+            settings |= layer
+            attributes |= layer.get("attributes", {})
+        return settings | {"attributes": attributes}
+
     def _sqs(self, given: Table, has_dead_letter: bool) -> Table:
         if REDRIVE_POLICY in given:
             raise BadRequest(f"in place of {REDRIVE_POLICY}, give the queue dead_letter and max_deliveries")
-        queue = sqs.SqsQueue(self._name, 0, 1, QueueSettings(), 0)
-        queue = replace(queue, settings=QueueSettings(**with_tags(queue, as_texts(given.get("tags")))))
+        tagged = with_tags(sqs_queue(self._name, QueueSettings()), as_texts(given.get("tags")))
+        queue = sqs_queue(self._name, QueueSettings(**tagged))
         values = checked_values(queue, {name: text for name, text in as_texts(given).items() if name != "tags"})
         redrive = {"dead_letter": None} if has_dead_letter else {}
         return {"max_age_ms": RETENTION_S_DEFAULT * 1_000} | Attributes(values, redrive).settings(queue)
 
     def _protocols(self, attributes: Table) -> Table:
-        found: Table = {}
-        if "durable" in (arguments := given_arguments(attributes)):
-            found["amqp"] = {key: value for key, value in arguments.items() if (key, value) != ("durable", True)}
-        if stored := _under(attributes, sqs.ATTRIBUTE_PREFIX):
-            tags = tags_of(sqs.SqsQueue(self._name, 0, 1, QueueSettings(attributes=attributes), 0))
-            found["sqs"] = {key: stored[key] for key in stored if key in SETTABLE} | (
-                {"tags": tags} if tags else {}
-            )
-        if stored := _under(attributes, kafka_configs.ATTRIBUTE_PREFIX):
-            found["kafka"] = {key: text for key, text in stored.items() if key in CONFIGS}
+        """Return each protocol's declaration, as far as the attributes record it."""
+        if not attributes:
+            return {}
+        protocols: Table = {}
+        arguments = given_arguments(attributes)
+        if "durable" in arguments:
+            if arguments["durable"] is True:
+                del arguments["durable"]
+            protocols["amqp"] = arguments
+        sqs_attributes = _under(attributes, sqs.ATTRIBUTE_PREFIX)
+        if sqs_attributes:
+            protocols["sqs"] = {name: text for name, text in sqs_attributes.items() if name in SETTABLE}
+            tags = tags_of(sqs_queue(self._name, QueueSettings(attributes=attributes)))
+            if tags:
+                protocols["sqs"]["tags"] = tags
+        configs = _under(attributes, kafka_configs.ATTRIBUTE_PREFIX)
+        if configs:
+            protocols["kafka"] = {name: text for name, text in configs.items() if name in CONFIGS}
         if CREATED_BY_REDIS in attributes:
-            found["redis"] = True
-        return {name: each for name, each in found.items() if name in PROTOCOLS[self._kind]}
+            protocols["redis"] = True
+        return {name: declared for name, declared in protocols.items() if name in PROTOCOLS[self._kind]}
 
 
-def as_texts(values: object) -> dict[str, str]:
-    """Kafka and AWS take all values as text, and documents as JSON."""
-    return {
-        name: value if isinstance(value, str) else msgspec.json.encode(value, order="sorted").decode()
-        for name, value in convert(values, Table).items()
-    }
+def sqs_queue(name: str, settings: QueueSettings) -> sqs.SqsQueue:
+    return sqs.SqsQueue(name, id=0, partitions=1, settings=settings, created_ms=0)
 
 
 def _under(attributes: Mapping[str, Any], prefix: str) -> Table:

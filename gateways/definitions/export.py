@@ -1,4 +1,4 @@
-"""Turns the entries of a backup into the items of a definitions file."""
+"""Shows a catalogue as the items of a file. It starts from the entries that a backup would have."""
 
 from __future__ import annotations
 
@@ -8,19 +8,18 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from cluster.auth.claims import can_expand
+from cluster.auth.issuers import issuer_from
 from cluster.auth.patterns import split_rules
-from cluster.catalogue.backup import entries_of, is_exclusive
-from cluster.catalogue.machine import Catalogue
-from cluster.exchanges.virtual_hosts import VirtualHost
+from cluster.catalogue.backup import entries_of
 from gateways.definitions import schema
-from gateways.definitions.declarations import Declarations
-from gateways.definitions.schema import EVERY_USER, Place, Table
-from node.broker.namespace import Namespace
+from gateways.definitions.places import EVERY_USER, Names, Place
+from gateways.definitions.schema import Table
+from gateways.definitions.state import State
 from plait.backup_protocol import entries
 from plait.wire.quotas import USER
 
-ABSOLUTE = "::"
-"""Marks a name that is not relative to its item's namespace. Administrators can refer across namespaces."""
+_Bodies = Iterator[tuple[Place, Any]]
 
 
 class Item(NamedTuple):
@@ -28,137 +27,152 @@ class Item(NamedTuple):
     body: Any
 
 
-class Exporter:
-    def __init__(self, catalogue: Catalogue, record_limit_bytes: int) -> None:
-        self._catalogue, self._record_limit_bytes = catalogue, record_limit_bytes
-        self._hosts = catalogue.definitions.hosts
-        self._default = self.names("")
+Items = dict[Place, Item]
 
-    def names(self, namespace: str) -> Namespace:
-        return Namespace(namespace, lambda name: bool(name and self._hosts.of_namespace(name)), False)
 
-    def declarations(self, kind: str, key: str) -> Declarations:
-        namespace, name = self._default.owner(key)
-        host = self._hosts.of_namespace(namespace) or VirtualHost(namespace, namespace)
-        return Declarations(kind, name, host, self._record_limit_bytes)
+def items_of(state: State) -> Items:
+    items = {}
+    for entry in entries_of(state.catalogue, with_loading=False):
+        for place, body in _bodies(state, entry):
+            items[place] = Item(entry, _plain(body))
+    return items
 
-    def items(self) -> dict[Place, Item]:
-        found = entries_of(self._catalogue, with_loading=False)
-        return {place: Item(each, _plain(body)) for each in found for place, body in self._placed(each)}
 
-    def is_temporary(self, entry: entries.Entry) -> bool:
-        """Return whether it comes and goes with its clients, so that it is neither exported nor pruned."""
-        match entry:
-            case entries.BindingEntry(to="queue", destination=key) | entries.QueueEntry(name=key):
-                queue = self._catalogue.topic(key)
-                is_server_named = self._default.owner(key)[1].startswith("amq.")
-                is_unkept = queue and (is_exclusive(queue) or getattr(queue.declared, "auto_delete", False))
-                return is_server_named or bool(is_unkept)
-        return False
+def export_file(state: State) -> tuple[Table, list[str]]:
+    """Return the file and warnings. Empty sections are included, because only those present are pruned."""
+    file = _empty_sections(schema.IN_NAMESPACE + schema.IN_CLUSTER)
+    unregistered = set()
+    for place, item in sorted(items_of(state).items()):  # so each follows the item that contains it
+        is_in_namespace = place.namespace and place.kind != "namespaces"
+        if is_in_namespace and place.namespace not in file["namespaces"]:
+            unregistered.add(place.namespace)
+        elif not state.is_temporary(item.entry):
+            _insert(file, place, item.body)
+    warnings = [
+        f"the exchanges of namespace {name} are left out; register it: plait namespace create {name} --adopt"
+        for name in sorted(unregistered)
+    ]
+    return file, warnings
 
-    def document(self) -> tuple[Table, list[str]]:
-        """Return the file and warnings. Empty sections are included, because only those present are pruned."""
-        document: Table = {kind: {} for kind in (*schema.IN_NAMESPACE, *schema.IN_CLUSTER)}
-        unregistered = set()
-        for place, (entry, body) in sorted(self.items().items()):
-            if (
-                (namespace := schema.namespace_of(place))
-                and len(place) > 2
-                and namespace not in document["namespaces"]
-            ):
-                unregistered.add(namespace)
-            elif not self.is_temporary(entry):
-                parent = document
-                for key in place[:-2]:
-                    parent = parent.setdefault(key, {})
-                if place[-2] == "bindings":
-                    parent.setdefault("bindings", []).append(body)
-                else:
-                    empty: Table = {
-                        kind: [] if kind == "bindings" else {} for kind in schema.NESTED.get(place[-2], ())
-                    }
-                    parent.setdefault(place[-2], {})[place[-1]] = body | empty if empty else body
-        advice = "the exchanges of namespace {0} are left out; register it: plait namespace create {0} --adopt"
-        return document, [advice.format(each) for each in sorted(unregistered)]
 
-    def _placed(self, entry: entries.Entry) -> Iterator[tuple[Place, Any]]:
-        match entry:
-            case entries.SettingEntry(name, value):
-                yield ("settings", name), value
-            case entries.NamespaceEntry(name, host) if (
-                name and (found := self._hosts.find(host)).state != "deleted"
-            ):
-                fields = found.description, found.tags, found.default_queue_type, found.protected_from_deletion
-                yield ("namespaces", name), schema.Host(found.given_name, *fields)
-            case entries.UserEntry(name, _, tags, namespace):
-                yield ("users", name), schema.User(tags, namespace)
-            case entries.IssuerEntry(name, stored):
-                given = {key: stored[key] for key in schema.Issuer.__struct_fields__ if key in stored}
-                yield ("issuers", name), schema.Issuer(**given | ({"keys": []} if stored["fetches_keys"] else {}))
-            case entries.PermissionEntry(user, host):
-                rules = [split_rules(getattr(entry, right)) for right in schema.Permission.__struct_fields__]
-                yield self._in_host(host, "permissions", user or EVERY_USER), schema.Permission(*rules)
-            case entries.PolicyEntry(host, name, pattern, apply_to, priority, definition, operator):
-                place = self._in_host(host, "operator_policies" if operator else "policies", name)
-                yield place, schema.Policy(pattern, definition, apply_to, priority)
-            case entries.QuotaEntry(kind, name, limits) if kind == USER:
-                yield ("user_quotas", name or EVERY_USER), limits
-            case entries.QuotaEntry(_, name, limits):
-                yield from ((_in_namespace(name, "quotas", quota), limit) for quota, limit in limits.items())
-            case entries.GroupConfigsEntry(key, values):
-                yield self.place_of("groups", key), values
-            case entries.TopicEntry(key, settings):
-                kind = "queue" if isinstance(entry, entries.QueueEntry) else "topic"
-                yield self.place_of(f"{kind}s", key), self.declarations(kind, key).body(self._local(key, settings))
-            case entries.SubscriptionEntry(key, name, settings):
-                kept = {each: value for each, value in settings.items() if each != "paused"}
-                name = self._local_name(self._default.owner(key)[0], name)
-                yield (*self.place_of("topics", key), "subscriptions", name), self._local(key, kept)
-            case entries.ExchangeEntry(host, name, kind, durable, auto_delete, internal, arguments, attributes):
-                exchange = schema.Exchange(kind, durable, auto_delete, internal, arguments, attributes or None)
-                yield self._in_host(host, "exchanges", name), exchange
-            case entries.BindingEntry(host, source, to, name, routing_key, arguments, attributes):
-                queue = self._local_name(self._hosts.namespace_of(host), name) if to == "queue" else ""
-                sns = self._local(name, attributes) or None
-                binding = schema.Binding(queue, "" if queue else name, routing_key, arguments, sns)
-                yield self._in_host(host, "exchanges", source, "bindings", binding.label), binding
+def _insert(file: Table, place: Place, body: Any) -> None:
+    parent = file
+    for key in place.parent:
+        parent = parent.setdefault(key, {})
+    if place.kind == "bindings":
+        parent.setdefault("bindings", []).append(body)
+        return
+    if place.kind in schema.NESTED:
+        body = body | _empty_sections(schema.NESTED[place.kind])
+    parent.setdefault(place.kind, {})[place.name] = body
 
-    def _in_host(self, host: str, *keys: str) -> Place:
-        return _in_namespace(self._hosts.namespace_of(host), *keys)
 
-    def place_of(self, kind: str, key: str) -> Place:
-        namespace, name = self._default.owner(key)
-        return _in_namespace(namespace, kind, name)
+def _empty_sections(kinds: tuple[str, ...]) -> Table:
+    return {kind: [] if kind == "bindings" else {} for kind in kinds}
 
-    def _local(self, key: str, settings: Table) -> Table:
-        target, namespace = settings.get("dead_letter"), self._default.owner(key)[0]
-        return settings | {"dead_letter": self._local_name(namespace, target)} if target else settings
 
-    def _local_name(self, namespace: str, key: str) -> str:
-        names = self.names(namespace)
-        return (
-            name if names.has(key) and not (name := names.unqualify(key)).startswith(ABSOLUTE) else ABSOLUTE + key
+def _bodies(state: State, entry: entries.Entry) -> _Bodies:
+    """Yield the items of an entry. Secrets and messages have none."""
+    names = state.names
+    match entry:
+        case entries.SettingEntry():
+            yield Place.of("settings", entry.name), entry.value
+        case entries.NamespaceEntry():
+            yield from _namespace(state, entry)
+        case entries.UserEntry():
+            yield Place.of("users", entry.name), schema.User(entry.tags, entry.namespace)
+        case entries.IssuerEntry():
+            yield Place.of("issuers", entry.name), _issuer(entry)
+        case entries.PermissionEntry():
+            rules = {right: split_rules(getattr(entry, right)) for right in schema.Permission.__struct_fields__}
+            place = names.place_in_host(entry.host, "permissions", entry.user or EVERY_USER)
+            yield place, schema.Permission(**rules)
+        case entries.PolicyEntry():
+            kind = "operator_policies" if entry.operator else "policies"
+            policy = schema.Policy(entry.pattern, entry.definition, entry.apply_to, entry.priority)
+            yield names.place_in_host(entry.host, kind, entry.name), policy
+        case entries.QuotaEntry() if entry.kind == USER:
+            yield Place.of("user_quotas", entry.name or EVERY_USER), entry.limits
+        case entries.QuotaEntry():
+            for quota, limit in entry.limits.items():
+                yield Place.of("quotas", quota, namespace=entry.name), limit
+        case entries.GroupConfigsEntry():
+            yield names.place_of("groups", entry.name), entry.values
+        case entries.TopicEntry():
+            place = names.place_of(f"{entry.type}s", entry.name)
+            yield place, state.declarations(place).body(_with_reference(names, place, entry.settings))
+        case entries.SubscriptionEntry():
+            place = names.place_of_subscription(entry.topic, entry.name)
+            settings = {name: value for name, value in entry.settings.items() if name != "paused"}
+            yield place, _with_reference(names, place, settings)
+        case entries.ExchangeEntry():
+            exchange = schema.Exchange(
+                entry.kind,
+                entry.durable,
+                entry.auto_delete,
+                entry.internal,
+                entry.arguments,
+                entry.attributes or None,
+            )
+            yield names.place_in_host(entry.host, "exchanges", entry.name), exchange
+        case entries.BindingEntry():
+            yield _binding(names, entry)
+
+
+def _namespace(state: State, entry: entries.NamespaceEntry) -> _Bodies:
+    host = state.tables.hosts.find(entry.host)
+    if entry.name and host.state != "deleted":
+        body = schema.Host(
+            host.given_name, host.description, host.tags, host.default_queue_type, host.protected_from_deletion
         )
-
-    def key(self, namespace: str, name: str) -> str:
-        """Return the key of a name by which one item refers to another."""
-        return name.removeprefix(ABSOLUTE) if name.startswith(ABSOLUTE) else self.names(namespace).qualify(name)
+        yield Place.of("namespaces", entry.name), body
 
 
-def _in_namespace(namespace: str, *keys: str) -> Place:
-    return ("namespaces", namespace, *keys) if namespace else keys
+def _issuer(entry: entries.IssuerEntry) -> schema.Issuer:
+    issuer = issuer_from(entry.fields)
+    return schema.Issuer(
+        url=issuer.url,
+        audience=issuer.audience,
+        user_claim=issuer.user_claim,
+        users=issuer.users,
+        close_on_expiry=issuer.close_on_expiry,
+        keys=[] if issuer.fetches_keys else issuer.keys,
+        audience_claim=issuer.audience_claim,
+        expand_claim=issuer.expand_claim if can_expand(issuer.user_claim) else None,
+        kubernetes=issuer.kubernetes,
+        claim_is_user=not issuer.users,
+    )
+
+
+def _binding(names: Names, entry: entries.BindingEntry) -> tuple[Place, schema.Binding]:
+    source = names.place_in_host(entry.host, "exchanges", entry.source)
+    binding = schema.Binding(routing_key=entry.routing_key, arguments=entry.arguments)
+    if entry.to == "queue":
+        binding.queue = names.reference_to(source.namespace, entry.destination)
+    else:
+        binding.exchange = entry.destination
+    if entry.attributes:
+        binding.sns = _with_reference(names, source, entry.attributes)
+    return source.child("bindings", binding.label), binding
+
+
+def _with_reference(names: Names, place: Place, settings: Table) -> Table:
+    """Name the dead-letter queue as the item at `place` would."""
+    target = settings.get("dead_letter")
+    if not target:
+        return settings
+    return settings | {"dead_letter": names.reference_to(place.namespace, target)}
 
 
 def _plain(body: object) -> Any:
     if not isinstance(body, schema.Body):
         return body
+    defaults = _defaults(type(body))
     fields = msgspec.to_builtins(body, builtin_types=[bytes])
-    return {
-        name: value for name, value in fields.items() if getattr(body, name) != _defaults(type(body)).get(name)
-    }
+    return {name: value for name, value in fields.items() if getattr(body, name) != defaults[name]}
 
 
 @cache
 def _defaults(kind: type[schema.Body]) -> Table:
     """`omit_defaults` compares text by identity."""
-    return {each.name: each.default for each in msgspec.structs.fields(kind)}
+    return {field.name: field.default for field in msgspec.structs.fields(kind)}

@@ -2,28 +2,24 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
-from collections.abc import Iterator
-from contextlib import contextmanager
 from difflib import get_close_matches
-from typing import Any, TypeVar
+from typing import Annotated, Any, TypeVar
 
 import msgspec
-from msgspec import Struct
+from msgspec import Meta, Struct
 
-from gateways.kafka.errors import KafkaError
-from gateways.sqs.errors import AwsError
 from plait.config.values import parse_duration_ms, parse_size
-from plait.wire.errors import BadRequest, LimitReached, PlaitError
+from plait.wire.errors import BadRequest
+from plait.wire.native.requests.users import KEEP_OLD_MS_MAX
 
 T = TypeVar("T")
 Table = dict[str, Any]
-Place = tuple[str, ...]
-"""The keys that lead to an item. It identifies the item, and all but its last key identify its section."""
-EVERY_USER = "*"
+KEEP_OLD_MS_DEFAULT = 24 * 3_600_000
+"""How long a replaced password stays valid, so that programs can restart with the new one."""
 IN_NAMESPACE = "queues", "topics", "exchanges", "policies", "operator_policies", "permissions", "quotas", "groups"
 IN_CLUSTER = "settings", "users", "user_quotas", "issuers", "namespaces"
 NESTED = {"namespaces": IN_NAMESPACE, "topics": ("subscriptions",), "exchanges": ("bindings",)}
+"""The sections that the items of a section can contain."""
 
 
 class Body(Struct, forbid_unknown_fields=True, omit_defaults=True):
@@ -42,7 +38,8 @@ class User(Body):
     tags: list[str] = []
     namespace: str = ""
     password_hash: str = ""
-    """The CLI makes it from `password_file`."""
+    """The CLI makes it from `password_file`, with the user's current salts."""
+    keep_old_ms: Annotated[int, Meta(ge=0, le=KEEP_OLD_MS_MAX)] = KEEP_OLD_MS_DEFAULT
 
 
 class Issuer(Body):
@@ -53,8 +50,11 @@ class Issuer(Body):
     close_on_expiry: bool = True
     keys: list[Table] = []
     audience_claim: str = "aud"
-    expand_claim: bool = False
+    expand_claim: bool | None = None
+    """None leaves the choice to the broker, as `plait issuer add` does."""
     kubernetes: bool = False
+    claim_is_user: bool = False
+    """Confirms that the issuer has no mappings. It is not stored."""
 
 
 class Permission(Body):
@@ -94,70 +94,39 @@ class Binding(Body):
     def label(self) -> str:
         """The last key of its place. The file has a list."""
         parts = [f"queue {self.queue!r}" if self.queue else f"exchange {self.exchange!r}"]
-        parts += [f"key {str(self.routing_key)!r}"] if self.routing_key != "" else []
-        parts += [repr(msgspec.to_builtins(self.arguments, order="sorted"))] if self.arguments else []
+        if self.routing_key != "":
+            parts.append(f"key {str(self.routing_key)!r}")
+        if self.arguments:
+            parts.append(repr(msgspec.to_builtins(self.arguments, order="sorted")))
         return ", ".join(parts)
-
-
-class Document:
-    """A file's items by kind, and its errors."""
-
-    def __init__(self, parsed: object) -> None:
-        self.items: defaultdict[str, dict[Place, Any]] = defaultdict(dict)
-        self.sections: set[Place] = set()
-        self.errors: list[tuple[Place, str]] = []
-        self._positions: dict[Place, Place] = {}
-        with self.at(()):
-            for key in self._split((), parsed, IN_NAMESPACE + IN_CLUSTER):
-                self.errors.append(((key,), _unknown(key, IN_NAMESPACE + IN_CLUSTER)))
-
-    @contextmanager
-    def at(self, place: Place) -> Iterator[None]:
-        """Record an error of the file. Raise a temporary one of the cluster, so that the client retries."""
-        try:
-            yield
-        except (PlaitError, KafkaError, AwsError) as error:
-            if isinstance(error, PlaitError) and error.retriable and not isinstance(error, LimitReached):
-                raise
-            self.errors.append((self._positions.get(place, place), error.message))
-
-    def _split(self, place: Place, body: object, kinds: tuple[str, ...]) -> Table:
-        """Add the items of these sections, and return the rest."""
-        rest = dict(convert(body, Table))
-        for kind in kinds:
-            if (section := rest.pop(kind, None)) is not None:
-                self.sections.add(here := (*place, kind))
-                with self.at(here):
-                    (self._add_bindings if kind == "bindings" else self._add)(here, section)
-        return rest
-
-    def _add(self, section: Place, items: object) -> None:
-        nested = NESTED.get(section[-1])
-        for name, body in convert(items, Table).items():
-            with self.at(place := (*section, name)):
-                self.items[section[-1]][place] = self._split(place, body, nested) if nested else body
-
-    def _add_bindings(self, section: Place, items: object) -> None:
-        for index, body in enumerate(convert(items, list[Any])):
-            with self.at(position := (*section, str(index))):
-                place = *section, convert(body, Binding).label
-                if self.items["bindings"].setdefault(place, body) != body:
-                    raise BadRequest("an earlier binding has the same destination, key and arguments")
-                self._positions[place] = position
 
 
 def convert(value: object, kind: type[T]) -> T:
     """An empty value is an empty map. Raises BadRequest."""
-    known = getattr(kind, "__struct_fields__", ())
-    for key in value if known and isinstance(value, dict) else ():
-        if key not in known:
-            raise BadRequest(_unknown(str(key), known + IN_NAMESPACE * (kind is Host)))
+    if value is None:
+        value = {}
+    _check_keys(value, kind)
     try:
-        return msgspec.convert({} if value is None else value, kind)
+        return msgspec.convert(value, kind)
     except msgspec.ValidationError as error:
-        text = str(error).replace("`object", "`map").replace("`array", "`list").replace(" - at `$.", " in `")
-        advice = "; put the text in quotes" * ("str`, got" in text)
-        raise BadRequest(text[0].lower() + text[1:] + advice) from None
+        raise BadRequest(_in_yaml_terms(str(error))) from None
+
+
+def _check_keys(value: object, kind: type) -> None:
+    fields = getattr(kind, "__struct_fields__", ())
+    if not fields or not isinstance(value, dict):
+        return
+    for key in value:
+        if key not in fields:
+            sections = IN_NAMESPACE if kind is Host else ()
+            raise BadRequest(unknown_key(str(key), fields + sections))
+
+
+def _in_yaml_terms(problem: str) -> str:
+    problem = problem.replace("`object", "`map").replace("`array", "`list").replace(" - at `$.", " in `")
+    if "str`, got" in problem:
+        problem += "; put the text in quotes"
+    return problem[0].lower() + problem[1:]
 
 
 def with_units(values: Table) -> Table:
@@ -174,11 +143,16 @@ def with_units(values: Table) -> Table:
     return parsed
 
 
-def namespace_of(place: Place) -> str:
-    return place[1] if place[0] == "namespaces" else ""
+def as_texts(values: object) -> dict[str, str]:
+    """Kafka and AWS take all values as text, and documents as JSON."""
+    return {
+        name: value if isinstance(value, str) else msgspec.json.encode(value, order="sorted").decode()
+        for name, value in convert(values, Table).items()
+    }
 
 
-def _unknown(key: str, known: tuple[str, ...]) -> str:
-    known = tuple(each.replace("password_hash", "password_file") for each in known)
-    close = get_close_matches(key[:100], known, n=1, cutoff=0.7)
-    return f"unknown key {key!r:.100}; " + (f"did you mean {close[0]}?" if close else f"use {', '.join(known)}")
+def unknown_key(key: str, known: tuple[str, ...]) -> str:
+    choices = [name.replace("password_hash", "password_file") for name in known]
+    similar = get_close_matches(key[:100], choices, n=1, cutoff=0.7)
+    advice = f"did you mean {similar[0]}?" if similar else f"use {', '.join(choices)}"
+    return f"unknown key {key!r:.100}; {advice}"

@@ -62,7 +62,7 @@ class Attributes(Struct, frozen=True):
 
     def settings(self, queue: SqsQueue) -> dict[str, Any]:
         """Return the settings that give a queue these attributes. Raises AwsError."""
-        values, merged = self.values, _stored(queue) | self.values
+        values, merged = self.values, stored_attributes(queue) | self.values
         if values.get(_KMS_KEY):  # each kind of encryption replaces the other
             values = {_SSE: "false"} | values
         elif values.get(_SSE) == "true":
@@ -81,7 +81,9 @@ class Attributes(Struct, frozen=True):
 
     def differences(self, queue: SqsQueue) -> list[str]:
         """Return the names of those that have another value on a queue."""
-        current = _stored(queue) | {REDRIVE_POLICY: self.values.get(REDRIVE_POLICY, "")}  # compared by effect
+        current = stored_attributes(queue) | {
+            REDRIVE_POLICY: self.values.get(REDRIVE_POLICY, "")
+        }  # compared by effect
         names = [name for name, text in self.values.items() if current.get(name, "") != text]
         if any(getattr(queue.settings, setting) != value for setting, value in self.redrive.items()):
             names.append(REDRIVE_POLICY)
@@ -117,13 +119,13 @@ def checked_values(queue: SqsQueue, given: Mapping[str, str]) -> dict[str, str]:
 
 def describe(request: Request, queue: SqsQueue) -> dict[str, str]:
     """Return the settable attributes that a queue has."""
-    values = _stored(queue) | {REDRIVE_POLICY: redrive_policy(request, queue) or ""}
+    values = stored_attributes(queue) | {REDRIVE_POLICY: redrive_policy(request, queue) or ""}
     if _KMS_KEY not in values and values[_KMS_REUSE] == _KMS_REUSE_DEFAULT:
         del values[_KMS_REUSE]
     return {name: text for name, text in values.items() if text}
 
 
-def _stored(queue: SqsQueue) -> dict[str, str]:
+def stored_attributes(queue: SqsQueue) -> dict[str, str]:
     """Return the attributes with their defaults. A queue without an age limit reports SQS's longest."""
     settings = queue.settings
     values = {

@@ -145,6 +145,13 @@ class BindingEntry(_Entry, tag="binding"):
     attributes: dict[str, str]
 
 
+class OwnerEntry(_Entry, tag="owner"):
+    """The items that a definitions file with this owner has applied."""
+
+    name: str
+    items: bytes
+
+
 class StringEntry(_Entry, tag="string"):
     name: str
     value: bytes
@@ -192,6 +199,7 @@ Entry = (
     | GroupConfigsEntry
     | ExchangeEntry
     | BindingEntry
+    | OwnerEntry
     | StringEntry
     | StringsEntry
     | DeadlineEntry

@@ -36,6 +36,7 @@ _LASTING_LIMITS = frozenset(
         "permissions",
         "quotas",
         "policies",
+        "owners",
     }
 )
 

@@ -31,6 +31,7 @@ def create(session: Session, request: core.Create, _: memoryview) -> None:
     if settings.get("exclusive") is True:
         settings = {**settings, "exclusive": session.register_owner()}
     promise = session.broker.admin.create(request.kind, request.name, settings)
+    session.broker.note_declaration(request.name, "", settings, promise)
     session.reply(request.correlation, promise)
 
 

@@ -7,7 +7,7 @@ from collections.abc import Awaitable
 
 from gateways.native.handlers.declaration import handles
 from gateways.native.session import Session
-from node.broker import BrokerSession, Policy
+from node.broker import BrokerSession, Grant, Policy
 from node.broker.admin.previews import Preview
 from plait.wire.errors import BadRequest
 from plait.wire.native import responses
@@ -21,7 +21,7 @@ from plait.wire.native.requests.definitions import (
     ImportDefinitions,
     PreviewRequest,
 )
-from plait.wire.native.requests.permissions import DeleteNamespace
+from plait.wire.native.requests.permissions import ChangeRights, DeleteNamespace, RevokePermissions
 from plait.wire.native.requests.policies import DeletePolicy, SetPolicy
 from replication.runtime.promise import spawn
 
@@ -65,7 +65,7 @@ def apply_definitions(session: Session, request: ApplyDefinitions, payload: memo
     _reply(
         session,
         request,
-        apply(session.node, session.broker, session.login.principal.user, request, bytes(payload)),
+        apply(session.node, session.broker, session.login, request, bytes(payload)),
     )
 
 
@@ -89,13 +89,21 @@ def preview(session: Session, request: PreviewRequest, payload: memoryview) -> N
     session.reply(request.correlation, spawn(session.node.tasks, "preview", _preview(session.broker, tried)))
 
 
-async def _preview(broker: BrokerSession, request: Request) -> Preview:
+async def _preview(broker: BrokerSession, request: Request) -> Preview | dict[str, list[str]]:
     previews = broker.previews
     match request:
         case Change(_, name, settings):
             return await previews.of_settings(name, settings)
         case ChangeClusterSettings(_, values, reset):
             return await previews.of_cluster_settings(values, reset)
+        case ChangeRights(user=user, namespace=namespace, group=group, remove=remove):
+            grant = Grant(namespace, (), (), (), group=group)
+            return {"effects": broker.permissions.effects_on_others(user, grant, remove, everything=False)}
+        case RevokePermissions(user=user, namespace=namespace, everything=everything):
+            grant = Grant(namespace, (), (), ())
+            return {
+                "effects": broker.permissions.effects_on_others(user, grant, remove=True, everything=everything)
+            }
         case DeleteNamespace(_, name):
             return await previews.of_deleting(name)
         case SetPolicy(_, name, pattern, apply_to, priority, definition, operator):

@@ -14,6 +14,7 @@ from plait.wire.native.requests import subscriptions
 def subscribe(session: Session, request: subscriptions.Subscribe, _: memoryview) -> None:
     """Create a shared subscription unless it exists."""
     promise = session.broker.subscriptions.subscribe(request.name, request.subscription, request.settings)
+    session.broker.note_declaration(request.name, request.subscription, request.settings, promise)
     session.reply(request.correlation, promise)
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+import structlog
 from msgspec import to_builtins
 
 from cluster.auth.acls import DENY
@@ -16,6 +17,8 @@ from node.broker.auth.users import AccessKeyInfo, UserInfo
 from node.broker.results import ClusterStatus, SettingInfo
 from plait.wire.passwords import Salting, import_hash
 from replication.runtime.promise import Promise, resolved
+
+_logger = structlog.get_logger("plait.auth")
 
 
 class SessionCluster(GuardedService):
@@ -191,7 +194,19 @@ class SessionIssuers(GuardedService):
 class SessionPermissions(GuardedService):
     def grant(self, user: str, grant: Grant) -> Promise[list[Grant]]:
         self._guard.administer("add ACLs" if grant.acls else "grant permissions", user, **to_builtins(grant))
+        self._log_effects(user, grant, remove=False)
         return self._broker.permissions.grant(user, grant)
+
+    def effects_on_others(self, user: str, grant: Grant, remove: bool, everything: bool) -> list[str]:
+        self._guard.require_administrator("revoke permissions" if remove else "grant permissions")
+        return self._broker.permissions.effects_on_others(user, grant, remove, everything)
+
+    def _log_effects(self, user: str, grant: Grant, remove: bool, everything: bool = False) -> None:
+        """Kafka's protocol has no warnings, so this is where its users learn of them."""
+        for effect in self._broker.permissions.effects_on_others(user, grant, remove, everything):
+            _logger.warning(
+                "a rule on groups affects other users", holder=user, namespace=grant.namespace, effect=effect
+            )
 
     def of(self, user: str, namespace: str) -> Grant | None:
         """Return a user's permissions in a namespace, from this node's catalogue."""
@@ -204,6 +219,7 @@ class SessionPermissions(GuardedService):
 
     def revoke(self, user: str, grant: Grant, everything: bool) -> Promise[list[Grant]]:
         self._guard.administer("revoke permissions", user, **to_builtins(grant), everything=everything)
+        self._log_effects(user, grant, remove=True, everything=everything)
         return self._broker.permissions.revoke(user, grant, everything)
 
     def by_principal(self, to_change: bool) -> Promise[dict[str, Grant]]:
@@ -232,6 +248,7 @@ class SessionPermissions(GuardedService):
             namespace = guard.catalogue.accounts.principal(user or guard.user).namespace
             grant = Grant(namespace, **{"read": [], "write": [], "configure": [], right: [rule]})
             guard.log(f"{'revoke' if remove else 'grant'} permissions", user or "*", **to_builtins(grant))
+            self._log_effects(user, grant, remove)
             if right == "acls":
                 return permissions.change_acl(user, namespace, rule, remove)
             return permissions.revoke(user, grant, False)

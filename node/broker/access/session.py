@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import cast
+from typing import Any, cast
 
 from cluster.auth.principal import Principal
 from node.broker.access.backup import SessionBackup, SessionTransfers
@@ -35,6 +35,7 @@ from node.broker.access.virtual_hosts import SessionHosts
 from node.broker.facade import Broker
 from node.broker.namespace import Namespace
 from plait.wire.errors import LimitReached
+from replication.runtime.promise import Promise
 
 
 class BrokerSession:
@@ -103,6 +104,7 @@ class BrokerSession:
         self.groups = SessionGroups(broker, guard)
         self.transactions = SessionTransactions(broker, guard)
         self.producers = SessionProducers(broker, guard)
+        self._declarations = broker.overview.sdk_declarations
         self._control = broker.access
         self._control.listeners[self._guard.reconcile] = None
 
@@ -123,7 +125,15 @@ class BrokerSession:
             self.close()
             raise
 
+    def note_declaration(
+        self, name: str, subscription: str, settings: dict[str, Any], outcome: Promise[Any]
+    ) -> None:
+        """Let `plait apply` know which settings an SDK client relies on."""
+        qualify = self.names.qualify
+        self._declarations.note(self, qualify(name), qualify(subscription), settings, outcome)
+
     def close(self) -> None:
+        self._declarations.forget(self)
         self.meter.close()
         self.pubsub.unsubscribe_all()
         self._control.listeners.pop(self._guard.reconcile, None)

@@ -60,8 +60,6 @@ class IssuerService(BrokerService):
         check_keeps_mappings(old, new, claim_is_user)
         if old is not None and not is_forced:
             check_no_fallthrough(old, new)
-        if "expand_claim" not in fields:
-            new = replace(new, expand_claim=self._expands_by_default(old, new))
         await self._metadata.submit_nowait(PutIssuer(new.to_fields(), 0)).wait()
 
     def _expands_by_default(self, old: Issuer | None, new: Issuer) -> bool:
@@ -76,6 +74,8 @@ class IssuerService(BrokerService):
             raise BadRequest("an issuer's keys are either given or fetched from Kubernetes; nothing was changed")
         await self._metadata.read_barrier()
         old = self._table.by_name.get(issuer.name)
+        if "expand_claim" not in fields:
+            issuer = replace(issuer, expand_claim=self._expands_by_default(old, issuer))
         try:
             keys = await (self._parse(key_set) if key_set else self._fetch(issuer))
         except BadRequest as error:

@@ -6,15 +6,18 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from msgspec import Struct
+from msgspec.structs import replace
 
-from cluster.auth.acls import fits_level_7
+from cluster.auth.acls import DENY, fits_level_7, rules_from_acls
 from cluster.auth.patterns import join_rules, split_rules
+from cluster.auth.users import EVERYONE
 from cluster.model.account_commands import ChangeAcls, ChangePermissions, ChangeRights, SetDefaultNamespace
 from cluster.model.definition_commands import (
     ClearPermissions,
     SetPermissions,
 )
 from node.broker.admin.virtual_hosts import HostAdmin
+from node.broker.auth.reserved_groups import effects_on_others
 from node.broker.service import BrokerContext, BrokerService, spawned
 from plait.wire.errors import BadRequest, NotFound
 from replication.runtime.promise import Promise
@@ -100,10 +103,21 @@ class PermissionAdmin(BrokerService):
         await self._find_user(user)
         if not everything:
             return await self._change(user, grant, remove=True)
-        await self._metadata.submit_nowait(
-            ClearPermissions(self._hosts.find(grant.namespace).name, user, 0)
-        ).wait()
+        host = self._hosts.find(grant.namespace).name
+        held = self.grant_in(user, host)
+        shared = self.grant_in(EVERYONE, host)
+        if held and shared and _allow_rules(shared.acls) and len(_allow_rules(held.acls)) < len(held.acls):
+            # Its deny rules stay, or it would gain what `User:*` may do.
+            return await self._change(user, replace(held, acls=_allow_rules(held.acls)), remove=True)
+        await self._metadata.submit_nowait(ClearPermissions(host, user, 0)).wait()
         return self.grants_of(user)
+
+    def effects_on_others(self, user: str, grant: Grant, remove: bool, everything: bool = False) -> list[str]:
+        """Describe whom else a grant or a revocation would affect, from the local catalogue."""
+        if everything:
+            grant = self.grant_in(user, self._catalogue.definitions.hosts.name_of(grant.namespace)) or grant
+        rules = [*grant.group, *rules_from_acls(list(grant.acls), "group")]
+        return effects_on_others(self._catalogue, grant.namespace, user, rules, remove)
 
     @spawned("change ACL")
     async def change_acl(self, user: str, namespace: str, acl: str, remove: bool) -> None:
@@ -135,3 +149,7 @@ class PermissionAdmin(BrokerService):
             command = ChangePermissions(host, user, remove, configure, write, read, 0)
         await self._metadata.submit_nowait(command).wait()
         return self.grants_of(user)
+
+
+def _allow_rules(acls: Sequence[str]) -> list[str]:
+    return [acl for acl in acls if not acl.startswith(DENY)]

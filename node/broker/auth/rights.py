@@ -48,7 +48,11 @@ def compile_acls(stored: Iterable[str]) -> Acls:
 
 def decide(acls: Acls, resource: str, operation: str, name: str) -> bool | None:
     """Return whether the ACLs allow an operation, or None if none of them matches."""
-    return next((allows for allows, rule in acls.get((resource, operation), ()) if rule.matches(name)), None)
+    for allows, rule in acls.get((resource, operation), ()):
+        matches = rule.matches(name)
+        if matches or (matches is None and not allows):  # a deny rule that takes too much work denies
+            return allows
+    return None
 
 
 def compile_grant(granted: Permissions, field: str) -> list[Rule]:
@@ -80,4 +84,4 @@ def _is_covered(rule: Rule, denied: list[Rule]) -> bool:
 
 def _without(rule: Rule, denied: list[Rule]) -> Rule:
     """The result has no text, so that it never counts as a rule for every name."""
-    return Rule("", lambda name: rule.matches(name) and not any(each.matches(name) for each in denied))
+    return Rule("", lambda name: rule.matches(name) and all(each.matches(name) is False for each in denied))

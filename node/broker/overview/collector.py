@@ -18,6 +18,7 @@ from cluster.model.features import LEVEL_7, LEVEL_8
 from node.broker.audit import AuditEntry, AuditLog
 from node.broker.overview.ack_totals import AckTotals
 from node.broker.overview.dead_letter_queues import DeadLetterQueues
+from node.broker.overview.declarations import Declared, SdkDeclarations
 from node.broker.overview.leader_reports import (
     LEVEL_6_FIELDS,
     LEVEL_6_GROUP_FIELDS,
@@ -73,6 +74,7 @@ class ClusterOverview(BrokerService):
             self._catalogue, context.replicas, context.peers, context.clock, context.metadata.node_id
         )
         self.dead_letter_queues = DeadLetterQueues(self._catalogue, context.clock)
+        self.sdk_declarations = SdkDeclarations()
         self._acks = AckTotals()
         self._lock = trio.Lock()
         self._cached: Overview | None = None
@@ -108,6 +110,12 @@ class ClusterOverview(BrokerService):
         """List the client connections of all nodes that respond."""
         found = await self._ask(self._peers.nodes_up(), "connections", None, list[ConnectionInfo])
         return [each for node in sorted(found) for each in found[node]]
+
+    @spawned("declarations")
+    async def declarations(self) -> list[Declared]:
+        """List what the SDK clients of all nodes that respond have declared."""
+        found = await self._ask(self._peers.nodes_up(), "declarations", None, list[Declared])
+        return [declared for node in sorted(found) for declared in found[node]]
 
     @spawned("audit log")
     async def audit(self) -> list[AuditEntry]:
@@ -254,6 +262,8 @@ class ClusterOverview(BrokerService):
                 return self._local.partitions(argument)
             case "connections":
                 return self._local_connections()
+            case "declarations":
+                return resolved(self.sdk_declarations.all()).wait()
             case "audit":
                 return resolved(self._audit.recent()).wait()
             case "details":

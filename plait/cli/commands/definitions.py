@@ -20,6 +20,7 @@ from plait.cli.common.output import print_json, print_line
 from plait.cli.common.server import choose_server
 from plait.cli.common.session import connected, usage_error, with_client
 from plait.client.network.connection import LONG_REQUEST_S
+from plait.client.users import hash_for_user
 from plait.config import exit_codes
 from plait.config.exit_codes import print_error
 from plait.config.paths import expand_home
@@ -49,9 +50,9 @@ def apply(
     dry_run
         Only show the difference.
     prune
-        In each section that the file has, delete what it does not list. Users and namespaces stay.
+        Delete what the file does not list: of its `owner`, or else in its sections. Users and namespaces stay.
     force
-        Also make the changes that remove messages or disturb running programs.
+        Also make the changes that can lose messages, stop programs or widen access.
     """
     if choose_server(options).namespace:
         return usage_error("a file names its namespaces itself; pass --namespace '' if one is set for you")
@@ -70,7 +71,13 @@ def apply(
     report: dict[str, Any] = {}
 
     async def work(client: Client) -> None:
-        report.update(await _request(client, ApplyDefinitions(0, dry_run, prune, force), zlib.compress(encoded)))
+        check_supported(client)
+        for user, password in parsed.passwords.items():
+            parsed.content["users"][user]["password_hash"] = await hash_for_user(
+                client._connection, user, password
+            )
+        payload = zlib.compress(msgpack.encode(parsed.content))
+        report.update(await _request(client, ApplyDefinitions(0, dry_run, prune, force), payload))
 
     if code := with_client(options, work):
         return code
@@ -111,23 +118,33 @@ async def _request(client: Client, request: Request, *payload: bytes) -> Any:
 
 
 def _print_report(report: dict[str, Any], dry_run: bool, prune: bool) -> None:
-    for each in report["changes"]:
-        print_line(f"{each['action']} {'/'.join(each['place'])}")
-        for name, pair in () if each["action"] == "create" else each["fields"].items():
-            old, new = ("unset" if v is None else json.dumps(v, ensure_ascii=False, default=repr) for v in pair)
-            print_line(f"    {name}: {old} -> {new}")
-    counts = Counter(each["action"] for each in report["changes"])
-    form = "{1:,} to {0}" if dry_run or report["refused"] else "{1:,} {0}d"
-    print("dry run: " * dry_run + (", ".join(form.format(*each) for each in counts.items()) or "no changes"))
-    if unlisted := len(report["unlisted"]):
-        advice = "users and namespaces are never pruned" if prune else "see --prune --dry-run"
+    for change in report["changes"]:
+        print_line(f"{change['action']} {'/'.join(change['place'])}")
+        if change["action"] != "create":
+            for name, (old, new) in change["fields"].items():
+                print_line(f"    {name}: {_shown(old)} -> {_shown(new)}")
+    summary = _summary(report["changes"], is_done=not dry_run and not report["refused"])
+    print(f"dry run: {summary}" if dry_run else summary)
+    if report["unlisted"]:
+        count = plural(len(report["unlisted"]), "item")
         first = "/".join(report["unlisted"][0])
-        print_line(f"kept {plural(unlisted, 'item')} that the file does not list, such as {first}; {advice}")
+        advice = "users and namespaces are never pruned" if prune else "see --prune --dry-run"
+        print_line(f"kept {count} that the file does not list, such as {first}; {advice}")
     sys.stdout.flush()
-    for each in report["warnings"]:
-        print_error(f"warning: {'/'.join(each['place'])}: {each['message']}")
-    for each in report["risks"]:
-        verdict = "needs --force:" if report["refused"] else "forced, although"
-        print_error(f"{verdict} {'/'.join(each['place'])} {each['message']}")
+    for warning in report["warnings"]:
+        print_error(f"warning: {'/'.join(warning['place'])}: {warning['message']}")
+    verdict = "needs --force:" if report["refused"] else "forced, although"
+    for risk in report["risks"]:
+        print_error(f"{verdict} {'/'.join(risk['place'])} {risk['message']}")
     if report["refused"]:
         print_error("nothing was changed; correct the file, or pass --force")
+
+
+def _shown(value: object) -> str:
+    return "unset" if value is None else json.dumps(value, ensure_ascii=False, default=repr)
+
+
+def _summary(changes: list[dict[str, Any]], is_done: bool) -> str:
+    counts = Counter(change["action"] for change in changes)
+    parts = [f"{count:,} {action}d" if is_done else f"{count:,} to {action}" for action, count in counts.items()]
+    return ", ".join(parts) or "no changes"

@@ -8,9 +8,14 @@ from typing import Annotated, Any
 from cyclopts import Parameter
 
 from plait import Client
+from plait.cli.common.dry_run import try_request
 from plait.cli.common.options import DEFAULT_OPTIONS, Options
 from plait.cli.common.output import print_json, print_table
 from plait.cli.common.session import connected, usage_error, with_client
+from plait.config.exit_codes import print_error
+from plait.wire.errors import BadRequest, UnsupportedVersion
+from plait.wire.native.declaration import Request
+from plait.wire.native.requests.permissions import ChangeRights, RevokePermissions
 
 RIGHTS = ("read", "write", "configure")
 RARE_COLUMNS = ("view", "group", "create", "acls", "default_namespace")
@@ -56,13 +61,11 @@ def grant(
         return usage_error("give --read, --write or --configure with a pattern, such as --read '*'")
 
     async def work(client: Client) -> None:
-        _report(
-            options,
-            name,
-            await client.grant(
-                name, read=read, write=write, configure=configure, view=view, group=group, create=create
-            ),
+        effects = await _effects_of_groups(client, name, group, remove=False)
+        held = await client.grant(
+            name, read=read, write=write, configure=configure, view=view, group=group, create=create
         )
+        _report(options, name, held, effects)
 
     return with_client(options, work)
 
@@ -101,15 +104,15 @@ async def revoke(
         Create pattern to remove.
     """
     if read or write or configure or view or group or create:
-        _report(
-            options,
-            name,
-            await client.revoke(
-                name, read=read, write=write, configure=configure, view=view, group=group, create=create
-            ),
+        effects = await _effects_of_groups(client, name, group, remove=True)
+        held = await client.revoke(
+            name, read=read, write=write, configure=configure, view=view, group=group, create=create
         )
     else:
-        _report(options, name, await client.revoke(name))
+        request = RevokePermissions(0, name, client._connection.namespace, [], [], [], everything=True)
+        effects = await _effects_on_others(client, request)
+        held = await client.revoke(name)
+    _report(options, name, held, effects)
 
 
 @connected
@@ -145,7 +148,25 @@ def print_users(users: Sequence[Mapping[str, Any]]) -> None:
         )
 
 
-def _report(options: Options, user: str, permissions: Sequence[Mapping[str, Any]]) -> None:
+async def _effects_of_groups(client: Client, user: str, patterns: Sequence[str], remove: bool) -> list[str]:
+    if not patterns:
+        return []
+    request = ChangeRights(
+        0, user, client._connection.namespace, [], [], [], view=[], group=list(patterns), create=[], remove=remove
+    )
+    return await _effects_on_others(client, request)
+
+
+async def _effects_on_others(client: Client, request: Request) -> list[str]:
+    try:
+        return list((await try_request(client, request))["effects"])
+    except (BadRequest, UnsupportedVersion):  # the broker is older
+        return []
+
+
+def _report(options: Options, user: str, permissions: Sequence[Mapping[str, Any]], effects: list[str]) -> None:
+    for effect in effects:
+        print_error(f"warning: {effect}")
     if options.json:
         print_json({"name": user, "permissions": permissions})
     else:

@@ -59,8 +59,9 @@ class DefinitionsFile:
         except yaml.MarkedYAMLError as error:
             line = error.problem_mark.line + 1 if error.problem_mark else 1
             text = ", ".join(filter(None, (error.context, error.problem)))
-            advice = "; indent with spaces, and put text that starts with a symbol in quotes" * ("token" in text)
-            raise ValueError(f"{name}:{line}: {text}{advice}") from None
+            if "token" in text:
+                text += "; indent with spaces, and put text that starts with a symbol in quotes"
+            raise ValueError(f"{name}:{line}: {text}") from None
         except UnicodeDecodeError as error:
             raise ValueError(f"{name}:{len(data[: error.end].splitlines())}: save the file as UTF-8") from None
         except (ValueError, yaml.YAMLError, RecursionError) as error:
@@ -69,10 +70,14 @@ class DefinitionsFile:
             raise ValueError(f"{name}: expected a map with sections such as `queues`; `plait export` writes one")
         if self.content.keys() & {"rabbit_version", "vhosts"}:
             raise ValueError(f"{name} is an export of RabbitMQ; use `plait import rabbitmq`")
+        self.passwords: dict[str, str] = {}
+        """By user. `content` has no `password_file`."""
         users = self.content.get("users")
-        for user, body in users.items() if isinstance(users, dict) else ():
-            if isinstance(body, dict) and "password_file" in body:
-                self.content["users"][user] = self._with_hash(user, dict(body))
+        if isinstance(users, dict):
+            for user, body in users.items():
+                if isinstance(body, dict) and "password_file" in body:
+                    users[user] = dict(body)  # an anchor may share it with other users
+                    self.passwords[user] = self._read_password(user, users[user].pop("password_file"))
 
     def _parse(self, text: str) -> Any:
         if self._name.lower().endswith(".toml"):
@@ -86,14 +91,17 @@ class DefinitionsFile:
             raise
         return self._root and loader.construct_document(self._root)
 
-    def _with_hash(self, user: str, body: dict[str, Any]) -> dict[str, Any]:
-        path = str(Path(self._name).parent / os.path.expanduser(str(body.pop("password_file"))))
+    def _read_password(self, user: str, password_file: object) -> str:
+        path = str(Path(self._name).parent / os.path.expanduser(str(password_file)))
         try:
-            if warning := space_warning(password := read_password_file(path), path):
-                print_error(warning)
-            return body | {"password_hash": hash_password(password, os.urandom(16))}
+            password = read_password_file(path)
+            hash_password(password, b"", iterations=1)  # refuses an invalid one
         except BadRequest as error:
             raise ValueError(f"{self.describe(['users', user, 'password_file'])}: {error.message}") from None
+        warning = space_warning(password, path)
+        if warning:
+            print_error(warning)
+        return password
 
     def describe(self, place: Sequence[str]) -> str:
         """Return FILE:LINE: PLACE."""

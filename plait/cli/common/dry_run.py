@@ -37,8 +37,12 @@ async def long_request(client: Client, request: Request, payload: bytes) -> dict
     return answer.description
 
 
+async def try_request(client: Client, request: Request) -> dict[str, Any]:
+    return await long_request(client, PreviewRequest(0), encode_plain(replace(request, correlation=1).head()))
+
+
 async def preview(client: Client, options: Options, request: Request) -> None:
-    found = await long_request(client, PreviewRequest(0), encode_plain(replace(request, correlation=1).head()))
+    found = await try_request(client, request)
     (print_json if options.json else print_preview)(found)
 
 

@@ -1,0 +1,62 @@
+"""Which items each owner of a definitions file has applied (gateways/definitions/pruning.py).
+
+An item is stored as a hash of its place in the file, which keeps the table small.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from hashlib import sha256
+
+import cbor2
+
+from cluster.model.definition_commands import SetOwnedItems
+from plait.wire.errors import BadRequest, LimitReached
+
+OWNERS_MAX = 1_000
+ITEMS_MAX = 500_000
+"""Of all owners together."""
+OWNER_CHARACTERS_MAX = 100
+ID_BYTES = 8
+
+
+def item_id(place: Sequence[str]) -> bytes:
+    return sha256(cbor2.dumps(list(place))).digest()[:ID_BYTES]
+
+
+def join_ids(ids: Iterable[bytes]) -> bytes:
+    return b"".join(sorted(set(ids)))
+
+
+def check_owner(owner: object) -> str:
+    if not isinstance(owner, str) or not 0 < len(owner) <= OWNER_CHARACTERS_MAX:
+        raise BadRequest(f"an owner is a name of 1 to {OWNER_CHARACTERS_MAX} characters, not {owner!r:.110}")
+    return owner
+
+
+class Owners:
+    """Only the catalogue modifies it."""
+
+    def __init__(self) -> None:
+        self.items: dict[str, bytes] = {}
+        """The joined ids, by owner."""
+
+    def all(self) -> Iterator[tuple[str, bytes]]:
+        """Yield each owner with each of its ids."""
+        for owner, ids in sorted(self.items.items()):
+            for start in range(0, len(ids), ID_BYTES):
+                yield owner, ids[start : start + ID_BYTES]
+
+    def set(self, command: SetOwnedItems) -> bool:
+        """Return whether the state changed. Raises BadRequest or LimitReached."""
+        items = self.items | {check_owner(command.owner): command.items}
+        if not command.items:
+            del items[command.owner]
+        if len(items) > OWNERS_MAX or sum(map(len, items.values())) > ITEMS_MAX * ID_BYTES:
+            raise LimitReached(
+                f"a cluster has at most {OWNERS_MAX:,} owners, with {ITEMS_MAX:,} items in all; prune some first",
+                reason="owners",
+            )
+        is_changed = items != self.items
+        self.items = items
+        return is_changed

@@ -1,0 +1,90 @@
+"""Commands for exchanges and bindings, which include SNS topics and subscriptions."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from cluster.exchanges.table import Exchange
+from cluster.model.commands import Command
+from cluster.model.definition_commands import Bind, ConfigureFanout, DeclareExchange, DeleteExchange
+from gateways.definitions import schema
+from gateways.definitions.commands.topics import with_dead_letter_key
+from gateways.definitions.places import Place
+from gateways.definitions.schema import as_texts, convert
+from gateways.definitions.state import State
+from gateways.sqs.sns.subscriptions import RAW, REDRIVE, checked_attributes
+from gateways.sqs.sns.tags import TAG_PREFIX
+from gateways.sqs.sns.topics import checked_attribute
+from plait.wire.errors import BadRequest
+from plait.wire.native.requests.exchanges import PREDECLARED
+
+_SNS_RECORDED = "Endpoint", "SubscriptionPrincipal"
+"""Attributes that record a client's request, and stay if the file leaves them out."""
+
+
+def put_exchange(state: State, place: Place, body: Any) -> Iterator[Command]:
+    host = state.names.host_at(place)
+    name = place.name
+    given = convert(body, schema.Exchange)
+    if name in PREDECLARED and given in (schema.Exchange(), schema.Exchange(PREDECLARED[name])):
+        return  # it is listed for its bindings
+    default_type = "direct" if given.sns is None else "fanout"
+    fields = (
+        host,
+        name,
+        given.type or default_type,
+        given.durable,
+        given.auto_delete,
+        given.internal,
+        given.arguments,
+    )
+    old = state.tables.exchanges.get(host, name)
+    if old is not None and old != Exchange(*fields, old.policy_alternate):
+        yield DeleteExchange(host, name, if_unused=False, log_time_ms=0)
+    yield DeclareExchange(*fields, 0)
+    attributes = {
+        key: text if key.startswith(TAG_PREFIX) else checked_attribute(name, key, text)
+        for key, text in as_texts(given.sns).items()
+    }
+    yield from _replace_attributes(state, host, name, "", attributes)
+
+
+def put_binding(state: State, place: Place, body: Any) -> Iterator[Command]:
+    host = state.names.host_at(place)
+    source = place.parent.name
+    given = convert(body, schema.Binding)
+    if bool(given.queue) == bool(given.exchange):
+        raise BadRequest("a binding needs either `queue`, which may name a topic, or `exchange`")
+    destination = given.exchange or state.names.resolve(place.namespace, given.queue)
+    may_have_attributes = bool(given.queue) and given.routing_key == "" and not given.arguments
+
+    if given.sns is None:
+        to = "queue" if given.queue else "exchange"
+        yield Bind(host, source, to, destination, str(given.routing_key), given.arguments, 0)
+        if may_have_attributes:
+            yield from _replace_attributes(state, host, source, destination, {})
+    elif may_have_attributes:
+        old = state.tables.exchanges.attributes.get((host, source, destination))
+        attributes = _subscription_attributes(as_texts(with_dead_letter_key(state, place, given.sns)), old)
+        yield ConfigureFanout(host, source, destination, create=True, attributes=attributes, log_time_ms=0)
+        yield from _replace_attributes(state, host, source, destination, attributes)
+    else:
+        raise BadRequest("an SNS subscription binds a queue, without a routing key or arguments")
+
+
+def _subscription_attributes(given: dict[str, str], old: Mapping[str, str]) -> dict[str, str | None]:
+    if REDRIVE in given and "dead_letter" not in given:
+        raise BadRequest(f"in place of {REDRIVE}, name the queue as dead_letter")
+    unchecked = {name: given[name] for name in ("dead_letter", *_SNS_RECORDED) if name in given}
+    checked = checked_attributes({name: text for name, text in given.items() if name not in unchecked}, {})
+    recorded = {name: old[name] for name in _SNS_RECORDED if name in old}
+    return {RAW: "false", **recorded, **unchecked, **checked}
+
+
+def _replace_attributes(
+    state: State, host: str, exchange: str, queue: str, new: Mapping[str, str | None]
+) -> Iterator[Command]:
+    unset = dict.fromkeys(state.tables.exchanges.attributes.get((host, exchange, queue)))
+    if unset or new:
+        yield ConfigureFanout(host, exchange, queue, create=False, attributes={**unset, **new}, log_time_ms=0)

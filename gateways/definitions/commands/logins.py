@@ -1,0 +1,60 @@
+"""Commands for users and token issuers."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, NamedTuple
+
+from cluster.auth.issuer_changes import check_keeps_mappings
+from cluster.auth.issuers import Issuer
+from cluster.auth.passwords import check_new_hash, parse_pair, readable_at
+from cluster.model.account_commands import PutAccountKeepingLogins, PutIssuer, RotatePassword, SetDefaultNamespace
+from cluster.model.commands import Command
+from gateways.definitions import schema
+from gateways.definitions.places import Place
+from gateways.definitions.schema import Table, convert, with_units
+from gateways.definitions.state import State
+from node.broker.auth.users import check_new_name
+from plait.wire.errors import NotFound
+
+
+class IssuerWithKeys(NamedTuple):
+    issuer: Issuer
+    claim_is_user: bool
+
+
+def parse_user(body: Any) -> schema.User:
+    return convert(with_units(convert(body, Table)), schema.User)
+
+
+def put_user(state: State, place: Place, body: Any) -> Iterator[Command]:
+    name = place.name
+    new = parse_user(body)
+    old = state.tables.users.get(name)
+    if old is None:
+        check_new_name(name)
+    if state.tables.hosts.of_namespace(new.namespace) is None:
+        raise NotFound(f"there is no namespace {new.namespace!r:.100}; list it under `namespaces`")
+    pair = readable_at(state.catalogue.features, new.password_hash) if new.password_hash else ""
+    has_password = old is not None and bool(old.password or old.password_sha512)
+    if pair and not has_password:
+        yield PutAccountKeepingLogins(
+            name, check_new_hash(pair), keep_password=False, tags=new.tags, log_time_ms=0
+        )
+    else:
+        yield PutAccountKeepingLogins(name, "", keep_password=True, tags=new.tags, log_time_ms=0)
+        if pair and can_compare(state, name, pair) and not state.catalogue.accounts.has_password(name, pair):
+            yield RotatePassword(name, pair, new.keep_old_ms, state.clock.wall_ms())
+    yield SetDefaultNamespace(name, new.namespace, 0)
+
+
+def can_compare(state: State, user: str, pair: str) -> bool:
+    """Return False for a hash with another salt, such as the CLI of version 0.3 makes."""
+    saltings = state.catalogue.accounts.saltings(user)
+    return all(verifier.salting == saltings[mechanism] for mechanism, verifier in parse_pair(pair).items())
+
+
+def put_issuer(state: State, place: Place, given: IssuerWithKeys) -> Iterator[Command]:
+    old = state.catalogue.accounts.issuers.by_name.get(place.name)
+    check_keeps_mappings(old, given.issuer, given.claim_is_user)
+    yield PutIssuer(given.issuer.to_fields(), 0)

@@ -1,0 +1,78 @@
+"""Commands that replace the permissions of several users in one namespace."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from msgspec.structs import asdict
+
+from cluster.auth.acls import normalize_acl
+from cluster.auth.patterns import join_rules, split_rules
+from cluster.auth.users import EVERYONE, NO_PERMISSIONS, Permissions, check_lengths
+from cluster.model.account_commands import ChangeAcls, ChangeRights
+from cluster.model.commands import Command
+from cluster.model.definition_commands import ClearPermissions, ReplacePermissions, SetPermissions
+from cluster.model.features import LEVEL_9
+from gateways.definitions import schema
+from gateways.definitions.places import EVERY_USER, Place
+from gateways.definitions.schema import convert
+from gateways.definitions.state import State
+from plait.wire.errors import BadRequest, NotFound
+
+_LATER_RIGHTS = ("view", "group", "create")
+"""The rights that `SetPermissions` does not set, besides the ACLs."""
+
+
+def parse_permissions(state: State, place: Place, body: Any) -> Permissions | None:
+    """Return the permissions to store. Rules that exist keep their order, which has no meaning."""
+    if place.name != EVERY_USER and not state.catalogue.accounts.exists(place.name):
+        raise NotFound(f"there is no user {place.name!r:.100}; list it under `users`")
+    old = state.tables.users.permissions(place.user, state.names.host_at(place)) or NO_PERMISSIONS
+    patterns = {}
+    for right, given in asdict(convert(body, schema.Permission)).items():
+        rules = [given] if isinstance(given, str) else given
+        if right == "acls":
+            rules = [normalize_acl(rule) for rule in rules]
+        elif rules and place.name == EVERY_USER:
+            raise BadRequest(f"'{EVERY_USER}' stands for every Kafka user, and takes only `acls`")
+        kept = [rule for rule in split_rules(getattr(old, right)) if rule in rules]
+        patterns[right] = join_rules(kept + rules)
+    new = Permissions(**patterns)
+    check_lengths(new)
+    if place.name == EVERY_USER and not new.acls:
+        return None
+    return new
+
+
+def put_permissions(state: State, host: str, by_user: dict[str, Permissions | None]) -> Iterator[Command]:
+    """None removes a user's permissions."""
+    granted = {user: new for user, new in by_user.items() if new is not None}
+    cleared = [user for user in by_user if user not in granted]
+    if state.catalogue.features >= LEVEL_9:
+        yield ReplacePermissions(host, {user: asdict(new) for user, new in granted.items()}, cleared, 0)
+        return
+    for user, new in granted.items():
+        yield from _put_gradually(state, host, user, new)
+    for user in cleared:
+        yield ClearPermissions(host, user, 0)
+
+
+def _put_gradually(state: State, host: str, user: str, new: Permissions) -> Iterator[Command]:
+    """For a cluster with older nodes. It adds a user's rules before it removes any."""
+    old = state.tables.users.permissions(user, host) or NO_PERMISSIONS
+
+    def removed(right: str) -> str:
+        kept = split_rules(getattr(new, right))
+        return "\n".join(rule for rule in split_rules(getattr(old, right)) if rule not in kept)
+
+    if new.acls:
+        yield ChangeAcls(host, user, False, new.acls, 0)
+    if user != EVERYONE:
+        yield ChangeRights(host, user, False, {right: getattr(new, right) for right in _LATER_RIGHTS}, 0)
+        yield SetPermissions(host, user, new.configure, new.write, new.read, 0)
+        yield ChangeRights(host, user, True, {right: removed(right) for right in _LATER_RIGHTS}, 0)
+    if removed("acls"):
+        yield ChangeAcls(host, user, True, removed("acls"), 0)
+    if new == NO_PERMISSIONS:  # removing the last rule has removed the whole entry
+        yield SetPermissions(host, user, "", "", "", 0)

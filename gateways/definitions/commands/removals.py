@@ -1,0 +1,61 @@
+"""Commands that delete an item, and that put back what went with a replaced one."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator
+
+from cluster.model.account_commands import DeleteIssuer
+from cluster.model.commands import Command, DeleteTopic
+from cluster.model.definition_commands import ChangeClusterSettings, DeleteExchange, DeletePolicy, Unbind
+from cluster.model.subscription_commands import Unsubscribe
+from gateways.definitions.commands.settings import put_group, put_quota, put_user_quotas
+from gateways.definitions.export import Items
+from gateways.definitions.places import Place
+from gateways.definitions.state import State
+from plait.backup_protocol import entries
+
+
+def remove_item(state: State, place: Place, entry: entries.Entry) -> Iterator[Command]:
+    """Not for users and namespaces, which stay, nor for permissions, which change together."""
+    match entry:
+        case entries.SettingEntry():
+            yield ChangeClusterSettings({}, [entry.name], 0)
+        case entries.IssuerEntry():
+            yield DeleteIssuer(entry.name, 0)
+        case entries.PolicyEntry():
+            yield DeletePolicy(entry.host, entry.name, entry.operator, 0)
+        case entries.QuotaEntry() if place.kind == "user_quotas":
+            yield from put_user_quotas(state, place, {})
+        case entries.QuotaEntry():
+            yield from put_quota(state, place, None)
+        case entries.GroupConfigsEntry():
+            yield from put_group(state, place, {})
+        case entries.TopicEntry():
+            yield DeleteTopic(entry.name, entry.id, 0)
+        case entries.SubscriptionEntry():
+            yield Unsubscribe(entry.topic, entry.name, 0)
+        case entries.ExchangeEntry():
+            yield DeleteExchange(entry.host, entry.name, if_unused=False, log_time_ms=0)
+        case entries.BindingEntry():
+            yield Unbind(
+                entry.host, entry.source, entry.to, entry.destination, entry.routing_key, entry.arguments, 0
+            )
+
+
+def dependents(state: State, items: Items) -> defaultdict[str, list[entries.Entry]]:
+    """Return, by the name of a queue, topic or exchange, the entries that its deletion may remove."""
+    found: defaultdict[str, list[entries.Entry]] = defaultdict(list)
+    auto_delete_exchanges = {}
+    for entry in [*(item.entry for item in items.values()), *state.temporary_bindings()]:
+        if isinstance(entry, entries.SubscriptionEntry):
+            found[entry.topic].append(entry)
+        elif isinstance(entry, entries.ExchangeEntry) and entry.auto_delete:
+            auto_delete_exchanges[entry.host, entry.name] = entry
+        elif isinstance(entry, entries.BindingEntry):
+            source = auto_delete_exchanges.get((entry.host, entry.source))
+            if source is not None:
+                found[entry.destination].append(source)
+            found[entry.destination].append(entry)
+            found[entry.source].append(entry)
+    return found

@@ -1,0 +1,67 @@
+"""Commands for cluster settings, namespaces, quotas, group configs and policies."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from msgspec.structs import asdict
+
+from cluster.model.commands import Command
+from cluster.model.definition_commands import (
+    ChangeClusterSettings,
+    ChangeGroupConfigs,
+    CreateVirtualHost,
+    PutVirtualHost,
+    SetQuota,
+)
+from cluster.policies.policy import Policy, check_policy
+from gateways.definitions import schema
+from gateways.definitions.places import Place
+from gateways.definitions.schema import Table, as_texts, convert, with_units
+from gateways.definitions.state import State
+from node.broker.admin.virtual_hosts import check_new_namespace
+from plait.wire.quotas import NAMESPACE, QUOTAS, USER
+
+
+def put_setting(state: State, place: Place, value: Any) -> Iterator[Command]:
+    yield ChangeClusterSettings(with_units({place.name: value}), [], 0)
+
+
+def put_namespace(state: State, place: Place, body: Any) -> Iterator[Command]:
+    name = place.name
+    fields = asdict(convert(body, schema.Host))
+    vhost = fields.pop("vhost")
+    old = state.tables.hosts.of_namespace(name)
+    if name and old is not None and old.state != "deleted":
+        yield PutVirtualHost(vhost or old.vhost, name, fields, 0)
+        return
+    check_new_namespace(state.catalogue, name)
+    if not vhost:
+        yield CreateVirtualHost(name, name, 0)
+    yield PutVirtualHost(vhost or name, name, fields, 0)
+
+
+def put_quota(state: State, place: Place, limit: Any) -> Iterator[Command]:
+    yield SetQuota(NAMESPACE, place.namespace, with_units({place.name: limit}), 0)
+
+
+def put_user_quotas(state: State, place: Place, body: Any) -> Iterator[Command]:
+    unset = dict.fromkeys(QUOTAS)
+    yield SetQuota(USER, place.user, unset | with_units(convert(body, Table)), 0)
+
+
+def put_group(state: State, place: Place, body: Any) -> Iterator[Command]:
+    key = state.names.key_at(place)
+    unset = dict.fromkeys(state.tables.group_configs.of(key).overrides)
+    yield ChangeGroupConfigs(key, unset | as_texts(body), 0)
+
+
+def parse_policy(place: Place, body: Any) -> Policy:
+    given = convert(body, schema.Policy)
+    is_operator = place.kind == "operator_policies"
+    policy = Policy(
+        place.name, given.pattern, given.apply_to, given.priority, with_units(given.definition), is_operator
+    )
+    check_policy(policy)
+    return policy

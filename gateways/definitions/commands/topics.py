@@ -1,0 +1,69 @@
+"""Commands for queues, topics and subscriptions."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from cluster.catalogue.backup import is_exclusive
+from cluster.model.commands import ChangeTopic, Command, CreateTopic, DeleteTopic, ResizeTopic
+from cluster.model.subscription_commands import ChangeSubscription, Subscribe, Unsubscribe
+from cluster.model.subscription_settings import CHANGEABLE, subscription_settings_from
+from cluster.model.topic_settings import settings_to_mapping
+from gateways.definitions.places import Place
+from gateways.definitions.schema import Table, convert
+from gateways.definitions.state import State
+from plait.wire.errors import BadRequest, InUse
+from plait.wire.native.requests.backup import is_restore_marker
+
+
+def put_topic(state: State, place: Place, body: Any) -> Iterator[Command]:
+    """Also for a queue."""
+    kind = place.kind.removesuffix("s")
+    key = state.names.key_at(place)
+    topic = state.catalogue.topic(key)
+    if is_restore_marker(key) or (topic and (is_exclusive(topic) or topic.is_loading)):
+        raise InUse("it belongs to a connection or to a restore; wait for that to end, or choose another name")
+    old = settings_to_mapping(topic.declared) if topic and topic.kind == kind else {}
+    new = state.declarations(place).settings(with_dead_letter_key(state, place, body), old)
+
+    if topic is None:
+        yield CreateTopic(kind, key, new, 0)
+    elif topic.kind != kind or new["partitions"] < old["partitions"]:
+        yield DeleteTopic(key, topic.topic_id, 0)
+        yield CreateTopic(kind, key, new, 0)
+    else:
+        changed = {name: value for name, value in new.items() if value != old[name]}
+        if "partitions" in changed or "replicas" in changed:
+            yield ResizeTopic(key, changed.pop("partitions", 0), changed.pop("replicas", 0) or 0, 0)
+        if changed:
+            yield ChangeTopic(key, changed, 0)
+
+
+def put_subscription(state: State, place: Place, body: Any) -> Iterator[Command]:
+    topic_key = state.names.key_at(place.parent)
+    key = state.names.resolve(place.namespace, place.name)
+    given = with_dead_letter_key(state, place, body)
+    new = subscription_settings_from(given)
+    if not new.durable or "paused" in given:
+        raise BadRequest("a subscription in a file must be durable, and cannot have paused")
+    topic = state.catalogue.topic(topic_key)
+    old = state.catalogue.subscriptions.get(topic.topic_id, key) if topic else None
+
+    if old is None:
+        yield Subscribe(topic_key, key, given, 0)
+    elif old.settings.filter != new.filter or not old.settings.durable:
+        yield Unsubscribe(topic_key, key, 0)
+        yield Subscribe(topic_key, key, given, 0)
+    else:
+        wanted = {name: getattr(new, name) for name in CHANGEABLE if name != "paused"}
+        changed = {name: value for name, value in wanted.items() if value != getattr(old.settings, name)}
+        yield ChangeSubscription(topic_key, key, changed, 0)
+
+
+def with_dead_letter_key(state: State, place: Place, body: Any) -> Table:
+    settings = convert(body, Table)
+    target = settings.get("dead_letter")
+    if not isinstance(target, str):
+        return settings
+    return settings | {"dead_letter": state.names.resolve(place.namespace, target)}

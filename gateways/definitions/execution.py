@@ -1,0 +1,110 @@
+"""Submits the commands of a plan."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import partial
+from itertools import groupby
+
+from cluster.model.commands import ChangeTopic, Command, CreateTopic, DeleteTopic, ResizeTopic
+from cluster.model.definition_commands import Bind, ChangeGroupConfigs, DeleteExchange, DeletePolicy, Unbind
+from cluster.model.subscription_commands import ChangeSubscription, Subscribe, Unsubscribe
+from gateways.definitions.plan import Plan, Step
+from gateways.definitions.report import changed_fields
+from node.broker import Broker, BrokerSession
+from node.broker.admin.previews import Change
+from plait.wire.errors import InUse, NotFound, PlaitError
+from replication.runtime.promise import all_of, spawn
+
+STEPS_IN_FLIGHT = 32
+
+
+class Execution:
+    def __init__(self, broker: Broker, admin: BrokerSession, plan: Plan, is_forced: bool) -> None:
+        self._broker = broker
+        self._admin = admin
+        self._plan = plan
+        self._is_forced = is_forced
+        self._changes_made = 0
+
+    async def run(self) -> None:
+        """Return once every connected node has the changes. Raises PlaitError."""
+        for command in self._plan.claim:
+            await self._submit(command)
+        for batch in _batches(self._plan.steps):
+            await self._run_together(batch)
+        for command in self._plan.release:
+            await self._submit(command)
+        await self._broker.definitions.visibility.wait()
+
+    async def _run_together(self, steps: list[Step]) -> None:
+        outcomes = [spawn(self._broker.tasks, "apply", self._run_step(step)) for step in steps]
+        await all_of(outcomes).wait()
+        for step, outcome in zip(steps, outcomes, strict=True):
+            try:
+                outcome.result()
+            except PlaitError as error:
+                progress = f"{self._changes_made:,} of {len(self._plan.actions()):,} changes were made"
+                message = f"{step.place}: {error.message}. {progress}; apply the file again to continue"
+                raise type(error)(message) from None
+
+    async def _run_step(self, step: Step) -> None:
+        for place, action in step.actions.items():
+            self._admin.cluster.log_applied(action, str(place), list(changed_fields(self._plan, place)))
+        for command in step.commands:
+            try:
+                await self._submit(command)
+            except NotFound:
+                may_be_for_ended_queue = step.action == "replace" and isinstance(command, Bind)
+                if not may_be_for_ended_queue:
+                    raise
+        self._changes_made += len(step.actions)
+
+    async def _submit(self, command: Command) -> None:
+        await self._broker.topology.through_election(partial(self._submit_once, command))
+
+    async def _submit_once(self, command: Command) -> None:
+        """A command that also concerns partitions goes through its service. All are safe to repeat."""
+        broker = self._broker
+        match command:
+            case CreateTopic(kind, name, settings):
+                await broker.admin.create(kind, name, dict(settings)).wait()
+            case ChangeTopic(name, settings):
+                await broker.admin.change(name, dict(settings)).wait()
+            case ResizeTopic(name, partitions, replicas):
+                await broker.admin.resize(name, partitions, replicas).wait()
+            case DeleteTopic(name, topic_id):
+                if not await self._delete(name, topic_id):
+                    raise InUse("it is no longer known to be empty, and was kept")
+            case Subscribe(key, name, settings):
+                await broker.subscriptions.subscribe(key, name, settings).wait()
+            case ChangeSubscription(key, name, settings):
+                await broker.subscriptions.change(key, name, settings).wait()
+            case ChangeGroupConfigs(group, values):
+                await broker.share_groups.configure(group, values).wait()
+            case Unbind() | DeleteExchange() | DeletePolicy() | Unsubscribe():
+                with suppress(NotFound):
+                    await broker.definitions.submit(command)
+            case _:
+                await broker.definitions.submit(command)
+
+    async def _delete(self, name: str, topic_id: int) -> bool:
+        """Return False if the deletion is not forced, and a message may have arrived since the plan."""
+        only_if_empty = not self._is_forced
+        topic = self._broker.access.catalogue.topic_by_id(topic_id)
+        if only_if_empty and topic is not None:
+            (effect,) = await self._broker.previews.count([Change(topic, topic.settings, None)])
+            if effect.messages != 0:
+                return False
+        return await self._broker.declared.delete(name, topic_id, only_if_empty).wait()
+
+
+def _batches(steps: list[Step]) -> Iterator[list[Step]]:
+    """Neighbouring steps of one kind and action can run together, except policies and replacements."""
+    for (kind, action), group in groupby(steps, lambda step: (step.place.kind, step.action)):
+        alike = list(group)
+        is_ordered = kind in ("policies", "operator_policies") or action == "replace"
+        size = 1 if is_ordered else STEPS_IN_FLIGHT
+        for start in range(0, len(alike), size):
+            yield alike[start : start + size]

@@ -1,0 +1,115 @@
+"""Where an item stands in a file, and which name it has in the catalogue."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from cluster.catalogue.machine import Catalogue
+from cluster.catalogue.topics import Topic
+from node.broker.namespace import Namespace
+
+ABSOLUTE = "::"
+"""Marks a name that is not relative to its item's namespace. Administrators can refer across namespaces."""
+EVERY_USER = "*"
+
+
+class Place(tuple[str, ...]):
+    """The keys that lead to an item or a section, such as ("namespaces", "shop", "queues", "orders")."""
+
+    __slots__ = ()
+
+    @classmethod
+    def of(cls, *keys: str, namespace: str = "") -> Place:
+        if namespace:
+            return cls(("namespaces", namespace, *keys))
+        return cls(keys)
+
+    def child(self, *keys: str) -> Place:
+        return Place((*self, *keys))
+
+    @property
+    def name(self) -> str:
+        return self[-1]
+
+    @property
+    def kind(self) -> str:
+        """The name of the item's section."""
+        return self[-2]
+
+    @property
+    def section(self) -> Place:
+        return Place(self[:-1])
+
+    @property
+    def parent(self) -> Place:
+        """The item that contains this one, such as a binding's exchange."""
+        return Place(self[:-2])
+
+    @property
+    def namespace(self) -> str:
+        return self[1] if self[0] == "namespaces" else ""
+
+    @property
+    def user(self) -> str:
+        """The user of a permission or a quota. The catalogue has "" for every user."""
+        return "" if self.name == EVERY_USER else self.name
+
+    def __str__(self) -> str:
+        return "/".join(self)
+
+
+class Note(NamedTuple):
+    """An error, a risk or a warning."""
+
+    place: Place
+    message: str
+
+
+class Names:
+    """Translates between a file's names and the catalogue's keys, which include the namespace."""
+
+    def __init__(self, catalogue: Catalogue) -> None:
+        self._hosts = catalogue.definitions.hosts
+        self._views: dict[str, Namespace] = {}
+
+    def view(self, namespace: str) -> Namespace:
+        if namespace not in self._views:
+            self._views[namespace] = Namespace(namespace, self._is_registered, qualified_names=False)
+        return self._views[namespace]
+
+    def key_at(self, place: Place) -> str:
+        return self.view(place.namespace).qualify(place.name)
+
+    def host_at(self, place: Place) -> str:
+        return self._hosts.name_of(place.namespace)
+
+    def place_of(self, kind: str, key: str) -> Place:
+        namespace, name = self.view("").owner(key)
+        return Place.of(kind, name, namespace=namespace)
+
+    def place_of_topic(self, topic: Topic) -> Place:
+        return self.place_of(f"{topic.kind}s", topic.name)
+
+    def place_of_subscription(self, topic_key: str, key: str) -> Place:
+        topic = self.place_of("topics", topic_key)
+        return topic.child("subscriptions", self.reference_to(topic.namespace, key))
+
+    def place_in_host(self, host: str, *keys: str) -> Place:
+        return Place.of(*keys, namespace=self._hosts.namespace_of(host))
+
+    def reference_to(self, namespace: str, key: str) -> str:
+        """Return the name by which an item in `namespace` refers to another."""
+        view = self.view(namespace)
+        name = view.unqualify(key)
+        if view.has(key) and not name.startswith(ABSOLUTE):
+            return name
+        return ABSOLUTE + key
+
+    def resolve(self, namespace: str, reference: str) -> str:
+        """Invert `reference_to`."""
+        if reference.startswith(ABSOLUTE):
+            return reference.removeprefix(ABSOLUTE)
+        return self.view(namespace).qualify(reference)
+
+    def _is_registered(self, namespace: str) -> bool:
+        return bool(namespace) and self._hosts.of_namespace(namespace) is not None

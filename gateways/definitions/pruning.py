@@ -1,0 +1,103 @@
+"""Decides which items `--prune` may delete, and records which items a file with an `owner` has applied.
+
+An item is *unlisted* only if all of these hold:
+
+1. The file does not list it, and no other owner's file does.
+2. It is within the file's reach. A file with an owner reaches what that owner has applied before. Any other file
+   reaches the sections that it has.
+3. It does not come and go with its clients.
+
+Users and namespaces can be unlisted, but are never deleted.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable
+
+from cluster.catalogue.owners import item_id, join_ids
+from cluster.model.definition_commands import SetOwnedItems
+from gateways.definitions.document import Document
+from gateways.definitions.export import Items
+from gateways.definitions.places import Place
+from gateways.definitions.state import State
+from plait.backup_protocol.entries import Entry, ExchangeEntry, PolicyEntry
+from plait.wire.native.requests.exchanges import PREDECLARED
+
+_REMOVAL_ORDER = (
+    "bindings",
+    "subscriptions",
+    "policies",
+    "operator_policies",
+    "exchanges",
+    "queues",
+    "topics",
+    "groups",
+    "quotas",
+    "user_quotas",
+    "issuers",
+    "settings",
+)
+
+
+class Ownership:
+    """The owners of the items before the change."""
+
+    def __init__(self, state: State, document: Document) -> None:
+        self._document = document
+        self._owners: defaultdict[bytes, list[str]] = defaultdict(list)
+        for owner, item in state.tables.owners.all():
+            self._owners[item].append(owner)
+
+    def is_own(self, place: Place) -> bool:
+        return self._document.owner in self._owners_of(place)
+
+    def other_owners(self, place: Place) -> list[str]:
+        return [owner for owner in self._owners_of(place) if owner != self._document.owner]
+
+    def record(self, existing: Iterable[Place]) -> SetOwnedItems:
+        """The owner has what its file lists, and keeps what a later prune should still delete."""
+        places = [place for bodies in self._document.items.values() for place in bodies]
+        places += [place for place in existing if self._owners_of(place) == [self._document.owner]]
+        return SetOwnedItems(self._document.owner, join_ids(map(item_id, places)), 0)
+
+    def _owners_of(self, place: Place) -> list[str]:
+        if not self._owners:
+            return []
+        return self._owners.get(item_id(place), [])
+
+
+def find_unlisted(state: State, items: Items, document: Document, ownership: Ownership) -> list[Place]:
+    used_exchanges = {(binding.host, binding.source) for binding in state.temporary_bindings()}
+
+    def belongs_to_clients(entry: Entry) -> bool:
+        """Frameworks such as Celery declare exchanges for their temporary queues, and stop without them."""
+        if isinstance(entry, ExchangeEntry):
+            return not entry.durable or (entry.host, entry.name) in used_exchanges
+        return state.is_temporary(entry)
+
+    def is_within_reach(place: Place) -> bool:
+        if document.owner:
+            return ownership.is_own(place)
+        if place.kind == "bindings" and place.parent.name in PREDECLARED and not document.lists(place.parent):
+            return place.parent.section in document.sections  # a built-in exchange loses only its bindings
+        return place.section in document.sections
+
+    unlisted = []
+    for place, item in items.items():
+        is_listed = document.lists(place) or ownership.other_owners(place)
+        if not is_listed and is_within_reach(place) and not belongs_to_clients(item.entry):
+            unlisted.append(place)
+    return unlisted
+
+
+def in_removal_order(places: Iterable[Place], items: Items) -> list[Place]:
+    """Leaves out users, namespaces and permissions."""
+
+    def rank(place: Place) -> tuple[int, int]:
+        """The lowest policy goes first, or it would apply for a moment."""
+        entry = items[place].entry
+        priority = entry.priority if isinstance(entry, PolicyEntry) else 0
+        return _REMOVAL_ORDER.index(place.kind), priority
+
+    return sorted((place for place in places if place.kind in _REMOVAL_ORDER), key=rank)

@@ -1,0 +1,47 @@
+"""Finds the changes that need `--force`, by comparing the states before and after a plan. No I/O but in `usage`.
+
+A plan without risks keeps these promises:
+
+1. A message that had a route to a queue or topic still has it (`routes`).
+2. No message, stored or future, is kept for less time (`retention`).
+3. A client of any protocol can still declare, publish and consume what it could (`clients`).
+4. Whoever could log in still can, as the same user (`logins`), and keeps its rights (`rights`).
+5. Nothing is allowed only because an entry was removed (`logins`, `rights`).
+6. No item of another owner's file changes.
+
+The comparisons use the settings in effect, so it does not matter which edit causes a difference. In doubt, they
+report a risk.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from gateways.definitions.places import Note
+from gateways.definitions.plan import Plan
+from gateways.definitions.risks.clients import refused_clients
+from gateways.definitions.risks.logins import changed_logins
+from gateways.definitions.risks.retention import lost_messages
+from gateways.definitions.risks.rights import changed_rights
+from gateways.definitions.risks.routes import lost_routes
+from gateways.definitions.risks.usage import Usage
+from plait.wire.plural import listing
+
+
+def find_risks(plan: Plan, usage: Usage) -> list[Note]:
+    return [
+        *lost_routes(plan.before, plan.after),
+        *lost_messages(plan, usage),
+        *refused_clients(plan, usage),
+        *changed_logins(plan),
+        *changed_rights(plan, usage),
+        *_changes_for_other_owners(plan),
+    ]
+
+
+def _changes_for_other_owners(plan: Plan) -> Iterator[Note]:
+    for place, old in plan.old_items.items():
+        if place not in plan.new_items or plan.new_items[place].body != old.body:
+            owners = plan.ownership.other_owners(place)
+            if owners:
+                yield Note(place, f"would differ from the file of the owner {listing(owners)}")

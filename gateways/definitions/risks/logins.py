@@ -1,0 +1,83 @@
+"""Finds the logins that would fail, or would select another user or role."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from cluster.auth.accounts import ADMINISTRATOR, IMPERSONATOR, MONITORING
+from cluster.auth.issuer_changes import fallthrough_users
+from cluster.auth.issuers import Issuer
+from cluster.auth.users import User
+from gateways.definitions.places import Note, Place
+from gateways.definitions.plan import Plan
+from node.broker.access.policies import POLICYMAKER
+from node.broker.auth.login import Login
+from plait.wire.plural import listing
+
+ROLES = (ADMINISTRATOR, IMPERSONATOR, MONITORING, POLICYMAKER)
+"""The tags that give rights."""
+_TOKEN_CHECKS = ("url", "audience", "audience_claim", "user_claim", "expand_claim", "fetches_keys")
+
+
+def changed_logins(plan: Plan) -> Iterator[Note]:
+    for old_user in plan.before.tables.users.all():
+        new_user = plan.after.tables.users.get(old_user.name)
+        assert new_user is not None, "a file deletes no user"
+        for problem in _compare_user(old_user, new_user):
+            yield Note(Place.of("users", old_user.name), problem)
+        if new_user.password != old_user.password:
+            for problem in _compare_passwords(plan, new_user):
+                yield Note(Place.of("users", old_user.name), problem)
+    new_issuers = plan.after.catalogue.accounts.issuers.by_name
+    for name, old_issuer in plan.before.catalogue.accounts.issuers.by_name.items():
+        for problem in _compare_issuer(old_issuer, new_issuers.get(name)):
+            yield Note(Place.of("issuers", name), problem)
+
+
+def lost_own_login(plan: Plan, login: Login) -> Iterator[Note]:
+    """An old password stays valid for a while, but then the next run would fail."""
+    before = plan.before.catalogue.accounts
+    after = plan.after.catalogue.accounts
+    user = login.principal.user
+    if not login.survives(before):
+        return
+    has_new_password = before.password_hash(user) != after.password_hash(user)
+    if not login.survives(after) or (has_new_password and not login.principal.is_external):
+        yield Note(Place.of("users", user), "would lose the login with which it applies this file")
+
+
+def _compare_passwords(plan: Plan, new: User) -> Iterator[str]:
+    replaced = plan.before.catalogue.accounts.old_passwords.get(new.name)
+    if replaced is not None and replaced.matches(new.password, new.password_sha512):
+        yield "would get back the password that a rotation has replaced; is its password_file out of date?"
+
+
+def _compare_user(old: User, new: User) -> Iterator[str]:
+    if old.namespace != new.namespace:
+        yield "would change the namespace in which its programs work"
+    lost = [tag for tag in old.tags if tag in ROLES and tag not in new.tags]
+    if ADMINISTRATOR in new.tags:  # which includes all other roles but one
+        lost = [tag for tag in lost if tag == IMPERSONATOR]
+    if lost:
+        yield f"would lose the rights of the tag {listing(lost)}"
+
+
+def _compare_issuer(old: Issuer, new: Issuer | None) -> Iterator[str]:
+    if new is None:
+        yield "would be deleted, which ends the logins with its tokens"
+        return
+    changed = [name for name in _TOKEN_CHECKS if getattr(old, name) != getattr(new, name)]
+    if changed:
+        yield f"would accept other tokens than it does now ({', '.join(changed)})"
+    if not new.fetches_keys and any(key not in new.keys for key in old.keys):
+        yield "would refuse the tokens that a removed key has signed"
+    if new.close_on_expiry and not old.close_on_expiry:
+        yield "would close the connections whose tokens have expired"
+    if new.users and not old.users:
+        yield "would refuse the tokens that name a user who is not mapped"
+    lost = sorted({old.user_of(value) for value, _ in old.users if new.user_of(value) != old.user_of(value)})
+    if lost:
+        yield f"would no longer let the same tokens log in as {listing(lost)}"
+    gained = fallthrough_users(old, new)
+    if gained:
+        yield f"would let a token that matched a removed or moved mapping log in as {listing(gained)}"

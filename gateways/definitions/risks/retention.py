@@ -1,0 +1,152 @@
+"""Finds the messages that would be deleted, or kept for less time."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from cluster.catalogue.topics import Topic
+from cluster.model.topic_settings import QueueSettings, Settings, TopicSettings, has_dead_letter_target
+from gateways.definitions.places import Note
+from gateways.definitions.plan import Plan
+from gateways.definitions.risks.comparison import describe_change, kept_subscriptions, kept_topics, lowered
+from gateways.definitions.risks.routes import DeadLetterRoutes
+from gateways.definitions.risks.usage import Usage
+from gateways.definitions.state import State
+from plait.wire.plural import plural
+
+_CONTENTS = {
+    "exchanges": "publishes meanwhile",
+    "queues": "its backlog",
+    "subscriptions": "its backlog",
+    "topics": "its records and readers' positions",
+}
+"""What an item loses when it is deleted, also to be created again."""
+_KEEPS_EVERYTHING: dict[str, Settings] = {"queue": QueueSettings(), "topic": TopicSettings(retention_ms=None)}
+_LENGTH_LIMITS = ("max_backlog_records", "max_backlog_bytes")
+_SHARE_DELIVERIES = "share.delivery.count.limit"
+
+
+def lost_messages(plan: Plan, usage: Usage) -> Iterator[Note]:
+    for place, action in plan.actions():
+        if action == "replace" or (action == "delete" and place.kind in ("topics", "subscriptions")):
+            yield Note(place, f"would be {action}d, which loses {_CONTENTS[place.kind]}")
+    yield from _stored_messages(plan.before, usage)
+    yield from _future_messages(plan)
+    yield from _fewer_deliveries(plan, usage)
+
+
+def _stored_messages(before: State, usage: Usage) -> Iterator[Note]:
+    worst = {}
+    for effect in sorted(usage.effects, key=lambda effect: effect.removed or 0):
+        place = before.names.place_of(f"{effect.kind}s", effect.name)
+        cause = effect.note or ", ".join(effect.changes)
+        if effect.removed is None:
+            worst[place] = "is unavailable, so the messages that it would lose cannot be counted"
+        elif effect.at_risk:
+            worst[place] = f"would lose up to {plural(effect.removed + effect.at_risk, 'message')} ({cause})"
+        elif effect.removed:
+            worst[place] = f"would lose {plural(effect.removed, 'message')} ({cause})"
+    for place, message in worst.items():
+        yield Note(place, message)
+
+
+def _future_messages(plan: Plan) -> Iterator[Note]:
+    before = plan.before
+    after = plan.after
+    for place, old_topic, new_topic in kept_topics(before, after):
+        if _replicas(after, new_topic) < _replicas(before, old_topic):
+            yield Note(
+                place, f"would keep only {plural(_replicas(after, new_topic), 'copy', 'copies')} of a message"
+            )
+        old = before.settings_of(old_topic)
+        new = after.settings_of(new_topic)
+        causes = _shorter(old, new)
+        if causes:
+            yield Note(place, f"would keep messages for less time ({', '.join(causes)})")
+            continue
+        for interim in plan.interim_settings.get(old_topic.topic_id, ()):
+            causes += _shorter(old, interim)
+            if has_dead_letter_target(old) and has_dead_letter_target(new) and not has_dead_letter_target(interim):
+                causes.append("no dead-letter target")
+        if causes:
+            yield Note(place, f"could lose messages during the change ({causes[0]}); apply the additions first")
+
+
+def _replicas(state: State, topic: Topic) -> int:
+    wanted = topic.settings.replicas or state.catalogue.settings.default_replicas
+    return min(wanted, len(state.catalogue.hosts()))
+
+
+def _shorter(old: Settings, new: Settings) -> list[str]:
+    """Describe each difference by which a message can go earlier without a delivery."""
+    if isinstance(old, QueueSettings):
+        assert isinstance(new, QueueSettings)
+        return _shorter_in_queue(old, new)
+    assert isinstance(new, TopicSettings)
+    return _shorter_in_topic(old, new)
+
+
+def _shorter_in_topic(old: TopicSettings, new: TopicSettings) -> list[str]:
+    causes = []
+    cleanup = describe_change("cleanup", old.cleanup, new.cleanup)
+    if "delete" in new.cleanup:
+        if "delete" in old.cleanup:
+            causes += lowered(old, new, "retention_ms", "retention_bytes")
+        elif new.retention_ms or new.retention_bytes:
+            causes.append(cleanup)
+    if "compact" in new.cleanup:
+        if "compact" in old.cleanup:
+            causes += lowered(old, new, "tombstone_ms", "compact_lag_ms")
+        else:
+            causes.append(cleanup)
+    return causes
+
+
+def _shorter_in_queue(old: QueueSettings, new: QueueSettings) -> list[str]:
+    causes = lowered(old, new, "message_ttl_ms", "max_age_ms", "expires_ms")
+    if new.auto_delete and not old.auto_delete:
+        causes.append("auto_delete")
+    if old.expired == "dead-letter" and new.expired == "drop":
+        causes.append(describe_change("expired", old.expired, new.expired))
+    if old.rules.dead_letters_at_least_once and not new.rules.dead_letters_at_least_once:
+        causes.append("dead letters no longer arrive at least once")
+    if old.rules.dead_letters_rejected and not new.rules.dead_letters_rejected:
+        causes.append("refused publishes are no longer dead-lettered")
+
+    evicts = new.overflow in ("drop-oldest", "dead-letter")
+    if evicts or new.rules.by_amqp:  # a full queue drops the AMQP publishes that have no confirms
+        causes += lowered(old, new, *_LENGTH_LIMITS)
+    has_limit = new.max_backlog_records or new.max_backlog_bytes
+    if evicts and has_limit and old.overflow not in (new.overflow, "drop-oldest"):
+        causes.append(describe_change("overflow", old.overflow, new.overflow))
+    return causes
+
+
+def _fewer_deliveries(plan: Plan, usage: Usage) -> Iterator[Note]:
+    """A lower delivery limit is harmless if a dead-letter queue then keeps the message."""
+    before = plan.before
+    after = plan.after
+    problem = "would discard messages after fewer deliveries"
+    routes = DeadLetterRoutes(after)
+    for place, old, new in kept_topics(before, after):
+        for cause in lowered(old.settings, new.settings, "max_deliveries"):
+            route = routes.of(new)
+            if not (route.is_certain and any(_keeps_everything(after, key) for key in route.targets)):
+                yield Note(place, f"{problem} ({cause})")
+    for place, old_settings, new_settings in kept_subscriptions(before, after):
+        for cause in lowered(old_settings, new_settings, "max_deliveries"):
+            if not (new_settings.dead_letter and _keeps_everything(after, new_settings.dead_letter)):
+                yield Note(place, f"{problem} ({cause})")
+    for place, _ in plan.actions():
+        if place.kind != "groups":
+            continue
+        key = before.names.key_at(place)
+        old_limit = before.tables.group_configs.of(key).number(_SHARE_DELIVERIES)
+        new_limit = after.tables.group_configs.of(key).number(_SHARE_DELIVERIES)
+        if new_limit < old_limit and (usage.groups is None or key in usage.groups):
+            yield Note(place, f"{problem} ({describe_change(_SHARE_DELIVERIES, old_limit, new_limit)})")
+
+
+def _keeps_everything(state: State, key: str) -> bool:
+    topic = state.catalogue.topic(key)
+    return topic is not None and not _shorter(_KEEPS_EVERYTHING[topic.kind], state.settings_of(topic))

@@ -1,0 +1,239 @@
+"""Finds the messages and dead letters that would lose a route.
+
+Each exchange is compared on its own. If every exchange still passes a message to each queue and exchange that it
+did, then every path through several of them is kept too. One difference is allowed: a new binding may take a
+message from the alternate exchange, if that brings it to a queue.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import product
+from typing import NamedTuple
+
+from cluster.catalogue.topics import Topic
+from cluster.exchanges.binding import Binding
+from cluster.exchanges.consistent_hash import CONSISTENT_HASH
+from cluster.exchanges.matchers import HeaderValues, expected_headers, needs_all_headers
+from cluster.exchanges.routing import route
+from cluster.exchanges.table import DEFAULT_EXCHANGE, Exchange
+from cluster.model.topic_settings import QueueSettings
+from gateways.definitions.places import Note, Place
+from gateways.definitions.risks.comparison import kept_subscriptions, kept_topics
+from gateways.definitions.state import State
+from gateways.sqs.sns.resources import is_same
+from gateways.sqs.sns.subscriptions import ATTRIBUTES_SCOPE, FILTER, RAW, SCOPE
+from node.broker.exchanges.dead_letter_router import exchange_owner, reachable_bindings
+from node.broker.exchanges.routing import find_destinations
+from plait.wire.plural import listing
+
+UNUSED_WORD = "\0"
+"""Only a wildcard matches it."""
+HASH_WORDS = (0, 1, 256)
+"""The numbers of words that stand in for a "#". No pattern has enough "*" for the last."""
+HASHES_MAX = 4
+
+
+class Sample(NamedTuple):
+    """A message that has only what a binding asks for."""
+
+    routing_key: str
+    headers: HeaderValues
+
+
+class DeadLetterRoute(NamedTuple):
+    targets: frozenset[str]
+    """The keys of the queues and topics that some dead letter can reach."""
+    is_certain: bool
+    """Whether every dead letter reaches them all."""
+
+
+def lost_routes(before: State, after: State) -> Iterator[Note]:
+    for binding in before.tables.exchanges.bindings:
+        yield from _compare_binding(before, after, binding)
+    hosts = {host.name for host in before.tables.hosts.all()}
+    hosts |= {exchange.host for exchange in before.tables.exchanges.declared()}
+    for host in sorted(hosts):
+        for exchange in before.tables.exchanges.all(host):
+            yield from _compare_alternate(before, after, exchange)
+
+    old_routes = DeadLetterRoutes(before)
+    new_routes = DeadLetterRoutes(after)
+    for place, old, new in kept_topics(before, after):
+        yield from _compare_dead_letters(place, old, new, old_routes, new_routes)
+    for place, old_settings, new_settings in kept_subscriptions(before, after):
+        if _loses_target(before, after, old_settings.dead_letter, new_settings.dead_letter):
+            yield Note(place, f"would no longer send its dead letters to {old_settings.dead_letter!r}")
+
+
+# Bindings
+
+
+def _compare_binding(before: State, after: State, binding: Binding) -> Iterator[Note]:
+    if not _has_destination(before, binding):
+        return
+    place = before.names.place_in_host(binding.host, "exchanges", binding.source)
+    destination = f"{binding.to} {binding.destination!r}"
+    if not _has_destination(after, binding) or not _is_kept_or_covered(after, binding):
+        key = f" with the key {binding.routing_key!r}" if binding.routing_key else ""
+        yield Note(place, f"would no longer route messages{key} to {destination}")
+    elif binding.is_plain:
+        for problem in _compare_sns_attributes(before, after, binding):
+            yield Note(place, f"would {problem} for {destination}")
+
+
+def _has_destination(state: State, binding: Binding) -> bool:
+    """An SNS subscription outlives its queue."""
+    return binding.to == "exchange" or state.catalogue.topic(binding.destination) is not None
+
+
+def _is_kept_or_covered(after: State, binding: Binding) -> bool:
+    """A binding covers another if it has the same destination, and matches all of its samples."""
+    exchanges = after.tables.exchanges
+    if exchanges.bindings.has(binding):
+        return True
+    source = exchanges.get(binding.host, binding.source)
+    if source is None or source.matching == CONSISTENT_HASH:
+        return False
+    matcher = exchanges.bindings.matcher(source.host, source.name, source.matching)
+    matches = [
+        {other.key() for other in matcher.match(*sample) if other.destination_key == binding.destination_key}
+        for sample in _samples(source, binding)
+    ]
+    return bool(matches) and bool(set.intersection(*matches))
+
+
+def _samples(source: Exchange, binding: Binding) -> list[Sample]:
+    """Return none for a pattern that is too complex to judge."""
+    if source.matching == "direct":
+        return [Sample(binding.routing_key, {})]
+    if source.matching == "topic":
+        return [Sample(key, {}) for key in _sample_keys(binding.routing_key)]
+    if source.matching != "headers":
+        return [Sample(UNUSED_WORD, {})]
+    headers = dict(expected_headers(binding))
+    if needs_all_headers(binding):
+        return [Sample(UNUSED_WORD, headers)]
+    return [Sample(UNUSED_WORD, {name: value}) for name, value in headers.items()]
+
+
+def _sample_keys(pattern: str) -> Iterator[str]:
+    words = pattern.split(".")
+    if words.count("#") > HASHES_MAX:
+        return
+    replacements = {"*": [[UNUSED_WORD]], "#": [[UNUSED_WORD] * count for count in HASH_WORDS]}
+    for parts in product(*(replacements.get(word, [[word]]) for word in words)):
+        yield ".".join(word for part in parts for word in part)
+
+
+def _compare_sns_attributes(before: State, after: State, binding: Binding) -> Iterator[str]:
+    owner = binding.host, binding.source, binding.destination
+    defaults = {RAW: "true", SCOPE: ATTRIBUTES_SCOPE}
+    old = {**defaults, **before.tables.exchanges.attributes.get(owner)}
+    new = {**defaults, **after.tables.exchanges.attributes.get(owner)}
+    if FILTER in new and not (is_same(old.get(FILTER), new[FILTER]) and old[SCOPE] == new[SCOPE]):
+        yield "filter out other messages"
+    if old[RAW] != new[RAW]:
+        yield f"change the format of the messages ({RAW})"
+    if _loses_target(before, after, old.get("dead_letter"), new.get("dead_letter")):
+        yield f"lose the dead-letter queue {old['dead_letter']!r}"
+
+
+def _compare_alternate(before: State, after: State, old: Exchange) -> Iterator[Note]:
+    exchanges = after.tables.exchanges
+    new = exchanges.get(old.host, old.name)
+    if new is None or not old.alternate:
+        return
+    place = before.names.place_in_host(old.host, "exchanges", old.name)
+    if not reachable_queues(before, place.namespace, old.alternate):
+        return
+    if new.alternate != old.alternate or not reachable_queues(after, place.namespace, new.alternate):
+        yield Note(place, f"would drop or divert what it sends to its alternate exchange {old.alternate!r}")
+        return
+    for binding in exchanges.bindings.from_exchange(new.host, new.name):
+        if binding.to == "exchange" and not before.tables.exchanges.bindings.has(binding):
+            routes = [route(exchanges, new, [key], headers) for key, headers in _samples(new, binding)]
+            if not routes or not all(found.destinations for found in routes):
+                yield Note(
+                    place,
+                    f"would pass messages to {binding.destination!r}, which may drop them, "
+                    f"in place of its alternate exchange {old.alternate!r}",
+                )
+
+
+def reachable_queues(state: State, namespace: str, exchange: str) -> frozenset[str]:
+    bindings = reachable_bindings(state.catalogue, namespace, exchange)
+    return frozenset(
+        binding.destination for binding in bindings if binding.to == "queue" and _has_destination(state, binding)
+    )
+
+
+# Dead letters
+
+
+class DeadLetterRoutes:
+    """Many queues share a dead-letter exchange, so its destinations are looked up once."""
+
+    def __init__(self, state: State) -> None:
+        self._state = state
+        self._reachable: dict[tuple[str, str], frozenset[str]] = {}
+
+    def of(self, queue: Topic) -> DeadLetterRoute:
+        catalogue = self._state.catalogue
+        settings = queue.settings
+        assert isinstance(settings, QueueSettings)
+        if settings.dead_letter and catalogue.topic(settings.dead_letter):
+            return DeadLetterRoute(frozenset([settings.dead_letter]), is_certain=True)
+        exchange = settings.dead_letter_exchange
+        if exchange is None:
+            return DeadLetterRoute(frozenset(), is_certain=True)
+
+        namespace, name = exchange_owner(catalogue, queue.name)
+        keys = [settings.dead_letter_routing_key or ""]
+        if settings.dead_letter_routing_key is None:  # a dead letter keeps the key with which it came
+            keys = [
+                name,
+                *(binding.routing_key for binding in self._state.tables.exchanges.bindings.to_queue(queue.name)),
+            ]
+        found = find_destinations(catalogue, namespace, exchange, keys, {})
+        if found is None:
+            return DeadLetterRoute(frozenset(), is_certain=True)
+        is_certain = len(keys) == 1 and not found.reads_headers
+        if is_certain or exchange == DEFAULT_EXCHANGE:
+            return DeadLetterRoute(frozenset(topic.name for topic in found.topics), is_certain)
+        if (namespace, exchange) not in self._reachable:
+            self._reachable[namespace, exchange] = reachable_queues(self._state, namespace, exchange)
+        return DeadLetterRoute(self._reachable[namespace, exchange], is_certain=False)
+
+
+def _compare_dead_letters(
+    place: Place, old: Topic, new: Topic, old_routes: DeadLetterRoutes, new_routes: DeadLetterRoutes
+) -> Iterator[Note]:
+    if not isinstance(old.settings, QueueSettings) or not isinstance(new.settings, QueueSettings):
+        return
+    old_route = old_routes.of(old)
+    new_route = new_routes.of(new)
+    is_redirected = _dead_letter_address(old.settings) != _dead_letter_address(new.settings)
+    lost = old_route.targets - new_route.targets
+    if is_redirected and not new_route.is_certain:
+        lost = old_route.targets
+    if lost:
+        yield Note(place, f"would no longer send all its dead letters to {listing(sorted(lost))}")
+        return
+    # Dead letters wait for a `dead_letter` that is missing, and are kept meanwhile.
+    are_all_kept = new.settings.dead_letter or (new_route.targets and new_route.is_certain)
+    if old.settings.dead_letter and not are_all_kept:
+        yield Note(place, f"would drop the dead letters that now wait for {old.settings.dead_letter!r}")
+
+
+def _dead_letter_address(settings: QueueSettings) -> tuple[str | None, ...]:
+    return settings.dead_letter, settings.dead_letter_exchange, settings.dead_letter_routing_key
+
+
+def _loses_target(before: State, after: State, old: str | None, new: str | None) -> bool:
+    """Compare two values of `dead_letter`. Correcting the name of a missing queue loses nothing."""
+    if old is None:
+        return False
+    if before.catalogue.topic(old) is None:
+        return new is None
+    return new != old or after.catalogue.topic(old) is None

@@ -1,0 +1,81 @@
+"""A private copy of the catalogue, on which commands can be tried."""
+
+from __future__ import annotations
+
+from cluster.admission.limit_log import LimitCounts, LimitLog
+from cluster.catalogue.backup import is_exclusive
+from cluster.catalogue.machine import Catalogue, Result
+from cluster.catalogue.topics import Topic
+from cluster.exchanges.virtual_hosts import VirtualHost
+from cluster.model.commands import Command, encode_command
+from cluster.model.topic_settings import QueueSettings, Settings
+from gateways.definitions.declarations import Declarations
+from gateways.definitions.places import Names, Place
+from node.broker.admin.previews import with_limits
+from node.broker.auth.access_control import AccessControl
+from plait.backup_protocol.entries import BindingEntry, Entry, QueueEntry
+from replication.runtime.environment import Clock
+
+
+class State:
+    def __init__(self, catalogue: Catalogue, record_limit_bytes: int, clock: Clock) -> None:
+        self.catalogue = catalogue
+        self.tables = catalogue.definitions
+        self.names = Names(catalogue)
+        self.record_limit_bytes = record_limit_bytes
+        self.clock = clock
+        self.access = AccessControl(catalogue, clock, lambda: True, LimitLog(LimitCounts(), clock.monotonic_ns))
+        """The permission checks, as if logins were on."""
+
+    def copy(self) -> State:
+        catalogue = Catalogue()
+        catalogue.restore(self.catalogue.snapshot())
+        return State(catalogue, self.record_limit_bytes, self.clock)
+
+    def apply(self, command: Command) -> Result:
+        """Raises PlaitError."""
+        result = self.catalogue.apply_command(self.catalogue.applied_index + 1, encode_command(command))
+        if result.error is not None:
+            raise result.error
+        self.access.reconcile()
+        return result
+
+    def settings_of(self, topic: Topic) -> Settings:
+        """Return the settings in effect, under policies and the cluster's limits."""
+        return with_limits(topic.settings, self.catalogue.shared_settings)
+
+    def declarations(self, place: Place) -> Declarations:
+        namespace = place.namespace
+        host = self.tables.hosts.of_namespace(namespace) or VirtualHost(namespace, namespace)
+        return Declarations(place.kind.removesuffix("s"), place.name, host, self.record_limit_bytes)
+
+    def is_temporary(self, entry: Entry) -> bool:
+        """Return whether it comes and goes with its clients, so that it is neither exported nor pruned."""
+        if isinstance(entry, BindingEntry) and entry.to == "queue":
+            return self._is_temporary_queue(entry.destination)
+        return isinstance(entry, QueueEntry) and self._is_temporary_queue(entry.name)
+
+    def temporary_bindings(self) -> list[BindingEntry]:
+        """Unlike the items, these include the bindings of exclusive queues."""
+        return [
+            BindingEntry(
+                binding.host,
+                binding.source,
+                "queue",
+                binding.destination,
+                binding.routing_key,
+                dict(binding.arguments),
+                {},
+            )
+            for binding in self.tables.exchanges.bindings
+            if binding.to == "queue" and self._is_temporary_queue(binding.destination)
+        ]
+
+    def _is_temporary_queue(self, key: str) -> bool:
+        is_server_named = self.names.place_of("queues", key).name.startswith("amq.")
+        if is_server_named:
+            return True
+        queue = self.catalogue.topic(key)
+        if queue is None or not isinstance(queue.declared, QueueSettings):
+            return False
+        return is_exclusive(queue) or queue.declared.auto_delete

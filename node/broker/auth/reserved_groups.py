@@ -1,0 +1,71 @@
+"""Says whom a rule on groups affects besides its holder: the first one refuses a group to all other users."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from cluster.auth.accounts import ADMINISTRATOR
+from cluster.auth.acls import resource_of, rules_from_acls
+from cluster.auth.patterns import compile_rules, sample_name, split_rules
+from cluster.auth.users import EVERYONE, NO_PERMISSIONS, Permissions
+from cluster.catalogue.machine import Catalogue
+from plait.wire.plural import listing
+
+
+def excluded_readers(catalogue: Catalogue, namespace: str, group: str) -> Iterator[str]:
+    """Yield the users who may join a group only while it is not reserved."""
+    users = catalogue.definitions.users
+    host = catalogue.definitions.hosts.name_of(namespace)
+    shared = users.permissions(EVERYONE, host) or NO_PERMISSIONS
+    for user in users.all():
+        held = [users.permissions(user.name, host) or NO_PERMISSIONS]
+        if user.namespace == namespace:
+            held.append(shared)
+        if ADMINISTRATOR in user.tags or not any(map(_may_read, held)):
+            continue
+        if not any(_matches(rule, group) for granted in held for rule in _group_rules(granted)):
+            yield user.name
+
+
+def effects_on_others(
+    catalogue: Catalogue, namespace: str, user: str, rules: list[str], remove: bool
+) -> list[str]:
+    """Describe what adding or removing a user's group patterns would do to the other users."""
+    if not rules or user == EVERYONE:
+        return []
+    users = catalogue.definitions.users
+    host = catalogue.definitions.hosts.name_of(namespace)
+    own = users.permissions(user, host)
+    remaining = [
+        rule
+        for granted in users.permissions_in(host)
+        for rule in _group_rules(granted)
+        if not (remove and granted is own and rule in rules)
+    ]
+    effects = []
+    for text in rules:
+        group = sample_name(text) or text
+        if any(rule == text or _matches(rule, group) for rule in remaining):
+            continue
+        readers = [reader for reader in excluded_readers(catalogue, namespace, group) if reader != user]
+        if readers:
+            verb = "can now" if remove else "can no longer"
+            effects.append(f"{listing(readers)} {verb} join the groups that match {text!r}")
+    return effects
+
+
+def _may_read(granted: Permissions) -> bool:
+    return bool(granted.read or rules_from_acls(split_rules(granted.acls), "read"))
+
+
+def _group_rules(granted: Permissions) -> list[str]:
+    return split_rules(granted.group) + rules_from_acls(split_rules(granted.acls), "group")
+
+
+def _matches(rule: str, group: str) -> bool:
+    """Names and prefixes are not compiled, because importing ACLs asks about all users' rules for each new one."""
+    resource = resource_of(rule)
+    if resource is None or rule == "*":
+        return any(compiled.matches(group) for compiled in compile_rules(rule))
+    name, is_prefix = resource
+    return group.startswith(name) if is_prefix else group == name
