@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from functools import partial
 from itertools import groupby
 
@@ -50,8 +50,15 @@ class Execution:
                 raise type(error)(message) from None
 
     async def _run_step(self, step: Step) -> None:
-        for place, action in step.actions.items():
-            self._admin.cluster.log_applied(action, str(place), list(changed_fields(self._plan, place)))
+        with ExitStack() as audited:
+            for place, action in step.actions.items():
+                changes = changed_fields(self._plan, place)
+                audited.enter_context(
+                    self._admin.cluster.log_applied(action, str(place), changes, self._is_forced)
+                )
+            await self._submit_step(step)
+
+    async def _submit_step(self, step: Step) -> None:
         for command in step.commands:
             try:
                 await self._submit(command)

@@ -87,7 +87,9 @@ async def delete_consumer(request: Request) -> Reply:
 
 
 def _audit(request: Request, action: str) -> None:
-    request.broker.audit(action, request.broker.names.qualify(text(request.args[2])), group=text(request.args[3]))
+    """Record what has been done."""
+    key = request.broker.names.qualify(text(request.args[2]))
+    request.broker.audit(action, key, group=text(request.args[3])).end()
 
 
 def _access(request: Request) -> GroupAccess:

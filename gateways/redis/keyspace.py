@@ -134,9 +134,9 @@ async def _flush(request: Request, databases: Container[int]) -> Reply:
     if not request.broker.keys.is_unrestricted:
         async for page in _pages(request, databases):
             _require_delete(request, flushed(page))
-    request.broker.audit("flush", databases)
-    async for page in _pages(request, databases):
-        await _delete(request, flushed(page))
+    with request.broker.audit("flush", databases):
+        async for page in _pages(request, databases):
+            await _delete(request, flushed(page))
     return OK
 
 

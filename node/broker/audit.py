@@ -1,15 +1,23 @@
-"""A node's audit log: administrative requests, refused logins and denied permissions."""
+"""A node's audit log: administrative requests and their outcomes, refused logins and denied permissions.
+
+A request is logged before it runs, so that a crash cannot hide it. Its outcome follows under the same number.
+"""
 
 from __future__ import annotations
 
 from collections import deque
+from itertools import count
+from typing import Any, Self, TypeVar
 
 import structlog
 from msgspec import Struct
 
 from cluster.auth.principal import Principal
+from plait.wire.errors import OutcomeUnknown, PlaitError
 from replication.runtime.environment import Clock
+from replication.runtime.promise import Promise
 
+T = TypeVar("T")
 REFUSALS_LOGGED = 10
 """Maximum refusals of one kind that a node logs in REFUSALS_WINDOW_S. The next entry counts the others."""
 REFUSALS_WINDOW_S = 10
@@ -17,11 +25,14 @@ KINDS_MAX = 10_000
 REQUESTS_KEPT, REFUSALS_KEPT = 1_000, 200
 """Entries in memory, for the console. They are kept apart, so that refusals cannot displace changes."""
 TEXT_CHARACTERS_MAX = 300
+RUNNING = "running"
+DONE = "done"
+REFUSED = "refused"
 
 _logger = structlog.get_logger("plait.audit")
 
 
-class AuditEntry(Struct, frozen=True):
+class AuditEntry(Struct):
     time_ms: int
     user: str
     source: str
@@ -30,11 +41,50 @@ class AuditEntry(Struct, frozen=True):
     target: str
     refused: bool
     details: str
+    subject: str = ""
+    """The holder of the client's token."""
+    outcome: str = ""
+    """RUNNING, DONE, REFUSED or an error's code. Empty from an older node."""
+
+
+class AuditedRequest:
+    """Logs the outcome of the `with` block, or of the promise that it follows. A routine request has no entry."""
+
+    def __init__(self, entry: AuditEntry | None, log_fields: dict[str, object]) -> None:
+        self._entry = entry
+        self._log_fields = log_fields
+        self._is_following = False
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        if not self._is_following:
+            self.end(error)
+
+    def follow(self, promise: Promise[T]) -> Promise[T]:
+        self._is_following = True
+        if self._entry is not None:
+            promise.then(lambda done: self.end(done.error))
+        return promise
+
+    def end(self, error: BaseException | None = None) -> None:
+        """Only an error's code is logged, because its text may repeat a pasted secret."""
+        if self._entry is None:
+            return
+        if error is None:
+            self._entry.outcome = DONE
+        elif isinstance(error, PlaitError):
+            self._entry.outcome = error.code
+        else:  # such as a cancellation, when the client has left
+            self._entry.outcome = OutcomeUnknown.code
+        _logger.info("administrative outcome", **self._log_fields, outcome=self._entry.outcome)
 
 
 class AuditLog:
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
+        self._numbers = count(1)
         self._requests: deque[AuditEntry] = deque(maxlen=REQUESTS_KEPT)
         self._refusals: deque[AuditEntry] = deque(maxlen=REFUSALS_KEPT)
         self._windows: dict[object, tuple[int, int]] = {}  # by kind: (end of the window in ns, refusals in it)
@@ -42,62 +92,53 @@ class AuditLog:
     def recent(self) -> list[AuditEntry]:
         return [*self._requests, *self._refusals]
 
-    def request(self, who: Principal, action: str, target: object = "", **fields: object) -> None:
+    def request(self, who: Principal, action: str, target: object = "", **fields: object) -> AuditedRequest:
         """Record a request that is allowed and about to run.
 
-        With `routine=True`, it is a program's ordinary work: only a user's are logged, and at a limited rate.
+        With `routine=True`, it is a program's ordinary work: only a user's are logged, at a limited rate, and
+        without an outcome.
         """
-        if not fields.get("routine"):
-            fields.pop("routine", None)
-            self._keep(who, action, target, False, " ".join(f"{name}={value!r}" for name, value in fields.items()))
-        elif not who.user:
-            return
-        _logger.info(
-            "administrative request",
-            user=who.user,
+        if fields.pop("routine", False):
+            if who.user:
+                _logger.info("administrative request", **_log_fields(who, action, target), **fields, routine=True)
+            return AuditedRequest(None, {})
+        details = " ".join(f"{name}={value!r}" for name, value in fields.items())
+        entry = self._entry(who, action, target, details, RUNNING)
+        self._requests.append(entry)
+        log_fields = _log_fields(who, action, target) | {"request": next(self._numbers)}
+        _logger.info("administrative request", **log_fields, **fields)
+        return AuditedRequest(entry, log_fields)
+
+    def denied(self, who: Principal, reason: str, action: str = "request", target: str = "") -> None:
+        suppressed = self._count((who.user, who.subject))
+        if suppressed is not None:
+            self._refusals.append(self._entry(who, action, target, reason, REFUSED))
+            log_fields = _log_fields(who, action, target[:TEXT_CHARACTERS_MAX])
+            _logger.warning("permission denied", **log_fields, reason=reason, suppressed=suppressed)
+
+    def refused_login(self, who: Principal, reason: str, **details: str) -> None:
+        suppressed = self._count((who, reason, *details.values()))
+        if suppressed is not None:
+            self._refusals.append(self._entry(who, "log in", "", ": ".join((reason, *details.values())), REFUSED))
+            log_fields = _log_fields(who, "log in", "")
+            _logger.warning("login failed", **log_fields, reason=reason, suppressed=suppressed, **details)
+
+    def _entry(self, who: Principal, action: str, target: object, details: str, outcome: str) -> AuditEntry:
+        subject = who.subject
+        if who.subject_name not in ("", subject):
+            subject += f" ({who.subject_name})"
+        return AuditEntry(
+            time_ms=self._clock.wall_ms(),
+            user=_short_text(who.user),
             source=who.source,
             protocol=who.protocol,
             action=action,
-            target=target,
-            **fields,
+            target=_short_text(target),
+            refused=outcome == REFUSED,
+            details=_short_text(details),
+            subject=_short_text(subject),
+            outcome=outcome,
         )
-
-    def denied(self, who: Principal, reason: str, action: str = "request", target: str = "") -> None:
-        if (suppressed := self._count(who.user)) is not None:
-            self._keep(who, action, target, True, reason)
-            _logger.warning(
-                "permission denied",
-                user=who.user,
-                source=who.source,
-                protocol=who.protocol,
-                action=action,
-                target=target[:TEXT_CHARACTERS_MAX],
-                reason=reason,
-                suppressed=suppressed,
-            )
-
-    def refused_login(self, who: Principal, reason: str, **details: str) -> None:
-        if (suppressed := self._count((who, reason, *details.values()))) is not None:
-            self._keep(who, "log in", "", True, ": ".join((reason, *details.values())))
-            _logger.warning(
-                "login failed",
-                user=who.user,
-                source=who.source,
-                protocol=who.protocol,
-                action="log in",
-                target="",
-                reason=reason,
-                suppressed=suppressed,
-                **details,
-            )
-
-    def _keep(self, who: Principal, action: str, target: object, refused: bool, details: str) -> None:
-        user, target, details = (
-            str(each)[:TEXT_CHARACTERS_MAX].encode(errors="replace").decode()
-            for each in (who.user, target, details)
-        )
-        entry = AuditEntry(self._clock.wall_ms(), user, who.source, who.protocol, action, target, refused, details)
-        (self._refusals if refused else self._requests).append(entry)
 
     def _count(self, kind: object) -> int | None:
         """Return None if a refusal is not to be logged, and otherwise how many were left out before it."""
@@ -110,3 +151,14 @@ class AuditLog:
             self._windows.clear()
         self._windows[kind] = until_ns, count + 1
         return suppressed if count < REFUSALS_LOGGED else None
+
+
+def _log_fields(who: Principal, action: str, target: object) -> dict[str, Any]:
+    fields: dict[str, Any] = {"user": who.user, "source": who.source, "protocol": who.protocol}
+    if who.issuer:
+        fields |= {"issuer": who.issuer, "subject": who.subject, "subject_name": who.subject_name}
+    return fields | {"action": action, "target": target}
+
+
+def _short_text(value: object) -> str:
+    return str(value)[:TEXT_CHARACTERS_MAX].encode(errors="replace").decode()

@@ -6,7 +6,7 @@ import logging
 import sys
 import time
 from collections.abc import MutableMapping
-from typing import Any, TextIO
+from typing import Any, TextIO, cast
 
 import msgspec
 import structlog
@@ -19,6 +19,9 @@ REPEATS_MAX = 100
 REPEAT_WINDOW_S = 10
 EVENTS_MAX = 1_000
 """Maximum distinct log messages that the rate limiter tracks, which bounds its memory."""
+_AUDIT_LOGGER = "plait.audit"
+"""It logs at every level."""
+_NEVER_LIMITED = ("administrative request", "administrative outcome")
 
 Event = MutableMapping[str, Any]
 
@@ -71,7 +74,7 @@ def configure(log_format: str, level: str, shard: int | None = None) -> None:
     limiter = RateLimiter()
 
     def rate_limit(_: Any, method: str, event: Event) -> Event:
-        if method == "debug" or (event.get("event") == "administrative request" and "routine" not in event):
+        if method == "debug" or (event.get("event") in _NEVER_LIMITED and "routine" not in event):
             return event
         written, suppressed = limiter.admits(str(event.get("event")), time.monotonic())
         if not written:
@@ -79,6 +82,10 @@ def configure(log_format: str, level: str, shard: int | None = None) -> None:
         if suppressed:
             event["left_out"] = suppressed
         return event
+
+    def bind(sink: _StreamLogger, **arguments: Any) -> Any:
+        lowest = logging.INFO if sink.name == _AUDIT_LOGGER else LEVELS[level]
+        return structlog.make_filtering_bound_logger(lowest)(sink, **arguments)  # type: ignore[call-arg]  # a protocol
 
     processors: list[Any] = [rate_limit, structlog.processors.TimeStamper(fmt="iso", utc=True, key="time")]
     if shard is not None:
@@ -99,7 +106,7 @@ def configure(log_format: str, level: str, shard: int | None = None) -> None:
         ]
     structlog.configure(
         processors=processors,
-        wrapper_class=structlog.make_filtering_bound_logger(LEVELS[level]),
+        wrapper_class=cast(Any, bind),  # structlog only calls it
         logger_factory=lambda *names: _StreamLogger(sys.stderr, str(names[0]) if names else "plait"),
         cache_logger_on_first_use=True,
     )

@@ -54,6 +54,7 @@ async def export(call: Call, vhost: str | None = None) -> Json:
                 del row["vhost"]
         return head | sections
     found = await users.find_all(call)
+    call.cluster.audit("export definitions", "", reads="password hashes").end()
     return (
         head
         | sections

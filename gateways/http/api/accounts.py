@@ -98,7 +98,7 @@ async def audit(call: Call) -> Json:
         await call.broker.overview.audit().wait(),
         (await call.broker.overview.get().wait()).missing_nodes,
     )
-    searched = "user", "source", "protocol", "action", "target", "details"
+    searched = "user", "subject", "source", "protocol", "action", "target", "outcome", "details"
     return page_of(call, rows, call.env.clock.wall_ms(), searched, complete=not missing)
 
 

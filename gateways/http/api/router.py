@@ -124,7 +124,7 @@ class Api:
             return await self._session(request)
         credentials = decode_body(request, Credentials)
         principal, token = await self._logins.log_in(request, credentials.user, credentials.password)
-        self._broker.access.audit.request(principal, "log in over HTTP")
+        self._broker.access.audit.request(principal, "log in over HTTP").end()
         return self._describe_session(principal) | {"token": token}
 
     async def _log_out(self, request: HttpRequest) -> Json:

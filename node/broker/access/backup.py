@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from node.broker.access.guard import GuardedService
+from node.broker.audit import AuditedRequest
 from node.broker.backup.entries import Definitions, Page
 from node.broker.results import ArchiveStatus
 from node.partition.backup.exporter import ExportedPage
@@ -11,6 +14,8 @@ from plait.backup_protocol.operations import (
     ClaimCheckpoint,
     DescribeTarget,
     MoveRestored,
+    Operation,
+    ReadState,
     ReportArchive,
     TakeCut,
     decode_operation,
@@ -18,6 +23,8 @@ from plait.backup_protocol.operations import (
 from plait.backup_protocol.restores import RestoreJob, RestoreRequest, RestoreSource
 from plait.wire import Buffer
 from replication.runtime.promise import Promise
+
+SECRETS = "password hashes and access keys"
 
 
 class SessionBackup(GuardedService):
@@ -36,30 +43,42 @@ class SessionBackup(GuardedService):
         return await self._broker.archive.restores.describe()
 
     async def start_restore(self, request: RestoreRequest) -> RestoreJob:
-        self._guard.administer("restore from the archive", request.new_name, of=request.name, at_ms=request.at_ms)
-        return await self._broker.archive.restores.start(request)
+        with self._guard.administer(
+            "restore from the archive", request.new_name, of=request.name, at_ms=request.at_ms
+        ):
+            return await self._broker.archive.restores.start(request)
 
     def run(self, encoded: Buffer) -> Promise[Buffer]:
         self.require_access()
-        match operation := decode_operation(encoded):
+        operation = decode_operation(encoded)
+        audited = self._log(operation)
+        if audited is None:
+            return self._broker.archive.run(operation)
+        with audited:
+            return audited.follow(self._broker.archive.run(operation))
+
+    def _log(self, operation: Operation[Any]) -> AuditedRequest | None:
+        match operation:
             case TakeCut():
-                self._guard.log("back up the cluster", "", routine=operation.known_version >= 0)
+                return self._guard.log("back up the cluster", "", routine=operation.known_version >= 0)
             case DescribeTarget(with_entries=True):
-                self._guard.log("read the definitions for a restore", "")
+                return self._guard.log("read the definitions for a restore", "", reads=SECRETS)
+            case ReadState(part=part) if part.kind == "definitions":
+                return self._guard.log("read the definitions for a backup", "", reads=SECRETS)
             case AdvanceRestore(step="loaded" | "resumed"):
                 action = "restore" if operation.step == "loaded" else "resume expiry"
-                self._guard.log(action, ", ".join(operation.names))
+                return self._guard.log(action, ", ".join(operation.names))
             case MoveRestored(starts=True):
-                self._guard.log("add restored messages", operation.into)
+                return self._guard.log("add restored messages", operation.into)
             case ClaimCheckpoint(claim) if claim.takes_over and not claim.earlier_claim:
-                self._guard.log("take over an archive", claim.url)
+                return self._guard.log("take over an archive", claim.url)
             case ReportArchive(role="forgotten"):
-                self._guard.log("forget an archive", operation.url)
-        return self._broker.archive.run(operation)
+                return self._guard.log("forget an archive", operation.url)
+        return None
 
     def definitions(self, with_strings: bool) -> Promise[Definitions]:
-        self._guard.administer("back up or restore the cluster")
-        return self._broker.backup.definitions(with_strings)
+        with self._guard.administer("back up or restore the cluster", reads=SECRETS) as audited:
+            return audited.follow(self._broker.backup.definitions(with_strings))
 
     def offsets(self, coordinator: int, after: str) -> Promise[Page]:
         self._guard.require_administrator("back up the cluster")

@@ -10,8 +10,10 @@ from msgspec import to_builtins
 
 from cluster.auth.acls import DENY
 from cluster.auth.users import EVERYONE, User
+from cluster.catalogue.cluster_settings import NAMES as SETTING_NAMES
 from node.broker.access.guard import GuardedService
 from node.broker.admin.virtual_hosts import NamespaceInfo
+from node.broker.audit import AuditedRequest
 from node.broker.auth.permissions import AclEditor, Grant, UserPermissions
 from node.broker.auth.users import AccessKeyInfo, UserInfo
 from node.broker.results import ClusterStatus, SettingInfo
@@ -28,28 +30,37 @@ class SessionCluster(GuardedService):
         return self._broker.cluster.status()
 
     def change_node(self, node_id: int, state: str) -> Promise[None]:
-        self._guard.administer("change a node", node_id, state=state)
-        return self._broker.cluster.change_node(node_id, state)
+        with self._guard.administer("change a node", node_id, state=state) as audited:
+            return audited.follow(self._broker.cluster.change_node(node_id, state))
 
     def check_may_import(self) -> None:
         self._guard.require_administrator("import, apply or export definitions")
 
-    def log_applied(self, action: str, place: str, fields: list[str]) -> None:
-        self._guard.log(f"apply definitions: {action}", place, fields=fields)
+    def log_applied(
+        self, action: str, place: str, changes: Mapping[str, tuple[Any, Any]], forced: bool
+    ) -> AuditedRequest:
+        """`changes` has the old and the new value of each field."""
+        values = {name: new for name, (_, new) in changes.items() if new is not None}
+        was = {name: old for name, (old, _) in changes.items() if old is not None}
+        return self._guard.log(
+            f"apply definitions: {action}", place, values=values, was=was, forced=forced, fields=list(changes)
+        )
 
     def settings(self) -> Promise[list[SettingInfo]]:
         self._guard.require_administrator("see cluster settings")
         return self._broker.cluster.settings()
 
     def change_settings(self, values: Mapping[str, Any], reset: Sequence[str]) -> Promise[list[SettingInfo]]:
-        self._guard.administer("change cluster settings", [*values, *reset], settings=dict(values))
-        return self._broker.cluster.change_settings(values, reset)
+        names = [*values, *reset]
+        was = {name: getattr(self._guard.catalogue.settings, name) for name in SETTING_NAMES if name in names}
+        with self._guard.administer("change cluster settings", names, settings=dict(values), was=was) as audited:
+            return audited.follow(self._broker.cluster.change_settings(values, reset))
 
 
 class SessionUsers(GuardedService):
     def create(self, name: str, password_hash: str, administrator: bool) -> Promise[None]:
-        self._guard.administer("create a user", name, administrator=administrator)
-        return self._broker.users.create(name, password_hash, administrator)
+        with self._guard.administer("create a user", name, administrator=administrator) as audited:
+            return audited.follow(self._broker.users.create(name, password_hash, administrator))
 
     def put(
         self,
@@ -65,16 +76,26 @@ class SessionUsers(GuardedService):
         `rabbitmq_hash` is (hashing_algorithm, password_hash), and counts only without `password`.
         """
         sets_password = password is not None or rabbitmq_hash is not None
-        self._guard.administer("create or update a user", name, tags=list(tags), sets_password=sets_password)
-        password_hash = import_hash(*rabbitmq_hash) if rabbitmq_hash and password is None else None
-        return self._broker.users.put(name, password, password_hash, tags, keeps_logins)
+        with self._guard.administer(
+            "create or update a user", name, tags=list(tags), sets_password=sets_password, was=self._tags(name)
+        ) as audited:
+            password_hash = import_hash(*rabbitmq_hash) if rabbitmq_hash and password is None else None
+            return audited.follow(self._broker.users.put(name, password, password_hash, tags, keeps_logins))
 
     def put_hashed(self, name: str, password_hash: str | None, tags: Sequence[str]) -> Promise[bool]:
         """Like `put`, with a hash in its stored form."""
-        self._guard.administer(
-            "create or update a user", name, tags=list(tags), sets_password=password_hash is not None
-        )
-        return self._broker.users.put(name, None, password_hash, tags)
+        with self._guard.administer(
+            "create or update a user",
+            name,
+            tags=list(tags),
+            sets_password=password_hash is not None,
+            was=self._tags(name),
+        ) as audited:
+            return audited.follow(self._broker.users.put(name, None, password_hash, tags))
+
+    def _tags(self, name: str) -> dict[str, list[str]] | None:
+        user = self._guard.catalogue.definitions.users.get(name)
+        return {"tags": list(user.tags)} if user else None
 
     def names(self) -> Promise[list[UserPermissions]]:
         self._guard.require_administrator("list users")
@@ -118,8 +139,8 @@ class SessionUsers(GuardedService):
     def set_password(self, name: str, password_hash: str) -> Promise[None]:
         """Change a password. Every user may change their own."""
         self._require_self_or_administrator(name, "change another user's password")
-        self._guard.log("change a password", name)
-        return self._broker.users.set_password(name, password_hash)
+        with self._guard.log("change a password", name) as audited:
+            return audited.follow(self._broker.users.set_password(name, password_hash))
 
     async def set_plain_password(self, name: str, password: str) -> None:
         self._require_self_or_administrator(name, "change another user's password")
@@ -131,34 +152,35 @@ class SessionUsers(GuardedService):
 
     def rotate_password(self, name: str, password_hash: str, keep_old_ms: int) -> Promise[None]:
         self._require_self_or_administrator(name, "change another user's password")
-        self._guard.log("change a password", name, keep_old_ms=keep_old_ms)
-        return self._broker.users.rotate_password(name, password_hash, keep_old_ms)
+        with self._guard.log("change a password", name, keep_old_ms=keep_old_ms) as audited:
+            return audited.follow(self._broker.users.rotate_password(name, password_hash, keep_old_ms))
 
     def disconnect(self, name: str) -> Promise[None]:
-        self._guard.administer("close a user's connections", name)
-        return self._broker.users.disconnect(name)
+        with self._guard.administer("close a user's connections", name) as audited:
+            return audited.follow(self._broker.users.disconnect(name))
 
     def set_credential(self, name: str, mechanism: str, password_hash: str) -> Promise[None]:
-        self._guard.administer("change a SCRAM credential", name, mechanism=mechanism, deletes=not password_hash)
-        return self._broker.users.set_credential(name, mechanism, password_hash)
+        with self._guard.administer(
+            "change a SCRAM credential", name, mechanism=mechanism, deletes=not password_hash
+        ) as audited:
+            return audited.follow(self._broker.users.set_credential(name, mechanism, password_hash))
 
     def credentials(self) -> Promise[dict[str, dict[str, int]]]:
         self._guard.require_administrator("list SCRAM credentials")
         return self._broker.users.credentials()
 
     def set_administrator(self, name: str, administrator: bool) -> Promise[None]:
-        self._guard.administer("promote a user" if administrator else "demote a user", name)
-        return self._broker.users.set_administrator(name, administrator)
+        with self._guard.administer("promote a user" if administrator else "demote a user", name) as audited:
+            return audited.follow(self._broker.users.set_administrator(name, administrator))
 
     def delete(self, name: str) -> Promise[None]:
-        self._guard.administer("delete a user", name)
-        return self._broker.users.delete(name)
+        with self._guard.administer("delete a user", name) as audited:
+            return audited.follow(self._broker.users.delete(name))
 
     def create_key(self, user: str, key_id: str, secret: str) -> Promise[None]:
         self._require_self_or_administrator(user, "create another user's access key")
         promise = self._broker.users.create_key(user, key_id, secret)
-        self._guard.log("create an access key", user, key_id=key_id)
-        return promise
+        return self._guard.log("create an access key", user, key_id=key_id).follow(promise)
 
     def keys(self, user: str) -> Promise[list[AccessKeyInfo]]:
         self._require_self_or_administrator(user, "list another user's access keys")
@@ -168,7 +190,7 @@ class SessionUsers(GuardedService):
         self._require_self_or_administrator(user, "delete another user's access key")
         deleted = self._broker.users.delete_key(user, key_id)
         # Logged on success only, because a wrong id may be a pasted secret.
-        return deleted.map(lambda _: self._guard.log("delete an access key", user, key_id=key_id))
+        return deleted.map(lambda _: self._guard.log("delete an access key", user, key_id=key_id).end())
 
     def _require_self_or_administrator(self, user: str, action: str) -> None:
         if not user or user != self._guard.user:
@@ -179,27 +201,37 @@ class SessionUsers(GuardedService):
 
 class SessionIssuers(GuardedService):
     def put(self, fields: dict[str, Any], key_set: bytes) -> Promise[None]:
-        self._guard.administer("trust a token issuer", fields.get("name"), settings=fields)
-        return self._broker.issuers.put(fields, key_set)
+        old = self._guard.catalogue.accounts.issuers.by_name.get(str(fields.get("name")))
+        was = {name: value for name, value in old.to_fields().items() if name != "keys"} if old else None
+        with self._guard.administer(
+            "trust a token issuer", fields.get("name"), settings=fields, was=was
+        ) as audited:
+            return audited.follow(self._broker.issuers.put(fields, key_set))
 
     def all(self) -> Promise[list[dict[str, Any]]]:
         self._guard.require_administrator("list token issuers")
         return self._broker.issuers.all()
 
     def delete(self, name: str) -> Promise[None]:
-        self._guard.administer("remove a token issuer", name)
-        return self._broker.issuers.delete(name)
+        with self._guard.administer("remove a token issuer", name) as audited:
+            return audited.follow(self._broker.issuers.delete(name))
 
 
 class SessionPermissions(GuardedService):
     def grant(self, user: str, grant: Grant) -> Promise[list[Grant]]:
-        self._guard.administer("add ACLs" if grant.acls else "grant permissions", user, **to_builtins(grant))
-        self._log_effects(user, grant, remove=False)
-        return self._broker.permissions.grant(user, grant)
+        with self._guard.administer(
+            "add ACLs" if grant.acls else "grant permissions", user, **to_builtins(grant)
+        ) as audited:
+            self._log_effects(user, grant, remove=False)
+            return audited.follow(self._broker.permissions.grant(user, grant))
 
     def effects_on_others(self, user: str, grant: Grant, remove: bool, everything: bool) -> list[str]:
         self._guard.require_administrator("revoke permissions" if remove else "grant permissions")
         return self._broker.permissions.effects_on_others(user, grant, remove, everything)
+
+    def _held(self, user: str, grant: Grant) -> object:
+        host = self._guard.catalogue.definitions.hosts.name_of(grant.namespace)
+        return to_builtins(self._broker.permissions.grant_in(user, host))
 
     def _log_effects(self, user: str, grant: Grant, remove: bool, everything: bool = False) -> None:
         """Kafka's protocol has no warnings, so this is where its users learn of them."""
@@ -214,13 +246,18 @@ class SessionPermissions(GuardedService):
         return self._broker.permissions.grant_in(user, self._guard.catalogue.definitions.hosts.name_of(namespace))
 
     def replace(self, user: str, grant: Grant) -> Promise[bool]:
-        self._guard.administer("set permissions", user, **to_builtins(grant))
-        return self._broker.permissions.replace(user, grant)
+        with self._guard.administer(
+            "set permissions", user, **to_builtins(grant), was=self._held(user, grant)
+        ) as audited:
+            return audited.follow(self._broker.permissions.replace(user, grant))
 
     def revoke(self, user: str, grant: Grant, everything: bool) -> Promise[list[Grant]]:
-        self._guard.administer("revoke permissions", user, **to_builtins(grant), everything=everything)
-        self._log_effects(user, grant, remove=True, everything=everything)
-        return self._broker.permissions.revoke(user, grant, everything)
+        was = self._held(user, grant)
+        with self._guard.administer(
+            "revoke permissions", user, **to_builtins(grant), everything=everything, was=was
+        ) as audited:
+            self._log_effects(user, grant, remove=True, everything=everything)
+            return audited.follow(self._broker.permissions.revoke(user, grant, everything))
 
     def by_principal(self, to_change: bool) -> Promise[dict[str, Grant]]:
         """Return the permissions of each user in its default namespace, and of EVERYONE in the session's."""
@@ -247,26 +284,29 @@ class SessionPermissions(GuardedService):
         def change(user: str, right: str, rule: str, remove: bool) -> Promise[Any]:
             namespace = guard.catalogue.accounts.principal(user or guard.user).namespace
             grant = Grant(namespace, **{"read": [], "write": [], "configure": [], right: [rule]})
-            guard.log(f"{'revoke' if remove else 'grant'} permissions", user or "*", **to_builtins(grant))
-            self._log_effects(user, grant, remove)
-            if right == "acls":
-                return permissions.change_acl(user, namespace, rule, remove)
-            return permissions.revoke(user, grant, False)
+            with guard.log(
+                f"{'revoke' if remove else 'grant'} permissions", user or "*", **to_builtins(grant)
+            ) as audited:
+                self._log_effects(user, grant, remove)
+                if right == "acls":
+                    return audited.follow(permissions.change_acl(user, namespace, rule, remove))
+                return audited.follow(permissions.revoke(user, grant, False))
 
         return change
 
     def set_default_namespace(self, user: str, namespace: str) -> Promise[None]:
-        self._guard.administer("set a default namespace", user, namespace=namespace)
-        return self._broker.permissions.set_default_namespace(user, namespace)
+        was = {"namespace": self._guard.catalogue.accounts.principal(user).namespace}
+        with self._guard.administer("set a default namespace", user, namespace=namespace, was=was) as audited:
+            return audited.follow(self._broker.permissions.set_default_namespace(user, namespace))
 
     def namespaces(self) -> Promise[list[NamespaceInfo]]:
         self._guard.require_administrator("list namespaces")
         return self._broker.hosts.namespaces()
 
     def create_namespace(self, name: str, adopt: bool) -> Promise[list[str]]:
-        self._guard.administer("create a namespace", name, adopt=adopt)
-        return self._broker.hosts.create_namespace(name, adopt)
+        with self._guard.administer("create a namespace", name, adopt=adopt) as audited:
+            return audited.follow(self._broker.hosts.create_namespace(name, adopt))
 
     def delete_namespace(self, name: str, force: bool = False) -> Promise[None]:
-        self._guard.administer("delete a namespace", name)
-        return self._broker.hosts.delete(name, force)
+        with self._guard.administer("delete a namespace", name) as audited:
+            return audited.follow(self._broker.hosts.delete(name, force))

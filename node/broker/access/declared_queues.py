@@ -26,8 +26,8 @@ class SessionDeclaredQueues(MeteredService):
 
     def delete(self, name: str, topic_id: int, if_empty: bool) -> Promise[bool]:
         key = self._guard.key("configure", name)
-        self._guard.log("delete", key, routine=self._guard.is_temporary(key))
-        return self._broker.declared.delete(key, topic_id, if_empty)
+        with self._guard.log("delete", key, routine=self._guard.is_temporary(key)) as audited:
+            return audited.follow(self._broker.declared.delete(key, topic_id, if_empty))
 
     def temporary_name(self, token: str) -> str:
         self._guard.require_login()

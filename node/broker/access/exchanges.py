@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from cluster.exchanges.table import ALTERNATE_ARGUMENTS, DEFAULT_EXCHANGE
 from node.broker.access.guard import Guard
 from node.broker.access.meter import Meter, MeteredService, message_bytes
+from node.broker.audit import AuditedRequest
 from node.broker.auth.rights import Right
 from node.broker.exchanges.admin import BindingInfo, ExchangeInfo
 from node.broker.exchanges.publisher import Destinations, Plan
@@ -44,22 +45,27 @@ class SessionExchanges(MeteredService):
             if alternate and isinstance(alternate, str):
                 self.require("read", exchange.name)
                 self.require("write", alternate)
-        if find_exchange(self._catalogue, self._namespace, exchange.name) is None:
-            self._guard.log("create exchange", exchange.name, namespace=self._namespace)
-        return self._broker.exchanges.declare(self._namespace, exchange)
+        if find_exchange(self._catalogue, self._namespace, exchange.name) is not None:
+            return self._broker.exchanges.declare(self._namespace, exchange)
+        with self._guard.log(
+            "create exchange", exchange.name, namespace=self._namespace, type=exchange.type
+        ) as audited:
+            return audited.follow(self._broker.exchanges.declare(self._namespace, exchange))
 
     def delete(self, name: str, if_unused: bool = False) -> Promise[None]:
         self.require("configure", name)
-        self._guard.log("delete exchange", name, namespace=self._namespace)
-        return self._broker.exchanges.delete(self._namespace, name, if_unused)
+        with self._guard.log("delete exchange", name, namespace=self._namespace) as audited:
+            return audited.follow(self._broker.exchanges.delete(self._namespace, name, if_unused))
 
     def bind(self, binding: BindingInfo, client: str = "") -> Promise[None]:
-        binding = self._authorized("bind", binding)
-        return self._broker.exchanges.bind(self._namespace, binding, client)
+        binding = self.check_binding(binding)
+        with self._log_binding("bind", binding) as audited:
+            return audited.follow(self._broker.exchanges.bind(self._namespace, binding, client))
 
     def unbind(self, binding: BindingInfo, client: str = "") -> Promise[None]:
-        binding = self._authorized("unbind", binding)
-        return self._broker.exchanges.unbind(self._namespace, binding, client)
+        binding = self.check_binding(binding)
+        with self._log_binding("unbind", binding) as audited:
+            return audited.follow(self._broker.exchanges.unbind(self._namespace, binding, client))
 
     def is_bound(self, binding: BindingInfo) -> bool:
         """Return whether this node's catalogue has a binding. Raises NameInvalid or BadRequest."""
@@ -255,13 +261,16 @@ class SessionExchanges(MeteredService):
             self.require("write", binding.destination)
         return binding
 
-    def _authorized(self, action: str, binding: BindingInfo) -> BindingInfo:
-        binding = self.check_binding(binding)
+    def _log_binding(self, action: str, binding: BindingInfo) -> AuditedRequest:
         is_routine = binding.to == "queue" and self._guard.is_temporary(binding.destination)
-        self._guard.log(
-            action, binding.source, namespace=self._namespace, destination=binding.destination, routine=is_routine
+        return self._guard.log(
+            action,
+            binding.source,
+            namespace=self._namespace,
+            destination=binding.destination,
+            routing_key=binding.routing_key,
+            routine=is_routine,
         )
-        return binding
 
     def require(self, right: Right, exchange: str) -> None:
         if not self.may(exchange, right):

@@ -59,10 +59,17 @@ class SessionFanouts(MeteredService):
         key = queue and self._guard.key("write", queue)
         if dead_letter := attributes.get(DEAD_LETTER):
             attributes = {**attributes, DEAD_LETTER: self._guard.key("write", dead_letter)}
-        self._guard.log(
-            "configure an SNS topic", name, namespace=self._namespace, queue=key, attributes=[*attributes]
-        )
-        return self._broker.exchanges.configure_fanout(self._namespace, name, key, create, attributes)
+        with self._guard.log(
+            "configure an SNS topic",
+            name,
+            namespace=self._namespace,
+            queue=key,
+            attributes=[*attributes],
+            values=f"{attributes!s:.1000}",
+        ) as audited:
+            return audited.follow(
+                self._broker.exchanges.configure_fanout(self._namespace, name, key, create, attributes)
+            )
 
     def names(self, rights: Sequence[Right] = ("any",)) -> list[str]:
         """List the fanout exchanges on which the user has any of `rights`, sorted."""

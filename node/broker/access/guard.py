@@ -14,6 +14,7 @@ from cluster.auth.principal import Principal
 from cluster.auth.producer_ids import is_foreign, owner_tag
 from cluster.catalogue.topics import Topic
 from node.broker.access.localize import localize
+from node.broker.audit import AuditedRequest
 from node.broker.auth.access_control import AccessControl
 from node.broker.auth.rights import CONFIGURE, DENIED_BY, Right, decide
 from node.broker.consume.attachment import Attachment
@@ -261,13 +262,14 @@ class Guard:
             advice = "ask an administrator to do it, or to run `plait user promote`"
             self.refuse(f"administrator permission, which is needed to {action}", advice, "cluster", (action, ""))
 
-    def administer(self, action: str, target: object = "", **fields: object) -> None:
+    def administer(self, action: str, target: object = "", **fields: object) -> AuditedRequest:
         """Check and log a change to the cluster."""
         self.require_administrator(action)
-        self.log(action, target, **fields)
+        return self.log(action, target, **fields)
 
-    def log(self, action: str, target: object, **fields: object) -> None:
-        self._control.audit.request(self.who, action, target, **fields)
+    def log(self, action: str, target: object, **fields: object) -> AuditedRequest:
+        """Use the result in a `with` statement, which logs the outcome."""
+        return self._control.audit.request(self.who, action, target, **fields)
 
     def is_temporary(self, key: str) -> bool:
         """Return whether a queue belongs to a connection, so that changes to it are routine."""

@@ -49,8 +49,8 @@ class SessionOverview(GuardedService):
         guard = self._guard
         if not guard.user or connection.user != guard.user:
             guard.require_administrator("close another user's connection")
-        guard.log("close a connection", connection.address, owner=connection.user, reason=reason)
-        return self._broker.overview.close_connection(connection, reason)
+        with guard.log("close a connection", connection.address, owner=connection.user, reason=reason) as audited:
+            return audited.follow(self._broker.overview.close_connection(connection, reason))
 
     async def _visible(self) -> Overview:
         guard, names, clock = self._guard, self._guard.names, self._broker.overview.clock

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import ExitStack
 
 from cluster.policies.policy import (
     IMPORTED_KEYS,
@@ -16,6 +17,7 @@ from cluster.policies.settings import may_discard
 from node.broker.access.exchanges import SessionExchanges
 from node.broker.access.guard import GRANT_ADVICE, Guard, GuardedService
 from node.broker.admin.previews import Change
+from node.broker.audit import AuditedRequest
 from node.broker.facade import Broker
 from node.monitoring.totals import in_slices
 from plait.wire.errors import SettingInvalid
@@ -50,10 +52,10 @@ class SessionPolicies(GuardedService):
         async def put() -> bool:
             if not guard.may_all("configure"):
                 await self.changes(*policies)
-            for each in policies:
-                fields = {"operator": each.operator, "pattern": each.pattern, "definition": each.definition}
-                guard.log("set policy", each.name, namespace=guard.names.name, **fields)
-            return await self._broker.policies.put(guard.names.name, policies)
+            with ExitStack() as audited:
+                for policy in policies:
+                    audited.enter_context(self._log("set policy", policy.name, policy.operator, **_values(policy)))
+                return await self._broker.policies.put(guard.names.name, policies)
 
         return spawn(self._broker.tasks, "broker/put policy", put())
 
@@ -63,10 +65,17 @@ class SessionPolicies(GuardedService):
         async def delete() -> bool:
             if not self._guard.may_all("configure"):  # a stricter policy may take its place
                 await self.changes(deleted=(name, operator))
-            self._guard.log("delete policy", name, namespace=self._guard.names.name, operator=operator)
-            return await self._broker.policies.delete(self._guard.names.name, name, operator).wait()
+            with self._log("delete policy", name, operator):
+                return await self._broker.policies.delete(self._guard.names.name, name, operator).wait()
 
         return spawn(self._broker.tasks, "broker/delete policy", delete())
+
+    def _log(self, action: str, name: str, operator: bool, **fields: object) -> AuditedRequest:
+        namespace = self._guard.names.name
+        definitions = self._guard.catalogue.definitions
+        old = definitions.policies.get(definitions.hosts.name_of(namespace), name, operator)
+        was = _values(old) if old else None
+        return self._guard.log(action, name, namespace=namespace, operator=operator, **fields, was=was)
 
     async def changes(
         self, *put: Policy, deleted: tuple[str, bool] | None = None, imported: bool = False
@@ -144,3 +153,7 @@ class SessionPolicies(GuardedService):
                 self._exchanges.require("write", target)
             elif not guard.may_all("write"):  # it also redirects the queues that name another exchange themselves
                 guard.refuse(f"write permission on every name ('*'), which a policy with {name} needs")
+
+
+def _values(policy: Policy) -> dict[str, object]:
+    return {name: getattr(policy, name) for name in ("pattern", "apply_to", "priority", "definition")}

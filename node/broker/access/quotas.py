@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from cluster.catalogue.quotas import check_quotas
+from cluster.catalogue.quotas import Holder, check_quotas
 from node.broker.access.guard import GuardedService
 from node.broker.quotas.admin import QuotaInfo
 from plait.wire.quotas import USER
@@ -20,8 +20,9 @@ class SessionQuotas(GuardedService):
 
     def change(self, kind: str, name: str, limits: Mapping[str, Any]) -> Promise[None]:
         self.check(kind, name, limits)
-        self._guard.log("set quota", name, kind=kind, limits=limits)
-        return self._broker.quotas.change(kind, name, limits)
+        was = self._guard.catalogue.definitions.quotas.limits.get(Holder(kind, name), {})
+        with self._guard.log("set quota", name, kind=kind, limits=limits, was=was) as audited:
+            return audited.follow(self._broker.quotas.change(kind, name, limits))
 
     def configured(self) -> Promise[list[tuple[str, str, dict[str, int]]]]:
         """List (kind, name, limits) as they were set."""

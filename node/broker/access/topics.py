@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from msgspec import convert
 
 from cluster.catalogue.topics import Expected
 from cluster.model.commands import CreateTopic
-from cluster.model.subscription_settings import check_same
+from cluster.model.subscription_settings import SubscriptionSettings, check_same
 from node.broker.access.exchanges import DEFAULT_EXCHANGE_ALIAS
 from node.broker.access.guard import DENY_ADVICE, Guard, GuardedService
 from node.broker.auth.rights import Right
@@ -33,20 +34,23 @@ class SessionAdmin(GuardedService):
         key, settings = guard.key(right, name), guard.names.qualify_settings(settings)
         guard.require_host()
         is_reply_queue = kind == "queue" and settings == REPLY_QUEUE_SETTINGS and reply_queue_owner(key)
-        if not (is_reply_queue and guard.may(key, "read")):
-            if not (guard.may(key, "create") and _may_dead_letter(guard, key, settings)):
-                return guard.localized(self._broker.when_current(lambda: self._declare(kind, key, settings)))
-            is_routine = guard.catalogue.topic(key) is not None or bool(settings.get("exclusive"))
-            guard.log(f"create {kind}", key, routine=is_routine)
-        return guard.localized(self._broker.admin.create(kind, key, settings, guard.user))
+        if is_reply_queue and guard.may(key, "read"):
+            return guard.localized(self._broker.admin.create(kind, key, settings, guard.user))
+        if not (guard.may(key, "create") and _may_dead_letter(guard, key, settings)):
+            return guard.localized(self._broker.when_current(lambda: self._declare(kind, key, settings)))
+        is_routine = guard.catalogue.topic(key) is not None or bool(settings.get("exclusive"))
+        with guard.log(
+            f"create {kind}", key, settings={} if is_routine else _logged(settings), routine=is_routine
+        ) as audited:
+            return audited.follow(guard.localized(self._broker.admin.create(kind, key, settings, guard.user)))
 
     def _declare(self, kind: str, key: str, settings: dict[str, Any]) -> Promise[TopicInfo]:
         guard = self._guard
         if guard.catalogue.topic(key) is None:
             guard.require("create", key)
             _require_dead_letter(guard, key, settings)
-            guard.log(f"create {kind}", key)
-            return self._broker.admin.create(kind, key, settings, guard.user)
+            with guard.log(f"create {kind}", key, settings=_logged(settings)) as audited:
+                return audited.follow(self._broker.admin.create(kind, key, settings, guard.user))
         guard.catalogue.check_create(CreateTopic(kind, key, settings, 0))
         return self._broker.admin.describe(key, True)
 
@@ -55,23 +59,28 @@ class SessionAdmin(GuardedService):
 
     def resize(self, name: str, partitions: int, replicas: int) -> Promise[TopicInfo]:
         key = self._guard.key("configure" if replicas else "alter", name)
-        self._guard.log("resize", key, partitions=partitions, replicas=replicas)
-        return self._guard.localized(self._broker.admin.resize(key, partitions, replicas))
+        topic = self._guard.catalogue.topic(key)
+        was = _were(topic and topic.declared, ("partitions", "replicas"))
+        with self._guard.log("resize", key, partitions=partitions, replicas=replicas, was=was) as audited:
+            return audited.follow(self._guard.localized(self._broker.admin.resize(key, partitions, replicas)))
 
     def change(self, name: str, settings: dict[str, Any], expected: Expected | None = None) -> Promise[TopicInfo]:
         guard = self._guard
         key, settings = guard.key("alter_configs", name), guard.names.qualify_settings(settings)
         _require_dead_letter(guard, key, settings)
-        guard.log("change settings", key, settings={name: f"{value!s:.100}" for name, value in settings.items()})
-        return guard.localized(self._broker.admin.change(key, settings, expected))
+        topic = guard.catalogue.topic(key)
+        with guard.log(
+            "change settings", key, settings=_logged(settings), was=_were(topic and topic.declared, settings)
+        ) as audited:
+            return audited.follow(guard.localized(self._broker.admin.change(key, settings, expected)))
 
     def delete_key(self, name: str) -> str:
         return self._guard.key("delete_any" if self._guard.acl("cluster", "delete") else "delete", name)
 
     def delete(self, name: str, topic_id: int = 0) -> Promise[None]:
         key = self.delete_key(name)
-        self._guard.log("delete", key)
-        return self._broker.admin.delete(key, topic_id)
+        with self._guard.log("delete", key) as audited:
+            return audited.follow(self._broker.admin.delete(key, topic_id))
 
     def names(self, kind: str, after_id: int = -1) -> Promise[list[TopicInfo]]:
         """List the topics and queues on which the user has any right, or the page of them after `after_id`."""
@@ -102,8 +111,8 @@ class SessionQueues(GuardedService):
 
     def purge(self, name: str, leased: bool, before: dict[int, int] | None, topic_id: int) -> Promise[int]:
         key = self.purge_key(name)
-        self._guard.log("purge", key)
-        return self._broker.queues.purge(key, leased, before, topic_id)
+        with self._guard.log("purge", key) as audited:
+            return audited.follow(self._broker.queues.purge(key, leased, before, topic_id))
 
     async def forget_dedup_ids(self, name: str) -> None:
         await self._broker.queues.forget_dedup_ids(self._guard.key("read", name))
@@ -122,16 +131,17 @@ class SessionQueues(GuardedService):
         def start() -> Promise[list[RedriveProgress]]:
             if not spec.target:
                 self._require_sources(key, spec)
-            guard.log("redrive", key)
-            return self._broker.queues.redrive(key, spec)
+            with guard.log("redrive", key, to=spec.target) as audited:
+                return audited.follow(self._broker.queues.redrive(key, spec))
 
         return guard.localized(self._broker.when_current(start))
 
     def redrives(self, name: str, stop: bool = False) -> Promise[list[RedriveProgress]]:
         key = self._guard.key("read", name)
-        if stop:
-            self._guard.log("stop redrive", key)
-        return self._guard.localized(self._broker.queues.redrives(key, stop))
+        if not stop:
+            return self._guard.localized(self._broker.queues.redrives(key, stop))
+        with self._guard.log("stop redrive", key) as audited:
+            return audited.follow(self._guard.localized(self._broker.queues.redrives(key, stop)))
 
     def _require_sources(self, key: str, spec: RedriveSpec) -> None:
         """Check every source that a message could return to. Headers name it, and a producer can forge them."""
@@ -163,8 +173,17 @@ class SessionSubscriptions(GuardedService):
         key, name = guard.key("read", topic), guard.group_key(name)
         settings = guard.names.qualify_settings(settings)
         if _may_dead_letter(guard, key, settings):
-            return guard.localized(self._broker.subscriptions.subscribe(key, name, settings))
+            is_routine = self._settings_of(key, name) is not None or settings.get("durable") is False
+            with guard.log(
+                "create subscription", key, subscription=name, settings=_logged(settings), routine=is_routine
+            ) as audited:
+                return audited.follow(guard.localized(self._broker.subscriptions.subscribe(key, name, settings)))
         return guard.localized(self._broker.when_current(lambda: self._declare(key, name, settings)))
+
+    def _settings_of(self, key: str, name: str) -> SubscriptionSettings | None:
+        topic = self._guard.catalogue.topic(key)
+        found = self._guard.catalogue.subscriptions.get(topic.topic_id, name) if topic else None
+        return found.settings if found else None
 
     def _declare(self, key: str, name: str, settings: dict[str, Any]) -> Promise[SubscriptionInfo]:
         """Confirm an existing subscription for a user who may not write to its dead-letter queue."""
@@ -182,28 +201,33 @@ class SessionSubscriptions(GuardedService):
         key, name = self.configure_keys(topic, name, "alter_configs")
         settings = guard.names.qualify_settings(settings)
         _require_dead_letter(guard, key, settings)
-        guard.log("change subscription", key, subscription=name)
-        return guard.localized(self._broker.subscriptions.change(key, name, settings))
+        was = _were(self._settings_of(key, name), settings)
+        with guard.log(
+            "change subscription", key, subscription=name, settings=_logged(settings), was=was
+        ) as audited:
+            return audited.follow(guard.localized(self._broker.subscriptions.change(key, name, settings)))
 
     def unsubscribe(self, topic: str, name: str, shared: bool) -> Promise[None]:
         key, name = self.configure_keys(topic, name, "delete")
-        self._guard.log("delete subscription", key, subscription=name)
-        return self._broker.subscriptions.unsubscribe(key, name, shared)
+        with self._guard.log("delete subscription", key, subscription=name) as audited:
+            return audited.follow(self._broker.subscriptions.unsubscribe(key, name, shared))
 
     def seek(
         self, topic: str, name: str, shared: bool, partition: int, start: str | int, start_ms: int | None
     ) -> Promise[list[tuple[int, int]]]:
         key, name = self.read_keys(topic, name)
-        self._guard.log("seek", key, subscription=name)
-        return self._broker.subscriptions.seek(key, name, shared, partition, start, start_ms)
+        with self._guard.log(
+            "seek", key, subscription=name, partition=partition, to=start, to_ms=start_ms
+        ) as audited:
+            return audited.follow(self._broker.subscriptions.seek(key, name, shared, partition, start, start_ms))
 
     async def reset_offsets(self, topic: str, name: str, offsets: list[tuple[int, int]]) -> None:
         """Set the (partition, offset) pairs of a group without members. Raises PlaitError."""
         key, name = self.read_keys(topic, name)
-        self._guard.log("reset offsets", key, group=name)
-        # Unlike a seek, a commit is refused if a member has joined. The seek then moves readers that never join.
-        await self._broker.offsets.commit(name, key, offsets).wait()
-        await self._broker.subscriptions.seek_offsets(key, name, offsets).wait()
+        with self._guard.log("reset offsets", key, group=name, offsets=offsets):
+            # Unlike a seek, a commit is refused if a member has joined. The seek then moves readers that never join.
+            await self._broker.offsets.commit(name, key, offsets).wait()
+            await self._broker.subscriptions.seek_offsets(key, name, offsets).wait()
 
     def position(self, topic: str, name: str, known: int, wait_ms: int) -> Promise[Position]:
         key, name = self._guard.key("read", topic), self._guard.group_key(name)
@@ -256,3 +280,12 @@ def _exchange_key(guard: Guard, source: str, settings: dict[str, Any]) -> str | 
     if namespace := guard.names.owner(source)[0] or unregistered:
         return f"{namespace}.{name}"
     return name if guard.names.owner(name) == ("", name) else ESCAPE + name
+
+
+def _logged(settings: Mapping[str, Any]) -> dict[str, str]:
+    """The values are not validated yet, and may be long."""
+    return {name: f"{value!s:.1000}" for name, value in settings.items()}
+
+
+def _were(settings: object, names: Iterable[str]) -> dict[str, str]:
+    return _logged({name: getattr(settings, name) for name in names if hasattr(settings, name)})

@@ -201,10 +201,12 @@ class SessionTopology(GuardedService):
         self._guard.require_administrator("move replicas")
 
     def request_move(self, topic: TopicView, partition: int, nodes: Sequence[int] | None) -> Promise[None]:
-        self._guard.administer("move replicas", topic.name, partition=partition, nodes=f"{nodes!r:.100}")
-        if pinned_node(topic.settings):
-            raise BadRequest(f"{topic.name} is an exclusive queue, which stays on its connection's node")
-        return self._broker.topology.request_move(topic.groups[partition], nodes)
+        with self._guard.administer(
+            "move replicas", topic.name, partition=partition, nodes=f"{nodes!r:.100}"
+        ) as audited:
+            if pinned_node(topic.settings):
+                raise BadRequest(f"{topic.name} is an exclusive queue, which stays on its connection's node")
+            return audited.follow(self._broker.topology.request_move(topic.groups[partition], nodes))
 
     def quorum(self) -> Promise[Quorum]:
         self._require_monitor()

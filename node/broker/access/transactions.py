@@ -79,9 +79,10 @@ class SessionTransactions(GuardedService):
 
     def end(self, key: TransactionKey, committed: bool) -> Promise[Decision]:
         def end(stored: TransactionKey) -> Promise[Decision]:
-            if not committed and self._begun.get(stored.name) != stored:
-                self._guard.log("abort transaction", stored.name)
-            return self._broker.transactions.end(stored, committed)
+            if committed or self._begun.get(stored.name) == stored:
+                return self._broker.transactions.end(stored, committed)
+            with self._guard.log("abort transaction", stored.name) as audited:
+                return audited.follow(self._broker.transactions.end(stored, committed))
 
         return self._in(key, end)
 

@@ -25,8 +25,8 @@ class SessionHosts(GuardedService):
         return self._guard.catalogue.definitions.hosts.of_namespace(namespace) or VirtualHost(namespace, namespace)
 
     def put(self, vhost: str, fields: Mapping[str, Any], create: bool = False) -> Promise[bool]:
-        self._guard.administer("create or update a virtual host", vhost, **fields)
-        return self._broker.hosts.put(vhost, fields, create)
+        with self._guard.administer("create or update a virtual host", vhost, **fields) as audited:
+            return audited.follow(self._broker.hosts.put(vhost, fields, create))
 
     def limits(self, host: VirtualHost) -> dict[str, int]:
         quotas = self._guard.catalogue.definitions.quotas.limits_of(Holder(NAMESPACE, host.namespace))
@@ -34,11 +34,13 @@ class SessionHosts(GuardedService):
 
     async def set_limits(self, host: VirtualHost, limits: Mapping[str, int | None]) -> None:
         """None removes a limit, and a negative one is only stored. Raises SettingInvalid."""
-        self._guard.administer("limit a virtual host", host.vhost, limits=limits)
-        quotas = quotas_of(limits)
-        unlimited = {name: value for name, value in {**host.unlimited, **limits}.items() if value and value < 0}
-        await self._broker.hosts.put(host.vhost, {"unlimited": unlimited}, False).wait()
-        await self._broker.quotas.change(NAMESPACE, host.namespace, quotas).wait()
+        with self._guard.administer("limit a virtual host", host.vhost, limits=limits):
+            quotas = quotas_of(limits)
+            unlimited = {
+                name: value for name, value in {**host.unlimited, **limits}.items() if value and value < 0
+            }
+            await self._broker.hosts.put(host.vhost, {"unlimited": unlimited}, False).wait()
+            await self._broker.quotas.change(NAMESPACE, host.namespace, quotas).wait()
 
 
 def quotas_of(limits: Mapping[str, int | None]) -> dict[str, int | None]:

@@ -131,7 +131,9 @@ class Authenticator(BrokerService):
             if not error.retriable:
                 raise
             return False
-        self._audit.request(Principal(protocol="serve"), "set the password from --admin-password-file", "admin")
+        self._audit.request(
+            Principal(protocol="serve"), "set the password from --admin-password-file", "admin"
+        ).end()
         if command.reset:
             _logger.warning("admin password reset", fix="remove --reset-admin-password before the next start")
         else:

@@ -1,15 +1,30 @@
 """The audit log, and ports that are open or only read."""
 
+import json
+from urllib.parse import quote
+
+import jwt
 import pika
 import pytest
 from confluent_kafka.admin import AdminClient
 from structlog.testing import capture_logs
 
+import plait
+from plait.cli import app
 from plait.config.settings import Settings
 from plait.serve_console import warn_if_open
 from tests.integration.auth.identity import Site, running_site
 from tests.integration.auth.logins import ADMIN, SECRET, assert_no_secret
 from tests.integration.kafka.broker import running
+from tests.sim.cluster.gateways.logins import KEY, KEY_SET
+
+ISSUER = {
+    "url": "url",
+    "audience": "plait",
+    "user_claim": "groups",
+    "users": [["on-call", "admin"]],
+    **json.loads(KEY_SET),
+}
 
 
 def test_each_change_and_refusal_says_who_what_and_from_where(tmp_path):
@@ -46,6 +61,7 @@ def test_each_change_and_refusal_says_who_what_and_from_where(tmp_path):
                 ("admin", "redis", "flush", "[0]"),
                 ("ghost\n", "amqp", "log in", ""),
             ]
+        assert {each["outcome"] for each in listed} == {"done", "refused"}
         assert_no_secret(site.log.read_text() + str(listed))
         token = site.api("http", "POST", "/api/v1/session", {"user": site.user("pw"), "password": "pw"})[1][
             "token"
@@ -85,3 +101,34 @@ def test_open_port_is_reported_at_startup(console, host, login_required, ports):
         warn_if_open(Settings(console=console), {"http": f"{host}:1", "rabbitmq_api": f"{host}:2"}, login_required)
     assert [each["port"] for each in logged] == ports
     assert all(("administrator" in each["why"]) == (console != "view") for each in logged)
+
+
+def test_log_has_the_holder_values_outcomes_and_reads_at_any_level(tmp_path):
+    def entry(event, action):
+        return [found for found in site.events(f"administrative {event}") if found["action"] == action][-1]
+
+    with running_site(tmp_path, "--log-level", "error") as site:
+        site.admin.queue("jobs", lease_ms=1_000).change(lease_ms=2_000)
+        change = entry("request", "change settings")
+        assert (change["was"], change["settings"]) == ({"lease_ms": "1000"}, {"lease_ms": "2000"})
+        outcome = entry("outcome", "change settings")
+        assert (outcome["request"], outcome["outcome"]) == (change["request"], "done")
+
+        assert site.api("rabbitmq_api", "GET", "/api/definitions")[0] == 200
+        assert entry("request", "export definitions")["reads"] == "password hashes"
+        server = f"plait://admin:{quote(ADMIN['password'])}@{site.ready['native']}"
+        assert app.run(["backup", (tmp_path / "archive").as_uri(), "--server", server]) == 0
+        assert "access keys" in entry("request", "read the definitions for a backup")["reads"]
+
+        (tmp_path / "file.json").write_text(json.dumps({"issuers": {"company": ISSUER}}))
+        assert app.run(["apply", str(tmp_path / "file.json"), "--server", server]) == 0
+        assert entry("request", "apply definitions: create")["values"]["users"] == [["on-call", "admin"]]
+        claims = {"iss": "url", "aud": "plait", "exp": 2**33, "sub": "u1", "email": "ann@example.test"}
+        token = jwt.encode(claims | {"groups": ["on-call"]}, KEY, "EdDSA")
+        with site.native(token=token) as client, pytest.raises(plait.NotFound):
+            client.delete("absent")
+        failed = entry("outcome", "delete")
+        assert (failed["issuer"], failed["subject"], failed["outcome"]) == ("company", "u1", "not_found")
+        listed = site.api("http", "GET", "/api/v1/audit")[1]["items"]
+        assert ("u1 (ann@example.test)", "not_found") in [(row["subject"], row["outcome"]) for row in listed]
+        assert token not in site.log.read_text()

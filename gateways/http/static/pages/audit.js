@@ -5,11 +5,15 @@ import { text, time } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 
 const column = (title, field, style) => ({ title, style, sort: field, cell: (row) => text(row[field]) });
-const action = (row) => html`${row.action} ${row.refused && html`<${Badge} tone="bad">refused<//>`}`;
+const action = (row) => {
+  const outcome = row.refused ? "refused" : row.outcome;
+  return html`${row.action} ${outcome && outcome !== "done" && html`<${Badge} tone="bad">${outcome}<//>`}`;
+};
 
 const COLUMNS = [
   { title: "Time", sort: "time_ms", cell: (row) => time(row.time_ms) },
   column("User", "user"),
+  column("Token of", "subject", "wrap"),
   { title: "Action", sort: "action", cell: action },
   column("Target", "target", "wrap"),
   column("From", "source"),

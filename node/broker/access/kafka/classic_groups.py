@@ -52,8 +52,10 @@ class SessionClassicGroups(GuardedService):
 
     def delete(self, group: str) -> Promise[None]:
         key = self._guard.used_group_key(group, "delete")
-        self._guard.log("delete group", key)
-        return self._if_readable(key, lambda: self._broker.classic_groups.delete(key), deletes=True)
+        with self._guard.log("delete group", key) as audited:
+            return audited.follow(
+                self._if_readable(key, lambda: self._broker.classic_groups.delete(key), deletes=True)
+            )
 
     def describe(self, group: str) -> Promise[GroupReport | None]:
         def check(report: GroupReport | None) -> GroupReport | None:

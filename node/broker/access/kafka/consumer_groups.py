@@ -60,8 +60,9 @@ class SessionKafkaGroups(GuardedService):
 
     def delete(self, group: str, partitions: dict[int, list[int]]) -> Promise[list[int]]:
         topics = [(topic_id, self.require_topic(topic_id), numbers) for topic_id, numbers in partitions.items()]
-        self._guard.log("delete offsets", key := self._guard.used_group_key(group, "delete"))
-        return self._broker.kafka_groups.delete(key, topics)
+        key = self._guard.used_group_key(group, "delete")
+        with self._guard.log("delete offsets", key) as audited:
+            return audited.follow(self._broker.kafka_groups.delete(key, topics))
 
     def heartbeat(self, heartbeat: Heartbeat) -> Promise[MemberStatus]:
         """Rejects with PermissionDenied and the reason "topic" if the user may not read a subscribed name."""

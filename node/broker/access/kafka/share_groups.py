@@ -49,8 +49,9 @@ class SessionShareGroups(GuardedService):
     def configure(self, group: str, values: Mapping[str, str | None]) -> Promise[None]:
         self.check_configs(group, values)
         key = self._guard.names.qualify(group)
-        self._guard.log("change group configs", key)
-        return self._broker.share_groups.configure(key, values)
+        was = dict(self._broker.share_groups.configs(key).overrides)
+        with self._guard.log("change group configs", key, configs=dict(values), was=was) as audited:
+            return audited.follow(self._broker.share_groups.configure(key, values))
 
     async def heartbeat(self, group: str, member: ShareMember) -> list[Place]:
         """Also subscribes the group to the member's topics. A refused topic has the reason "topic"."""
@@ -102,9 +103,9 @@ class SessionShareGroups(GuardedService):
         key, topic_key = self._key(group), self._guard.key("read", topic)
         if (found := self._guard.catalogue.topic(topic_key)) is None or found.internal:
             raise NotFound(f"there is no topic {topic!r:.300}; nothing was changed")
-        self._guard.log("seek", topic_key, subscription=key)
-        await self._broker.share_groups.subscribe(key, found)
-        await self._broker.subscriptions.seek(topic_key, key, True, partition, offset, None).wait()
+        with self._guard.log("seek", topic_key, subscription=key, partition=partition, to=offset):
+            await self._broker.share_groups.subscribe(key, found)
+            await self._broker.subscriptions.seek(topic_key, key, True, partition, offset, None).wait()
 
     async def delete_offsets(self, group: str, topic: str) -> None:
         """Raises NotFound, or WrongKind for a subscription that the group did not create."""
@@ -116,8 +117,8 @@ class SessionShareGroups(GuardedService):
         subscription = found and catalogue.subscriptions.get(found.topic_id, key)
         if subscription and not subscription.settings.isolation:
             raise WrongKind(f"a share group did not create {key}; use `plait subscription delete`")
-        self._guard.log("delete subscription", topic_key, subscription=key)
-        await self._broker.subscriptions.unsubscribe(topic_key, key, True).wait()
+        with self._guard.log("delete subscription", topic_key, subscription=key):
+            await self._broker.subscriptions.unsubscribe(topic_key, key, True).wait()
 
     async def delete(self, group: str) -> None:
         """Raises NotFound, or InUse if the group has members."""

@@ -34,8 +34,8 @@ class SessionLogs(MeteredService):
 
     def delete_records(self, name: str, partition: int, before: int | None) -> Promise[int]:
         key = self._guard.key("delete", name)
-        self._guard.log("delete records", key, partition=partition, before=before)
-        return self._broker.logs.delete_records(key, partition, before)
+        with self._guard.log("delete records", key, partition=partition, before=before) as audited:
+            return audited.follow(self._broker.logs.delete_records(key, partition, before))
 
     def _authorize(self, fetches: Sequence[PartitionFetch], names: Sequence[str]) -> None:
         for fetch, name in zip(fetches, names, strict=True):

@@ -94,8 +94,8 @@ class SessionKeys(GuardedService):
 
     def create_topic(self, name: str, settings: dict[str, Any]) -> Promise[None]:
         key = self._guard.key("configure", name)
-        self._guard.log("create topic", key)
-        return self._broker.keys.create_topic(key, settings, self._guard.user)
+        with self._guard.log("create topic", key) as audited:
+            return audited.follow(self._broker.keys.create_topic(key, settings, self._guard.user))
 
     def delete_topic(self, name: str, topic_id: int) -> Promise[bool]:
         key = self._guard.key("configure", name)
@@ -103,8 +103,8 @@ class SessionKeys(GuardedService):
         if topic is None or topic.topic_id != topic_id:
             refreshed = spawn(self._broker.tasks, "broker/keys-refresh", self.refresh())
             return refreshed.map(lambda _: False)  # waits until the other nodes know too
-        self._guard.log("delete", key)
-        return self._broker.keys.delete_topic(topic)
+        with self._guard.log("delete", key) as audited:
+            return audited.follow(self._broker.keys.delete_topic(topic))
 
     def change(self, command: ChangeKeys) -> Promise[KeyOutcome]:
         """Change a topic's deadline."""

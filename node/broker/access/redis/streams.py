@@ -66,8 +66,9 @@ class SessionStreams(MeteredService):
 
     def set_id(self, name: str, last_id: int, entries_added: int | None, max_deleted_id: int) -> Promise[str]:
         request = SetStreamIdRpc(last_id, entries_added, max_deleted_id)
-        self._guard.log("set the last id", key := self._guard.key("configure", name))
-        return self._broker.streams.set_id(key, request)
+        key = self._guard.key("configure", name)
+        with self._guard.log("set the last id", key) as audited:
+            return audited.follow(self._broker.streams.set_id(key, request))
 
     def _key_for(self, name: str, append: Append) -> str:
         if append.trim is not None or may_exhaust_ids(append.id):
