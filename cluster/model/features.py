@@ -29,7 +29,8 @@ FEATURES = 9
    issuers, and Kafka ACLs that deny, or are for `User:*`, any operation or a new principal. Also cuts,
    archives, tiering and apply.
 9: archives' histories, joined spans of tiers, the origins of imports, redrives that keep delays and TTLs,
-   pairs of password hashes, and an issuer's `audience_claim`, `expand_claim` and `kubernetes`.
+   pairs of password hashes, an issuer's `audience_claim`, `expand_claim` and `kubernetes`, permissions that
+   change together, and the owners of files.
 """
 FIRST_FEATURE = 0
 """The level that every version supports."""

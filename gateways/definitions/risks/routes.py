@@ -55,7 +55,8 @@ def lost_routes(before: State, after: State) -> Iterator[Note]:
     hosts |= {exchange.host for exchange in before.tables.exchanges.declared()}
     for host in sorted(hosts):
         for exchange in before.tables.exchanges.all(host):
-            yield from _compare_alternate(before, after, exchange)
+            with_policy = before.tables.exchanges.find(host, exchange.name)
+            yield from _compare_alternate(before, after, with_policy)
 
     old_routes = DeadLetterRoutes(before)
     new_routes = DeadLetterRoutes(after)

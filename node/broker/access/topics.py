@@ -217,7 +217,12 @@ class SessionSubscriptions(GuardedService):
     ) -> Promise[list[tuple[int, int]]]:
         key, name = self.read_keys(topic, name)
         with self._guard.log(
-            "seek", key, subscription=name, partition=partition, to=start, to_ms=start_ms
+            "seek",
+            key,
+            subscription=name,
+            to=start,
+            to_ms=start_ms,
+            partition=partition,
         ) as audited:
             return audited.follow(self._broker.subscriptions.seek(key, name, shared, partition, start, start_ms))
 
@@ -225,7 +230,7 @@ class SessionSubscriptions(GuardedService):
         """Set the (partition, offset) pairs of a group without members. Raises PlaitError."""
         key, name = self.read_keys(topic, name)
         with self._guard.log("reset offsets", key, group=name, offsets=offsets):
-            # Unlike a seek, a commit is refused if a member has joined. The seek then moves readers that never join.
+            # Unlike a seek, a commit is refused if a member has joined. The seek moves readers that never join.
             await self._broker.offsets.commit(name, key, offsets).wait()
             await self._broker.subscriptions.seek_offsets(key, name, offsets).wait()
 

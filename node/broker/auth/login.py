@@ -197,6 +197,10 @@ class Authenticator(BrokerService):
         user = "" if TOKEN.match(who.user) else who.user[:USER_CHARACTERS_MAX].encode(errors="replace").decode()
         self._audit.refused_login(replace(who, user=user), reason, **details)
 
+    def log_new_holder(self, before: Principal, who: Principal) -> None:
+        """An open session keeps its first token's subject in the audit log."""
+        self._audit.request(who, "renew another subject's login", before.subject).end()
+
     def record_success(self, who: Principal) -> None:
         self._throttle.succeeded(who.source, who.user)
         _logger.debug("logged in", user=who.user, source=who.source)
@@ -423,7 +427,10 @@ class Login:
             return why_no_user(token)
         if self.has_token and user != self.principal.user:
             return f"the token is for user {user!r}, but this connection is logged in as {self.principal.user!r}"
+        before = self.principal
         self._admit(user, UsedToken(token, expires_ms))
+        if before.issuer and (before.issuer, before.subject) != (self.principal.issuer, self.principal.subject):
+            self._auth.log_new_holder(before, self.principal)
         return ""
 
     async def _challenge(self, client_first: str, mechanism: str) -> str:

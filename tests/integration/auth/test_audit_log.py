@@ -126,8 +126,8 @@ def test_log_has_the_holder_values_outcomes_and_reads_at_any_level(tmp_path):
         claims = {"iss": "url", "aud": "plait", "exp": 2**33, "sub": "u1", "email": "ann@example.test"}
         token = jwt.encode(claims | {"groups": ["on-call"]}, KEY, "EdDSA")
         with site.native(token=token) as client, pytest.raises(plait.NotFound):
-            client.delete("absent")
-        failed = entry("outcome", "delete")
+            client.delete_user("absent")
+        failed = entry("outcome", "delete a user")
         assert (failed["issuer"], failed["subject"], failed["outcome"]) == ("company", "u1", "not_found")
         listed = site.api("http", "GET", "/api/v1/audit")[1]["items"]
         assert ("u1 (ann@example.test)", "not_found") in [(row["subject"], row["outcome"]) for row in listed]

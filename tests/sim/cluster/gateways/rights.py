@@ -6,6 +6,8 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from cluster.auth.users import EVERYONE
+from cluster.catalogue.owners import item_id
+from cluster.model.definition_commands import ReplacePermissions, SetOwnedItems
 from node.broker import Grant
 from node.broker.auth.rights import decide
 from plait.wire.errors import PlaitError
@@ -15,6 +17,7 @@ if TYPE_CHECKING:
     from tests.sim.cluster.gateways.world import GatewayWorld
 
 USER = "kim"
+PAIR = ("left", "right")
 HASH = "SCRAM-SHA-512$4096:c2FsdA==$c3RvcmVk:c2VydmVy"
 GROUPS_MAX = 60
 """So that the patterns stay below their limit."""
@@ -28,6 +31,7 @@ class Rights(Workload):
         self._attempts = 0
         self._reserved: list[str] = []
         self._denied: set[tuple[str, str]] = set()
+        self._owners: set[str] = set()
 
     @property
     def acknowledged(self) -> int:
@@ -47,14 +51,31 @@ class Rights(Workload):
                 principal = client.random.choice((EVERYONE, f"CN={group}"))
                 await broker.permissions.change_acl(principal, "", f"deny topic read {group}", False).wait()
                 self._denied.add((principal or USER, group))
+                await self._replace_pair(client)
                 await self._check(client)
             except PlaitError:
                 pass
             await client.think()
 
+    async def _replace_pair(self, client: Client) -> None:
+        """Give two users the same new right in one step, as a file with an owner does."""
+        name = f"q{self._attempts % GROUPS_MAX}"
+        for user in PAIR:
+            await client.broker.users.set_credential(user, "SCRAM-SHA-512", HASH).wait()
+        granted = {user: {"configure": "", "write": name, "read": ""} for user in PAIR}
+        await client.broker.definitions.submit(ReplacePermissions("/", granted, [], 0))
+        await client.broker.definitions.submit(SetOwnedItems(name, item_id([name]), 0))
+        self._owners.add(name)
+
     async def _check(self, client: Client) -> None:
         reserved, denied = sorted(set(self._reserved)), sorted(self._denied)
+        owners = {(name, item_id([name])) for name in self._owners}
         credentials = await client.broker.users.credentials().wait()  # a read barrier
+        tables = client.broker.access.catalogue.definitions
+        if len({tables.users.permissions(user, "/") for user in PAIR}) > 1:
+            self.broken(f"{client.name} has a part of one change of permissions")
+        if not owners <= set(tables.owners.all()):
+            self.broken(f"{client.name} has lost the items of an owner")
         if lost := [group for group in reserved if not client.broker.access.is_reserved("", group)]:
             self.broken(f"{client.name} lets everyone join the reserved groups {lost}")
         for user, topic in denied:

@@ -76,7 +76,6 @@ def test_the_guides_files_suit_each_protocols_client(tmp_path, apply, cli):
 
         node.restart_with_logins("the-admin-password")
         server = f"plait://admin:the-admin-password@{node.ready['native']}"
-        (tmp_path / "billing.txt").write_text("is not used")
         for each in *files, cli("export", server=server):
             assert "no changes" in apply(server, each)
         assert "applies the file" in apply(server, "users: {admin: {}}", code=2)
@@ -124,6 +123,7 @@ def test_an_export_recreates_what_clients_declared_and_undoes_later_changes(tmp_
             quotas: {queues: 99},
             policies: {p: {pattern: z, definition: {max-length: 1}}}, user_quotas: {'*': {connections: 50}},
             groups: {g: {share.auto.offset.reset: earliest}}, permissions: {'*': {acls: topic read a}}}""",
+            "--force",
         )
         assert "kept 11 items" in apply(source, exported, "--force")
         apply(source, exported, "--prune", "--force")
@@ -173,7 +173,7 @@ def test_a_replacement_keeps_its_bindings_and_subscriptions(team):
     assert "loses publishes" in put(replaced, code=1)
     put(replaced, "--force")
     assert "no changes" in put("exchanges: {x: {type: topic, bindings: [{queue: t, routing_key: k}]}}")
-    assert "max_deliveries: unset -> 3" in put("topics: {t: {subscriptions: {s: {max_deliveries: 3}}}}")
+    assert "max_deliveries: unset -> 3" in put("topics: {t: {subscriptions: {s: {max_deliveries: 3}}}}", "--force")
     assert "its backlog" in put("topics: {t: {subscriptions: {}}}", "--prune", code=1)
     assert len(client.topic("t", create=False).subscriptions()) == 1
 
@@ -181,7 +181,7 @@ def test_a_replacement_keeps_its_bindings_and_subscriptions(team):
 def test_omitted_settings_are_reset_but_a_pause_and_the_size_stay(team):
     client, put = team
     put("queues: {q: {lease_ms: 1m, dead_letter: typo}, a: {amqp: }}", warning="typo' does not exist")
-    put("queues: {q: {lease_ms: 1m, partitions: 2}}")
+    put("queues: {q: {lease_ms: 1m, partitions: 2}}", "--force", warning="would drop the dead letters")
     client.queue("q", create=False).pause()
     assert "lease_ms: 60000 -> unset" in put("queues: {q: }")
     settings = client.queue("q", create=False).settings
@@ -207,7 +207,7 @@ def test_what_running_clients_declared_survives_a_prune_and_a_replacement(cluste
         assert "stops 1 consumer" in apply(cluster, "queues: {}", "--prune", code=1)
 
 
-BOUND = "x: {bindings: [{queue: q}]}"
+BOUND = "x: {type: fanout, bindings: [{queue: q}]}"
 
 
 @pytest.mark.parametrize(
@@ -235,14 +235,14 @@ def test_a_listed_exchange_outlives_its_last_binding(team):
     _, put = team
     put("queues: {q: }, exchanges: {x: {auto_delete: true, bindings: [{queue: q}]}}")
     assert "no changes" in put("exchanges: {x: {auto_delete: true}}", "--prune")
-    assert "1 deleted" in put("exchanges: {x: {auto_delete: true, bindings: []}}", "--prune")
+    assert "1 deleted" in put("exchanges: {x: {auto_delete: true, bindings: []}}", "--prune", "--force")
 
 
 def test_permissions_become_exactly_those_listed(team, apply, cluster):
     _, put = team
     apply(cluster, "users: {ann: }")
     put("permissions: {ann: {read: a, view: [a, b], acls: [deny topic read x]}}")
-    output = put("permissions: {ann: {view: [c, b]}}")
+    output = put("permissions: {ann: {view: [c, b]}}", "--force")
     assert 'view: ["a", "b"] -> ["b", "c"]' in output
     assert output.count("-> unset") == 2
 
@@ -270,6 +270,10 @@ def test_permissions_become_exactly_those_listed(team, apply, cluster):
         ("exchanges: {x: {sns: {}, bindings: [{queue: valid, sns: {FilterPolicy: {a: 1}}}]}}", "FilterPolicy"),
         ("policies: {p: {pattern: (, definition: {max-length: 1}}}", "policies/p"),
         ("permissions: {nobody: {acls: topic read a}}", "there is no user"),
+        ("permissions: {'*': {acls: 'deny topic read re:('}}", "not a valid regular expression"),
+        ("permissions: {'*': {acls: deny cluster alter prod}}", "the cluster's name is kafka-cluster"),
+        ("permissions: {'*': {acls: 'deny topic read '}}", "is not an ACL"),
+        ("owner:", ":2: owner: an owner is a name"),
         ("users: {u: {password: x}}", "did you mean password_file?"),
         ("users: {u: {password_file: absent}}", ":2: users/u/password_file: cannot read"),
         ("issuers: {i: {url: u, audience: a, keys: [{}]}}", "issuers/i"),
