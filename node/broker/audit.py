@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections import deque
 from itertools import count
-from typing import Any, Self, TypeVar
+from typing import Self, TypeVar
 
 import structlog
 from msgspec import Struct
@@ -50,9 +50,10 @@ class AuditEntry(Struct):
 class AuditedRequest:
     """Logs the outcome of the `with` block, or of the promise that it follows. A routine request has no entry."""
 
-    def __init__(self, entry: AuditEntry | None, log_fields: dict[str, object]) -> None:
+    def __init__(self, who: Principal, entry: AuditEntry | None, number: int) -> None:
         self._entry = entry
-        self._log_fields = log_fields
+        self._who = who
+        self._number = number
         self._is_following = False
 
     def __enter__(self) -> Self:
@@ -78,7 +79,18 @@ class AuditedRequest:
             self._entry.outcome = error.code
         else:  # such as a cancellation, when the client has left
             self._entry.outcome = OutcomeUnknown.code
-        _logger.info("administrative outcome", **self._log_fields, outcome=self._entry.outcome)
+        who = self._who
+        _logger.info(
+            "administrative outcome",
+            user=who.user,
+            source=who.source,
+            protocol=who.protocol,
+            **_holder(who),
+            action=self._entry.action,
+            target=self._entry.target,
+            request=self._number,
+            outcome=self._entry.outcome,
+        )
 
 
 class AuditLog:
@@ -100,28 +112,47 @@ class AuditLog:
         """
         if fields.pop("routine", False):
             if who.user:
-                _logger.info("administrative request", **_log_fields(who, action, target), **fields, routine=True)
-            return AuditedRequest(None, {})
+                _log_request(who, action, target, fields | {"routine": True})
+            return AuditedRequest(who, None, 0)
         details = " ".join(f"{name}={value!r}" for name, value in fields.items())
         entry = self._entry(who, action, target, details, RUNNING)
         self._requests.append(entry)
-        log_fields = _log_fields(who, action, target) | {"request": next(self._numbers)}
-        _logger.info("administrative request", **log_fields, **fields)
-        return AuditedRequest(entry, log_fields)
+        number = next(self._numbers)
+        _log_request(who, action, target, fields | {"request": number})
+        return AuditedRequest(who, entry, number)
 
     def denied(self, who: Principal, reason: str, action: str = "request", target: str = "") -> None:
         suppressed = self._count((who.user, who.subject))
         if suppressed is not None:
             self._refusals.append(self._entry(who, action, target, reason, REFUSED))
-            log_fields = _log_fields(who, action, target[:TEXT_CHARACTERS_MAX])
-            _logger.warning("permission denied", **log_fields, reason=reason, suppressed=suppressed)
+            _logger.warning(
+                "permission denied",
+                user=who.user,
+                source=who.source,
+                protocol=who.protocol,
+                **_holder(who),
+                action=action,
+                target=target[:TEXT_CHARACTERS_MAX],
+                reason=reason,
+                suppressed=suppressed,
+            )
 
     def refused_login(self, who: Principal, reason: str, **details: str) -> None:
         suppressed = self._count((who, reason, *details.values()))
         if suppressed is not None:
             self._refusals.append(self._entry(who, "log in", "", ": ".join((reason, *details.values())), REFUSED))
-            log_fields = _log_fields(who, "log in", "")
-            _logger.warning("login failed", **log_fields, reason=reason, suppressed=suppressed, **details)
+            _logger.warning(
+                "login failed",
+                user=who.user,
+                source=who.source,
+                protocol=who.protocol,
+                **_holder(who),
+                action="log in",
+                target="",
+                reason=reason,
+                suppressed=suppressed,
+                **details,
+            )
 
     def _entry(self, who: Principal, action: str, target: object, details: str, outcome: str) -> AuditEntry:
         subject = who.subject
@@ -153,11 +184,23 @@ class AuditLog:
         return suppressed if count < REFUSALS_LOGGED else None
 
 
-def _log_fields(who: Principal, action: str, target: object) -> dict[str, Any]:
-    fields: dict[str, Any] = {"user": who.user, "source": who.source, "protocol": who.protocol}
-    if who.issuer:
-        fields |= {"issuer": who.issuer, "subject": who.subject, "subject_name": who.subject_name}
-    return fields | {"action": action, "target": target}
+def _log_request(who: Principal, action: str, target: object, fields: dict[str, object]) -> None:
+    _logger.info(
+        "administrative request",
+        user=who.user,
+        source=who.source,
+        protocol=who.protocol,
+        **_holder(who),
+        action=action,
+        target=target,
+        **fields,
+    )
+
+
+def _holder(who: Principal) -> dict[str, str]:
+    if not who.issuer:
+        return {}
+    return {"issuer": who.issuer, "subject": who.subject, "subject_name": who.subject_name}
 
 
 def _short_text(value: object) -> str:

@@ -221,6 +221,7 @@ async def test_actions_and_a_limited_number_of_refusals_are_logged(site):
             await trio.sleep(pause_s)
             with denied():
                 await user.cluster_status()
-    action, *refusals = [each for each in logs if each.get("user") == "user"]
+    action, outcome, *refusals = [each for each in logs if each.get("user") == "user"]
+    assert (outcome["request"], outcome["outcome"]) == (action["request"], "done")
     assert (action["action"], action["target"]) == ("create queue", "mine")
     assert [each["suppressed"] for each in refusals] == [0] * REFUSALS_LOGGED + [3]

@@ -115,6 +115,6 @@ def test_changes_of_exchanges_and_bindings_are_audited(broker, admin):
     actions = [
         re.search(r"""action\W+([a-z ]*[a-z])(?=['",]| \w+=)""", line)
         for line in broker.log.splitlines()
-        if "audited" in line
+        if "audited" in line and "administrative request" in line
     ]
     assert [each[1] for each in actions] == ["create exchange", "bind", "unbind", "delete exchange"]
