@@ -96,8 +96,7 @@ class StatusService:
             except (PlaitError, LookupError, TypeError, ValueError, cbor2.CBORError):
                 continue  # reported with `heard` false
         _shorten(reports)
-        # A killed node loses its connections before it is marked down. One that is only slow keeps them.
-        up = {*reports, *(node for node in self._peers.nodes_up() if self._peers.link(node).can_call())}
+        up = {*reports, *self._peers.nodes_connected()}
         hosts: dict[int, list[Node]] = {}
         for node in nodes:
             hosts.setdefault(node.host_id, []).append(node)

@@ -222,6 +222,10 @@ class Peers:
         """Return the sorted ids of the live peers, excluding this node."""
         return sorted(node for node, link in self._links.items() if link.up)
 
+    def nodes_connected(self) -> list[int]:
+        """Like `nodes_up`. A killed node loses its connections before it is marked down; a slow one keeps them."""
+        return [node for node in self.nodes_up() if self._links[node].can_call()]
+
     def link(self, node_id: int) -> PeerLink:
         return self._links[node_id]
 

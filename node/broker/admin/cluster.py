@@ -30,7 +30,7 @@ class ClusterAdmin(BrokerService):
     @spawned("change node")
     async def change_node(self, node_id: int, state: str) -> None:
         """Set a host's state: "active", "draining" (hand over its replicas) or "leaving" (drain, then remove)."""
-        if state == "leaving" and self._metadata.unreachable_nodes():
+        if state == "leaving" and self._missing_nodes():
             await self._metadata.read_barrier()
             self._check_removal(self._catalogue.host_of(node_id))
         await self._metadata.change_node(node_id, state)
@@ -49,9 +49,15 @@ class ClusterAdmin(BrokerService):
         await self._metadata.change_settings(values, reset)
         return convert(self._catalogue.shared_settings.describe(), list[SettingInfo])
 
+    def _missing_nodes(self) -> set[int]:
+        """As in the status, these include a node that was killed a moment ago."""
+        present = {self._metadata.node_id, *self._peers.nodes_connected()}
+        return {node.node_id for node in self._catalogue.nodes()} - present
+
     def _check_removal(self, node_id: int) -> None:
         """Raise InUse if a running host cannot leave while another is down."""
-        catalogue, down = self._catalogue, self._metadata.unreachable_nodes()
+        catalogue = self._catalogue
+        down = self._missing_nodes()
         node = catalogue.node(node_id)
         if node is None or node.state == "leaving" or node_id in down:
             return

@@ -18,6 +18,7 @@ from replication.group.driver import Group
 from replication.peers.link import PeerLink
 from replication.runtime.promise import rejected, resolved
 from tests.integration.clusters import POLL_S, WAIT_S, Cluster, running_cluster, until
+from tests.integration.simulated_cluster import HOSTS, simulate
 
 
 async def status_when(client: plait.Client, holds: Callable[[dict[str, Any]], object]) -> dict[str, Any]:
@@ -187,3 +188,20 @@ async def test_status_names_partitions_that_lack_a_leader_or_replicas(tmp_path: 
             await stop(cluster, 2)
             status = await status_when(client, lambda found: found["leaderless"] == groups - 1)
             assert (status["has_majority"], problems(status, "jobs/0")) == (False, ["no leader"])
+
+
+def test_no_node_may_leave_just_after_another_was_killed():
+    async def scenario(world):
+        await trio.sleep(5)
+        leader = world.nodes[1].metadata.leader
+        killed, other = sorted(HOSTS.keys() - {leader})
+        async with world.client(leader) as client:
+            await client.queue("jobs")
+            world.cut_off(killed)
+            world.internet.reset(HOSTS[killed])
+            await trio.sleep(0.05)
+            assert not world.nodes[leader].metadata.unreachable_nodes()
+            with pytest.raises(plait.InUse, match=f"while node {killed} is down"):
+                await client.change_node(other, "leaving")
+
+    simulate(1, scenario)
