@@ -5,6 +5,7 @@ Tables use rich on a terminal. Files and pipes get plain aligned columns, withou
 
 from __future__ import annotations
 
+import json
 import sys
 from collections.abc import Mapping, Sequence
 from typing import Any, TextIO
@@ -19,12 +20,20 @@ LEFT = "left"
 
 
 def print_json(value: Any, file: TextIO | None = None) -> None:
-    print(escape_json(msgspec.json.encode(value, enc_hook=str)).decode(), file=file)
+    text = escape_json(msgspec.json.encode(value, enc_hook=str)).decode()
+    try:
+        print(text, file=file)
+    except UnicodeEncodeError:  # the locale lacks a character, which JSON can escape
+        print(json.dumps(json.loads(text), separators=(",", ":")), file=file)
 
 
 def print_line(text: str) -> None:
     """Print one line that may contain names, escaping control characters."""
-    print(escape(text))
+    line = escape(text)
+    try:
+        print(line)
+    except UnicodeEncodeError:
+        print(line.encode("ascii", "backslashreplace").decode())
 
 
 def emit(options: Options, result: Any, line: str) -> None:

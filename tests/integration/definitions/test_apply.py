@@ -2,6 +2,8 @@
 
 import json
 import re
+from contextlib import redirect_stdout
+from io import BytesIO, TextIOWrapper
 from uuid import uuid4
 
 import pytest
@@ -302,3 +304,10 @@ def test_text_stays_text(encoding):
     )
     assert parse(to_yaml(content)) == parse(json.dumps(content, indent="\t")) == content
     assert parse("[queues.a]\n", "file.toml") == {"queues": {"a": {}}}
+
+
+@pytest.mark.parametrize(("flags", "shown"), [([], rb"caf\xe9"), (["--json"], rb"caf\u00e9")])
+def test_report_is_printed_in_an_ascii_locale(cluster, apply, flags, shown):
+    with redirect_stdout(TextIOWrapper(BytesIO(), "ascii", write_through=True)) as output:
+        apply(cluster, r'queues: {"caf\u00e9": }', "--dry-run", *flags)
+    assert shown in output.buffer.getvalue()
