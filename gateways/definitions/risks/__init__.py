@@ -5,7 +5,7 @@ A plan without risks keeps these promises:
 1. A message that had a route to a queue or topic still has it (`routes`).
 2. No message, stored or future, is kept for less time (`retention`).
 3. A client of any protocol can still declare, publish and consume what it could (`clients`).
-4. Whoever could log in still can, as the same user (`logins`), and keeps its rights (`rights`).
+4. A client that could log in still can, as the same user (`logins`), and keeps its rights (`rights`).
 5. Nothing is allowed only because an entry was removed (`logins`, `rights`).
 6. No item of another owner's file changes.
 
