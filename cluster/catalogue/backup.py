@@ -197,7 +197,7 @@ def restore_commands(entry: Entry, catalogue: Catalogue, now_ms: int, avoid: lis
             commands: list[Command] = [PutUser(name, password_hash, False, tags, now_ms)]
             if entry.namespace:
                 commands.append(SetDefaultNamespace(name, check_namespace(entry.namespace), now_ms))
-            if entry.is_paired:
+            if entry.is_paired is True:
                 commands.append(
                     PutAccount(name, join_pair(password_hash, entry.password_sha512), False, tags, now_ms)
                 )

@@ -56,7 +56,8 @@ class UserEntry(_Entry, tag="user", omit_defaults=True):
     tags: list[str]
     namespace: str = ""
     password_sha512: str = ""
-    is_paired: bool = False
+    is_paired: bool | msgspec.UnsetType = msgspec.UNSET
+    """Whether both hashes were set together. Written only if true, because 0.3 refuses the field."""
 
 
 class PermissionEntry(_Entry, tag="permission", omit_defaults=True):
