@@ -19,9 +19,10 @@ async def open_tasks() -> AsyncIterator[trio.Nursery]:
     try:
         async with trio.open_nursery() as nursery:
             yield nursery
-    except ExceptionGroup as group:
-        causes = list(leaf_exceptions(group))
-        if all(isinstance(each, PlaitError | OSError) for each in causes):
+    except BaseExceptionGroup as group:
+        # An error can coincide with a timeout or a shutdown. Trio repeats that cancellation at the next await.
+        causes = [each for each in leaf_exceptions(group) if not isinstance(each, trio.Cancelled)]
+        if causes and all(isinstance(each, PlaitError | OSError) for each in causes):
             raise causes[0] from None
         raise
 
