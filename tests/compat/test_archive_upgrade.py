@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from functools import partial
 from pathlib import Path
 
@@ -85,6 +86,27 @@ def records(broker: Broker) -> dict[str, numbered.Contents]:
 
 def test_released_commands_back_up_and_restore_current_brokers(release, tmp_path):
     check_backup_and_restore(Archive(release, tmp_path), CURRENT, tmp_path)
+
+
+@pytest.mark.parametrize("kind", ["directory", "archive"])
+def test_released_commands_carry_entries_that_they_do_not_know(release, tmp_path, kind):
+    backup = tmp_path / "backup"
+    backup.mkdir()
+    target = backup.as_uri() if kind == "archive" else backup
+    (tmp_path / "password").write_text("with two hashes")
+
+    def apply(broker, **sections):
+        file = tmp_path / "definitions.json"
+        file.write_text(json.dumps({"owner": "team", "users": {"app": {"password_file": "password"}}, **sections}))
+        report = CURRENT.run("plait", "apply", file, "--prune", "--force", "--json", "--server", broker.address)
+        return [(change["action"], change["place"][-1]) for change in json.loads(report)["changes"]]
+
+    with Broker(CURRENT, tmp_path / "source") as source:
+        apply(source, queues={"owned": {}})
+        release.run("plait", "backup", target, "--server", source.address)
+    with Broker(CURRENT, tmp_path / "restored") as restored:
+        release.run("plait", "restore", target, "--server", restored.address)
+        assert apply(restored) == [("delete", "owned")]
 
 
 def test_current_commands_back_up_a_released_broker(release, tmp_path):
