@@ -74,7 +74,7 @@ class ClusterOverview(BrokerService):
             self._catalogue, context.replicas, context.peers, context.clock, context.metadata.node_id
         )
         self.dead_letter_queues = DeadLetterQueues(self._catalogue, context.clock)
-        self.sdk_declarations = SdkDeclarations()
+        self.sdk_declarations = SdkDeclarations(self._catalogue)
         self._acks = AckTotals()
         self._lock = trio.Lock()
         self._cached: Overview | None = None
