@@ -173,12 +173,15 @@ class SessionSubscriptions(GuardedService):
         key, name = guard.key("read", topic), guard.group_key(name)
         settings = guard.names.qualify_settings(settings)
         if _may_dead_letter(guard, key, settings):
-            is_routine = self._settings_of(key, name) is not None or settings.get("durable") is False
-            with guard.log(
-                "create subscription", key, subscription=name, settings=_logged(settings), routine=is_routine
-            ) as audited:
-                return audited.follow(guard.localized(self._broker.subscriptions.subscribe(key, name, settings)))
+            return guard.localized(self._create(key, name, settings))
         return guard.localized(self._broker.when_current(lambda: self._declare(key, name, settings)))
+
+    def _create(self, key: str, name: str, settings: dict[str, Any]) -> Promise[SubscriptionInfo]:
+        is_routine = self._settings_of(key, name) is not None or settings.get("durable") is False
+        with self._guard.log(
+            "create subscription", key, subscription=name, settings=_logged(settings), routine=is_routine
+        ) as audited:
+            return audited.follow(self._broker.subscriptions.subscribe(key, name, settings))
 
     def _settings_of(self, key: str, name: str) -> SubscriptionSettings | None:
         topic = self._guard.catalogue.topic(key)
@@ -192,7 +195,7 @@ class SessionSubscriptions(GuardedService):
         found = catalogue.subscriptions.get(topic.topic_id, name) if topic is not None else None
         if found is None:
             _require_dead_letter(self._guard, key, settings)
-            return self._broker.subscriptions.subscribe(key, name, settings)
+            return self._create(key, name, settings)
         check_same(name, found.settings, settings)
         return resolved(convert(describe_subscription(found), SubscriptionInfo))
 
