@@ -62,6 +62,12 @@ def check_no_fallthrough(old: Issuer, new: Issuer) -> None:
         )
 
 
+def successors(issuer: Issuer, issuers: Iterable[Issuer]) -> list[str]:
+    """Name the issuers that would judge a token with several audiences if `issuer` were removed."""
+    same_provider = [other.name for other in issuers if other.issues(issuer.url)]
+    return same_provider[same_provider.index(issuer.name) + 1 :]
+
+
 def reach_warnings(issuer: Issuer, issuers: Iterable[Issuer], users: Users) -> list[str]:
     """Name the administrators and other issuers' users that an issuer without mappings can select."""
     if issuer.users:

@@ -108,10 +108,10 @@ class Execution:
 
 
 def _batches(steps: list[Step]) -> Iterator[list[Step]]:
-    """Neighbouring steps of one kind and action can run together, except policies and replacements."""
+    """Neighbouring steps of one kind and action can run together, unless their order matters."""
     for (kind, action), group in groupby(steps, lambda step: (step.place.kind, step.action)):
         alike = list(group)
-        is_ordered = kind in ("policies", "operator_policies") or action == "replace"
+        is_ordered = kind in ("issuers", "policies", "operator_policies") or action == "replace"
         size = 1 if is_ordered else STEPS_IN_FLIGHT
         for start in range(0, len(alike), size):
             yield alike[start : start + size]

@@ -48,6 +48,8 @@ def export_file(state: State) -> tuple[Table, list[str]]:
             unregistered.add(place.namespace)
         elif not state.is_temporary(item.entry):
             _insert(file, place, item.body)
+    oldest_first = state.catalogue.accounts.issuers.by_name  # the order decides for a token with two audiences
+    file["issuers"] = {name: file["issuers"][name] for name in oldest_first}
     warnings = [
         f"the exchanges of namespace {name} are left out; register it: plait namespace create {name} --adopt"
         for name in sorted(unregistered)

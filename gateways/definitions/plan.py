@@ -11,7 +11,6 @@ from typing import Any, Literal
 from msgspec import Struct
 from msgspec.structs import astuple
 
-from cluster.auth.accounts import ADMINISTRATOR
 from cluster.auth.users import Permissions
 from cluster.catalogue.backup import restore_commands
 from cluster.catalogue.topics import Topic
@@ -132,8 +131,7 @@ class Plan:
         return [place for place in self._differing(*kinds) if place in self.old_items]
 
     def _was_administrator(self, place: Place) -> bool:
-        user = self.before.tables.users.get(place.name)
-        return user is not None and ADMINISTRATOR in user.tags
+        return self.before.access.is_administrator(place.name)
 
     def _action_of_put(self, place: Place) -> Action:
         return "change" if place in self.old_items else "create"

@@ -91,7 +91,7 @@ class Loader:
         await for_each(drops, self._cluster.run, REQUESTS_IN_FLIGHT)
 
     async def put_entries(self, label: str, entries: Sequence[Entry]) -> None:
-        """Write entries in order. Neighbours of one type are independent, and go concurrently."""
+        """Write entries in order. Neighbours of one type go concurrently, except issuers, whose age counts."""
 
         def type_of(entry: Entry) -> str:
             return "topic" if isinstance(entry, TopicEntry) else entry.type
@@ -101,8 +101,8 @@ class Loader:
             progress.advance(1)
 
         with Progress(label, len(entries)) as progress:
-            for _, neighbours in groupby(entries, type_of):
-                await for_each(neighbours, put, REQUESTS_IN_FLIGHT)
+            for kind, neighbours in groupby(entries, type_of):
+                await for_each(neighbours, put, 1 if kind == "issuer" else REQUESTS_IN_FLIGHT)
 
     async def put_entry(self, entry: Entry) -> None:
         """Raises InUse if a client is in the way."""

@@ -51,7 +51,8 @@ def put_user(state: State, place: Place, body: Any) -> Iterator[Command]:
 def can_compare(state: State, user: str, pair: str) -> bool:
     """Return False for a hash with another salt, such as the CLI of version 0.3 makes."""
     saltings = state.catalogue.accounts.saltings(user)
-    return all(verifier.salting == saltings[mechanism] for mechanism, verifier in parse_pair(pair).items())
+    verifiers = parse_pair(readable_at(state.catalogue.features, pair))
+    return all(verifier.salting == saltings[mechanism] for mechanism, verifier in verifiers.items())
 
 
 def put_issuer(state: State, place: Place, given: IssuerWithKeys) -> Iterator[Command]:

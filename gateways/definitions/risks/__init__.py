@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from gateways.definitions.places import Note
+from gateways.definitions.places import Note, Place
 from gateways.definitions.plan import Plan
 from gateways.definitions.risks.clients import refused_clients
 from gateways.definitions.risks.logins import changed_logins
@@ -40,8 +40,17 @@ def find_risks(plan: Plan, usage: Usage) -> list[Note]:
 
 
 def _changes_for_other_owners(plan: Plan) -> Iterator[Note]:
-    for place, old in plan.old_items.items():
-        if place not in plan.new_items or plan.new_items[place].body != old.body:
+    for place in plan.old_items:
+        if _is_changed(plan, place):
             owners = plan.ownership.other_owners(place)
             if owners:
                 yield Note(place, f"would differ from the file of the owner {listing(owners)}")
+
+
+def _is_changed(plan: Plan, place: Place) -> bool:
+    if place not in plan.new_items or plan.new_items[place].body != plan.old_items[place].body:
+        return True
+    if place.kind != "users":
+        return False
+    old_hash = plan.before.catalogue.accounts.password_hash(place.name)  # a body has no secrets
+    return plan.after.catalogue.accounts.password_hash(place.name) != old_hash

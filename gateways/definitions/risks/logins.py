@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from cluster.auth.accounts import ADMINISTRATOR, IMPERSONATOR, MONITORING
-from cluster.auth.issuer_changes import fallthrough_users
+from cluster.auth.issuer_changes import fallthrough_users, successors
 from cluster.auth.issuers import Issuer
 from cluster.auth.users import User
 from gateways.definitions.places import Note, Place
@@ -29,9 +29,14 @@ def changed_logins(plan: Plan) -> Iterator[Note]:
             for problem in _compare_passwords(plan, new_user):
                 yield Note(Place.of("users", old_user.name), problem)
     new_issuers = plan.after.catalogue.accounts.issuers.by_name
-    for name, old_issuer in plan.before.catalogue.accounts.issuers.by_name.items():
+    old_issuers = plan.before.catalogue.accounts.issuers.by_name
+    for name, old_issuer in old_issuers.items():
+        place = Place.of("issuers", name)
         for problem in _compare_issuer(old_issuer, new_issuers.get(name)):
-            yield Note(Place.of("issuers", name), problem)
+            yield Note(place, problem)
+        remaining = [other for other in successors(old_issuer, old_issuers.values()) if other in new_issuers]
+        if remaining and name not in new_issuers:
+            yield Note(place, f"would leave its tokens to {listing(remaining)}, if they have that audience too")
 
 
 def lost_own_login(plan: Plan, login: Login) -> Iterator[Note]:

@@ -13,7 +13,7 @@ from msgspec.structs import asdict, replace
 
 from cluster.auth.claims import can_expand
 from cluster.auth.fetch_limit import FetchLimit
-from cluster.auth.issuer_changes import check_keeps_mappings, check_no_fallthrough, reach_warnings
+from cluster.auth.issuer_changes import check_keeps_mappings, check_no_fallthrough, reach_warnings, successors
 from cluster.auth.issuers import Issuer, Key, issuer_from
 from cluster.model.account_commands import DeleteIssuer, PutIssuer, SetIssuerKeys
 from cluster.model.features import LEVEL_9
@@ -95,6 +95,7 @@ class IssuerService(BrokerService):
         return asdict(issuer) | {
             "users": issuer.mappings(),
             "keys": [key.get("kid", "") for key in issuer.keys],
+            "successors": successors(issuer, self._table.by_name.values()),
             "warnings": reach_warnings(issuer, self._table.by_name.values(), self._catalogue.definitions.users),
         }
 

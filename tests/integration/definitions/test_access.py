@@ -4,9 +4,10 @@ from contextlib import ExitStack
 from uuid import uuid4
 
 import pytest
+import yaml
 
 import plait
-from tests.integration.definitions.site import PASSWORD, PROVIDER, USER, as_text, issuer
+from tests.integration.definitions.site import PASSWORD, PROVIDER, USER, as_text, issuer, running_site
 
 
 @pytest.fixture
@@ -47,6 +48,7 @@ def test_changed_password_file_starts_a_rotation(site, name):
 
     site.put(file("first"))
     assert not site.apply(file("first"))["changes"]
+    assert f"the file of the owner {name!r}" in site.risks(file("second") | {"owner": "another"})
     assert "would lose the login with which it applies" in site.risks(
         file("second"), server=site.url(name, "first")
     )
@@ -67,6 +69,26 @@ def test_removing_a_mapping_lets_nobody_in(site, name):
     assert site.user_of(PROVIDER.token("", aud=name, groups=["guests", "staff"])) == name
     assert "can select an administrator" in site.put(file([], claim_is_user=True), "--force")
     assert "ends the logins" in site.risks({"owner": name})
+
+
+def test_removing_an_issuer_names_the_one_that_gets_its_tokens(site, cli, name):
+    later = {f"{name}b": issuer(f"{name}b", [["kim", "admin"]])}
+    site.put({"owner": name, "issuers": {name: issuer(name, [["lee", "admin"]])} | later})
+    assert f"leave its tokens to '{name}b'" in site.risks({"owner": name, "issuers": later})
+    cli("issuer", "remove", name, server=site.url(), warning=f"issuer '{name}b' now logs in")
+    cli("issuer", "remove", f"{name}b", server=site.url())
+
+
+def test_issuers_keep_their_order_in_a_file_an_export_and_a_restore(tmp_path_factory, cli):
+    names = list("fbdaec")
+    backup = tmp_path_factory.mktemp("backup")
+    with running_site(tmp_path_factory.mktemp("source")) as source:
+        source.put({"issuers": {name: issuer(name, [["kim", "admin"]]) for name in names}})
+        assert list(yaml.safe_load(cli("export", server=source.url()))["issuers"]) == names
+        cli("backup", str(backup), server=source.url())
+    with running_site(tmp_path_factory.mktemp("restored")) as restored:
+        cli("restore", str(backup), server=restored.url())
+        assert [each["name"] for each in restored.admin.issuers()] == names
 
 
 def test_grant_and_revoke_say_whom_a_group_rule_affects(site, cli, name):
