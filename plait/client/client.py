@@ -621,6 +621,7 @@ class Client:
             if not create:
                 raise
         created = await self._connection.request(lambda: Create(0, kind, name, settings), Described)
+        self._connection.declarations.add(name, "", settings)
         warn_if_missing(created.description, name, settings)
         log_warnings(created.description)
         return _description(created.description)

@@ -92,8 +92,8 @@ def _changed_sqs_attributes(name: str, old: QueueSettings, new: QueueSettings) -
 
 def _refused_sdk_declaration(before: State, after: State, declared: Declared) -> Iterator[Note]:
     topic = before.catalogue.topic(declared.topic)
-    old = _declared_settings(before, declared)
-    new = _declared_settings(after, declared)
+    old = declared.settings_in(before.catalogue)
+    new = declared.settings_in(after.catalogue)
     if topic is None or old is None or new is None:
         return
     place = before.names.place_of_topic(topic)
@@ -102,16 +102,6 @@ def _refused_sdk_declaration(before: State, after: State, declared: Declared) ->
     changed = [name for name in declared.settings if getattr(old, name, None) != getattr(new, name, None)]
     if changed:
         yield Note(place, f"would refuse the next start of an SDK client that declares its {', '.join(changed)}")
-
-
-def _declared_settings(state: State, declared: Declared) -> object | None:
-    topic = state.catalogue.topic(declared.topic)
-    if topic is None:
-        return None
-    if not declared.subscription:
-        return topic.declared
-    subscription = state.catalogue.subscriptions.get(topic.topic_id, declared.subscription)
-    return subscription.settings if subscription else None
 
 
 # Publishers and consumers

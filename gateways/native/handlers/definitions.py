@@ -19,6 +19,7 @@ from plait.wire.native.requests.definitions import (
     ApplyDefinitions,
     ExportDefinitions,
     ImportDefinitions,
+    NoteDeclaration,
     PreviewRequest,
 )
 from plait.wire.native.requests.permissions import ChangeRights, DeleteNamespace, RevokePermissions
@@ -75,6 +76,12 @@ def export_definitions(session: Session, request: ExportDefinitions, _: memoryvi
     from gateways.definitions.apply import export  # not at startup
 
     _reply(session, request, export(session.node))
+
+
+@handles(NoteDeclaration)
+def note_declaration(session: Session, request: NoteDeclaration, _: memoryview) -> None:
+    session.broker.note_earlier_declaration(request.name, request.subscription, request.settings)
+    session.write_buffer.append(responses.ok(request.correlation))
 
 
 def _reply(session: Session, request: Request, work: Awaitable[bytes]) -> None:

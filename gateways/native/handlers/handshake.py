@@ -22,6 +22,7 @@ from plait.wire.native.features import (
     FEATURE_ATTEMPT,
     FEATURE_AVAILABLE,
     FEATURE_CUTS,
+    FEATURE_DECLARATIONS,
     FEATURE_DEFINITIONS,
     FEATURE_END_POLL,
     FEATURE_FLOW,
@@ -151,6 +152,7 @@ def _welcome(session: Session, request: core.Hello) -> None:
             FEATURE_IDENTITY,
             FEATURE_CUTS,
             FEATURE_SHA_512,
+            FEATURE_DECLARATIONS,
         ],
     }
     if (login := session.login).principal.is_external:

@@ -34,6 +34,7 @@ from node.broker.access.transactions import SessionTransactions
 from node.broker.access.virtual_hosts import SessionHosts
 from node.broker.facade import Broker
 from node.broker.namespace import Namespace
+from node.broker.overview.declarations import Declared
 from plait.wire.errors import LimitReached
 from replication.runtime.promise import Promise
 
@@ -131,6 +132,11 @@ class BrokerSession:
         """Let `plait apply` know which settings an SDK client relies on."""
         qualify = self.names.qualify
         self._declarations.note(self, qualify(name), qualify(subscription), settings, outcome)
+
+    def note_earlier_declaration(self, name: str, subscription: str, settings: list[str]) -> None:
+        """Do the same for a client that has reconnected. Raises PermissionDenied."""
+        key = self._guard.key("read" if subscription else "any", name)
+        self._declarations.note_earlier(self, Declared(key, self.names.qualify(subscription), tuple(settings)))
 
     def close(self) -> None:
         self._declarations.forget(self)

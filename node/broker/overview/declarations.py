@@ -19,6 +19,16 @@ class Declared(NamedTuple):
     settings: tuple[str, ...]
     """Their names. The values are those in the catalogue."""
 
+    def settings_in(self, catalogue: Catalogue) -> object | None:
+        """Return the declared settings of the queue, topic or subscription, or None if it does not exist."""
+        topic = catalogue.topic(self.topic)
+        if topic is None:
+            return None
+        if not self.subscription:
+            return topic.declared
+        subscription = catalogue.subscriptions.get(topic.topic_id, self.subscription)
+        return subscription.settings if subscription else None
+
 
 class SdkDeclarations:
     def __init__(self, catalogue: Catalogue) -> None:
@@ -34,19 +44,20 @@ class SdkDeclarations:
         """Remember a declaration if it succeeds."""
         if not settings or settings.get("exclusive"):
             return
-        declarations = self._by_session.setdefault(session, set())
+        self._by_session.setdefault(session, set())
 
         def on_done(_: Promise[Any]) -> None:
-            if outcome.error is not None or session not in self._by_session:
-                return
-            declared = Declared(topic, subscription, tuple(sorted(settings)))
-            if len(declarations) < PER_SESSION_MAX:
-                declarations.add(declared)
-            else:
-                self._sharing_sessions.add(session)
-                self._share(declared)
+            if outcome.error is None and session in self._by_session:
+                self._add(session, Declared(topic, subscription, tuple(sorted(settings))))
 
         outcome.then(on_done)
+
+    def note_earlier(self, session: Hashable, declared: Declared) -> None:
+        """Remember a declaration from a client's earlier connection, as far as its names exist."""
+        current = declared.settings_in(self._catalogue)
+        if current is not None:
+            known = {name for name in declared.settings if hasattr(current, name) and not name.startswith("_")}
+            self._add(session, declared._replace(settings=tuple(sorted(known))))
 
     def forget(self, session: Hashable) -> None:
         self._by_session.pop(session, None)
@@ -57,16 +68,18 @@ class SdkDeclarations:
     def all(self) -> list[Declared]:
         return sorted(set(self._shared.values()).union(*self._by_session.values()))
 
+    def _add(self, session: Hashable, declared: Declared) -> None:
+        declarations = self._by_session.setdefault(session, set())
+        if len(declarations) < PER_SESSION_MAX:
+            declarations.add(declared)
+        else:
+            self._sharing_sessions.add(session)
+            self._share(declared)
+
     def _share(self, declared: Declared) -> None:
         if len(self._shared) >= self._prune_at_size:
-            self._shared = {key: kept for key, kept in self._shared.items() if self._exists(kept)}
+            self._shared = {key: kept for key, kept in self._shared.items() if kept.settings_in(self._catalogue)}
             self._prune_at_size = max(PER_SESSION_MAX, 2 * len(self._shared))
         key = (declared.topic, declared.subscription)
         earlier = self._shared.get(key, declared)
         self._shared[key] = declared._replace(settings=tuple(sorted({*earlier.settings, *declared.settings})))
-
-    def _exists(self, declared: Declared) -> bool:
-        topic = self._catalogue.topic(declared.topic)
-        if topic is None or not declared.subscription:
-            return topic is not None
-        return self._catalogue.subscriptions.get(topic.topic_id, declared.subscription) is not None

@@ -18,6 +18,7 @@ from typing import Any, Protocol, TypeVar
 import anyio
 
 from plait.client.network import forking
+from plait.client.network.declarations import Declarations
 from plait.client.network.environment import ClientEnvironment, Stream
 from plait.client.network.failover import Address, Failover
 from plait.client.network.login import Exchange, Login
@@ -43,7 +44,7 @@ from plait.wire.errors import (
     Unavailable,
 )
 from plait.wire.native.declaration import Request
-from plait.wire.native.features import FEATURE_END_POLL
+from plait.wire.native.features import FEATURE_DECLARATIONS, FEATURE_END_POLL
 from plait.wire.native.requests.core import EndPoll, Ping
 from plait.wire.native.requests.users import RenewToken
 from plait.wire.native.responses import ConsumerGone, Deliver, Described, Ok, Welcome, read_result
@@ -135,6 +136,7 @@ class Connection:
         self.fatal: PlaitError | None = None
         """The error that permanently stopped reconnection."""
         self.listeners: dict[Listener, None] = {}
+        self.declarations = Declarations(self.post)
         self.receivers: dict[int, Receiver] = {}
         self.memberships: dict[Member, None] = {}
         self.cancellations: dict[Future[None], None] = {}
@@ -589,6 +591,8 @@ class Connection:
         up.resolve(None)
         for listener in list(self.listeners):
             listener.on_connect()
+        if self.supports(FEATURE_DECLARATIONS):
+            self.declarations.start_sending()
 
     def _on_disconnect(self, core: ConnectionCore[Callback]) -> None:
         self._core = self._transport = self._response_received = None
@@ -597,6 +601,7 @@ class Connection:
             "The connection was lost before the response arrived: the request may or may not have been "
             "carried out."
         )
+        self.declarations.stop_sending()
         unsent = self._unsent = deque()
         for callback in core.lost():
             callback(lost)

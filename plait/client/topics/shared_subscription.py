@@ -203,6 +203,8 @@ class SubscriptionAdmin:
 
 async def _subscribe(connection: Connection, request: Subscribe | ChangeSubscription) -> dict[str, Any]:
     description = (await connection.request(lambda: request, Described)).description
+    if isinstance(request, Subscribe):
+        connection.declarations.add(request.name, request.subscription, request.settings)
     warn_if_missing(description, request.subscription, request.settings)
     return description
 

@@ -153,3 +153,17 @@ def test_what_running_clients_use_changes_only_with_force(site, name):
     assert "an SDK client that declares its lease_ms" in found
     assert "may be full at once" in found
     assert "would refuse clients at once, with 2 in use" in found
+
+
+def test_declarations_stay_guarded_after_a_reconnect(site, name):
+    file = {"namespaces": {name: {"queues": {"q": {}}, "topics": {"t": {"subscriptions": {"s": {}}}}}}}
+    site.put({"users": {name: USER | {"tags": ["administrator"]}}, "namespaces": {name: {}}})
+    with site.native(user=name, password=PASSWORD, namespace=name) as client:
+        queue = client.queue("q", lease_ms=1_000)
+        client.topic("t").create_subscription("s", max_deliveries=3)
+        site.admin.disconnect_user(name)
+        for _ in range(2):  # each round trip carries one declaration
+            queue.describe()
+        found = site.risks(file)
+    assert "declares its lease_ms" in found
+    assert "declares its max_deliveries" in found

@@ -1,6 +1,9 @@
 """Imports and files of definitions, and dry runs of other requests."""
 
+from typing import Annotated
+
 from plait.wire.native.declaration import Request, request
+from plait.wire.native.fields import SETTINGS_MAX, texts
 
 DOCUMENT_BYTES_MAX = 32 << 20
 
@@ -30,3 +33,12 @@ class ApplyDefinitions(Request):
 @request(241, "EXPORT_DEFINITIONS", read_only=True)
 class ExportDefinitions(Request):
     """The response's payload is [file, warnings], encoded in the same way."""
+
+
+@request(242, "NOTE_DECLARATION", read_only=True)
+class NoteDeclaration(Request):
+    """Names the settings that the client declared on an earlier connection. Requires FEATURE_DECLARATIONS."""
+
+    name: str
+    subscription: str
+    settings: Annotated[list[str], texts(SETTINGS_MAX)]

@@ -60,6 +60,7 @@ def test_welcome_has_broker_identity_and_limits() -> None:
                     "identity",
                     "cuts",
                     "sha512",
+                    "declarations",
                 ],
             },
         )

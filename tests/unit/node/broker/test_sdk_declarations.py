@@ -14,7 +14,7 @@ def declare_all(declarations, session, setting):
 
 
 def test_every_declaration_counts_until_its_client_closes():
-    declarations = SdkDeclarations(SimpleNamespace(topic=lambda name: name))
+    declarations = SdkDeclarations(SimpleNamespace(topic=lambda name: SimpleNamespace(declared=object())))
     declare_all(declarations, "first", "lease_ms")
     declare_all(declarations, "second", "max_age_ms")
     declarations.forget("second")

@@ -220,6 +220,7 @@ REQUESTS = [
     (backup.ExportPage(1, "q", 2, "e", 3, 4), "87 18af 01 6171 02 6165 03 04"),
     (backup.ImportPage(1, "q", 2, True), "85 18b0 01 6171 02 f5"),
     (backup.Backup(1), "82 18b1 01"),
+    (definitions.NoteDeclaration(1, "q", "", ["s"]), "85 18f2 01 6171 60 81 6173"),
     (definitions.ApplyDefinitions(1, True, False, True), "85 18f0 01 f5 f4 f5"),
     (definitions.ExportDefinitions(1), "82 18f1 01"),
     (receive.Receive(7, "q", "", "r", 0, 10, 0, 20), "89 1850 07 6171 60 6172 00 0a 00 14"),
