@@ -672,6 +672,8 @@ class Node:
         self.broker.strings.reconcile(result)
         if result is not None and isinstance(result.command, KeyCommand):
             return
+        if result is None or isinstance(result.command, EnableAuthentication):
+            self.broker.auth.on_users_changed()  # first: clients recover a closed connection, but not a consumer
         if result is None or isinstance(result.command, Definition | AccountCommand):
             self.broker.access.reconcile()
         if result is None:

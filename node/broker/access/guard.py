@@ -21,7 +21,7 @@ from node.broker.consume.attachment import Attachment
 from node.broker.exchanges.temporary_queues import node_of_queue
 from node.broker.facade import Broker
 from node.broker.namespace import Namespace
-from plait.wire.errors import AuthenticationFailed, InUse, PermissionDenied, PlaitError
+from plait.wire.errors import AuthenticationFailed, InUse, PermissionDenied, PlaitError, Unavailable
 from plait.wire.native.pinning import parse_pinned
 from plait.wire.reply_queues import reply_queue_owner, user_tag
 from replication.runtime.environment import Buffer
@@ -63,6 +63,7 @@ class Guard:
         self._attachments: dict[Attachment, tuple[str, str]] = {}
         self._host_is_gone = False
         self._is_dry_run = False
+        self._predates_logins = not control.enforced()
         self._follow_host()
 
     @property
@@ -322,6 +323,8 @@ class Guard:
             if not self._is_dry_run:
                 self._control.check_current()
             reason = f"user {self.user!r} has no {missing}; {advice}"
+        elif self._predates_logins:  # the client may have credentials, which nobody has checked yet
+            raise Unavailable("authentication was turned on; connect and log in again")
         else:
             reason = "this cluster requires a login; connect with a user and password"
         if not self._is_dry_run:

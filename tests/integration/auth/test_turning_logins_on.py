@@ -1,0 +1,48 @@
+"""Clients that have credentials already keep working when another node turns authentication on."""
+
+from contextlib import ExitStack
+
+import pika
+import pytest
+
+import plait.blocking
+from plait.broker_process import BrokerProcess
+from tests.integration.auth.logins import ADMIN, password_flags
+from tests.integration.clusters import free_port
+
+
+def test_consumers_lose_only_their_connection(tmp_path):
+    peers = [f"127.0.0.1:{free_port()}" for _ in range(3)]
+    amqp = f"127.0.0.1:{free_port()}"
+    nodes = [
+        BrokerProcess(tmp_path / str(number), ["--peer", peer, "--initial", ",".join(peers)])
+        for number, peer in enumerate(peers)
+    ]
+    nodes[1].flags += ["--amqp", amqp]
+    with ExitStack() as stack:
+        for node in nodes:
+            stack.callback(node.kill)
+            node.launch()
+        for node in nodes:
+            node.wait_ready()
+        client = stack.enter_context(plait.blocking.connect(nodes[1].address, **ADMIN))
+        queue = client.queue("jobs")
+        consumer = stack.enter_context(queue.consume())
+        topic = client.topic("events")
+        reader = stack.enter_context(topic.subscribe("group"))
+        connection = pika.BlockingConnection(pika.URLParameters(f"amqp://{amqp}/%2F"))
+        channel = connection.channel()
+        channel.queue_declare("orders", durable=True)
+        channel.basic_consume("orders", print)
+        cancellations = []
+        channel._impl.add_on_cancel_callback(cancellations.append)
+
+        nodes[0].stop()
+        nodes[0].flags += password_flags(tmp_path)
+        nodes[0].start()
+        with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="authentication was turned on"):
+            connection.sleep(30)
+        assert cancellations == []
+        queue.publish(b"after")
+        topic.publish(b"after")
+        assert [next(consumer).value, next(reader).value] == [b"after", b"after"]
