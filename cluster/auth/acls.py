@@ -75,7 +75,10 @@ def resource_of(rule: str) -> tuple[str, bool] | None:
 def parse_acl(text: str) -> StoredAcl:
     parts = text.removeprefix(DENY).split(" ", 2)
     if len(parts) < 3 or parts[0] not in RESOURCES or parts[1] not in OPERATIONS:
-        raise BadRequest(f"{text!r:.100} is not an ACL that Plait supports; nothing was changed")
+        raise BadRequest(
+            f"{text!r:.100} is not an ACL that Plait supports; nothing was changed: "
+            "write [deny] RESOURCE OPERATION NAME, such as 'topic read orders'"
+        )
     return StoredAcl(parts[0], parts[1], parts[2], not text.startswith(DENY))
 
 

@@ -67,6 +67,11 @@ def sample_name(rule: str) -> str | None:
     return "".join(escaped or wildcards.get(plain, plain) for escaped, plain in parts)
 
 
+def shortest_name(sample: str) -> str:
+    """Return the sample name in which each `*` stands for no text."""
+    return sample.replace(_ANY_TEXT, "")
+
+
 def shown_name(sample: str) -> str:
     """Show a sample name with its wildcards."""
     return sample.replace(_ANY_TEXT, "*").replace(_ANY_CHARACTER, "?")

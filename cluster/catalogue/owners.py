@@ -18,6 +18,8 @@ ITEMS_MAX = 500_000
 """Of all owners together."""
 OWNER_CHARACTERS_MAX = 100
 ID_BYTES = 8
+PASSWORD_FILES = "(password files)"
+"""Owns the passwords that files have set (gateways/definitions/password_files.py)."""
 
 
 def item_id(place: Sequence[str]) -> bytes:

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from cluster.catalogue.owners import check_owner
+from cluster.catalogue.owners import PASSWORD_FILES, check_owner
 from gateways.definitions.places import Note, Place
 from gateways.definitions.schema import IN_CLUSTER, IN_NAMESPACE, NESTED, Binding, Table, convert, unknown_key
 from gateways.kafka.errors import KafkaError
@@ -47,6 +47,8 @@ class Document:
         if OWNER.name in rest:
             with self.errors_at(OWNER):
                 self.owner = check_owner(rest.pop(OWNER.name))
+            if self.owner == PASSWORD_FILES:
+                self.errors.append(Note(OWNER, "this name is reserved; choose another"))
         for key in rest:
             self.errors.append(Note(Place.of(key), unknown_key(key, (*kinds, OWNER.name))))
         for place in self.items["queues"]:

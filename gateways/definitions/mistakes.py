@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections import defaultdict
 from collections.abc import Iterator
 from difflib import get_close_matches
 
@@ -24,6 +25,7 @@ from plait.backup_protocol.entries import (
     TopicEntry,
     UserEntry,
 )
+from plait.wire.plural import plural
 from plait.wire.queue_arguments import ARGUMENTS
 
 _LIKE_A_LIST_OR_EXPRESSION = re.compile(r"""[\s,;|"'`$^]|^\.\*""")
@@ -39,7 +41,22 @@ def likely_mistakes(plan: Plan) -> list[Note]:
     for place, _ in plan.actions():
         if place.kind == "permissions":
             warnings += RuleChange(plan, place, existing={}).reserved_groups(only_in_use=False)
+    if plan.prunes and not plan.document.owner:
+        warnings += _kept_for_owners(plan)
     return warnings
+
+
+def _kept_for_owners(plan: Plan) -> Iterator[Note]:
+    """An older export looks like a way back, but does not remove what an owner has added since."""
+    by_owner: defaultdict[str, list[Place]] = defaultdict(list)
+    for place in plan.new_items:
+        if place.section in plan.document.sections and not plan.document.lists(place):
+            for owner in plan.ownership.other_owners(place):
+                by_owner[owner].append(place)
+    for owner, places in by_owner.items():
+        yield Note(
+            places[0], f"it stays, because only the owner {owner!r} prunes its {plural(len(places), 'item')}"
+        )
 
 
 def _check_item(plan: Plan, place: Place, item: Item) -> Iterator[str]:

@@ -16,12 +16,14 @@ from cluster.catalogue.backup import restore_commands
 from cluster.catalogue.topics import Topic
 from cluster.model.commands import ChangeTopic, Command, DeleteTopic
 from cluster.model.definition_commands import ChangeClusterSettings, DeleteExchange, DeletePolicy, PutPolicies
+from cluster.model.features import LEVEL_9
 from cluster.model.subscription_commands import Unsubscribe
 from cluster.model.topic_settings import Settings
 from cluster.policies.policy import Policy
 from gateways.definitions.commands import exchanges, logins, permissions, removals, settings, topics
 from gateways.definitions.document import OWNER, Document
 from gateways.definitions.export import items_of
+from gateways.definitions.password_files import record_file_passwords
 from gateways.definitions.places import Place
 from gateways.definitions.pruning import Ownership, find_unlisted, in_removal_order
 from gateways.definitions.state import State
@@ -65,6 +67,7 @@ class Plan:
 
     def __init__(self, before: State, document: Document, prunes: bool) -> None:
         self.document = document
+        self.prunes = prunes
         self.before = before
         self.after = before.copy()
         self.old_items = items_of(before)
@@ -78,7 +81,7 @@ class Plan:
         """Runs before the steps, so that an interrupted run leaves no item without its owner."""
         self._add_steps(pruned=unlisted if prunes else [])
         self.new_items = items_of(self.after) if self.steps else self.old_items
-        self.release = self._record_owner(self.new_items)
+        self.release = self._record_owner(self.new_items) + self._record_passwords()
         """Runs after the steps, and gives up the deleted items."""
         self.kept_unlisted = [place for place in unlisted if place in self.new_items]
 
@@ -211,6 +214,13 @@ class Plan:
         if self.document.owner and not self.document.errors:
             with self.document.errors_at(OWNER):
                 commands = self._try([self.ownership.record(existing)])
+        return commands
+
+    def _record_passwords(self) -> list[Command]:
+        commands = []
+        if self.after.catalogue.features >= LEVEL_9 and not self.document.errors:
+            with self.document.errors_at(Place.of("users")):
+                commands = self._try([record_file_passwords(self.after, self.document)])
         return commands
 
     def _add_step(self, actions: dict[Place, Action], commands: list[Command]) -> None:

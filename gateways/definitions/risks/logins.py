@@ -8,6 +8,7 @@ from cluster.auth.accounts import ADMINISTRATOR, IMPERSONATOR, MONITORING
 from cluster.auth.issuer_changes import fallthrough_users, successors
 from cluster.auth.issuers import Issuer
 from cluster.auth.users import User
+from gateways.definitions.password_files import users_with_file_passwords
 from gateways.definitions.places import Note, Place
 from gateways.definitions.plan import Plan
 from node.broker.access.policies import POLICYMAKER
@@ -20,13 +21,14 @@ _TOKEN_CHECKS = ("url", "audience", "audience_claim", "user_claim", "expand_clai
 
 
 def changed_logins(plan: Plan) -> Iterator[Note]:
+    from_files = users_with_file_passwords(plan.before)
     for old_user in plan.before.tables.users.all():
         new_user = plan.after.tables.users.get(old_user.name)
         assert new_user is not None, "a file deletes no user"
         for problem in _compare_user(old_user, new_user):
             yield Note(Place.of("users", old_user.name), problem)
-        if new_user.password != old_user.password:
-            for problem in _compare_passwords(plan, new_user):
+        if old_user.password and new_user.password != old_user.password:
+            for problem in _compare_passwords(plan, new_user, is_from_file=old_user.name in from_files):
                 yield Note(Place.of("users", old_user.name), problem)
     new_issuers = plan.after.catalogue.accounts.issuers.by_name
     old_issuers = plan.before.catalogue.accounts.issuers.by_name
@@ -51,10 +53,12 @@ def lost_own_login(plan: Plan, login: Login) -> Iterator[Note]:
         yield Note(Place.of("users", user), "would lose the login with which it applies this file")
 
 
-def _compare_passwords(plan: Plan, new: User) -> Iterator[str]:
+def _compare_passwords(plan: Plan, new: User, is_from_file: bool) -> Iterator[str]:
     replaced = plan.before.catalogue.accounts.old_passwords.get(new.name)
     if replaced is not None and replaced.matches(new.password, new.password_sha512):
         yield "would get back the password that a rotation has replaced; is its password_file out of date?"
+    elif not is_from_file:
+        yield "would lose a password that no file is known to have set; is its password_file out of date?"
 
 
 def _compare_user(old: User, new: User) -> Iterator[str]:

@@ -24,6 +24,7 @@ _CONTENTS = {
 _KEEPS_EVERYTHING: dict[str, Settings] = {"queue": QueueSettings(), "topic": TopicSettings(retention_ms=None)}
 _LENGTH_LIMITS = ("max_backlog_records", "max_backlog_bytes")
 _SHARE_DELIVERIES = "share.delivery.count.limit"
+_SHARE_START = "share.auto.offset.reset"
 
 
 def lost_messages(plan: Plan, usage: Usage) -> Iterator[Note]:
@@ -32,7 +33,8 @@ def lost_messages(plan: Plan, usage: Usage) -> Iterator[Note]:
             yield Note(place, f"would be {action}d, which loses {_CONTENTS[place.kind]}")
     yield from _stored_messages(plan.before, usage)
     yield from _future_messages(plan)
-    yield from _fewer_deliveries(plan, usage)
+    yield from _fewer_deliveries(plan)
+    yield from _share_groups(plan, usage)
 
 
 def _stored_messages(before: State, usage: Usage) -> Iterator[Note]:
@@ -122,7 +124,7 @@ def _shorter_in_queue(old: QueueSettings, new: QueueSettings) -> list[str]:
     return causes
 
 
-def _fewer_deliveries(plan: Plan, usage: Usage) -> Iterator[Note]:
+def _fewer_deliveries(plan: Plan) -> Iterator[Note]:
     """A lower delivery limit is harmless if a dead-letter queue then keeps the message."""
     before = plan.before
     after = plan.after
@@ -137,14 +139,26 @@ def _fewer_deliveries(plan: Plan, usage: Usage) -> Iterator[Note]:
         for cause in lowered(old_settings, new_settings, "max_deliveries"):
             if not (new_settings.dead_letter and _keeps_everything(after, new_settings.dead_letter)):
                 yield Note(place, f"{problem} ({cause})")
-    for place, _ in plan.actions():
+
+
+def _share_groups(plan: Plan, usage: Usage) -> Iterator[Note]:
+    for place, action in plan.actions():
         if place.kind != "groups":
             continue
-        key = before.names.key_at(place)
-        old_limit = before.tables.group_configs.of(key).number(_SHARE_DELIVERIES)
-        new_limit = after.tables.group_configs.of(key).number(_SHARE_DELIVERIES)
-        if new_limit < old_limit and (usage.groups is None or key in usage.groups):
-            yield Note(place, f"{problem} ({describe_change(_SHARE_DELIVERIES, old_limit, new_limit)})")
+        key = plan.before.names.key_at(place)
+        is_new_group = action == "create" and usage.groups is not None and key not in usage.groups
+        if is_new_group:
+            continue
+        old = plan.before.tables.group_configs.of(key)
+        new = plan.after.tables.group_configs.of(key)
+        if new.number(_SHARE_DELIVERIES) < old.number(_SHARE_DELIVERIES):
+            cause = describe_change(_SHARE_DELIVERIES, old.text(_SHARE_DELIVERIES), new.text(_SHARE_DELIVERIES))
+            yield Note(place, f"would discard messages after fewer deliveries ({cause})")
+        old_start = old.text(_SHARE_START)
+        new_start = new.text(_SHARE_START)
+        if old_start != "latest" and new_start not in (old_start, "earliest"):
+            cause = describe_change(_SHARE_START, old_start, new_start)
+            yield Note(place, f"may skip older records of a topic that it begins to read ({cause})")
 
 
 def _keeps_everything(state: State, key: str) -> bool:

@@ -13,7 +13,15 @@ from functools import partial
 from itertools import islice
 
 from cluster.auth.acls import OPERATIONS, StoredAcl, parse_acl
-from cluster.auth.patterns import EVERY_NAME, NO_NAME, compile_rules, sample_name, shown_name, split_rules
+from cluster.auth.patterns import (
+    EVERY_NAME,
+    NO_NAME,
+    compile_rules,
+    sample_name,
+    shortest_name,
+    shown_name,
+    split_rules,
+)
 from cluster.auth.principal import Principal
 from cluster.auth.users import EVERYONE, NO_PERMISSIONS
 from gateways.definitions.places import Note, Place
@@ -130,6 +138,7 @@ class RuleChange:
             return ""  # `logins` reports a demotion
         held = _rules(self._before, self._place, user) + _rules(self._before, self._place, EVERYONE)
         samples = [sample_name(other.glob) for other in [rule, *held] if other.resource == rule.resource]
+        samples += [shortest_name(sample) for sample in samples if sample]
         for name in existing + _matching(rule, filter(None, samples)):
             kept = set(_operations(new, rule.resource, name))
             for operation in _operations(old, rule.resource, name):

@@ -57,6 +57,19 @@ def test_changed_password_file_starts_a_rotation(site, name):
     assert not site.apply(file("second"))["changes"]
     assert "is its password_file out of date?" in site.risks(file("first"))
 
+    site.put(file("after a leak", keep_old_ms=0))
+    assert [site.accepts(name, password) for password in ("first", "second", "after a leak")] == [
+        False,
+        False,
+        True,
+    ]
+
+    site.admin.change_password("by hand", user=name)
+    assert "is its password_file out of date?" in site.risks(file("after a leak"))
+    assert not site.accepts(name, "after a leak")
+    assert not site.apply(file("by hand"))["changes"]
+    site.put(file("the next"))
+
 
 def test_removing_a_mapping_lets_nobody_in(site, name):
     def file(mappings, **fields):

@@ -63,6 +63,12 @@ SPARE = "spare: {type: fanout, bindings: [{queue: dead}]}, empty: "
 ALTERNATE = f", policies: {{{policy('p', 'alternate-exchange: spare')}}}"
 ANY_HEADER = "queue: q, arguments: {x-match: any, a: 1, b: 2}"
 EDITS = [
+    # Share groups that have not started
+    ("groups: {}", "groups: {g: {share.delivery.count.limit: '2'}}", ""),
+    ("groups: {g: {share.delivery.count.limit: '10'}}", "groups: {}", "fewer deliveries"),
+    ("groups: {g: {share.auto.offset.reset: earliest}}", "groups: {}", "may skip older records"),
+    # A wildcard also matches no text
+    (rights("read: 'z*'"), rights("read: 'z?*'"), "would take read on 'z'"),
     # Routes
     (bound("topic", "queue: q, routing_key: a.*"), bound("topic", "queue: q, routing_key: 'a.#'"), ""),
     (
@@ -196,3 +202,8 @@ def test_owners_outlast_a_restore():
             restored.apply(command)
     assert not plan_of("queues: {}", state=restored).steps
     assert len(plan_of("owner: a, queues: {}", state=restored).steps) == 2
+
+
+def test_prune_without_an_owner_says_what_it_keeps():
+    plan = plan_of("owner: a", "queues: {}")
+    assert "only the owner 'a' prunes its 2 items" in as_text(likely_mistakes(plan))

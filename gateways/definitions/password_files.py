@@ -1,0 +1,31 @@
+"""Remembers which passwords have come from a file, so that an outdated file cannot undo `plait user passwd`.
+
+The table of owners stores them, under a name of its own. An entry stands for one hash of one user, so any other
+way of setting the password ends it.
+"""
+
+from __future__ import annotations
+
+from cluster.catalogue.owners import PASSWORD_FILES, item_id, join_ids
+from cluster.model.definition_commands import SetOwnedItems
+from gateways.definitions.commands.logins import parse_user
+from gateways.definitions.document import Document
+from gateways.definitions.state import State
+
+
+def users_with_file_passwords(state: State) -> set[str]:
+    recorded = {item for owner, item in state.tables.owners.all() if owner == PASSWORD_FILES}
+    return {user.name for user in state.tables.users.all() if _password_id(state, user.name) in recorded}
+
+
+def record_file_passwords(after: State, document: Document) -> SetOwnedItems:
+    users = users_with_file_passwords(after)
+    for place, body in document.items["users"].items():
+        pair = parse_user(body).password_hash
+        if pair and after.catalogue.accounts.has_password(place.name, pair):
+            users.add(place.name)
+    return SetOwnedItems(PASSWORD_FILES, join_ids(_password_id(after, user) for user in users), 0)
+
+
+def _password_id(state: State, user: str) -> bytes:
+    return item_id(["passwords", user, state.catalogue.accounts.password_hash(user)])
