@@ -13,6 +13,7 @@ from cyclopts import Parameter
 from msgspec import msgpack, to_builtins
 
 from plait import Client, NotFound
+from plait.archive.tasks import for_each
 from plait.cli.common.definitions_file import DefinitionsFile, to_yaml
 from plait.cli.common.dry_run import check_supported
 from plait.cli.common.options import DEFAULT_OPTIONS, Flag, Options
@@ -30,6 +31,8 @@ from plait.wire.native.responses import Ok
 from plait.wire.plural import plural
 
 ERRORS_SHOWN = 20
+HASHES_IN_FLIGHT = 8
+"""Each takes a round trip, and tens of milliseconds in a thread."""
 
 
 def apply(
@@ -72,10 +75,7 @@ def apply(
 
     async def work(client: Client) -> None:
         check_supported(client)
-        for user, password in parsed.passwords.items():
-            parsed.content["users"][user]["password_hash"] = await hash_for_user(
-                client._connection, user, password
-            )
+        await _add_password_hashes(client, parsed)
         payload = zlib.compress(msgpack.encode(parsed.content))
         report.update(await _request(client, ApplyDefinitions(0, dry_run, prune, force), payload))
 
@@ -90,6 +90,14 @@ def apply(
     else:
         _print_report(report, dry_run, prune)
     return exit_codes.USAGE if report["errors"] else exit_codes.FAILED if report["refused"] else exit_codes.DONE
+
+
+async def _add_password_hashes(client: Client, file: DefinitionsFile) -> None:
+    async def add_hash(user: str) -> None:
+        pair = await hash_for_user(client._connection, user, file.passwords[user])
+        file.content["users"][user]["password_hash"] = pair
+
+    await for_each(file.passwords, add_hash, HASHES_IN_FLIGHT)
 
 
 @connected
