@@ -68,6 +68,8 @@ async def _declare_in_catalogue(channel: Channel, method: methods.QueueDeclare) 
         owner = channel.session.state(ExclusiveOwner).register if method.exclusive else None
         found = await find_or_create(channel, name, method, owner)
         counts = (0, 0) if found is None else (found.ready, found.consumers)
+        if not (method.exclusive or method.auto_delete or channel.session.closing):
+            channel.broker.note_declared_queue(name)
     _confirm_declaration(channel, method, name, *counts)
 
 

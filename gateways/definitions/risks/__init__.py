@@ -3,7 +3,7 @@
 A plan without risks keeps these promises:
 
 1. A message that had a route to a queue or topic still has it (`routes`).
-2. No message, stored or future, is kept for less time (`retention`).
+2. No message, stored or future, is kept for less time (`retention`, `unused_policies`).
 3. A client of any protocol can still declare, publish and consume what it could (`clients`).
 4. A client that could log in still can, as the same user (`logins`), and keeps its rights (`rights`).
 5. Nothing is allowed only because an entry was removed (`logins`, `rights`).
@@ -24,6 +24,7 @@ from gateways.definitions.risks.logins import changed_logins
 from gateways.definitions.risks.retention import lost_messages
 from gateways.definitions.risks.rights import changed_rights
 from gateways.definitions.risks.routes import lost_routes
+from gateways.definitions.risks.unused_policies import losses_of_later_queues
 from gateways.definitions.risks.usage import Usage
 from plait.wire.plural import listing
 
@@ -32,6 +33,7 @@ def find_risks(plan: Plan, usage: Usage) -> list[Note]:
     return [
         *lost_routes(plan.before, plan.after),
         *lost_messages(plan, usage),
+        *losses_of_later_queues(plan),
         *refused_clients(plan, usage),
         *changed_logins(plan),
         *changed_rights(plan, usage),

@@ -62,12 +62,12 @@ def _future_messages(plan: Plan) -> Iterator[Note]:
             )
         old = before.settings_of(old_topic)
         new = after.settings_of(new_topic)
-        causes = _shorter(old, new)
+        causes = shorter_keeping(old, new)
         if causes:
             yield Note(place, f"would keep messages for less time ({', '.join(causes)})")
             continue
         for interim in plan.interim_settings.get(old_topic.topic_id, ()):
-            causes += _shorter(old, interim)
+            causes += shorter_keeping(old, interim)
             if has_dead_letter_target(old) and has_dead_letter_target(new) and not has_dead_letter_target(interim):
                 causes.append("no dead-letter target")
         if causes:
@@ -79,7 +79,7 @@ def _replicas(state: State, topic: Topic) -> int:
     return min(wanted, len(state.catalogue.hosts()))
 
 
-def _shorter(old: Settings, new: Settings) -> list[str]:
+def shorter_keeping(old: Settings, new: Settings) -> list[str]:
     """Describe each difference by which a message can go earlier without a delivery."""
     if isinstance(old, QueueSettings):
         assert isinstance(new, QueueSettings)
@@ -163,4 +163,4 @@ def _share_groups(plan: Plan, usage: Usage) -> Iterator[Note]:
 
 def _keeps_everything(state: State, key: str) -> bool:
     topic = state.catalogue.topic(key)
-    return topic is not None and not _shorter(_KEEPS_EVERYTHING[topic.kind], state.settings_of(topic))
+    return topic is not None and not shorter_keeping(_KEEPS_EVERYTHING[topic.kind], state.settings_of(topic))

@@ -105,7 +105,7 @@ class BrokerSession:
         self.groups = SessionGroups(broker, guard)
         self.transactions = SessionTransactions(broker, guard)
         self.producers = SessionProducers(broker, guard)
-        self._declarations = broker.overview.sdk_declarations
+        self._declarations = broker.overview.client_declarations
         self._control = broker.access
         self._control.listeners[self._guard.reconcile] = None
 
@@ -133,8 +133,12 @@ class BrokerSession:
         qualify = self.names.qualify
         self._declarations.note(self, qualify(name), qualify(subscription), settings, outcome)
 
+    def note_declared_queue(self, name: str) -> None:
+        """Let `plait apply` know of a queue whose deletion would drop this client's publishes without an error."""
+        self._declarations.add(self, Declared(self.names.qualify(name), "", ()))
+
     def note_earlier_declaration(self, name: str, subscription: str, settings: list[str]) -> None:
-        """Do the same for a client that has reconnected. Raises PermissionDenied."""
+        """Note what an SDK client declared before it reconnected. Raises PermissionDenied."""
         key = self._guard.key("read" if subscription else "any", name)
         self._declarations.note_earlier(self, Declared(key, self.names.qualify(subscription), tuple(settings)))
 

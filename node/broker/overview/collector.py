@@ -18,7 +18,7 @@ from cluster.model.features import LEVEL_7, LEVEL_8
 from node.broker.audit import AuditEntry, AuditLog
 from node.broker.overview.ack_totals import AckTotals
 from node.broker.overview.dead_letter_queues import DeadLetterQueues
-from node.broker.overview.declarations import Declared, SdkDeclarations
+from node.broker.overview.declarations import ClientDeclarations, Declared
 from node.broker.overview.leader_reports import (
     LEVEL_6_FIELDS,
     LEVEL_6_GROUP_FIELDS,
@@ -74,7 +74,7 @@ class ClusterOverview(BrokerService):
             self._catalogue, context.replicas, context.peers, context.clock, context.metadata.node_id
         )
         self.dead_letter_queues = DeadLetterQueues(self._catalogue, context.clock)
-        self.sdk_declarations = SdkDeclarations(self._catalogue)
+        self.client_declarations = ClientDeclarations(self._catalogue)
         self._acks = AckTotals()
         self._lock = trio.Lock()
         self._cached: Overview | None = None
@@ -263,7 +263,7 @@ class ClusterOverview(BrokerService):
             case "connections":
                 return self._local_connections()
             case "declarations":
-                return resolved(self.sdk_declarations.all()).wait()
+                return resolved(self.client_declarations.all()).wait()
             case "audit":
                 return resolved(self._audit.recent()).wait()
             case "details":

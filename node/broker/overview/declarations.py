@@ -1,4 +1,4 @@
-"""The settings that this node's SDK clients have declared. Their next start fails if one of those has changed."""
+"""What this node's connected clients have declared, so that `plait apply` does not change it by surprise."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class Declared(NamedTuple):
         return subscription.settings if subscription else None
 
 
-class SdkDeclarations:
+class ClientDeclarations:
     def __init__(self, catalogue: Catalogue) -> None:
         self._catalogue = catalogue
         self._by_session: dict[Hashable, set[Declared]] = {}
@@ -48,7 +48,7 @@ class SdkDeclarations:
 
         def on_done(_: Promise[Any]) -> None:
             if outcome.error is None and session in self._by_session:
-                self._add(session, Declared(topic, subscription, tuple(sorted(settings))))
+                self.add(session, Declared(topic, subscription, tuple(sorted(settings))))
 
         outcome.then(on_done)
 
@@ -57,7 +57,7 @@ class SdkDeclarations:
         current = declared.settings_in(self._catalogue)
         if current is not None:
             known = {name for name in declared.settings if hasattr(current, name) and not name.startswith("_")}
-            self._add(session, declared._replace(settings=tuple(sorted(known))))
+            self.add(session, declared._replace(settings=tuple(sorted(known))))
 
     def forget(self, session: Hashable) -> None:
         self._by_session.pop(session, None)
@@ -68,7 +68,7 @@ class SdkDeclarations:
     def all(self) -> list[Declared]:
         return sorted(set(self._shared.values()).union(*self._by_session.values()))
 
-    def _add(self, session: Hashable, declared: Declared) -> None:
+    def add(self, session: Hashable, declared: Declared) -> None:
         declarations = self._by_session.setdefault(session, set())
         if len(declarations) < PER_SESSION_MAX:
             declarations.add(declared)

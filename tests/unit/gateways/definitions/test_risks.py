@@ -62,7 +62,14 @@ TO_DEAD = "dead-letter-exchange: '', dead-letter-routing-key: dead"
 SPARE = "spare: {type: fanout, bindings: [{queue: dead}]}, empty: "
 ALTERNATE = f", policies: {{{policy('p', 'alternate-exchange: spare')}}}"
 ANY_HEADER = "queue: q, arguments: {x-match: any, a: 1, b: 2}"
+LATER = "policies: {%s: {pattern: ^later, definition: {%s}}}"
 EDITS = [
+    # Policies that match nothing yet
+    (LATER % ("p", TO_DEAD), "policies: {}", "declare later (dead-letter-exchange"),
+    (LATER % ("p", TO_DEAD), LATER % ("renamed", TO_DEAD), ""),
+    (LATER % ("p", "message-ttl: 9000"), LATER % ("p", "message-ttl: 90"), "declare later (message_ttl_ms"),
+    (LATER % ("p", "message-ttl: 9000"), "policies: {}", ""),
+    (LATER % ("p", "max-age: 30D"), "policies: {}", "declare later (retention_ms"),
     # Share groups that have not started
     ("groups: {}", "groups: {g: {share.delivery.count.limit: '2'}}", ""),
     ("groups: {g: {share.delivery.count.limit: '10'}}", "groups: {}", "fewer deliveries"),

@@ -17,7 +17,7 @@ from gateways.native.limits import GatewayLimits
 from gateways.native.session import Session
 from node.broker import TopicInfo
 from node.broker.auth.access_control import AccessControl
-from node.broker.overview.declarations import SdkDeclarations
+from node.broker.overview.declarations import ClientDeclarations
 from plait.wire.batch import BatchLimits, encode_batch
 from plait.wire.errors import BadRequest, PlaitError
 from plait.wire.native import responses
@@ -99,7 +99,7 @@ class ScriptedBroker:
         parts = ("backup", "cluster", "exchange_publisher", "exchanges", "permissions", "queues", "receiver")
         for part in (*parts, "archive", "hosts", "issuers", "policies", "quotas", "transfers", "users"):
             setattr(self, part, ScriptedPart(self, part))
-        self.overview = SimpleNamespace(sdk_declarations=SdkDeclarations(Catalogue()))
+        self.overview = SimpleNamespace(client_declarations=ClientDeclarations(Catalogue()))
         self.access = AccessControl(
             Catalogue(), SimpleNamespace(wall_ms=lambda: 0), lambda: False, LimitLog(LimitCounts(), lambda: 0)
         )

@@ -2,7 +2,7 @@
 
 from types import SimpleNamespace
 
-from node.broker.overview.declarations import PER_SESSION_MAX, SdkDeclarations
+from node.broker.overview.declarations import PER_SESSION_MAX, ClientDeclarations
 from replication.runtime.promise import resolved
 
 NAMES = [f"q{number}" for number in range(10 * PER_SESSION_MAX)]
@@ -14,7 +14,7 @@ def declare_all(declarations, session, setting):
 
 
 def test_every_declaration_counts_until_its_client_closes():
-    declarations = SdkDeclarations(SimpleNamespace(topic=lambda name: SimpleNamespace(declared=object())))
+    declarations = ClientDeclarations(SimpleNamespace(topic=lambda name: SimpleNamespace(declared=object())))
     declare_all(declarations, "first", "lease_ms")
     declare_all(declarations, "second", "max_age_ms")
     declarations.forget("second")
@@ -24,6 +24,6 @@ def test_every_declaration_counts_until_its_client_closes():
 
 
 def test_deleted_queues_do_not_accumulate():
-    declarations = SdkDeclarations(SimpleNamespace(topic=lambda name: None))
+    declarations = ClientDeclarations(SimpleNamespace(topic=lambda name: None))
     declare_all(declarations, "first", "lease_ms")
     assert len(declarations.all()) <= 2 * PER_SESSION_MAX

@@ -1,0 +1,63 @@
+"""Finds the losses from a change to a policy that matches nothing yet, for the queues that clients declare later.
+
+The other comparisons see a policy only through what exists. This one imagines a plain queue, topic or exchange
+whose name matches that policy's pattern and no other.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from cluster.model.topic_settings import QueueSettings, TopicSettings
+from cluster.policies.patterns import PatternSet
+from cluster.policies.policy import AppliedPolicies, Target, combine
+from cluster.policies.settings import overlay
+from gateways.definitions.places import Note, Place
+from gateways.definitions.plan import Plan
+from gateways.definitions.risks.comparison import describe_change
+from gateways.definitions.risks.retention import shorter_keeping
+from gateways.definitions.state import State
+from plait.backup_protocol.entries import PolicyEntry
+
+_ROUTES = ("dead-letter-exchange", "dead-letter-routing-key", "dead_letter", "alternate-exchange")
+_KINDS: dict[Target, str] = {"classic": "queues", "quorum": "queues", "stream": "topics", "exchange": "exchanges"}
+
+
+def losses_of_later_queues(plan: Plan) -> Iterator[Note]:
+    for place, _ in plan.actions():
+        item = plan.old_items.get(place)
+        if item is None or not isinstance(item.entry, PolicyEntry) or _matches_an_item(plan, place, item.entry):
+            continue
+        causes: list[str] = []
+        for target in _KINDS:
+            old = _applied(plan.before, item.entry, target)
+            new = _applied(plan.after, item.entry, target)
+            causes += _losses(old, new, target)
+        if causes:
+            yield Note(place, f"would lose messages of what clients declare later ({causes[0]})")
+
+
+def _matches_an_item(plan: Plan, place: Place, entry: PolicyEntry) -> bool:
+    policy = plan.before.tables.policies.get(entry.host, entry.name, entry.operator)
+    assert policy is not None
+    kinds = {_KINDS[target] for target in policy.targets}
+    pattern = PatternSet([entry.pattern])
+    candidates = (other for other in plan.old_items if other.kind in kinds and other.namespace == place.namespace)
+    return any(pattern.matching(other.name) for other in candidates)
+
+
+def _applied(state: State, entry: PolicyEntry, target: Target) -> AppliedPolicies:
+    ranked = sorted(state.tables.policies.all(entry.host), key=lambda policy: -policy.priority)
+    matching = [policy for policy in ranked if policy.pattern == entry.pattern and target in policy.targets]
+    ordinary = next((policy for policy in matching if not policy.operator), None)
+    of_operator = next((policy for policy in matching if policy.operator), None)
+    return combine(ordinary, of_operator)
+
+
+def _losses(old: AppliedPolicies, new: AppliedPolicies, target: Target) -> Iterator[str]:
+    for key in _ROUTES:
+        if key in old.definition and old.definition[key] != new.definition.get(key):
+            yield describe_change(key, repr(old.definition[key]), new.definition.get(key))
+    if target != "exchange":
+        plain = TopicSettings() if target == "stream" else QueueSettings()
+        yield from shorter_keeping(overlay(plain, old).effective, overlay(plain, new).effective)
