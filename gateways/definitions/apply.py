@@ -40,7 +40,12 @@ async def export(broker: Broker) -> bytes:
 
 
 async def apply(
-    broker: Broker, admin: BrokerSession, login: Login, request: ApplyDefinitions, file: bytes
+    broker: Broker,
+    admin: BrokerSession,
+    login: Login,
+    request: ApplyDefinitions,
+    file: bytes,
+    is_abandoned: Callable[[], bool],
 ) -> bytes:
     """Return the report. Nothing is changed if it has errors, or has risks and the request does not force them."""
     document = await _in_thread(broker, lambda: Document(_decode(file)))
@@ -58,7 +63,9 @@ async def apply(
             risks += lost_own_login(plan, login)
         is_refused = bool(document.errors) or (bool(risks) and not request.force)
         if not is_refused and not request.dry_run:
-            await Execution(broker, admin, plan, request.force).run()
+            await Execution(broker, admin, plan, request.force).run(is_abandoned)
+        elif not request.dry_run:
+            admin.cluster.log_refused_file(len(document.errors), len(risks))
     return await _in_thread(broker, lambda: _encode(make_report(plan, risks, likely_mistakes(plan), is_refused)))
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, suppress
 from functools import partial
 from itertools import groupby
@@ -14,7 +14,7 @@ from gateways.definitions.plan import Plan, Step
 from gateways.definitions.report import changed_fields
 from node.broker import Broker, BrokerSession
 from node.broker.admin.previews import Change
-from plait.wire.errors import InUse, NotFound, PlaitError
+from plait.wire.errors import Closed, InUse, NotFound, PlaitError
 from replication.runtime.promise import all_of, spawn
 
 STEPS_IN_FLIGHT = 32
@@ -28,11 +28,13 @@ class Execution:
         self._is_forced = is_forced
         self._changes_made = 0
 
-    async def run(self) -> None:
-        """Return once every connected node has the changes. Raises PlaitError."""
+    async def run(self, is_abandoned: Callable[[], bool]) -> None:
+        """Return once every connected node has the changes. Raises PlaitError, also if the client has gone."""
         for command in self._plan.claim:
             await self._submit(command)
         for batch in _batches(self._plan.steps):
+            if is_abandoned():
+                raise Closed(f"the client left after {self._changes_made:,} changes")
             await self._run_together(batch)
         for command in self._plan.release:
             await self._submit(command)

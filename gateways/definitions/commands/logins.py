@@ -43,15 +43,15 @@ def put_user(state: State, place: Place, body: Any) -> Iterator[Command]:
         )
     else:
         yield PutAccountKeepingLogins(name, "", keep_password=True, tags=new.tags, log_time_ms=0)
+        if new.keep_old_ms == 0:
+            yield from _end_rotation(state, name)
         if pair and can_compare(state, name, pair) and not state.catalogue.accounts.has_password(name, pair):
-            if new.keep_old_ms == 0:
-                yield from _end_rotation(state, name)
             yield RotatePassword(name, pair, new.keep_old_ms, state.clock.wall_ms())
     yield SetDefaultNamespace(name, new.namespace, 0)
 
 
 def _end_rotation(state: State, user: str) -> Iterator[Command]:
-    """A user has at most two passwords, so an earlier rotation would hold up the answer to a leak."""
+    """End the old password of an earlier rotation, which would also block the next one."""
     accounts = state.catalogue.accounts
     if user in accounts.old_passwords:
         yield RotatePassword(user, accounts.password_hash(user), keep_old_ms=0, log_time_ms=state.clock.wall_ms())

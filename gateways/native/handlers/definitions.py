@@ -66,7 +66,7 @@ def apply_definitions(session: Session, request: ApplyDefinitions, payload: memo
     _reply(
         session,
         request,
-        apply(session.node, session.broker, session.login, request, bytes(payload)),
+        apply(session.node, session.broker, session.login, request, bytes(payload), lambda: session.closed),
     )
 
 

@@ -17,7 +17,9 @@ from node.broker.audit import AuditedRequest
 from node.broker.auth.permissions import AclEditor, Grant, UserPermissions
 from node.broker.auth.users import AccessKeyInfo, UserInfo
 from node.broker.results import ClusterStatus, SettingInfo
+from plait.wire.errors import BadRequest
 from plait.wire.passwords import Salting, import_hash
+from plait.wire.plural import plural
 from replication.runtime.promise import Promise, resolved
 
 _logger = structlog.get_logger("plait.auth")
@@ -45,6 +47,10 @@ class SessionCluster(GuardedService):
         return self._guard.log(
             f"apply definitions: {action}", place, values=values, was=was, forced=forced, fields=list(changes)
         )
+
+    def log_refused_file(self, errors: int, risks: int) -> None:
+        refusal = BadRequest(f"the file has {plural(errors, 'error')} and {plural(risks, 'unforced risk')}")
+        self._guard.log("apply definitions", "").end(refusal)
 
     def settings(self) -> Promise[list[SettingInfo]]:
         self._guard.require_administrator("see cluster settings")

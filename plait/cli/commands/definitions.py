@@ -80,6 +80,8 @@ def apply(
         report.update(await _request(client, ApplyDefinitions(0, dry_run, prune, force), payload))
 
     if code := with_client(options, work):
+        if code in (exit_codes.INTERRUPTED, exit_codes.TIMED_OUT) and not dry_run:
+            print_error("some changes may have been made; --dry-run shows what is left")
         return code
     if options.json:
         print_json(report)

@@ -123,6 +123,9 @@ def test_log_has_the_holder_values_outcomes_and_reads_at_any_level(tmp_path):
         (tmp_path / "file.json").write_text(json.dumps({"issuers": {"company": ISSUER}}))
         assert app.run(["apply", str(tmp_path / "file.json"), "--server", server]) == 0
         assert entry("request", "apply definitions: create")["values"]["users"] == [["on-call", "admin"]]
+        (tmp_path / "file.json").write_text(json.dumps({"issuers": {}}))
+        assert app.run(["apply", str(tmp_path / "file.json"), "--prune", "--server", server]) == 1
+        assert entry("outcome", "apply definitions")["outcome"] == "bad_request"
         claims = {"iss": "url", "aud": "plait", "exp": 2**33, "sub": "u1", "email": "ann@example.test"}
         token = jwt.encode(claims | {"groups": ["on-call"]}, KEY, "EdDSA")
         with site.native(token=token) as client, pytest.raises(plait.NotFound):

@@ -7,6 +7,7 @@ import pytest
 import yaml
 
 import plait
+from tests.integration.auth.logins import ADMIN
 from tests.integration.definitions.site import PASSWORD, PROVIDER, USER, as_text, issuer, running_site
 
 
@@ -69,6 +70,9 @@ def test_changed_password_file_starts_a_rotation(site, name):
     assert not site.accepts(name, "after a leak")
     assert not site.apply(file("by hand"))["changes"]
     site.put(file("the next"))
+    site.put(file("the next", keep_old_ms=0))
+    assert [site.accepts(name, password) for password in ("by hand", "the next")] == [False, True]
+    assert not site.apply(file("the next", keep_old_ms=0))["changes"]
 
 
 def test_removing_a_mapping_lets_nobody_in(site, name):
@@ -180,3 +184,11 @@ def test_declarations_stay_guarded_after_a_reconnect(site, name):
         found = site.risks(file)
     assert "declares its lease_ms" in found
     assert "declares its max_deliveries" in found
+
+
+def test_unused_queue_that_an_amqp_client_has_declared_is_not_pruned(site, name):
+    file = {"namespaces": {name: {"queues": {}}}}
+    site.put(file)
+    with site.amqp(**ADMIN, virtual_host=name) as connection:
+        connection.channel().queue_declare("rare", durable=True)
+        assert "queues/rare would be deleted" in site.risks(file)
