@@ -1,5 +1,7 @@
 """Compares the stored objects with what the cluster confirmed. It uses nothing of the writer or the upkeep."""
 
+import re
+
 from msgspec import Struct, msgpack
 
 from plait.archive.errors import Damaged
@@ -95,9 +97,19 @@ class Checker:
         for number, kept in self.kept.items():
             assert kept.confirmed.true_ms >= limit_ms, f"checkpoint {number} has not expired"
         self._last_needed_ms = {name: self._last_needed_ms.get(name, now_ms) for name in objects}
-        self._last_needed_ms.update(dict.fromkeys(self.needed, now_ms))
+        self._last_needed_ms.update(dict.fromkeys(self.needed | self._held(objects), now_ms))
         for name, needed_ms in self._last_needed_ms.items():
             assert needed_ms >= limit_ms, f"{name} is garbage, and was not deleted"
+
+    def _held(self, objects):
+        """A refused cluster's hold keeps all tier packs up to a number, as long as its checkpoint is kept."""
+        last_held = 0
+        for name in objects:
+            hold = re.search(r"/holds/(\d+)-(\d+)$", name)
+            if hold and int(hold[1]) in self.kept:
+                last_held = max(last_held, int(hold[2]))
+        packs = (re.search(r"/packs/(\d+)-\w+-g\d+$", name) for name in objects)
+        return {pack.string for pack in packs if pack and int(pack[1]) <= last_held}
 
 
 async def _check_tier(archive, partition):
