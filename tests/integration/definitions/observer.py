@@ -94,8 +94,11 @@ class Program:
         for size in SIZES:
             if error:
                 delivered(size, error)
-            else:
+                continue
+            try:
                 producer.produce("log", b"x" * size, b"key", on_delivery=partial(delivered, size))
+            except confluent_kafka.KafkaException as refusal:  # the first one's refusal has arrived already
+                delivered(size, refusal)
         assert producer.flush(60) == 0
         return outcomes
 
@@ -164,6 +167,7 @@ class Observer(ExitStack):
 
     def _routes(self, queues):
         """Publish with every key, and reject what arrives. An alternate exchange only promises some queue."""
+        wait_until(lambda: not any(map(self._is_moving_dead_letters, queues)))  # to a queue that is new
         for queue in queues:
             self._channel.queue_purge(queue)
         for exchange, keys in [("", queues), *((exchange, KEYS) for exchange in EXCHANGES)]:
@@ -189,7 +193,8 @@ class Observer(ExitStack):
 
     def _is_moving_dead_letters(self, queue):
         details = self._admin.describe(queue).details
-        return details.get("dead_letters") and not details.get("dead_letters_problem")
+        waiting = sum(partition.get("dead_letters", 0) for partition in details["partitions_detail"])
+        return waiting and not details.get("dead_letter_missing")
 
     def _durations(self, names):
         for name in names:
