@@ -53,6 +53,21 @@ def fallthrough_users(old: Issuer, new: Issuer) -> list[str]:
     return sorted(reached)
 
 
+def overtaken_users(old: Issuer, new: Issuer) -> list[str]:
+    """Return the users whose tokens may select another, because a new mapping comes before theirs."""
+    if new.user_claim in SINGLE_VALUED:
+        return []
+    old_mappings = old.mappings()
+    newly_mapped: set[str] = set()
+    overtaken = set()
+    for value, user in new.mappings().items():
+        if value not in old_mappings:
+            newly_mapped.add(user)
+        elif any(other != user for other in newly_mapped):
+            overtaken.add(user)
+    return sorted(overtaken)
+
+
 def check_no_fallthrough(old: Issuer, new: Issuer) -> None:
     """Raises BadRequest."""
     if users := fallthrough_users(old, new):

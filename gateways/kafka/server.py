@@ -63,7 +63,7 @@ class KafkaGateway(Listener):
         metrics.put(page, self.protocol, self._requests)
 
     def identify(self, session: Session) -> tuple[str, str, str]:
-        return session.login.principal.user, "", session.client_id
+        return session.login.principal.user, session.login.principal.namespace, session.client_id
 
     def encode_refusal(self, error: PlaitError) -> bytes:
         """Return nothing, because a Kafka broker only ever answers requests."""

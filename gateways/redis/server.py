@@ -48,7 +48,7 @@ class RedisGateway(Listener):
 
     def identify(self, session: Session) -> tuple[str, str, str]:
         names = session.state(Names)
-        return session.login.principal.user, "", names.client or names.library
+        return session.login.principal.user, session.login.principal.namespace, names.client or names.library
 
     def encode_refusal(self, error: PlaitError) -> bytes:
         return b"-ERR max number of clients reached\r\n"

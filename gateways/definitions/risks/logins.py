@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from cluster.auth.accounts import ADMINISTRATOR, IMPERSONATOR, MONITORING
-from cluster.auth.issuer_changes import fallthrough_users, successors
+from cluster.auth.issuer_changes import fallthrough_users, overtaken_users, successors
 from cluster.auth.issuers import Issuer
 from cluster.auth.users import User
 from gateways.definitions.password_files import users_with_file_passwords
@@ -90,3 +90,6 @@ def _compare_issuer(old: Issuer, new: Issuer | None) -> Iterator[str]:
     gained = fallthrough_users(old, new)
     if gained:
         yield f"would let a token that matched a removed or moved mapping log in as {listing(gained)}"
+    overtaken = overtaken_users(old, new)
+    if overtaken:
+        yield f"would give a token of {listing(overtaken)} another user if a new mapping matches too; add it last"

@@ -26,7 +26,7 @@ from cluster.auth.principal import Principal
 from cluster.auth.users import EVERYONE, NO_PERMISSIONS
 from gateways.definitions.places import Note, Place
 from gateways.definitions.plan import Plan
-from gateways.definitions.risks.routes import reachable_queues
+from gateways.definitions.risks.routes import queues_with_new_routes
 from gateways.definitions.risks.usage import Usage
 from gateways.definitions.state import State
 from node.broker.access.guard import Guard
@@ -226,9 +226,7 @@ def _denied_routes(before: State, after: State) -> Iterator[Note]:
         if not any("deny " in granted.acls for granted in after.tables.users.permissions_in(host.name)):
             continue
         for exchange in before.tables.exchanges.all(host.name):
-            added = reachable_queues(after, namespace, exchange.name) - reachable_queues(
-                before, namespace, exchange.name
-            )
+            added = queues_with_new_routes(before, after, namespace, exchange.name)
             if not added:
                 continue
             place = Place.of("exchanges", exchange.name, namespace=namespace)

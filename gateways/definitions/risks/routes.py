@@ -23,7 +23,7 @@ from gateways.definitions.risks.comparison import kept_subscriptions, kept_topic
 from gateways.definitions.state import State
 from gateways.sqs.sns.resources import is_same
 from gateways.sqs.sns.subscriptions import ATTRIBUTES_SCOPE, FILTER, RAW, SCOPE
-from node.broker.exchanges.dead_letter_router import exchange_owner, reachable_bindings
+from node.broker.exchanges.dead_letter_router import exchange_owner, reachable_bindings, reachable_exchanges
 from node.broker.exchanges.routing import find_destinations
 from plait.wire.plural import listing
 
@@ -75,7 +75,7 @@ def _compare_binding(before: State, after: State, binding: Binding) -> Iterator[
         return
     place = before.names.place_in_host(binding.host, "exchanges", binding.source)
     destination = f"{binding.to} {binding.destination!r}"
-    if not _has_destination(after, binding) or not _is_kept_or_covered(after, binding):
+    if not _has_destination(after, binding) or not _exists_or_is_covered(after, binding):
         key = f" with the key {binding.routing_key!r}" if binding.routing_key else ""
         yield Note(place, f"would no longer route messages{key} to {destination}")
     elif binding.is_plain:
@@ -88,9 +88,9 @@ def _has_destination(state: State, binding: Binding) -> bool:
     return binding.to == "exchange" or state.catalogue.topic(binding.destination) is not None
 
 
-def _is_kept_or_covered(after: State, binding: Binding) -> bool:
+def _exists_or_is_covered(state: State, binding: Binding) -> bool:
     """A binding covers another if it has the same destination, and matches all of its samples."""
-    exchanges = after.tables.exchanges
+    exchanges = state.tables.exchanges
     if exchanges.bindings.has(binding):
         return True
     source = exchanges.get(binding.host, binding.source)
@@ -167,6 +167,23 @@ def reachable_queues(state: State, namespace: str, exchange: str) -> frozenset[s
     return frozenset(
         binding.destination for binding in bindings if binding.to == "queue" and _has_destination(state, binding)
     )
+
+
+def queues_with_new_routes(before: State, after: State, namespace: str, exchange: str) -> set[str]:
+    """Return the queues to which an exchange may pass messages that did not reach them before."""
+    queues = set(reachable_queues(after, namespace, exchange) - reachable_queues(before, namespace, exchange))
+    for binding in reachable_bindings(after.catalogue, namespace, exchange):
+        if _exists_or_is_covered(before, binding):
+            continue
+        if binding.to == "queue":
+            queues.add(binding.destination)
+        else:
+            queues |= reachable_queues(after, namespace, binding.destination)
+    for new in reachable_exchanges(after.catalogue, namespace, exchange):
+        old = before.tables.exchanges.get(new.host, new.name)
+        if new.alternate and (old is None or old.alternate != new.alternate):
+            queues |= reachable_queues(after, namespace, new.alternate)
+    return queues
 
 
 # Dead letters

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from cluster.catalogue.machine import Catalogue
 from cluster.catalogue.topics import Topic
 from cluster.exchanges.binding import Binding
-from cluster.exchanges.table import DEFAULT_EXCHANGE
+from cluster.exchanges.table import DEFAULT_EXCHANGE, Exchange
 from cluster.model.topic_settings import QueueSettings
 from node.broker.exchanges.routing import find_destinations, find_exchange
 from node.broker.exchanges.temporary_queues import node_of_queue
@@ -74,16 +74,21 @@ def exchange_leads_to(catalogue: Catalogue, source: Topic, queue: str) -> bool:
 
 
 def reachable_bindings(catalogue: Catalogue, namespace: str, start: str) -> Iterator[Binding]:
-    """Yield the bindings of an exchange and of those that it leads to, by a binding or as an alternate."""
+    for exchange in reachable_exchanges(catalogue, namespace, start):
+        yield from catalogue.definitions.exchanges.bindings.from_exchange(exchange.host, exchange.name)
+
+
+def reachable_exchanges(catalogue: Catalogue, namespace: str, start: str) -> Iterator[Exchange]:
+    """Yield an exchange and those that it leads to, by a binding or as an alternate."""
     names, seen = [start], {start}
     for name in names:  # grows during the loop
         if name == DEFAULT_EXCHANGE or (exchange := find_exchange(catalogue, namespace, name)) is None:
             continue
+        yield exchange
         onward = {exchange.alternate}
         for binding in catalogue.definitions.exchanges.bindings.from_exchange(exchange.host, name):
             if binding.to != "queue":
                 onward.add(binding.destination)
-            yield binding
         names += sorted(onward - seen)
         seen |= onward
 

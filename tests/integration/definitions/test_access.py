@@ -192,3 +192,14 @@ def test_unused_queue_that_an_amqp_client_has_declared_is_not_pruned(site, name)
     with site.amqp(**ADMIN, virtual_host=name) as connection:
         connection.channel().queue_declare("rare", durable=True)
         assert "queues/rare would be deleted" in site.risks(file)
+
+
+def test_redis_client_in_a_namespace_keeps_its_single_partition(site, name):
+    def file(partitions):
+        sections = {"topics": {"t": {"partitions": partitions}}, "permissions": {name: {"write": "t"}}}
+        return {"owner": name, "users": {name: USER | {"namespace": name}}, "namespaces": {name: sections}}
+
+    site.put(file(1))
+    with site.redis(username=name, password=PASSWORD) as client:
+        client.xadd("t", {"a": 1})
+        assert "would refuse Redis clients" in site.risks(file(2))

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cluster.auth.issuer_changes import check_keeps_mappings, fallthrough_users, reach_warnings
+from cluster.auth.issuer_changes import check_keeps_mappings, fallthrough_users, overtaken_users, reach_warnings
 from cluster.auth.issuers import Issuer
 from cluster.auth.users import User, Users
 from cluster.catalogue.backup import encoded_entries, restore_commands
@@ -38,6 +38,13 @@ def test_fallthrough_names_exactly_the_users_that_some_token_gains(claim, values
 def test_new_or_edited_mapping_is_no_fallthrough():
     old = issuer(("a", "x"), ("b", "y"), user_claim="groups")
     assert fallthrough_users(old, issuer(("c", "z"), ("a", "z"), ("b", "y"), user_claim="groups")) == []
+
+
+def test_new_mapping_overtakes_only_the_later_ones_of_a_list_claim():
+    old = [("a", "x"), ("b", "y")]
+    new = [("a", "x"), ("c", "z"), ("b", "y")]
+    assert overtaken_users(issuer(*old, user_claim="groups"), issuer(*new, user_claim="groups")) == ["y"]
+    assert overtaken_users(issuer(*old), issuer(*new)) == []
 
 
 def test_last_mapping_goes_only_on_request():

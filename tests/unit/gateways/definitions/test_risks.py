@@ -63,7 +63,14 @@ SPARE = "spare: {type: fanout, bindings: [{queue: dead}]}, empty: "
 ALTERNATE = f", policies: {{{policy('p', 'alternate-exchange: spare')}}}"
 ANY_HEADER = "queue: q, arguments: {x-match: any, a: 1, b: 2}"
 LATER = "policies: {%s: {pattern: ^later, definition: {%s}}}"
+DENIED = ", " + rights("write: x, acls: deny topic write q")
 EDITS = [
+    # A second route to a queue that the publisher may not write to
+    (
+        bound("direct", "queue: q") + DENIED,
+        bound("direct", "queue: q", "queue: q, routing_key: b") + DENIED,
+        "would refuse the publishes of 'ann'",
+    ),
     # Policies that match nothing yet
     (LATER % ("p", TO_DEAD), "policies: {}", "declare later (dead-letter-exchange"),
     (LATER % ("p", TO_DEAD), LATER % ("renamed", TO_DEAD), ""),
