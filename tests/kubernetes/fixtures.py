@@ -76,11 +76,12 @@ def no_disruption():
         connection.channel()  # pika does not reconnect
         connection.close()
     assert pod_ids() == pods
-    assert _secret_versions() == secrets
+    assert _secret_versions() == secrets, f"{secrets} became {_secret_versions()}"
 
 
 def _secret_versions():
-    return shell("kubectl get secrets --field-selector=type=Opaque -o jsonpath={..resourceVersion}")
+    secrets = json.loads(shell("kubectl get secrets --field-selector=type=Opaque -o json"))["items"]
+    return {secret["metadata"]["name"]: secret["metadata"]["resourceVersion"] for secret in secrets}
 
 
 def _connect_with_token(host):
