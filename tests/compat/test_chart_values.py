@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import json
+import shutil
+
 import pytest
 
 from tests.compare import install
 from tests.compat.chart import rendered
 from tests.compat.processes import RELEASES, ROOT
 from tests.compat.recorded import load, missing
+from tests.kubernetes.chart import CHART, render
 
 WITH_CHART = RELEASES[3:]
 
@@ -23,3 +27,13 @@ def test_released_values_keep_their_objects_ports_flags_and_volumes(release, cas
     new = rendered(ROOT, old["values"])
     assert new["immutable"] == old["immutable"]
     assert missing(old["objects"], new["objects"]) == []
+
+
+@pytest.mark.parametrize("case", ["defaults", "insecure", "everything"])
+@pytest.mark.parametrize("release", WITH_CHART)
+def test_chart_needs_none_of_its_new_defaults(release, case, tmp_path):
+    """`helm upgrade --reuse-values` renders with the defaults of the installed chart."""
+    chart = shutil.copytree(CHART, tmp_path / "plait")
+    (chart / "values.yaml").write_text(json.dumps(load(release, "chart")["defaults"]["values"]))
+    values = load(release, "chart")[case]["values"]
+    assert render(values, chart=chart) == render(values)

@@ -2,8 +2,8 @@
 {{- define "plait.hookMetadata" -}}
 {{- $overrides := .Values.hooks | default dict }}
 {{- $own := dict "app.kubernetes.io/name" (print (include "plait.name" .) "-hook") -}}
-labels: {{ mergeOverwrite dict .Values.podLabels $overrides.podLabels $own | toJson }}
-annotations: {{ mergeOverwrite dict .Values.podAnnotations $overrides.podAnnotations | toJson }}
+labels: {{ mergeOverwrite dict (.Values.podLabels | default dict) ($overrides.podLabels | default dict) $own | toJson }}
+annotations: {{ mergeOverwrite dict (.Values.podAnnotations | default dict) ($overrides.podAnnotations | default dict) | toJson }}
 {{- end }}
 
 {{/* A Job up to its pod's spec. Takes `root`, `name`, `events` and `weight`. Argo CD runs equal weights in parallel. */}}
