@@ -50,7 +50,8 @@ def _kept_for_owners(plan: Plan) -> Iterator[Note]:
     """An older export looks like a way back, but does not remove what an owner has added since."""
     by_owner: defaultdict[str, list[Place]] = defaultdict(list)
     for place in plan.new_items:
-        if place.section in plan.document.sections and not plan.document.lists(place):
+        is_prunable = place.kind not in ("users", "namespaces") and place.section in plan.document.sections
+        if is_prunable and not plan.document.lists(place):
             for owner in plan.ownership.other_owners(place):
                 by_owner[owner].append(place)
     for owner, places in by_owner.items():

@@ -9,6 +9,7 @@ from collections import Counter
 from pathlib import Path
 from typing import Annotated, Any
 
+import trio
 from cyclopts import Parameter
 from msgspec import msgpack, to_builtins
 
@@ -77,11 +78,14 @@ def apply(
         check_supported(client)
         await _add_password_hashes(client, parsed)
         payload = zlib.compress(msgpack.encode(parsed.content))
-        report.update(await _request(client, ApplyDefinitions(0, dry_run, prune, force), payload))
+        try:
+            report.update(await _request(client, ApplyDefinitions(0, dry_run, prune, force), payload))
+        except trio.Cancelled:  # Ctrl-C or --timeout
+            if not dry_run:
+                print_error("interrupted: some changes may have been made; --dry-run shows what is left")
+            raise
 
     if code := with_client(options, work):
-        if code in (exit_codes.INTERRUPTED, exit_codes.TIMED_OUT) and not dry_run:
-            print_error("some changes may have been made; --dry-run shows what is left")
         return code
     if options.json:
         print_json(report)
