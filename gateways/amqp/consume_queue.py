@@ -134,9 +134,9 @@ class QueueConsumer(Consumer):
         messages: list[tuple[bytes, bytes, bytes, int]] = []
         for record in records:
             envelope, body = envelope_from(record.packed_headers, record.key, queue), record.value or b""
-            properties = (
-                envelope.properties if deliveries == 1 else with_delivery_count(envelope.properties, deliveries)
-            )
+            properties = envelope.properties
+            if deliveries > 1:
+                properties = with_delivery_count(self.channel, queue, properties, deliveries)
             messages.append((envelope.route, properties, body, record.offset))
             size_bytes += len(body) + len(properties)
             if len(messages) == room or size_bytes >= WRITE_BYTES:
@@ -214,17 +214,22 @@ class Gets(ChannelState):
         )
         (record,) = iterate_run(leased.run)
         envelope, redelivered = envelope_of(record, queue), leased.deliveries > 1
+        properties = envelope.properties
+        if redelivered:
+            properties = with_delivery_count(self.channel, queue, properties, leased.deliveries)
         self.channel.send_content(
             methods.BasicGetOk(tag, redelivered, envelope.exchange, envelope.routing_key, received.ready),
-            with_delivery_count(envelope.properties, leased.deliveries) if redelivered else envelope.properties,
+            properties,
             record.value or b"",
         )
         if no_ack:
             unacked.settle([unacked.by_tag.pop(tag)], "ack")
 
 
-def with_delivery_count(properties: bytes, deliveries: int) -> bytes:
-    """Add the number of earlier deliveries to a message's headers."""
+def with_delivery_count(scope: Scope, queue: str, properties: bytes, deliveries: int) -> bytes:
+    """Add the number of earlier deliveries to a redelivery. A classic queue's clients expect no such header."""
+    if not scope.broker.topology.counts_deliveries(queue):
+        return properties
     return with_headers(properties, {"x-delivery-count": deliveries - 1})
 
 

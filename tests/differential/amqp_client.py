@@ -154,7 +154,7 @@ class Client:
     def _receive(self, own: Reader, queue: str, acked: bool, method: Any, properties: Any, body: bytes) -> None:
         headers = properties.headers
         is_quorum = self.queues[queue].get("x-queue-type") == "quorum"
-        count = headers.get("x-delivery-count", 0) if is_quorum else None
+        count = headers.get("x-delivery-count")
         deaths = [(each["reason"], each["count"]) for each in headers.get("x-death", ())]
         # Between quorum queues, RabbitMQ lets a dead letter keep its delivery count.
         redelivery = None if is_quorum and deaths else (method.redelivered, count)

@@ -15,6 +15,7 @@ from gateways.amqp.management.call import Call, Json
 from gateways.amqp.management.exchanges import real_name
 from gateways.amqp.message import envelope_of, read_incoming
 from gateways.amqp.publish import check_user
+from gateways.amqp.scope import Scope
 from node.broker import RECEIVE_RECORDS_MAX, ReceivedRecords, ReceiveOptions, is_queue_full
 from node.monitoring.totals import in_slices
 from plait.wire.amqp.properties import PROPERTY_NAMES, decode_properties, encode_properties
@@ -107,7 +108,7 @@ async def get(call: Call, vhost: str, queue: str) -> list[Json]:
             async for deliveries, record in in_slices(call.env.clock, records):
                 left -= 1
                 size_bytes += len(record.value or b"") + len(record.packed_headers)
-                rows.append(_row(record, queue, deliveries, request) | {"message_count": left})
+                rows.append(_row(scope, record, queue, deliveries, request) | {"message_count": left})
             if not leased:
                 break
         action = "release" if call.client_left else _ACTIONS[request.ackmode]
@@ -125,9 +126,11 @@ async def get(call: Call, vhost: str, queue: str) -> list[Json]:
     return rows
 
 
-def _row(record: Record, queue: str, deliveries: int, request: Get) -> Json:
+def _row(scope: Scope, record: Record, queue: str, deliveries: int, request: Get) -> Json:
     envelope, body = envelope_of(record, queue), bytes(record.value or b"")
-    encoded = envelope.properties if deliveries == 1 else with_delivery_count(envelope.properties, deliveries)
+    encoded = envelope.properties
+    if deliveries > 1:
+        encoded = with_delivery_count(scope, queue, encoded, deliveries)
     properties = {name: _decode_property(name, value) for name, value in decode_properties(encoded).items()}
     shown = body[: request.truncate]
     payload, encoding = "", "base64"

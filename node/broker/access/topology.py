@@ -13,7 +13,15 @@ from cluster.catalogue.subscriptions import Subscription
 from cluster.catalogue.topics import Topic
 from cluster.model.names import check_topic_name
 from cluster.model.rules import Rules
-from cluster.model.topic_settings import REPLICAS_MAX, Kind, Settings, check_tiering, pinned_node, settings_from
+from cluster.model.topic_settings import (
+    REPLICAS_MAX,
+    Kind,
+    QueueSettings,
+    Settings,
+    check_tiering,
+    pinned_node,
+    settings_from,
+)
 from cluster.placement.leader_lookup import Leader
 from node.broker.access.guard import GuardedService
 from node.broker.auth.access_control import RIGHTS
@@ -102,6 +110,13 @@ class SessionTopology(GuardedService):
         """Return the current rules of a queue or topic that the caller has already been allowed to use."""
         topic = self._guard.catalogue.topic(self._guard.names.qualify(name))
         return None if topic is None else topic.settings.rules
+
+    def counts_deliveries(self, name: str) -> bool:
+        """Return whether a queue that the caller consumes from is a quorum queue or has a delivery limit."""
+        queue = self._guard.catalogue.topic(self._guard.names.qualify(name))
+        if queue is None or not isinstance(queue.settings, QueueSettings):
+            return False
+        return queue.settings.rules.is_quorum or queue.settings.max_deliveries is not None
 
     def topics(self, kind: Kind = "topic", right: Right = "any") -> list[TopicView]:
         """List the topics, or the queues, on which the user has any right."""

@@ -34,7 +34,7 @@ def test_get_counts_the_remaining_messages(channel):
     assert channel.basic_get("q") == (None, None, None)
 
 
-def test_requeued_messages_keep_their_place_and_count_deliveries(channel):
+def test_requeued_messages_keep_their_place(channel):
     fill(channel, 4)
     for _ in range(3):
         _, properties, _ = channel.basic_get("q")
@@ -42,9 +42,27 @@ def test_requeued_messages_keep_their_place_and_count_deliveries(channel):
     channel.basic_reject(2, requeue=False)
     channel.basic_nack(0, multiple=True)
     method, properties, body = channel.basic_get("q")
-    assert (body, method.redelivered, properties.headers) == (b"0", True, {"x-delivery-count": 1})
+    assert (body, method.redelivered, properties.headers) == (b"0", True, None)
     channel.basic_recover(requeue=True)
     assert drain(channel) == [(0, True), (2, True), (3, False)]
+
+
+@pytest.mark.parametrize(
+    ("arguments", "added"),
+    [
+        ({}, {}),
+        ({"x-delivery-limit": 5}, {"x-delivery-count": 1}),
+        ({"x-queue-type": "quorum", "x-delivery-limit": -1}, {"x-delivery-count": 1}),
+    ],
+)
+def test_only_a_queue_that_counts_deliveries_adds_a_header(channel, arguments, added):
+    channel.queue_declare("q", durable=True, arguments=arguments)
+    channel.basic_publish("", "q", b"", pika.BasicProperties(headers={"id": "a"}))
+    deliveries = channel.consume("q")
+    method, first, _ = next(deliveries)
+    channel.basic_nack(method.delivery_tag)
+    _, second, _ = next(deliveries)
+    assert [first.headers, second.headers] == [{"id": "a"}, {"id": "a"} | added]
 
 
 def test_closing_the_channel_applies_acks_and_requeues_the_rest_in_order(connection, channel):
