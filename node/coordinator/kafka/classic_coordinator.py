@@ -140,6 +140,11 @@ class ClassicCoordinator(Actor):
 
         return _after(self._replica.read_index(), check)
 
+    def on_commit(self, name: str, member_id: str, outcome: Promise[Any]) -> None:
+        """As in Kafka, an accepted commit counts as a heartbeat. KafkaJS sends no other during a batch."""
+        if outcome.error is None and self._replica.ready:
+            self._renew_session(name, member_id)
+
     def submit(self, command: ClassicCommand) -> Promise[Any]:
         return self._replica.submit(encode_classic_command(command))
 

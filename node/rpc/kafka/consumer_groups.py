@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from msgspec import Struct
 from msgspec.structs import replace
 
@@ -49,7 +51,9 @@ class CommitGroupOffsetsRpc(CoordinatorRpc[None]):
         command = CommitGroupOffsets(
             self.group, self.member, self.generation, self.instance_id, commits, now_ms, coordinator.has_level_7()
         )
-        return coordinator.replica.submit(encode_group_offsets(command))
+        committed = coordinator.replica.submit(encode_group_offsets(command))
+        committed.then(partial(coordinator.classic.on_commit, self.group, self.member))
+        return committed
 
 
 @rpc(166, since=6, read_only=True)

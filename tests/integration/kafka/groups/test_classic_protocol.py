@@ -18,6 +18,7 @@ from gateways.kafka.schemas.classic_groups import (
 from gateways.kafka.schemas.sasl import SASL_AUTHENTICATE, SASL_HANDSHAKE
 from tests.integration.amqp.broker import wait_until
 from tests.integration.kafka.broker import running_broker
+from tests.integration.kafka.groups.offsets_helpers import commit
 
 
 class Member:
@@ -126,6 +127,24 @@ def test_an_expired_member_is_removed_and_cannot_reuse_its_id(member):
     survivor.await_rebalance()
     assert len(survivor.join().members) == 1
     assert silent.heartbeat() == silent.join().error_code == Code.UNKNOWN_MEMBER_ID
+
+
+def test_commits_keep_a_session_alive(broker, member, name):
+    with broker.native() as client:
+        client.topic(name)
+    observer, committer, silent = member(), member(session_timeout_ms=3_000), member(session_timeout_ms=3_500)
+    committer.join()
+    committer.sync({committer: b""})
+    observer.group = silent.group = f"{name}-clock"
+    join_pair(observer, silent)
+    identity = {"member_id": committer.id, "generation_id_or_member_epoch": committer.generation}
+
+    def has_outlived_a_longer_session():
+        assert commit(committer.raw, name, {"name": name}, (0, 0, ""), **identity) == [Code.NONE]
+        return observer.heartbeat() == Code.REBALANCE_IN_PROGRESS
+
+    wait_until(has_outlived_a_longer_session)
+    assert committer.heartbeat() == Code.NONE
 
 
 def test_a_rebalance_goes_on_without_a_late_member_and_waiting_keeps_a_session_alive(member):
