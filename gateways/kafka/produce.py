@@ -134,6 +134,10 @@ class _Produce:
             topic = self._topics.find(key, "write")
             if not 0 <= partition < len(topic.groups) or self._needs_leader(batch):
                 self._topics.check_leader(topic, partition)
+            if self._joins:
+                header = read_header(batch)
+                if header.is_transactional and header.base_sequence:
+                    request.broker.producers.check_continues(header, topic.name, partition)
             wait_ms = max(request.body.timeout_ms, 0) if request.body.acks else -1
             flow = FlowControl(self._producer.on_wait, unacknowledged=not request.body.acks)
             promise = request.broker.publisher.publish(

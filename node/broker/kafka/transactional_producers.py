@@ -35,7 +35,8 @@ from node.coordinator.kafka.group_offsets import GroupOffset, encode_commits
 from node.coordinator.registry import coordinator_groups, coordinator_of
 from node.rpc.base import Rpc, no_replica_error
 from node.rpc.transactions import ExtendTransactionRpc, OpenOffsetsRpc
-from plait.wire.errors import NotLeader
+from plait.wire.batch import BatchHeader
+from plait.wire.errors import NotLeader, SequenceOutOfOrder
 from replication.runtime.promise import Promise
 
 _Begin = Callable[[int, int], Rpc[Any]]
@@ -129,6 +130,27 @@ class TransactionalProducers(BrokerService):
         groups, joined = self._joining[key, owner]
         groups.append(group)
         return joined
+
+    def check_continues(self, header: BatchHeader, name: str, number: int) -> None:
+        """Check a batch of protocol 2 whose sequence number is not 0. Raises SequenceOutOfOrder or NotLeader.
+
+        Each transaction begins at 0. So a partition that does not know the producer lacks the earlier batches,
+        for example because the topic was created again.
+        """
+        if self._catalogue.features < LEVEL_8:
+            return
+        group = self._resolver.raft_group(name, number, "")
+        partition = self._replicas.partition_of(group)
+        if partition is not None and partition.state.producers.get(header.producer_id) is not None:
+            return
+        if not self._replicas.leads(group):  # its copy may be behind
+            raise NotLeader(f"this node does not lead {name}/{number}; nothing was stored", leader=0)
+        raise SequenceOutOfOrder(
+            f"the first batch of producer {header.producer_id} in {name}/{number} has sequence number "
+            f"{header.base_sequence}, not 0; it was not stored: abort the transaction",
+            expected=0,
+            got=header.base_sequence,
+        )
 
     async def join_group(self, key: TransactionKey, group: str, owner: str | None) -> None:
         """Add a group that this node coordinates, before an offset commit in protocol 2."""

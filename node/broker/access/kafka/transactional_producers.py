@@ -15,6 +15,7 @@ from node.broker.access.guard import GuardedService
 from node.broker.kafka.transactional_producers import Committer, PartitionProducer, ProducerStatus
 from node.broker.transactions import TransactionKey
 from node.coordinator.kafka.group_offsets import GroupOffset
+from plait.wire.batch import BatchHeader
 from replication.runtime.promise import Promise
 
 
@@ -36,6 +37,9 @@ class SessionProducers(GuardedService):
         topic = self._guard.key("write", name)
         key, owner = self._remote_key(key)
         return self._broker.producers.join_partition(key, topic, number, owner)
+
+    def check_continues(self, header: BatchHeader, name: str, number: int) -> None:
+        self._broker.producers.check_continues(header, self._guard.key("write", name), number)
 
     async def commit(
         self, key: TransactionKey, committer: Committer, offsets: list[GroupOffset], joins: bool = False

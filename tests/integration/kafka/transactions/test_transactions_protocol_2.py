@@ -74,6 +74,24 @@ def test_writes_join_the_transaction_and_each_end_raises_the_epoch(broker, produ
     assert committed(broker, producer.name) == 5
 
 
+def test_first_batch_must_have_sequence_zero(broker, producer):
+    assert (
+        producer.write(b"x", sequence=3) == producer.write(b"x", sequence=4) == Code.OUT_OF_ORDER_SEQUENCE_NUMBER
+    )
+    assert producer.write(b"first") == producer.end(True) == Code.NONE
+    producer.wait_for("CompleteCommit")
+    assert read(broker, producer.name) == [b"first"]
+
+
+def test_transaction_cannot_continue_in_a_recreated_topic(broker, producer):
+    assert producer.write(b"debit") == Code.NONE
+    with broker.native() as client:
+        client.delete(producer.name)
+        client.topic(producer.name)
+    assert producer.write(b"credit", sequence=1) == Code.OUT_OF_ORDER_SEQUENCE_NUMBER
+    assert producer.end(False) == Code.NONE
+
+
 def test_pipelined_batches_wait_for_the_partition_to_join(broker, producer):
     values = [b"%d" % number for number in range(5)]
     for sequence, value in enumerate(values):
