@@ -124,6 +124,10 @@ class Definitions(Struct):
         return [*self.policies, *self.parameters, *self.exchanges, *self.queues, *self.bindings, *self.permissions]
 
 
+_MAY_BE_NULL = ("arguments", "metadata", "vhost", "routing_key", "durable", "auto_delete", "internal")
+"""Fields that get their default if they are null."""
+
+
 def parse_definitions(data: bytes, default_host: str = "/") -> Definitions:
     """Parse an export in UTF-8, UTF-16 or UTF-32. Raises ValueError."""
     if len(data) > FILE_BYTES_MAX or sum(map(data.count, b"{[,")) > VALUES_MAX:
@@ -136,7 +140,7 @@ def parse_definitions(data: bytes, default_host: str = "/") -> Definitions:
         raise ValueError(f"it is not a RabbitMQ definitions export; {EXPORT_HINT}")
     for section in parsed.values():
         for item in section if isinstance(section, list) else ():
-            for name in ("arguments", "metadata", "vhost") if isinstance(item, dict) else ():
+            for name in _MAY_BE_NULL if isinstance(item, dict) else ():
                 if item.get(name, {}) in ([], None):  # Erlang's empty table is []
                     del item[name]
     try:

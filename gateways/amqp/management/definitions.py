@@ -103,6 +103,8 @@ async def load(call: Call, vhost: str | None = None) -> None:
         found.vhosts, found.users, found.permissions = [], [], []
         for item in found.in_hosts():
             item.vhost = vhost
+    for queue in found.queues:
+        queue.type = None  # RabbitMQ exports this field, but reads only the argument x-queue-type
     unmapped = (await Importer(call.around.broker, call.principal, call.cluster).run(found)).unmapped
     for each in unmapped:
         _logger.warning("not imported", kind=each.kind, vhost=each.vhost, name=each.name, why=each.reason)

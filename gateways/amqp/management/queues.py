@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 import trio
 
+from cluster.model.topic_settings import QueueSettings
 from gateways.amqp import methods
 from gateways.amqp.management import connections
 from gateways.amqp.management.call import Call, Json, Status, not_found, stored
@@ -143,6 +144,11 @@ def _row(
         "operator_policy": applied.operator_policy,
         "effective_policy_definition": applied.definition,
     }
+    settings = queue.view.settings
+    if isinstance(settings, QueueSettings) and settings.max_deliveries:
+        row["delivery_limit"] = settings.max_deliveries - 1  # RabbitMQ counts only the redeliveries
+    elif row["type"] == "quorum":
+        row["delivery_limit"] = "unlimited"
     found = figures.get(queue.key) if figures else None
     if found is None:
         is_down = figures is not None and queue.key in call.rates.unavailable

@@ -538,3 +538,32 @@ def startup_checks_of_frameworks(api):
     flags = {each["name"]: each["state"] for each in api(200, "GET feature-flags")}
     assert (flags["stream_queue"], flags["quorum_queue"]) == ("enabled", "enabled")
     api(204, "PUT feature-flags/stream_queue/enable", {})
+
+
+@scenario
+def delivery_limit_in_effect(api):
+    api(201, "PUT policies/$/limit", {"pattern": "^by-policy$", "definition": {"delivery-limit": 3}})
+    queues = {
+        "default": ({"x-dead-letter-exchange": "errors"}, 20),
+        "zero": ({"x-delivery-limit": 0}, 0),
+        "never": ({"x-delivery-limit": -1}, "unlimited"),
+        "by-policy": ({}, 3),
+    }
+    for name, (arguments, limit) in queues.items():
+        api(201, f"PUT queues/$/{name}", {"durable": True, "arguments": {"x-queue-type": "quorum", **arguments}})
+        api.until(f"queues/$/{name}", {"delivery_limit": limit})
+
+
+@scenario
+def definitions_written_by_hand(api):
+    common = {"vhost": api.vhost, "arguments": {}}
+    route = {"source": "e", "destination": "q", "destination_type": "queue", "routing_key": None}
+    definitions = {
+        "users": [{"name": f"by-certificate{api.vhost}", "tags": ""}],
+        "queues": [common | {"name": "q", "type": "quorum", "durable": True, "auto_delete": False}],
+        "exchanges": [common | {"name": "e", "type": "fanout", "durable": True, "internal": None}],
+        "bindings": [common | route],
+    }
+    api(204, "POST definitions", definitions)
+    api(200, "GET queues/$/q", None, {"type": "classic"})
+    api(200, "GET bindings/$/e/e/q/q", None, [{"destination": "q"}])
