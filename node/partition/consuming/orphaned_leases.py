@@ -1,6 +1,7 @@
 """Finds leases without a deadline whose owner's node is unreachable.
 
 Other leases time out. These would stay until the node restarts or is declared dead, which takes minutes.
+Those of a node that has exited end at the next check, before its clients have reconnected to another.
 """
 
 from __future__ import annotations
@@ -10,8 +11,6 @@ from collections.abc import Callable
 from node.delivery.lease_owners import NO_DEADLINE_MS, connection_of
 from node.state.machine import PartitionState
 
-UNREACHABLE_MS = 10_000
-"""How long after a node has exited the leader releases the leases of its clients."""
 SILENT_MS = 60_000
 """How long a node that has not exited may be silent. Its clients may still be connected. As in RabbitMQ."""
 CHECK_MS = 2_000
@@ -66,5 +65,5 @@ class OrphanedLeases:
         return [
             owner
             for owner, node in down.items()
-            if now_ms - self._since_ms[node] >= (UNREACHABLE_MS if self._has_exited(node) else SILENT_MS)
+            if self._has_exited(node) or now_ms - self._since_ms[node] >= SILENT_MS
         ]

@@ -19,7 +19,7 @@ import structlog
 from cluster.catalogue.topics import Topic
 from cluster.model.features import LEVEL_8
 from cluster.model.topic_settings import QueueSettings, has_dead_letter_target
-from node.delivery.lease_owners import is_connection, is_node_owner
+from node.delivery.lease_owners import connection_of, is_connection, is_node_owner
 from node.dispatch.consumer import UNRANKED, Consumer
 from node.dispatch.dispatcher import Dispatcher
 from node.partition.context import PartitionContext
@@ -156,6 +156,10 @@ class QueueLifecycle:
             return None
         name, usage, exclusive = consumer.consumer_id, self._state.usage, consumer.options.exclusive
         if usage.exclusive not in ("", name):
+            if consumer.holds and self._has_exited(usage.exclusive):  # an AMQP client takes a refusal as final
+                raise Unavailable(
+                    f"the exclusive consumer of {self._topic.name} is ending with its node; try again"
+                )
             raise self._refusal(HAS_EXCLUSIVE)
         if any(other != name and attaching.options.exclusive for other, attaching in self._attaching.items()):
             raise Unavailable(f"an exclusive consumer is attaching to {self._topic.name}; try again")
@@ -215,6 +219,10 @@ class QueueLifecycle:
                 self._cancelled_ms = self._state.usage.counted_ms
 
         gone.then(on_result)
+
+    def _has_exited(self, consumer_id: str) -> bool:
+        node = connection_of(consumer_id)[0]
+        return not self._context.is_up(node) and self._context.has_exited(node)
 
     def _awaits_exclusive(self) -> bool:
         """Return whether an exclusive consumer may yet reattach to a partition other than the first.

@@ -209,3 +209,20 @@ def test_a_consumer_starts_while_some_partitions_are_unavailable(nodes):
         channel = connection.channel()
         assert channel.queue_declare("q", passive=True).method.message_count == 2
         assert len(Inbox(channel).wait(2)) == 2
+
+
+@pytest.mark.verify
+@pytest.mark.parametrize("is_on_leader", [True, False])
+def test_exclusive_consumer_of_a_killed_node_is_admitted_at_its_first_try(nodes, is_on_leader):
+    with nodes[0].connect() as connection:
+        fill(connection.channel(), 2)
+    leader, follower, other = leader_and_followers(nodes)
+    killed = leader if is_on_leader else follower
+    first = killed.connect().channel()
+    first.basic_qos(prefetch_count=1)
+    next(first.consume("q", exclusive=True))
+    killed.process.kill()
+    wait_until(lambda: all("node is down" in node.log.read_text() for node in nodes if node is not killed))
+    with other.connect() as connection:
+        deliveries = connection.channel().consume("q", exclusive=True)
+        assert [next(deliveries)[2] for _ in range(2)] == [b"0", b"1"]

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 from node.delivery.lease_owners import NO_DEADLINE_MS, node_owner
 from node.delivery.record_state import Blame, Loss
 from node.delivery.subscription import SharedSubscription
-from node.partition.consuming.orphaned_leases import SILENT_MS, UNREACHABLE_MS, OrphanedLeases
+from node.partition.consuming.orphaned_leases import SILENT_MS, OrphanedLeases
 from node.state.queue_usage import QueueUsage
 
 
@@ -29,23 +29,23 @@ def test_only_a_long_outage_orphans_leases_and_only_those_without_a_deadline():
     for number, (owner, lease_ms) in enumerate(owners.items()):
         shared.lease(1, number, owner, [(number, number)], lease_ms)
     orphans = OrphanedLeases(
-        SimpleNamespace(shared={"": shared}, usage=QueueUsage()), up.__contains__, lambda node: True
+        SimpleNamespace(shared={"": shared}, usage=QueueUsage()), up.__contains__, lambda node: False
     )
     assert orphans.check(0) == []
     up.add(2)
-    assert (orphans.check(UNREACHABLE_MS), orphans.next_ms) == ([], None)
+    assert (orphans.check(SILENT_MS), orphans.next_ms) == ([], None)
     up.remove(2)
-    assert orphans.check(2 * UNREACHABLE_MS) == []
-    assert orphans.check(3 * UNREACHABLE_MS) == ["2.1.1", getter]
+    assert orphans.check(2 * SILENT_MS) == []
+    assert orphans.check(3 * SILENT_MS) == ["2.1.1", getter]
 
 
-def test_a_long_outage_also_ends_an_idle_exclusive_consumer():
+def test_exit_of_its_node_ends_an_idle_exclusive_consumer_at_once():
     usage = QueueUsage()
     usage.attach(1, "2.1.1", exclusive=True)
     orphans = OrphanedLeases(
         SimpleNamespace(shared={"": SharedSubscription()}, usage=usage), lambda node: False, lambda node: True
     )
-    assert [orphans.check(0), orphans.check(UNREACHABLE_MS)] == [[], ["2.1.1"]]
+    assert orphans.check(0) == ["2.1.1"]
 
 
 def test_node_that_is_only_silent_gets_longer():
