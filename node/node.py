@@ -682,6 +682,7 @@ class Node:
             self.replicas.apply_settings(result.value.topic_id)
         elif isinstance(result.command, DeleteTopic) and isinstance(result.value, Topic):
             self._announcements.forget(result.value.groups)
+            self.broker.temporary.note_settled(result.value.name)
         if result is None:
             self.replicas.on_target_changed(None)
         elif isinstance(result.command, CreateTopic | DeleteTopic) and isinstance(result.value, Topic):

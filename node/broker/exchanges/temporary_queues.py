@@ -2,11 +2,15 @@
 
 One enters the catalogue when a request needs it there, or within a second. Until a message has had to wait in it,
 messages go straight to its consumer. The name ends with the number of that consumer's node.
+
+A name is *settled* once its queue has entered the catalogue or has ended. Other nodes then need only the catalogue,
+so a reply to a deleted queue does not wait for the node that had it.
 """
 
 from __future__ import annotations
 
 import re
+from collections import OrderedDict
 from collections.abc import Awaitable, Callable
 from itertools import takewhile
 from typing import Any
@@ -14,7 +18,7 @@ from typing import Any
 from msgspec import Struct, msgpack
 
 from cluster.catalogue.topics import TOPICS_MAX
-from cluster.model.features import LEVEL_8
+from cluster.model.features import LEVEL_8, LEVEL_9
 from cluster.model.topic_settings import QueueSettings, Settings
 from node.broker.service import BrokerContext, BrokerService
 from node.partition.consuming.orphaned_leases import SILENT_MS
@@ -27,6 +31,8 @@ from replication.runtime.promise import Promise, resolved
 CHANNEL = "temporary-queues"
 DEFER_MS = 500
 DEFERRED_MAX = 256
+SETTLED_MAX = 20_000
+"""How many names of other nodes' queues are remembered as settled."""
 _NAME = re.compile(r"amq\.gen-[\w-]{22}-([0-9]{1,9})\Z")
 _NEEDS_PARTITION = re.compile("|".join(map(re.escape, sorted(ONCE - {TTL}))).encode())
 _PLAIN = QueueSettings()
@@ -53,6 +59,8 @@ class TemporaryQueues(BrokerService):
         self.receivers: dict[str, Receive] = {}
         self._deferred: dict[str, _Deferred] = {}
         self._has_timer = False
+        self._unannounced: list[str] = []  # this node's settled names
+        self._settled: OrderedDict[str, None] = OrderedDict()  # other nodes' names, oldest first
         self._answers: dict[int, tuple[int, dict[int, int]]] = {}
         """By node: the number of its oldest unanswered call, and the results since."""
         self._changed_ns = {0: self._clock.monotonic_ns()}  # when a node went up or down; 0 for the start
@@ -76,14 +84,36 @@ class TemporaryQueues(BrokerService):
         return True
 
     def forget(self, key: str) -> None:
-        self._deferred.pop(key, None)
+        if self._deferred.pop(key, None) is not None:  # so the timer is running
+            self._unannounced.append(key)
+
+    def note_settled(self, key: str) -> None:
+        if node_of_queue(key) not in (0, self._metadata.node_id):
+            self._settled[key] = None
+            if len(self._settled) > SETTLED_MAX:
+                self._settled.popitem(last=False)
+
+    def may_be_deferred(self, key: str) -> bool:
+        """Return whether another node's queue may exist although the catalogue lacks it."""
+        return key not in self._settled
 
     async def _create_lasting(self) -> None:
-        while keys := list(self._deferred):
+        while self._deferred or self._unannounced:
+            keys = list(self._deferred)
             await self._clock.sleep_ms(DEFER_MS)
             for key in keys:
                 self._create(key)
+            self._announce_settled()
         self._has_timer = False
+
+    def _announce_settled(self) -> None:
+        """A node that misses this asks for each name instead."""
+        keys, self._unannounced = self._unannounced, []
+        if keys and self._catalogue.features >= LEVEL_9:
+            payload = msgpack.encode(keys)
+            for node in self._peers.nodes_up():
+                if node != self._metadata.node_id:
+                    self._peers.call(node, CHANNEL, [], [payload])
 
     def _create(self, key: str) -> Promise[None]:
         if (deferred := self._deferred.get(key)) is None:
@@ -95,7 +125,7 @@ class TemporaryQueues(BrokerService):
     async def _create_anywhere(self, key: str) -> None:
         if (node := node_of_queue(key)) == self._metadata.node_id:
             await self._create(key).wait()
-        elif node and self._catalogue.topic(key) is None and not self.is_lost(node):
+        elif node and self._catalogue.topic(key) is None and self.may_be_deferred(key) and not self.is_lost(node):
             try:
                 await self._peers.call(node, CHANNEL, [key]).wait()
             except OutcomeUnknown:
@@ -120,6 +150,10 @@ class TemporaryQueues(BrokerService):
         return True
 
     def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
+        if not head:
+            for key in msgpack.decode(payload, type=list[str]):
+                self.note_settled(key)
+            return resolved(([], ()))
         if len(head) == 1:
             return self._create(head[0]).map(lambda _: ([], ()))
         (queue, number, oldest), (floor, answers) = head, self._answers.get(node, (0, {}))

@@ -56,7 +56,8 @@ class TemporarySender(BrokerService):
 
     async def _send(self, queue: str, waiting: deque[WaitingMessage]) -> None:
         node = node_of_queue(queue)
-        is_direct = node != self._metadata.node_id
+        may_exist = self._catalogue.topic(queue) is not None or self._queues.may_be_deferred(queue)
+        is_direct = may_exist and node != self._metadata.node_id
         while waiting and is_direct:
             is_direct = self._peers.is_up(node) and await self._deliver_some(node, queue, waiting)
         while self._catalogue.topic(queue) is None and not all(each.done for each in waiting):

@@ -11,6 +11,7 @@ import aio_pika
 import pika
 import pytest
 
+from node.partition.consuming.orphaned_leases import SILENT_MS
 from node.routing.consumer_proxy import REATTACH_MS
 from tests.integration.amqp.broker import running_broker, wait_until
 from tests.integration.amqp.consume_helpers import Inbox, drain, fill, ready
@@ -226,3 +227,26 @@ def test_exclusive_consumer_of_a_killed_node_is_admitted_at_its_first_try(nodes,
     with other.connect() as connection:
         deliveries = connection.channel().consume("q", exclusive=True)
         assert [next(deliveries)[2] for _ in range(2)] == [b"0", b"1"]
+
+
+@pytest.mark.verify
+def test_reply_to_a_deleted_queue_does_not_wait_for_its_paused_node(nodes):
+    with nodes[0].connect() as connection, nodes[1].native() as client:
+        channel = connection.channel()
+        brief = channel.queue_declare("", exclusive=True).method.queue
+        channel.queue_delete(brief)
+        lasting = channel.queue_declare("", exclusive=True).method.queue
+        wait_until(lambda: [each.name for each in client.list()] == [lasting])
+        channel.queue_delete(lasting)
+    with nodes[1].connect() as connection:
+        worker = connection.channel()
+        worker.confirm_delivery()
+        nodes[0].process.send_signal(signal.SIGSTOP)
+        given_up_s = time.monotonic() + SILENT_MS / 1_000
+        try:
+            for queue in brief, lasting:
+                with pytest.raises(pika.exceptions.UnroutableError):
+                    worker.basic_publish("", queue, b"late", mandatory=True)
+            assert time.monotonic() < given_up_s
+        finally:
+            nodes[0].process.send_signal(signal.SIGCONT)
