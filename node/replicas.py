@@ -300,7 +300,7 @@ class Replicas:
     def read_index(self, group_id: int) -> Promise[int]:
         """Confirm that this node leads the group. Rejects with NotLeader otherwise."""
         replica = self._by_group.get(group_id) or self._command_replica(group_id)
-        return replica.read_index() if replica is not None else rejected(no_replica_error(group_id))
+        return replica.read_index() if replica is not None else rejected(no_replica_error())
 
     def store(self, group_id: int, publish: Publish) -> None:
         """Validate a batch and post it to the local partition, preserving each client's publish order."""

@@ -77,8 +77,8 @@ class Metadata:
     ) -> None:
         """`bootstrap` is the command that initializes a new cluster, or None if this node must not send it."""
         self.catalogue = Catalogue()
-        self.leader_hints = LeaderHints(self.catalogue)
         self.outages = Outages(host, peers, self.catalogue)
+        self.leader_hints = LeaderHints(self.catalogue, self.outages.lost_majority)
         self.unreachable_nodes = self.outages.unreachable_nodes
         self.replica = CommandReplica(
             host, "metadata", self, self.leader_hints.refusal, lambda: self.on_role_change()

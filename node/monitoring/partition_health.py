@@ -9,6 +9,7 @@ from cluster.catalogue.machine import METADATA_GROUP, Catalogue
 from cluster.catalogue.replica_plans import ReplicaPlans, describe_down
 from cluster.placement.assignment import Assignment
 from node.monitoring.totals import in_slices
+from node.raft_groups.outages import partition_name
 from replication.group.driver import Group
 from replication.runtime.environment import Clock
 
@@ -106,10 +107,3 @@ class PartitionHealth:
             return local.leader_node in self._unreported and local.has_quorum(self._up.__contains__)
         could_lead = not self._unreported.isdisjoint(assignment.voters.values())
         return could_lead and self._plans.cluster.has_majority(assignment.placements)
-
-
-def partition_name(catalogue: Catalogue, group: int) -> str:
-    if group == METADATA_GROUP:
-        return "catalogue"
-    found = catalogue.partition_of(group)
-    return f"{found[0].name}/{found[1]}" if found is not None else f"group {group}"

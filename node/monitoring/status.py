@@ -18,8 +18,9 @@ from cluster.model.nodes import Node
 from node.metadata.host import other_hosts
 from node.monitoring.health import HUNG_DISK, Health
 from node.monitoring.hosts import host_status
-from node.monitoring.partition_health import CaughtUp, Leaderships, PartitionHealth, caught_up, partition_name
+from node.monitoring.partition_health import CaughtUp, Leaderships, PartitionHealth, caught_up
 from node.monitoring.totals import PartitionSum, ReplicaSum, in_slices
+from node.raft_groups.outages import partition_name
 from node.raft_groups.registry import GroupRegistry
 from node.replicas import Replicas
 from plait.version import __version__

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from cluster.catalogue.machine import Catalogue
 from plait.wire.errors import NotLeader, PlaitError, StorageDamaged, Unavailable
 from replication.group.driver import Group
@@ -13,13 +15,19 @@ REMOVED_INCARNATION = 1 << 62
 class LeaderHints:
     """Looks up leader addresses, replica locations and node restarts in the cluster metadata."""
 
-    def __init__(self, catalogue: Catalogue) -> None:
+    def __init__(self, catalogue: Catalogue, lost_majority: Callable[[int], str] = lambda group: "") -> None:
+        """See `Outages.lost_majority`."""
+        self._lost_majority = lost_majority
         self._catalogue = catalogue
 
     def not_leader(self, name: str, group: Group | None) -> NotLeader:
         """Build a NotLeader error with the leader's id and address, if known."""
         leader = group.leader_node if group is not None else 0
         if not leader:
+            if group is not None and (cause := self._lost_majority(group.group)):
+                return NotLeader(
+                    f"{name}: {cause}; nothing was done; try again when those nodes are back", leader=0
+                )
             return NotLeader(f"{name}: no leader is known here yet; nothing was done; try again", leader=0)
         node = self._catalogue.node(leader)
         message = f"{name} is led by node {leader}; nothing was done; send the request to that node"

@@ -54,6 +54,18 @@ class Outages(Actor):
         down = self._down()
         return [at for at, group in enumerate(groups if down else ()) if self._lacks_majority(group, down)]
 
+    def name_of(self, group: int) -> str:
+        return partition_name(self._catalogue, group)
+
+    def lost_majority(self, group: int) -> str:
+        """Say for an error why no election can succeed, or return "" if one may."""
+        assignment = self._catalogue.assignment(group)
+        down = self._down()
+        if assignment is None or not self._lacks_majority(group, down):
+            return ""
+        missing = [f"node {node}" for node in sorted(assignment.voters.values()) if node in down]
+        return f"no majority of its replicas is reachable (down: {', '.join(missing)})"
+
     def skippable(self, groups: Sequence[int]) -> list[int]:
         """Like `unavailable`, but none instead of all, since a request must be left with something to ask."""
         found = self.unavailable(groups) if len(groups) > 1 else []
@@ -118,3 +130,10 @@ class Outages(Actor):
         """False for a group whose replicas move, since its voters vary."""
         assignment = self._catalogue.assignment(group)
         return assignment is not None and assignment.settled and not assignment.has_majority_without(down)
+
+
+def partition_name(catalogue: Catalogue, group: int) -> str:
+    if group == METADATA_GROUP:
+        return "catalogue"
+    found = catalogue.partition_of(group)
+    return f"{found[0].name}/{found[1]}" if found is not None else f"group {group}"

@@ -220,7 +220,7 @@ class ConsumerProxy:
     async def _search(self, search_ms: int) -> None:
         clock, search = self._router.clock, LeaderSearch()
         deadline_ns = clock.monotonic_ns() + search_ms * NS_PER_MS
-        error: PlaitError = no_leader_error(self.group)
+        error: PlaitError = no_leader_error()
         while not self.closed:
             step = search.next(*self._router.candidates(self.group))
             if isinstance(step, Backoff):
@@ -228,7 +228,7 @@ class ConsumerProxy:
                 if self._router.is_deleted(self.group):
                     raise NotFound("the queue was deleted; no more messages will be delivered")
                 if clock.monotonic_ns() >= deadline_ns:
-                    raise search_timeout_error(error, self._router.outages.is_offline(self.group))
+                    raise search_timeout_error(error, self.group, self._router.outages)
                 continue
             try:
                 if step.node == self._router.node_id:

@@ -474,9 +474,7 @@ class PublishQueue(Actor):
             if deleted:
                 error: PlaitError = NotFound(f"{self._partition_name} was deleted; nothing was stored")
             elif now_ns - started_ns >= SEARCH_MS * NS_PER_MS:
-                error = search_timeout_error(
-                    no_leader_error(self._group), self._forwarder.leaders.outages.is_offline(self._group)
-                )
+                error = search_timeout_error(no_leader_error(), self._group, self._forwarder.leaders.outages)
             else:
                 continue
             may_wait = now_ns - pending.arrived_ns < pending.stall_ms * NS_PER_MS and not deleted

@@ -18,11 +18,12 @@ from cluster.model.features import feature_error
 from cluster.placement.leader_lookup import SEARCH_MS, Backoff, LeaderSearch
 from node.partition.reading.fetch import Fetched
 from node.raft_groups.leader_cache import LeaderCache
+from node.raft_groups.outages import Outages
 from node.records.archive_downloads import ARCHIVE
 from node.routing.rpc_server import CHANNEL
 from node.rpc.base import LocalReplicas, Rpc, no_replica_error, run_rpc
 from node.rpc.partition import FetchRpc
-from plait.wire.errors import NotFound, NotLeader, OutcomeUnknown, Overloaded, PlaitError, Unavailable
+from plait.wire.errors import NotFound, NotLeader, OutcomeUnknown, Overloaded, PlaitError, Unavailable, cause_of
 from replication.peers.channels import ReceivedResponse
 from replication.peers.peers import Peers
 from replication.runtime.environment import NS_PER_MS, Clock, Tasks
@@ -115,7 +116,7 @@ class RpcClient:
         search = partial(self._start_search, group, request, self._clock.monotonic_ns())
         promise: RetryingPromise[Fetched] = RetryingPromise(search, partial(self._call_leader, group, request))
         if self._leads(group):
-            promise.reject(no_replica_error(group))
+            promise.reject(no_replica_error())
         else:
             replace(request, nearest=True).handle(self._replicas, group, promise)
         return promise
@@ -128,7 +129,7 @@ class RpcClient:
 
     def _send(self, node: int, group: int, request: Rpc[T], promise: Promise[T]) -> None:
         if node in (0, self.leaders.node_id):
-            promise.reject(no_leader_error(group))
+            promise.reject(no_leader_error())
             return
         timeout_ms = RPC_TIMEOUT_MS + request.wait_ms
         fields, payload = request.encode_request()
@@ -171,9 +172,7 @@ class RpcClient:
                     promise.reject(NotFound("the topic or queue was deleted; nothing was done"))
                     return
                 if clock.monotonic_ns() >= deadline_ns:
-                    promise.reject(
-                        unknown_outcome or search_timeout_error(error, self.leaders.outages.is_offline(group))
-                    )
+                    promise.reject(unknown_outcome or search_timeout_error(error, group, self.leaders.outages))
                     return
                 continue
             attempt: Promise[T] = Promise()
@@ -211,17 +210,19 @@ def _unknown_outcome(request: Rpc[Any], error: PlaitError) -> PlaitError | None:
     return error if error.unknown and not request.READ_ONLY else None
 
 
-def no_leader_error(group: int) -> NotLeader:
-    return NotLeader(f"no leader of group {group} is known; nothing was done; try again", leader=0)
+def no_leader_error() -> NotLeader:
+    return NotLeader("this node knows no leader; nothing was done; try again", leader=0)
 
 
-def search_timeout_error(error: PlaitError, is_offline: bool) -> PlaitError:
-    details: dict[str, Any] = {"leader": 0, "searched_ms": SEARCH_MS, **({"offline": True} if is_offline else {})}
-    advice = (
-        "when the partition's nodes are back"
-        if is_offline
-        else f"or use another node (last error: {error.message})"
-    )
-    return NotLeader(
-        f"no leader was found within {SEARCH_MS / 1_000:g} s; nothing was done; try again {advice}", **details
-    )
+def search_timeout_error(last_error: PlaitError, group: int, outages: Outages) -> PlaitError:
+    details: dict[str, Any] = {"leader": 0, "searched_ms": SEARCH_MS}
+    if outages.is_offline(group):
+        details["offline"] = True
+    problem = f"{outages.name_of(group)}: no leader was found within {SEARCH_MS / 1_000:g} s"
+    if cause := outages.lost_majority(group):
+        message = f"{problem}, because {cause}; nothing was done; try again when those nodes are back"
+    else:
+        message = (
+            f"{problem} (last error: {cause_of(last_error)}); nothing was done; try again or use another node"
+        )
+    return NotLeader(message, **details)

@@ -135,7 +135,7 @@ class RpcServer:
         if stream.broken:  # an earlier publish in the stream was just rejected
             publish.promise.reject(_out_of_order_error())
         elif partition is None:
-            publish.promise.reject(no_replica_error(group))
+            publish.promise.reject(no_replica_error())
         elif partition.failure is not None:  # reject now; the actor might handle it in a later term
             publish.promise.reject(partition.refusal())
         elif forwarded.term != partition.group.term:

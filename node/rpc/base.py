@@ -150,7 +150,7 @@ class PartitionRpc(Rpc[T]):
     def handle(self, replicas: LocalReplicas, group: int, promise: Promise[T]) -> None:
         partition = replicas.partition_of(group)
         if partition is None:
-            promise.reject(no_replica_error(group))
+            promise.reject(no_replica_error())
         else:
             self.serve(partition, promise)
 
@@ -174,7 +174,7 @@ class CoordinatorRpc(Rpc[T]):
     def handle(self, replicas: LocalReplicas, group: int, promise: Promise[T]) -> None:
         coordinator = replicas.coordinator(group)
         if coordinator is None:
-            promise.reject(no_replica_error(group))
+            promise.reject(no_replica_error())
             return
         try:
             pending = self.execute(coordinator)
@@ -224,7 +224,7 @@ def post(replicas: LocalReplicas, group: int, message: Any, promise: Promise[T],
     """Post a message to the local partition actor. Reject `promise` if the actor is missing, full or stopped."""
     partition = replicas.partition_of(group)
     if partition is None:
-        promise.reject(no_replica_error(group))
+        promise.reject(no_replica_error())
     else:
         post_to(partition, message, promise, always=always)
 
@@ -244,8 +244,8 @@ def post_to(partition: Partition, message: Any, promise: Promise[T], *, always: 
             Overloaded(f"{error}; nothing was done; try again", reason="mailbox", retry_after_ms=MAILBOX_RETRY_MS)
         )
     if partition.stopped:
-        promise.reject(partition.failure or no_replica_error(partition.group.group))
+        promise.reject(partition.failure or no_replica_error())
 
 
-def no_replica_error(group: int) -> NotLeader:
-    return NotLeader(f"group {group} has no replica on this node; nothing was done; try another node", leader=0)
+def no_replica_error() -> NotLeader:
+    return NotLeader("the partition has no replica on this node; nothing was done; try another node", leader=0)

@@ -34,6 +34,7 @@ from plait.wire.errors import (
     PlaitError,
     ProducerFenced,
     TransactionAborted,
+    cause_of,
 )
 from plait.wire.native.features import ATTEMPT_BITS, FEATURE_ATTEMPT, TAKE_RANGES_MAX
 from plait.wire.native.requests.core import Commit, MemberCommit
@@ -379,7 +380,7 @@ class Transaction:
             raise
         except PlaitError as error:  # includes Closed, since the request may already have been sent
             raise OutcomeUnknown(
-                f"The outcome of transaction {self.name} is unknown ({error.message}): it either "
+                f"The outcome of transaction {self.name} is unknown ({cause_of(error)}): it either "
                 "committed or aborted as a whole. Check with `describe_transaction`, or retry if "
                 "duplicates are acceptable."
             ) from error

@@ -5,6 +5,7 @@ The broker and the SDK raise the same classes, and gateways translate them for t
 
 from __future__ import annotations
 
+import re
 from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple, TypeVar, cast, dataclass_transform
 
 T = TypeVar("T")
@@ -321,6 +322,14 @@ class OutcomeUnknown(PlaitError):
     unknown = True
     forgotten: bool = detail(default=False)
     """Whether a retry cannot learn the outcome either."""
+
+
+_NO_EFFECT = re.compile(r"[;:,.] (?:and |so )?(?:nothing was|(?:it|the batch) was not) ", re.IGNORECASE)
+
+
+def cause_of(error: PlaitError) -> str:
+    """Return an attempt's error for quoting in an OutcomeUnknown, without its claim that nothing happened."""
+    return _NO_EFFECT.split(error.message, maxsplit=1)[0]
 
 
 class TimedOut(PlaitError):

@@ -10,8 +10,8 @@ from msgspec import convert
 from cluster.catalogue.replica_plans import ReplicaPlans, describe_down
 from node.broker.results import ClusterStatus, SettingInfo
 from node.broker.service import BrokerContext, BrokerService, spawned
-from node.monitoring.partition_health import partition_name
 from node.monitoring.status import StatusService
+from node.raft_groups.outages import partition_name
 from plait.wire.errors import InUse
 from replication.runtime.promise import Promise
 

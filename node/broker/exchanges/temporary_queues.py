@@ -3,8 +3,8 @@
 One enters the catalogue when a request needs it there, or within a second. Until a message has had to wait in it,
 messages go straight to its consumer. The name ends with the number of that consumer's node.
 
-A name is *settled* once its queue has entered the catalogue or has ended. Other nodes then need only the catalogue,
-so a reply to a deleted queue does not wait for the node that had it.
+A name is *settled* once its queue has entered the catalogue or has ended. Other nodes then need only
+the catalogue, so a reply to a deleted queue does not wait for the node that had it.
 """
 
 from __future__ import annotations

@@ -211,7 +211,7 @@ class TransactionalProducers(BrokerService):
         group = self._resolver.raft_group(name, number, "")
         partition = self._replicas.partition_of(group)
         if partition is None:
-            raise no_replica_error(group)
+            raise no_replica_error()
         producers, transactions = partition.state.producers, partition.state.transactions.open
         first_offsets = {
             (producer_id, epoch_of(each.epoch)): first

@@ -17,7 +17,7 @@ from msgspec import msgpack
 from cluster.model.features import LEVEL_6, check_features
 from node.broker.redis.glob import compile_glob
 from node.broker.service import BrokerContext, BrokerService
-from plait.wire.errors import BadRequest, LimitReached, OutcomeUnknown, PlaitError, Unavailable
+from plait.wire.errors import BadRequest, LimitReached, OutcomeUnknown, PlaitError, Unavailable, cause_of
 from replication.peers.channels import ReceivedResponse, Response
 from replication.runtime.promise import Promise, resolved
 
@@ -146,5 +146,5 @@ async def _responses(calls: list[Promise[ReceivedResponse]]) -> list[ReceivedRes
         except (Unavailable, OutcomeUnknown):
             continue
         except PlaitError as error:  # not retryable: other nodes have already delivered the message
-            raise OutcomeUnknown(f"the request did not reach every node: {error.message}") from error
+            raise OutcomeUnknown(f"the request did not reach every node: {cause_of(error)}") from error
     return responses

@@ -27,7 +27,7 @@ class _StringRpc(Rpc[T]):
     def handle(self, replicas: LocalReplicas, group: int, promise: Promise[T]) -> None:
         replica = replicas.strings(group)
         if replica is None:
-            promise.reject(no_replica_error(group))
+            promise.reject(no_replica_error())
         else:
             self.run(replica).then(promise.complete_from)
 

@@ -42,6 +42,7 @@ from plait.wire.errors import (
     TimedOut,
     TlsFailed,
     Unavailable,
+    cause_of,
 )
 from plait.wire.native.declaration import Request
 from plait.wire.native.features import FEATURE_DECLARATIONS, FEATURE_END_POLL
@@ -286,7 +287,7 @@ class Connection:
             if ambiguous and not error.unknown and (error.retriable or ended):
                 raise OutcomeUnknown(
                     "A request got no response: it may or may not have been carried out. The last "
-                    f"retry failed: {error.message}"
+                    f"retry failed: {cause_of(error)}"
                 ) from error
             raise
 
@@ -321,7 +322,7 @@ class Connection:
                 wait_s = max(error.retry_after_s, backoff.next_s())
                 if anyio.current_time() + wait_s >= deadline_s:
                     raise
-                cause = f" (last error: {error.message})"
+                cause = f" (last error: {cause_of(error)})"
                 await anyio.sleep(wait_s)
             finally:
                 self.end_poll(request)

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 
 from fastcrc import crc32
 
-from plait.wire.errors import OutcomeUnknown, PlaitError, SequenceOutOfOrder, TimedOut
+from plait.wire.errors import OutcomeUnknown, PlaitError, SequenceOutOfOrder, TimedOut, cause_of
 from plait.wire.native.responses import Published
 from plait.wire.plural import plural
 from plait.wire.quotas import quota_of
@@ -304,7 +304,7 @@ def _unknown(batch: Batch, cause: PlaitError | None = None) -> OutcomeUnknown:
     if cause is not None:
         return OutcomeUnknown(
             f"A batch of {plural(batch.count, 'record')} got no response: it may or may not be stored. The last "
-            f"retry failed: {cause.message}",
+            f"retry failed: {cause_of(cause)}",
             records=batch.count,
         )
     return OutcomeUnknown(

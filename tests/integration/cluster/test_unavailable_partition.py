@@ -598,7 +598,7 @@ def test_the_status_reports_partitions_whose_majority_needs_a_hung_disk():
 def test_a_timeout_names_the_missing_leader():
     async def scenario(world, queue, lost, healthy):
         world.cut_off(lost)
-        with pytest.raises(plait.PlaitError, match="no leader was found"):
+        with pytest.raises(plait.PlaitError, match=rf"{queue.name}/\d+: no leader was found.*down: node {lost}\)"):
             await queue.backlog()
 
     with_lost_node(scenario)
@@ -651,3 +651,20 @@ def test_subscriptions_are_listed_and_purged_without_a_lost_partition():
         assert (await topic.subscriptions())[0]["backlog_records"] == 0
 
     with_lost_topic_partition(scenario, 0)
+
+
+def test_lost_quorum_does_not_read_like_an_election():
+    async def scenario(world):
+        async with world.client(1) as client:
+            queue = await client.queue("jobs")
+            await queue.publish(b"before")
+            world.cut_off(2)
+            world.cut_off(3)
+            with pytest.raises(plait.OutcomeUnknown) as unknown:
+                await queue.publish(b"in doubt")
+            assert "nothing was" not in unknown.value.message
+            for request in lambda: queue.publish(b"refused"), lambda: client.queue("new"):
+                with pytest.raises(plait.PlaitError, match=r"no majority .* \(down: node 2, node 3\)"):
+                    await request()
+
+    simulate(0, scenario)

@@ -66,7 +66,10 @@ class Node:
         self.replicas = Replicas(groups, context, Catalogue())
         self.replicas._by_group[1] = self.queue.partition
         leaders = LeaderCache(
-            1, self.replicas.group, lambda group: [1], SimpleNamespace(is_offline=lambda group: False)
+            1,
+            self.replicas.group,
+            lambda group: [1],
+            SimpleNamespace(is_offline=lambda group: False, name_of=str, lost_majority=lambda group: ""),
         )
         peers, incarnation = cast(Peers, None), incarnation_of(1, 1)
         self.forwarder = PublishForwarder(

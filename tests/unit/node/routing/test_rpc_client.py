@@ -44,7 +44,7 @@ class FakeCluster:
     def node(self, group: int) -> int:
         return 2
 
-    outages = SimpleNamespace(is_offline=lambda group: False)
+    outages = SimpleNamespace(is_offline=lambda group: False, name_of=str, lost_majority=lambda group: "")
 
     def replicas(self, group: int) -> list[int]:
         return [2]
