@@ -7,15 +7,15 @@ from plait.wire.amqp.tables import Table, Timestamp
 from plait.wire.headers.dead_letters import Headers
 
 
-def death_headers(headers: Headers) -> Table:
+def death_headers(headers: Headers, had_zero_ttl: bool) -> Table:
     """Return the application headers to set on a delivered record. They replace any that its publisher set."""
     counts = read_counts(headers)
     if not counts:
         return {}
-    return {"x-death": [_death(each) for each in counts], **first_and_last_deaths(counts)}
+    return {"x-death": [_death(each, had_zero_ttl) for each in counts], **first_and_last_deaths(counts)}
 
 
-def _death(count: DeathCount) -> Table:
+def _death(count: DeathCount, had_zero_ttl: bool) -> Table:
     queue = count.name or count.queue
     death: Table = {
         "count": count.count,
@@ -26,5 +26,5 @@ def _death(count: DeathCount) -> Table:
         "routing-keys": list(count.routing_keys or (queue,)),
     }
     if count.ttl_ms is not None:
-        death["original-expiration"] = str(count.ttl_ms)
+        death["original-expiration"] = "0" if had_zero_ttl else str(count.ttl_ms)  # 0 is stored as 1
     return death

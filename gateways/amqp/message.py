@@ -142,28 +142,32 @@ def _routing_keys(table: Table, name: str) -> tuple[str, ...]:
 def _envelope(packed: bytes, key: bytes | None, queue: str) -> Envelope:
     pairs = read_headers(packed)
     headers = dict(pairs)
-    properties = _published_properties(headers) or encode_properties(_converted_properties(headers, key))
-    if deaths := death_headers(pairs):
+    published, removed_expiration = _published_properties(headers)
+    properties = published or encode_properties(_converted_properties(headers, key))
+    if deaths := death_headers(pairs, had_zero_ttl=removed_expiration == b"0"):
         properties = with_headers(properties, deaths)
     exchange = _short_text(headers.get(EXCHANGE) or b"")
     routing_key = _short_text(headers.get(ROUTING_KEY, queue.encode()) or b"")
     return Envelope(exchange, routing_key, short(exchange.encode()) + short(routing_key.encode()), properties)
 
 
-def _published_properties(headers: dict[str, bytes | None]) -> bytes | None:
-    """Return the properties of a message published through AMQP. Any client can set the header, so check it."""
+def _published_properties(headers: dict[str, bytes | None]) -> tuple[bytes | None, bytes | None]:
+    """Return the properties of a message published through AMQP, and any expiration that dead-lettering removed.
+
+    Any client can set the header, so check it.
+    """
     encoded = headers.get(AMQP_PROPERTIES)
     if not encoded:
-        return None
+        return None, None
     try:
         properties = decode_properties(encoded)
         decode_table(properties.get("headers", b""))
     except MALFORMED:
-        return None
-    if "expiration" in properties and delivery.TTL not in headers:  # dead-lettering removed the TTL
-        del properties["expiration"]
-        return encode_properties(properties)
-    return encoded
+        return None, None
+    if "expiration" in properties and delivery.TTL not in headers:
+        expiration = properties.pop("expiration")
+        return encode_properties(properties), expiration
+    return encoded, None
 
 
 def _converted_properties(headers: dict[str, bytes | None], key: bytes | None) -> Properties:

@@ -152,12 +152,16 @@ class Client:
             self.confirms[tag] = frame.method.NAME
 
     def _receive(self, own: Reader, queue: str, acked: bool, method: Any, properties: Any, body: bytes) -> None:
-        headers = properties.headers
-        is_quorum = self.queues[queue].get("x-queue-type") == "quorum"
-        count = headers.get("x-delivery-count")
-        deaths = [(each["reason"], each["count"]) for each in headers.get("x-death", ())]
-        # Between quorum queues, RabbitMQ lets a dead letter keep its delivery count.
-        redelivery = None if is_quorum and deaths else (method.redelivered, count)
-        own.received.append((int(body), redelivery, properties.expiration, deaths))
+        headers = dict(properties.headers)
+        for death in headers.get("x-death", ()):
+            death["time"] = type(death["time"])  # the brokers do not act at the same moment
+        redelivered = method.redelivered
+        if self.queues[queue].get("x-queue-type") == "quorum" and "x-death" in headers:
+            # A known difference: between quorum queues, RabbitMQ lets a dead letter keep its delivery count.
+            redelivered = None
+            headers.pop("x-delivery-count", None)
+        fields = {name: value for name, value in vars(properties).items() if value is not None}
+        route = method.exchange, method.routing_key
+        own.received.append((int(body), redelivered, route, fields | {"headers": headers}))
         if not acked:
             own.unacked[int(body)] = method.delivery_tag

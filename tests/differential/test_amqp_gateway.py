@@ -1,7 +1,7 @@
 """Runs the same random pika program on the AMQP gateway and on RabbitMQ 4.2, and compares after every step.
 
 It compares confirms, returns, reply codes, queue lengths, and each consumer's messages with their order,
-redelivery flags and `x-death`. PLAIT_HISTORIES sets the number of seeds.
+redelivery flags, routes, properties and headers. PLAIT_HISTORIES sets the number of seeds.
 """
 
 from __future__ import annotations

@@ -22,7 +22,9 @@ from tests.unit.gateways.redis.scripted import pack
 
 pytestmark = pytest.mark.verify
 NOT_COMPARED = {b"$radix-tree-keys", b"$radix-tree-nodes"}
+"""These describe Redis's memory layout, which varies with its own settings."""
 TIMES = {b"$idle", b"$inactive", b"$seen-time", b"$active-time"}
+"""Rounded, because the two servers get each command at different moments."""
 DELIVERIES = {"XREADGROUP", "XCLAIM", "XAUTOCLAIM"}
 
 

@@ -35,13 +35,14 @@ def counts(properties):
     return [(each["queue"], each["reason"], each["count"]) for each in properties.headers["x-death"]]
 
 
-def test_expired_message_keeps_its_keys_and_loses_its_expiration(channel):
+@pytest.mark.parametrize("ttl", ["0", "1"])
+def test_expired_message_keeps_its_keys_and_loses_its_expiration(channel, ttl):
     declare(channel, "jobs", "amq.direct")
     channel.queue_bind("jobs", "amq.fanout")
     for key in ("to", "cc", "bcc"):
         declare(channel, key)
         channel.queue_bind(key, "amq.direct", key)
-    sent = pika.BasicProperties(expiration="1", message_id="id", headers={"CC": ["cc"], "BCC": ["bcc"], "n": 1})
+    sent = pika.BasicProperties(expiration=ttl, message_id="id", headers={"CC": ["cc"], "BCC": ["bcc"], "n": 1})
     channel.basic_publish("amq.fanout", "to", b"body", sent)
     for queue in ("to", "cc", "bcc"):
         method, properties, body = get(channel, queue)
@@ -52,7 +53,7 @@ def test_expired_message_keeps_its_keys_and_loses_its_expiration(channel):
         assert properties.headers == {
             "CC": ["cc"],
             "n": 1,
-            "x-death": [{**death, "count": 1, "routing-keys": ["to", "cc"], "original-expiration": "1"}],
+            "x-death": [{**death, "count": 1, "routing-keys": ["to", "cc"], "original-expiration": ttl}],
             **{f"x-{which}-death-{key}": value for which in ("first", "last") for key, value in death.items()},
         }
 
