@@ -64,6 +64,10 @@ class AmqpGateway(Listener):
     def reads_after_failed_write(self, session: Session) -> bool:
         return session.outlives_client()
 
+    def lets_client_close(self, session: Session) -> bool:
+        """Go's client takes an end of the stream right after close-ok for a failure, on which Watermill hangs."""
+        return session.has_confirmed_close
+
     def identify(self, session: Session) -> tuple[str, str, str]:
         return session.login.principal.user, session.broker.names.name, session.client_name
 

@@ -109,6 +109,7 @@ class Session:
         """False while the write buffer is full or the connection is closing."""
         self.transaction_bytes = 0
         self.established = self.closing = self.reading_paused = False
+        self.has_confirmed_close = False
         self.throttle_ms = self.bytes_received = 0
         self.heartbeat_timeout_s = 0.0
         self.write_buffer = WriteBuffer(
@@ -458,6 +459,7 @@ class Session:
 
     def _send_close(self, _: object = None) -> None:
         self.send(self._failure or methods.ConnectionCloseOk())
+        self.has_confirmed_close = self._failure is None
         self.disconnect()
 
     def _release(self) -> Promise[None]:

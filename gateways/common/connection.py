@@ -61,6 +61,8 @@ class ConnectionOwner(Protocol):
 
     def reads_after_failed_write(self, session: Session) -> bool: ...
 
+    def lets_client_close(self, session: Session) -> bool: ...
+
     def on_heartbeat_timeout(self, connection: Connection, timeout_s: float) -> None: ...
 
     def on_closed(self, connection: Connection) -> None: ...
@@ -436,7 +438,8 @@ class Connection:
         """Half-close and discard input briefly, so that a client that is still sending sees the final error."""
         dropped = 0
         with trio.move_on_after(LINGER_S):
-            await self._stream.send_eof()
+            if self._session is None or not self._owner.lets_client_close(self._session):
+                await self._stream.send_eof()
             while dropped < LINGER_BYTES_MAX and (data := await self._stream.receive_some(LINGER_READ_BYTES)):
                 dropped += len(data)
 

@@ -175,6 +175,10 @@ class Listener(ABC):
         """Return whether a session whose client has stopped sending stays open, until it closes itself."""
         return False
 
+    def lets_client_close(self, session: Any) -> bool:
+        """Return whether a closing session's client should be the first to end the stream."""
+        return False
+
     def reads_after_failed_write(self, session: Any) -> bool:
         """Return whether to discard a session's output and process the rest of its input, instead of closing."""
         return False

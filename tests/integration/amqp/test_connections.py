@@ -7,6 +7,7 @@ import socket
 import ssl
 import subprocess
 import sys
+import time
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
@@ -19,6 +20,7 @@ from pamqp.header import ContentHeader
 from pamqp.heartbeat import Heartbeat
 
 import plait.blocking
+from gateways.common.connection import LINGER_S
 from tests.integration.amqp.broker import ROOT, running_broker, wait_until
 from tests.integration.amqp.raw import CAPABILITIES, RawClient, encode, handshake, message
 from tests.integration.auth.logins import password_flags
@@ -58,6 +60,15 @@ def test_protocol_violation_closes_the_connection(broker, data, code):
         client.send(data)
         assert client.until(Connection.Close).reply_code == code
         assert client.input.read() == b""
+
+
+def test_client_gets_time_to_end_the_stream_after_close_ok(broker):
+    with RawClient(broker).open() as client:
+        began_s = time.monotonic()
+        client.send(Connection.Close(200, "", 0, 0), channel=0)
+        client.until(Connection.CloseOk)
+        assert client.input.read() == b""
+        assert time.monotonic() - began_s >= LINGER_S
 
 
 def test_other_protocol_gets_the_supported_header(broker):
