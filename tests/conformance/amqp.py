@@ -9,6 +9,7 @@ import sys
 import plait.blocking
 from tests.compare import brokers, install
 from tests.compare.processes import Processes
+from tests.conformance.go_suite import GoSource, GoSuite
 from tests.conformance.sources import Source
 from tests.conformance.suite import Suite
 from tests.integration.secured import Authority, tls_flags
@@ -54,6 +55,10 @@ SUITES = {
     "amqplib": Suite(
         Source("npm", "amqplib", "2.1.0", ("claire@0.4.1",)),
         ("test/callback_api.test.js", "test/channel_api.test.js", "test/connect.test.js"),
+    ),
+    "watermill": GoSuite(
+        GoSource("github.com/ThreeDotsLabs/watermill-amqp/v3", "v3.0.2", "./pkg/amqp"),
+        ("-test.short", "-test.parallel=4"),
     ),
 }
 
