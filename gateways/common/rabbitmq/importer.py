@@ -222,7 +222,6 @@ class Importer:
             self._note("user", None, name, "its limits were left out; see `plait quota set`")
         if old is not None and self._keep:
             return "existing"
-        has_hash = bool(user.password_hash)
         try:
             if user.hashing_algorithm != accounts.SCRAM and not user.password:
                 import_hash(user.hashing_algorithm or "", user.password_hash or "")
@@ -235,8 +234,8 @@ class Importer:
             if not await self._is_same(old, user):
                 self._note("user", None, name, "it runs the import, so its password and tags were kept")
             return "existing"
-        if problem:  # a user without a password may log in with a certificate or token
-            kind = "login" if has_hash else "user"
+        if problem:  # an empty hash is deliberate
+            kind = "user" if user.password_hash == "" else "login"
             self._note(kind, None, name, f"{problem}; set a password with `plait user passwd`")
         if missing := [each for each in user.not_exported if each not in users.not_exportable(name)]:
             self._note("login", None, name, f"an export cannot restore its {', '.join(missing)}; a backup can")

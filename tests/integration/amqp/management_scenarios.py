@@ -559,7 +559,6 @@ def definitions_written_by_hand(api):
     common = {"vhost": api.vhost, "arguments": {}}
     route = {"source": "e", "destination": "q", "destination_type": "queue", "routing_key": None}
     definitions = {
-        "users": [{"name": f"by-certificate{api.vhost}", "tags": ""}],
         "queues": [common | {"name": "q", "type": "quorum", "durable": True, "auto_delete": False}],
         "exchanges": [common | {"name": "e", "type": "fanout", "durable": True, "internal": None}],
         "bindings": [common | route],
