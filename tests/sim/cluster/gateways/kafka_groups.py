@@ -119,7 +119,11 @@ class KafkaGroups(Workload):
     async def _heartbeat(self, client: Client, member: str, epoch: int, owned: list[tuple[int, int]]):
         heartbeat = Heartbeat(CONSUMER, member, epoch, rebalance_ms=NEVER_MS, topic_names=TOPICS, owned=owned)
         topics = [(topic_id, 1) for topic_id in self._topic_ids]
-        return await client.broker.kafka_groups.heartbeat(heartbeat, lambda names, regex: topics).wait()
+
+        async def match(names, regex):
+            return topics
+
+        return await client.broker.kafka_groups.heartbeat(heartbeat, match).wait()
 
     async def _leave(self, client: Client, member: str) -> None:
         async def leave() -> None:
