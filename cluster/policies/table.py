@@ -26,11 +26,21 @@ CACHED_MAX = 1_024
 """Maximum choices of policies, and overlays, that are cached per virtual host."""
 
 
+def ranked(policies: list[Policy]) -> list[Policy]:
+    return sorted(policies, key=lambda each: (-each.priority, each.name))
+
+
+def choose_among(matching: list[Policy], target: Target) -> AppliedPolicies:
+    """Combine the first policy and the first operator policy that suit `target`. `matching` is ranked."""
+    best = {each.operator: each for each in reversed(matching) if target in each.targets}
+    return combine(best.get(False), best.get(True))
+
+
 class _Chooser:
     """One virtual host's policies, compiled. Most queues are declared alike, so they share the results."""
 
     def __init__(self, policies: list[Policy]) -> None:
-        self._policies = sorted(policies, key=lambda each: (-each.priority, each.name))
+        self._policies = ranked(policies)
         self._patterns = PatternSet([each.pattern for each in self._policies])
         self._choices: dict[tuple[frozenset[int], Target], AppliedPolicies] = {}
         self._overlays: dict[tuple[str | None, ...], Overlay] = {}
@@ -40,9 +50,8 @@ class _Chooser:
         if (found := self._choices.get(key)) is None:
             if len(self._choices) >= CACHED_MAX:
                 self._choices.clear()
-            matching = [self._policies[at] for at in sorted(key[0]) if target in self._policies[at].targets]
-            best = {each.operator: each for each in reversed(matching)}
-            found = self._choices[key] = combine(best.get(False), best.get(True))
+            matching = [self._policies[at] for at in sorted(key[0])]
+            found = self._choices[key] = choose_among(matching, target)
         return found
 
     def overlay(self, name: str, declared: Settings, key_of: Callable[[str], str]) -> Overlay | None:

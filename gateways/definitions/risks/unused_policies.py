@@ -10,8 +10,9 @@ from collections.abc import Iterator
 
 from cluster.model.topic_settings import QueueSettings, TopicSettings
 from cluster.policies.patterns import PatternSet
-from cluster.policies.policy import AppliedPolicies, Target, combine
+from cluster.policies.policy import AppliedPolicies, Target
 from cluster.policies.settings import overlay
+from cluster.policies.table import choose_among, ranked
 from gateways.definitions.places import Note, Place
 from gateways.definitions.plan import Plan
 from gateways.definitions.risks.comparison import describe_change
@@ -47,11 +48,8 @@ def _matches_an_item(plan: Plan, place: Place, entry: PolicyEntry) -> bool:
 
 
 def _applied(state: State, entry: PolicyEntry, target: Target) -> AppliedPolicies:
-    ranked = sorted(state.tables.policies.all(entry.host), key=lambda policy: -policy.priority)
-    matching = [policy for policy in ranked if policy.pattern == entry.pattern and target in policy.targets]
-    ordinary = next((policy for policy in matching if not policy.operator), None)
-    of_operator = next((policy for policy in matching if policy.operator), None)
-    return combine(ordinary, of_operator)
+    matching = [policy for policy in state.tables.policies.all(entry.host) if policy.pattern == entry.pattern]
+    return choose_among(ranked(matching), target)
 
 
 def _losses(old: AppliedPolicies, new: AppliedPolicies, target: Target) -> Iterator[str]:
