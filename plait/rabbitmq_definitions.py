@@ -7,7 +7,7 @@ import re
 from typing import Any, Literal
 
 import msgspec
-from msgspec import Struct, field
+from msgspec import UNSET, Struct, UnsetType, field
 
 Table = dict[str, Any]
 EXPORT_HINT = "create one with `rabbitmqctl export_definitions FILE`"
@@ -54,13 +54,15 @@ class User(Struct):
     """Only in files that were not exported but written for `load_definitions`."""
     password_hash: str | None = None
     hashing_algorithm: str | None = None
-    tags: list[str] | str = []
+    tags: list[str] | str | UnsetType = UNSET
     limits: Any = None
     not_exported: list[str] = []
     """What a user of Plait has that the format cannot hold."""
 
     @property
     def tag_list(self) -> list[str]:
+        if self.tags is UNSET:
+            return []
         return re.findall(r"[^,\s]+", self.tags) if isinstance(self.tags, str) else list(filter(None, self.tags))
 
 
@@ -119,11 +121,14 @@ class Definitions(Struct):
     policies: list[Policy] = []
     parameters: list[Parameter] = []
     global_parameters: list[Parameter] = []
+    product_name: Any = None
+    """The broker that exported the file."""
 
     def in_hosts(self) -> list[InHost]:
         return [*self.policies, *self.parameters, *self.exchanges, *self.queues, *self.bindings, *self.permissions]
 
 
+_SECTIONS = set(Definitions.__struct_fields__) - {"product_name"}
 _MAY_BE_NULL = ("arguments", "metadata", "vhost", "routing_key", "durable", "auto_delete", "internal")
 """Fields that get their default if they are null."""
 
@@ -136,7 +141,7 @@ def parse_definitions(data: bytes, default_host: str = "/") -> Definitions:
         parsed = json.loads(data)
     except (ValueError, RecursionError) as error:
         raise ValueError(f"it is not valid JSON: {error}; {EXPORT_HINT}") from None
-    if not isinstance(parsed, dict) or parsed.keys().isdisjoint(Definitions.__struct_fields__):
+    if not isinstance(parsed, dict) or parsed.keys().isdisjoint(_SECTIONS):
         raise ValueError(f"it is not a RabbitMQ definitions export; {EXPORT_HINT}")
     for section in parsed.values():
         for item in section if isinstance(section, list) else ():

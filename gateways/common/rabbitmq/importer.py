@@ -99,7 +99,7 @@ class Importer:
             await self._each("binding", found.bindings, self._binding)
             for user in found.users:
                 with self._attempt("user", None, user.name):
-                    self._count("user", await self._user(user))
+                    self._count("user", await self._user(user, found))
             await self._each("permission", found.permissions, self._permission)
         self._note_unsupported(found)
         if self._dry_run:
@@ -215,13 +215,14 @@ class Importer:
             new if session.exchanges.is_bound(new) else None, new, lambda: session.exchanges.bind(new)
         )
 
-    async def _user(self, user: file.User) -> Outcome:
+    async def _user(self, user: file.User, found: file.Definitions) -> Outcome:
         name, users = user.name, self._admin.users
         old = users.stored(name)
         if user.limits:
             self._note("user", None, name, "its limits were left out; see `plait quota set`")
         if old is not None and self._keep:
             return "existing"
+        kind = "user" if _wants_no_password(user, found) else "login"
         try:
             if user.hashing_algorithm != accounts.SCRAM and not user.password:
                 import_hash(user.hashing_algorithm or "", user.password_hash or "")
@@ -234,8 +235,7 @@ class Importer:
             if not await self._is_same(old, user):
                 self._note("user", None, name, "it runs the import, so its password and tags were kept")
             return "existing"
-        if problem:  # an empty hash is deliberate
-            kind = "user" if user.password_hash == "" else "login"
+        if problem:
             self._note(kind, None, name, f"{problem}; set a password with `plait user passwd`")
         if missing := [each for each in user.not_exported if each not in users.not_exportable(name)]:
             self._note("login", None, name, f"an export cannot restore its {', '.join(missing)}; a backup can")
@@ -343,3 +343,12 @@ def _name(item: file.InHost) -> str:
     if isinstance(item, file.Binding):
         return f"{item.source} -> {item.destination}"
     return item.user if isinstance(item, file.Permission) else getattr(item, "name", "")
+
+
+def _wants_no_password(user: file.User, found: file.Definitions) -> bool:
+    """Return whether a missing password is deliberate, as for a user with a certificate or token."""
+    if user.password_hash is not None:
+        return user.password_hash == ""
+    if found.product_name == "Plait":  # version 0.2 exported no hashes
+        return False
+    return user.tags is not msgspec.UNSET  # RabbitMQ refuses a user without tags

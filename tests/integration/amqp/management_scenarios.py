@@ -566,3 +566,14 @@ def definitions_written_by_hand(api):
     api(204, "POST definitions", definitions)
     api(200, "GET queues/$/q", None, {"type": "classic"})
     api(200, "GET bindings/$/e/e/q/q", None, [{"destination": "q"}])
+
+
+@scenario
+def a_user_is_imported_without_a_password(api):
+    name = f"u{api.vhost}"
+    for _ in range(2):
+        api(204, "POST definitions", {"users": [{"name": name, "tags": "management"}]})
+    api(200, "GET users/u$", None, {"tags": ["management"]})
+    api(200, "GET users/u$/permissions", None, [])
+    for password in ("", "long-enough"):
+        replace(api, login=f"{name}:{password}")(401, "GET whoami")

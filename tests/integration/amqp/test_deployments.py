@@ -326,6 +326,15 @@ def test_a_topic_does_not_become_an_amqp_stream_through_an_export(api, client):
     maker(401, "PUT policies/$/p", {"pattern": "t", "definition": {"max-age": "1s"}})
 
 
+def test_an_export_without_hashes_keeps_passwords_and_reports_new_users(api):
+    user = api.user("u", "", EVERYTHING)
+    export = {"product_name": "Plait", "users": [{"name": f"u{api.vhost}", "tags": [], "limits": {}}]}
+    api(204, "POST definitions", export)
+    user.connect().close()
+    api(204, "DELETE users/u$")
+    assert "no password" in api(400, "POST definitions", export)["reason"]
+
+
 def test_a_user_whose_import_fails_is_unchanged(api):
     api.user("u", "monitoring")
     api(400, "POST definitions", {"users": [{"name": f"u{api.vhost}", "password_hash": "?"}]})
