@@ -18,6 +18,7 @@ from gateways.redis.session import Context, Request, in_turn
 from gateways.redis.stream_ids import format_id, parse_id
 from gateways.redis.table import Command, Handlers
 from node.broker.redis.stream_groups import Delivery, GroupRead, StreamGroupHandle, Wakeup
+from node.broker.redis.streams import ID_MAX
 from plait.wire.errors import PlaitError
 from replication.runtime.coroutines import move_to_task
 
@@ -94,6 +95,8 @@ def delivery_reply(delivery: Delivery) -> Reply:
 async def _read_all(sources: list[_Source], read: GroupRead) -> Pairs:
     found = Pairs()
     for source in sources:
+        if source.after_id is not None:  # Redis then ignores CLAIM for the later streams too
+            read = read._replace(min_idle_ms=None)
         try:
             entries = await source.access.run(partial(source.read, read))
         except (RedisError, PlaitError):
@@ -166,7 +169,10 @@ def _parse_position(position: bytes) -> int | None:
             "history of this consumer by specifying a proper ID, or use the > ID to get new messages. "
             f"The {text(position)} ID would just return an empty result set."
         )
-    return None if position == b">" else parse_id(position)
+    if position == b">":
+        return None
+    after_id = parse_id(position)
+    return None if after_id == ID_MAX else after_id  # Redis represents > as the highest ID
 
 
 HANDLERS: Handlers = {"XREADGROUP": Command(in_turn(read_group), -7, blocking=True)}

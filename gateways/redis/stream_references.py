@@ -11,6 +11,7 @@ from gateways.redis.stream_ids import parse_id
 from gateways.redis.table import Command, Handlers
 from node.broker import TopicView
 from node.broker.access.redis.streams import Outcome, References
+from node.broker.redis.stream_groups import GroupMissing
 
 _REFERENCES = {b"KEEPREF": References.KEEP, b"DELREF": References.DELETE, b"ACKED": References.ACKED}
 _NOT_POSITIVE = "Number of IDs must be a positive integer"
@@ -28,9 +29,23 @@ async def _delete(request: Request, group: bytes | None, options: list[bytes]) -
     ref, ids = _parse(options)
 
     async def run(stream: TopicView) -> list[int]:
-        return await request.broker.stream_admin.delete(stream.name, list(map(parse_id, ids)), ref, group)
+        try:
+            parsed = list(map(parse_id, ids))
+        except RedisError:
+            if group is None or await _has_group(request, stream, group):
+                raise
+            return []  # Redis looks for the group before it reads the IDs
+        return await request.broker.stream_admin.delete(stream.name, parsed, ref, group)
 
     return await Keys(request.session).run(request.args[1], run) or [Outcome.NOT_FOUND] * len(ids)
+
+
+async def _has_group(request: Request, stream: TopicView, group: bytes) -> bool:
+    try:
+        await request.broker.stream_groups.open(stream.name, group).summary()
+    except GroupMissing:
+        return False
+    return True
 
 
 def _parse(options: list[bytes]) -> tuple[References, list[bytes]]:

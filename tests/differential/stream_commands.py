@@ -41,28 +41,21 @@ def history(seed: int, length: int = 80) -> list[Command]:
     return [*start, *(commands.next() for _ in range(length)), *end]
 
 
-def _known_difference(words: list[str]) -> bool:
-    """See the table of differences in docs/reference/redis.md."""
-    if words[0] == "XACKDEL" and "IDS" in words:
-        return any(word in ODD_ARGUMENTS and word != "0" for word in words[words.index("IDS") + 2 :])
-    return words[0] == "XREADGROUP" and f"{TOP}-{TOP}" in words
-
-
 class _Commands:
     """Each method named in WEIGHTS returns a command, with spaces between its arguments."""
 
     def __init__(self, seed: int) -> None:
         self.random = Random(seed)
-        self.ms, self.nacks = 1, 0
+        self.ms = 1
 
     def next(self) -> Command:
         [name] = self.random.choices(list(WEIGHTS), list(WEIGHTS.values()))
         words = getattr(self, name)().split()
-        # An odd argument must not become a time or a generated ID.
+        # An odd argument must not become a time or a generated ID, or the reply would depend on the clock.
         if self.random.random() < 0.05 and name != "keyspace" and not {"IDLE", "CLAIM"} & set(words):
             at = self.random.randrange(1, len(words))
             words[at : at + 1] = self.one([], [self.one(*ODD_ARGUMENTS)])
-        return self.next() if _known_difference(words) else tuple(words)
+        return tuple(words)
 
     def one(self, *choices):
         return self.random.choice(choices)
@@ -83,9 +76,7 @@ class _Commands:
         return f"{self.random.randint(0, self.ms + 1)}{self.one('', '-0', '-0', '-1')}"
 
     def ids(self) -> str:
-        """Ascending, because CLAIM breaks ties by ID in Plait and by argument order in Redis."""
-        ids = [self.id() for _ in range(self.random.randint(1, 4))]
-        return " ".join(sorted(ids, key=lambda each: [*map(int, each.split("-"))]))
+        return " ".join(self.id() for _ in range(self.random.randint(1, 4)))
 
     def counted_ids(self) -> str:
         ids = self.ids()
@@ -159,9 +150,7 @@ class _Commands:
         keys = self.one("a", "a", "a", "a", "b", "a b").split()
         ids = [self.one(">", ">", ">", ">", "0", self.id()) for _ in keys]
         options = f"{self.count()} {self.maybe('BLOCK 1', 0.1)} {self.maybe('NOACK', 0.1)}"
-        # After a history read, Redis ignores CLAIM for the other streams. It claims in the order of XNACK calls.
-        if ids[:-1] in ([], [">"]) and self.nacks < 2:
-            options += self.maybe(f" CLAIM {self.idle()}", 0.15)
+        options += self.maybe(f" CLAIM {self.idle()}", 0.3)
         return f"XREADGROUP GROUP {self.group()} {self.consumer()} {options} STREAMS {' '.join(keys + ids)}"
 
     def xack(self) -> str:
@@ -171,8 +160,7 @@ class _Commands:
         return f"XACKDEL {self.key()} {self.group()} {self.references()} {self.counted_ids()}"
 
     def xnack(self) -> str:
-        self.nacks += 1
-        mode, options = self.one("SILENT", "FAIL"), f"{self.maybe('RETRYCOUNT 5')} {self.maybe('FORCE')}"
+        mode, options = self.one("SILENT", "FAIL", "FATAL"), f"{self.maybe('RETRYCOUNT 5')} {self.maybe('FORCE')}"
         return f"XNACK {self.key()} {self.group()} {mode} {self.counted_ids()} {options}"
 
     def xpending(self) -> str:

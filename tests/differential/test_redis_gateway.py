@@ -25,7 +25,6 @@ NOT_COMPARED = {b"$radix-tree-keys", b"$radix-tree-nodes"}
 """These describe Redis's memory layout, which varies with its own settings."""
 TIMES = {b"$idle", b"$inactive", b"$seen-time", b"$active-time"}
 """Rounded, because the two servers get each command at different moments."""
-DELIVERIES = {"XREADGROUP", "XCLAIM", "XAUTOCLAIM"}
 
 
 class Connection:
@@ -95,8 +94,6 @@ def mismatch(connections, commands: list[Command]) -> tuple[int, object, object]
         expected, actual = (comparable(connection.call(*command)) for connection in connections)
         if expected != actual:
             return index, expected, actual
-        if command[0] in DELIVERIES:
-            time.sleep(0.001)  # CLAIM sorts by delivery time, so two deliveries must not share a millisecond
     return None
 
 
@@ -152,6 +149,7 @@ def string_commands(rng: random.Random) -> list[Command]:
         option = rng.choice(
             ["", "NX", "XX", "GET", "NX GET", "KEEPTTL", f"EXAT {at}", "PXAT 1", "PERSIST", "EX 0"]
         )
+        # Exact in binary, because Redis's rounding errors depend on its platform's `long double`.
         small = rng.choice(["0.25", "-3", "x", "inf"])
         choices = [
             *(

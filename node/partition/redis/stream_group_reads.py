@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 from weakref import WeakValueDictionary
 
 from cluster.admission.limit_log import LimitLog
-from cluster.model.features import LEVEL_7
+from cluster.model.features import LEVEL_7, LEVEL_9
 from node.partition.context import PartitionContext
 from node.partition.mailbox import Submit
 from node.partition.redis.stream_reader import StreamReader
@@ -106,7 +106,14 @@ class StreamGroupReads:
     def propose(self, request: Sequence[int], operation: int, name: bytes, arguments: list[Any]) -> Promise[Any]:
         context = self._context
         has_room = context.features() >= LEVEL_7 and context.pressure.memory_percent < 100
-        message = Submit(stream_groups.apply(request, operation, name, arguments, *[list(LIMITS)] * has_room))
+        limits = list(LIMITS) if has_room else []
+        if context.features() >= LEVEL_9:
+            command = stream_groups.apply(request, operation, name, arguments, limits, True)
+        elif limits:
+            command = stream_groups.apply(request, operation, name, arguments, limits)
+        else:
+            command = stream_groups.apply(request, operation, name, arguments)
+        message = Submit(command)
         message.promise.then(self._note_limit)
         self._post(message)
         return message.promise

@@ -190,7 +190,11 @@ class PendingRangeRpc(StreamRpc[Any]):
             return Status.NO_GROUP, None
         ids = group.pending.ids(self.first_id, self.last_id, self.consumer)
         scanned = ((entry_id, group.pending[entry_id]) for entry_id in islice(ids, COMMAND_ENTRIES_MAX))
-        rows = ([entry_id, *entry[1:]] for entry_id, entry in scanned if is_idle(entry, now_ms, self.min_idle_ms))
+        rows = (
+            [entry_id, entry.consumer, entry.delivered_ms, entry.deliveries]
+            for entry_id, entry in scanned
+            if is_idle(entry, now_ms, self.min_idle_ms)
+        )
         return Status.OK, [now_ms, list(islice(rows, self.limit)), next(ids, None)]
 
 

@@ -11,6 +11,7 @@ from replication.machine.interface import Steps
 from replication.machine.snapshot_rows import pack_rows, sorted_in_steps
 
 _ID_BITS = ID_MAX.bit_length()
+_SEQUENCE_BITS = 64
 
 
 class PendingEntry(NamedTuple):
@@ -19,6 +20,8 @@ class PendingEntry(NamedTuple):
     """None after a nack, which also sets `delivered_ms` to 0."""
     delivered_ms: int
     deliveries: int
+    sequence: int = 0
+    """Orders the entries of one `delivered_ms`, before their IDs do. It is 0 below feature level 9."""
 
 
 class PendingEntries:
@@ -99,9 +102,15 @@ class PendingEntries:
 
 
 def _time_key(entry_id: int, entry: PendingEntry) -> int:
-    return entry.delivered_ms << _ID_BITS | entry_id
+    position = entry.delivered_ms << _SEQUENCE_BITS | entry.sequence
+    return position << _ID_BITS | entry_id
+
+
+def _row(entry_id: int, entry: PendingEntry) -> list[Any]:
+    fields = entry if entry.sequence else entry[:-1]  # as older nodes expect
+    return [entry_id, *fields]
 
 
 def _encode(entries: dict[int, PendingEntry]) -> Steps[list[Any]]:
     ids = yield from sorted_in_steps(entries)
-    return (yield from pack_rows([entry_id, *entries[entry_id]] for entry_id in ids))
+    return (yield from pack_rows(_row(entry_id, entries[entry_id]) for entry_id in ids))

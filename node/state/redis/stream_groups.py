@@ -51,6 +51,8 @@ class StreamGroup(Struct):
     """The cursor's position among all entries ever added, or None if it is unknown."""
     consumers: dict[bytes, StreamConsumer] = msgspec.field(default_factory=dict)
     pending: PendingEntries = msgspec.field(default_factory=PendingEntries)
+    sequence: int = 0
+    """The highest `PendingEntry.sequence` so far."""
 
 
 class StreamGroups:
@@ -90,6 +92,7 @@ class StreamGroups:
                 [name, group.last_id, group.entries_read],
                 sorted([consumer, each.seen_ms, each.active_ms] for consumer, each in group.consumers.items()),
                 group.pending.snapshot(),
+                group.sequence,
             )
             for name, group in sorted(self.groups.items())
         ]
@@ -100,8 +103,9 @@ class StreamGroups:
         state = cls()
         state.version, results, groups = snapshot or (0, [], [])
         state._results = RequestResults.restored(results) if results else None
-        for name, last_id, entries_read, consumers, pending in groups:
+        for name, last_id, entries_read, consumers, pending, *later in groups:
             group = state.groups[name] = StreamGroup(last_id, entries_read)
+            group.sequence = later[0] if later else 0
             group.consumers = {consumer: StreamConsumer(*times) for consumer, *times in consumers}
             for number, (entry_id, *entry) in enumerate(unpack_rows(pending)):
                 group.pending.put(entry_id, PendingEntry(*entry))
@@ -111,11 +115,14 @@ class StreamGroups:
 
 
 def _encode(
-    version: int, results: list[Any], groups: Sequence[tuple[list[Any], list[Any], Steps[list[Any]]]]
+    version: int, results: list[Any], groups: Sequence[tuple[list[Any], list[Any], Steps[list[Any]], int]]
 ) -> Steps[list[Any]]:
     encoded = []
-    for head, consumers, pending in groups:
-        encoded.append([*head, consumers, (yield from pending)])
+    for head, consumers, pending, sequence in groups:
+        row = [*head, consumers, (yield from pending)]
+        if sequence:  # nodes below feature level 9 cannot read it
+            row.append(sequence)
+        encoded.append(row)
     return [version, results, encoded] if results or groups else []
 
 

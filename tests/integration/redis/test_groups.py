@@ -64,6 +64,42 @@ def test_claims_take_only_idle_or_nacked_entries(client, key):
     assert pending(client, key) == [(1, b"a", 1), (2, b"b", 2), (3, b"b", 1), (4, b"b", 1)]
 
 
+def test_an_entry_that_is_nacked_again_does_not_starve_the_others(client, key):
+    fill(client, key, 3)
+    read(client, key, "a")
+    client.execute_command("XNACK", key, "g", "FAIL", "IDS", 3, 1, 3, 2)
+    for expected in (1, 3, 2, 1):
+        assert read(client, key, "a", count=1, claim_min_idle_time=600_000) == [expected]
+        client.execute_command("XNACK", key, "g", "FAIL", "IDS", 1, expected)
+
+
+def test_entries_that_were_claimed_together_keep_their_order(client, key):
+    fill(client, key, 3)
+    read(client, key, "a")
+    client.xclaim(key, "g", "a", 0, [3, 1, 2])
+    for _ in range(2):
+        assert read(client, key, "b", claim_min_idle_time=0) == [3, 1, 2]
+
+
+def test_a_read_claims_nothing_after_a_history_id(client, key):
+    fill(client, key, 1)
+    read(client, key, "a")
+    client.execute_command("XREADGROUP", "GROUP", "g", "b", "CLAIM", 0, "STREAMS", key, key, 0, ">")
+    assert pending(client, key) == [(1, b"a", 1)]
+
+
+def test_the_highest_id_reads_new_entries(client, key):
+    fill(client, key, 1)
+    assert read(client, key, "a", f"{2**64 - 1}-{2**64 - 1}") == [1]
+
+
+def test_xackdel_checks_ids_only_if_the_group_exists(client, key):
+    fill(client, key, 1)
+    assert client.xackdel(key, "missing", "x", "1") == [-1, -1]
+    with pytest.raises(ResponseError, match="Invalid stream ID"):
+        client.xackdel(key, "g", "x", "1")
+
+
 def test_blocked_read_claims_an_entry_once_it_is_idle(client, key):
     fill(client, key, 1)
     read(client, key, "a")

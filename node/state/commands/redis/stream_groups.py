@@ -73,6 +73,7 @@ class _Call(Struct):
     name: bytes
     now_ms: int
     limits: GroupLimits
+    keeps_order: bool
 
     @property
     def group(self) -> StreamGroup:
@@ -97,6 +98,17 @@ class _Call(Struct):
         if added and len(pending) + added > self.limits.pending:
             raise _Refused(Status.TOO_MANY_PENDING)
 
+    def next_sequence(self) -> int:
+        if not self.keeps_order:
+            return 0
+        self.group.sequence += 1
+        return self.group.sequence
+
+    def put(self, entry_id: int, offset: int, consumer: bytes | None, delivered_ms: int, deliveries: int) -> None:
+        """Make an entry pending, after the others that have the same delivery time."""
+        entry = PendingEntry(offset, consumer, delivered_ms, deliveries, self.next_sequence())
+        self.group.pending.put(entry_id, entry)
+
     def wake_readers(self) -> None:
         self.state.stream_groups.version += 1
 
@@ -111,16 +123,22 @@ def apply(
     name: bytes,
     arguments: list[Any],
     limits: Sequence[int] = (),
+    keeps_order: bool = False,
     /,
 ) -> list[Any]:
-    """Apply an `Operation`. Its cost depends on the pending entries, and is usually small."""
+    """Apply an `Operation`. Its cost depends on the pending entries, and is usually small.
+
+    With `keeps_order` (feature level 9), entries that are equally idle are claimed in the order of their
+    deliveries or nacks, and not of their IDs.
+    """
     if operation not in _OPERATIONS:
         raise NewerVersion(f"this version does not know the stream group operation {operation}; upgrade this node")
     results, request_id = state.stream_groups.results, (request[0], request[1])
     if results.may_be_applied(request_id):
         return results.result(request_id) or [Status.FORGOTTEN, None]
+    call = _Call(state, name, now_ms, GroupLimits(*limits), keeps_order)
     try:
-        result = [Status.OK, _OPERATIONS[operation](_Call(state, name, now_ms, GroupLimits(*limits)), *arguments)]
+        result = [Status.OK, _OPERATIONS[operation](call, *arguments)]
     except _Refused as refused:
         return [refused.status, None]
     results.record(request_id, result, now_ms)
@@ -197,15 +215,16 @@ def read(
         call.require_room(new)
     reader, rows = call.consumer(consumer), []
     for entry_id in idle:
-        offset, _, delivered_ms, deliveries = group.pending[entry_id]
-        group.pending.put(entry_id, PendingEntry(offset, consumer, now_ms, _one_more(deliveries)))
+        offset, _, delivered_ms, deliveries, _ = group.pending[entry_id]
+        call.put(entry_id, offset, consumer, now_ms, _one_more(deliveries))
         rows.append([entry_id, offset, now_ms - delivered_ms, deliveries])
     is_first = bool(new) and not state.stream.count(state.start_offset, new[0][1])
+    sequence = call.next_sequence()  # one is enough, because these are in ID order
     for entry_id, offset in new:
         advance(state.stream, group, entry_id, is_first)
         is_first = False
         if not no_ack:
-            group.pending.put(entry_id, PendingEntry(offset, consumer, now_ms, 1))
+            group.pending.put(entry_id, PendingEntry(offset, consumer, now_ms, 1, sequence))
         rows.append([entry_id, offset, 0, 0])
     if idle or (new and not no_ack):
         reader.active_ms = now_ms
@@ -217,9 +236,9 @@ def read_history(call: _Call, consumer: bytes, count: int, after_id: int) -> Pai
     pending, rows = call.group.pending, []
     call.consumer(consumer)
     for entry_id in list(islice(pending.ids(after_id + 1, consumer=consumer), count)):
-        offset, _, _, deliveries = pending[entry_id]
+        offset, _, _, deliveries, _ = pending[entry_id]
         if call.state.stream.is_live(offset):
-            pending.put(entry_id, PendingEntry(offset, consumer, call.now_ms, _one_more(deliveries)))
+            call.put(entry_id, offset, consumer, call.now_ms, _one_more(deliveries))
         rows.append([entry_id, offset])
     return rows
 
@@ -257,10 +276,7 @@ def claim(
             group.pending.remove(entry_id)
         elif is_idle(entry, now_ms, min_idle_ms):
             counted = _one_more(entry.deliveries) if counts_delivery else entry.deliveries
-            claimed = PendingEntry(
-                entry.offset, consumer, delivered_ms, counted if deliveries is None else deliveries
-            )
-            group.pending.put(entry_id, claimed)
+            call.put(entry_id, entry.offset, consumer, delivered_ms, counted if deliveries is None else deliveries)
             claimer.active_ms = now_ms
             rows.append([entry_id, entry.offset])
     if rows:
@@ -291,10 +307,7 @@ def auto_claim(
     ack(call, dropped)
     for entry_id, offset in claimed:
         deliveries = pending[entry_id].deliveries
-        pending.put(
-            entry_id,
-            PendingEntry(offset, consumer, now_ms, _one_more(deliveries) if counts_delivery else deliveries),
-        )
+        call.put(entry_id, offset, consumer, now_ms, _one_more(deliveries) if counts_delivery else deliveries)
         claimer.active_ms = now_ms
     return [claimed, dropped, next_id]
 
@@ -312,7 +325,7 @@ def nack(call: _Call, ids: Sequence[int], deliveries: int | None, uncounts: bool
             entry = PendingEntry(offsets[entry_id], None, 0, 0)
         if entry is not None:
             count = max(0, entry.deliveries - uncounts) if deliveries is None else deliveries
-            pending.put(entry_id, PendingEntry(entry.offset, None, 0, count))
+            call.put(entry_id, entry.offset, None, 0, count)
             released += 1
     call.wake_readers()
     return released

@@ -8,6 +8,7 @@ from node.state.commands.redis.stream_groups import Operation, Status
 from node.state.machine import PartitionState
 from node.state.redis import request_results
 from replication.machine.interface import run_steps
+from replication.machine.snapshot_rows import unpack_rows
 from tests.partition_commands import Command
 from tests.unit.node.memory_log import batch_entry, command_entry
 
@@ -67,7 +68,8 @@ def random_command(random, state, request):
             [Operation.NACK, ids, None, flag, forced],
         ]
     )
-    return [Command.STREAM_GROUP, [NODE, request], operation, name, arguments]
+    level_9 = [[], True] if request > 150 else []
+    return [Command.STREAM_GROUP, [NODE, request], operation, name, arguments, *level_9]
 
 
 @pytest.mark.parametrize("seed", range(4))
@@ -91,6 +93,14 @@ def test_snapshot_ignores_changes_made_while_it_is_written(replica):
     next(steps)
     assert replica.run(3, Operation.ACK, [1, ENTRIES]) == [Status.OK, 2]
     assert run_steps(steps) == expected
+
+
+def test_commands_below_level_9_keep_the_id_order_and_the_snapshot_format(replica):
+    replica.read(2, 0, 2)
+    replica.run(3, Operation.NACK, [2, 1], None, False, [])
+    _, _, [[_, _, _, _, pending]] = run_steps(replica.state.stream_groups.snapshot())
+    assert [list(row) for row in unpack_rows(pending)] == [[1, 0, None, 0, 1], [2, 1, None, 0, 1]]
+    assert replica.run(4, Operation.READ, b"a", 1, False, 0, 2, []) == [Status.OK, [[1, 0, 1, 1]]]
 
 
 def test_read_planned_for_another_cursor_delivers_nothing(replica):
