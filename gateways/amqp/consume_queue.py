@@ -14,9 +14,9 @@ from gateways.amqp.errors import AmqpError, Code
 from gateways.amqp.exclusive_queues import ExclusiveOwner
 from gateways.amqp.message import envelope_from, envelope_of
 from gateways.amqp.queues import locked
+from gateways.amqp.redelivery import mark_redelivery
 from gateways.amqp.scope import Scope
 from node.broker import Attachment, ConsumerOptions, LeasedRun, ReceivedRecords, ReceiveOptions
-from plait.wire.amqp.properties import with_headers
 from plait.wire.batch.records import Record, iterate_run
 from plait.wire.errors import InUse, NotFound, PlaitError, WrongKind
 from replication.runtime.promise import Promise, all_of
@@ -132,11 +132,14 @@ class QueueConsumer(Consumer):
         partition, (lease_id, deliveries, run, _), records = self._waiting[0]
         queue, size_bytes = self.queue, 0
         messages: list[tuple[bytes, bytes, bytes, int]] = []
+        redelivered: set[int] = set()
         for record in records:
             envelope, body = envelope_from(record.packed_headers, record.key, queue), record.value or b""
             properties = envelope.properties
-            if deliveries > 1:
-                properties = with_delivery_count(self.channel, queue, properties, deliveries)
+            if deliveries > 1 or envelope.deaths:
+                is_redelivery, properties = mark_redelivery(self.channel, queue, envelope, deliveries)
+                if is_redelivery:
+                    redelivered.add(record.offset)
             messages.append((envelope.route, properties, body, record.offset))
             size_bytes += len(body) + len(properties)
             if len(messages) == room or size_bytes >= WRITE_BYTES:
@@ -145,7 +148,7 @@ class QueueConsumer(Consumer):
         if last == run.last_offset:
             self._waiting.popleft()
         self._written[partition] = lease_id, last
-        self.write(messages, partition, lease_id, deliveries > 1)
+        self.write(messages, partition, lease_id, redelivered)
         if self.no_ack:
             acked = attachment.settle_until_applied(partition, "ack", [(lease_id, messages[0][3], last)])
             self._auto_acks[acked] = None
@@ -213,10 +216,8 @@ class Gets(ChannelState):
             unacked.start_timeout(source),
         )
         (record,) = iterate_run(leased.run)
-        envelope, redelivered = envelope_of(record, queue), leased.deliveries > 1
-        properties = envelope.properties
-        if redelivered:
-            properties = with_delivery_count(self.channel, queue, properties, leased.deliveries)
+        envelope = envelope_of(record, queue)
+        redelivered, properties = mark_redelivery(self.channel, queue, envelope, leased.deliveries)
         self.channel.send_content(
             methods.BasicGetOk(tag, redelivered, envelope.exchange, envelope.routing_key, received.ready),
             properties,
@@ -224,13 +225,6 @@ class Gets(ChannelState):
         )
         if no_ack:
             unacked.settle([unacked.by_tag.pop(tag)], "ack")
-
-
-def with_delivery_count(scope: Scope, queue: str, properties: bytes, deliveries: int) -> bytes:
-    """Add the number of earlier deliveries to a redelivery. A classic queue's clients expect no such header."""
-    if not scope.broker.topology.counts_deliveries(queue):
-        return properties
-    return with_headers(properties, {"x-delivery-count": deliveries - 1})
 
 
 def explain_consume(scope: Scope, queue: str, error: Exception) -> Exception:

@@ -7,7 +7,7 @@ when they arrive, as long as `room` is positive.
 from __future__ import annotations
 
 import base64
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from typing import Any
 
 from gateways.amqp import frames, methods
@@ -87,7 +87,7 @@ class Consumer:
         messages: Sequence[tuple[bytes, bytes, bytes, int]],
         partition: int = 0,
         lease_id: int = 0,
-        redelivered: bool = False,
+        redelivered_offsets: Container[int] = (),
     ) -> None:
         """Deliver at most `room` messages, each given as (`Envelope.route`, properties, body, offset)."""
         channel, unacked = self.channel, self.consumers.unacked
@@ -96,7 +96,7 @@ class Consumer:
         encoded: list[bytes] = []
         for route, properties, body, offset in messages:
             tag += 1
-            encoded.append(frames.deliver(number, self._encoded_tag, tag, redelivered, route))
+            encoded.append(frames.deliver(number, self._encoded_tag, tag, offset in redelivered_offsets, route))
             encoded.append(frames.content(number, properties, body, frame_max))
             if by_tag is not None:
                 by_tag[tag] = self, partition, lease_id, offset, delivered_ns

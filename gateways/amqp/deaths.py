@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from cluster.model.dead_letter_counts import AMQP_REASONS, DeathCount, first_and_last_deaths, read_counts
+from cluster.model.dead_letter_counts import AMQP_REASONS, DeathCount, first_and_last_deaths
 from plait.wire.amqp.tables import Table, Timestamp
-from plait.wire.headers.dead_letters import Headers
 
 
-def death_headers(headers: Headers, had_zero_ttl: bool) -> Table:
+def death_headers(counts: list[DeathCount], had_zero_ttl: bool) -> Table:
     """Return the application headers to set on a delivered record. They replace any that its publisher set."""
-    counts = read_counts(headers)
     if not counts:
         return {}
     return {"x-death": [_death(each, had_zero_ttl) for each in counts], **first_and_last_deaths(counts)}

@@ -13,6 +13,7 @@ from typing import Any
 import msgspec
 from msgspec import Struct
 
+from cluster.model.dead_letter_counts import DeathCount, read_counts
 from gateways.amqp.deaths import death_headers
 from gateways.amqp.errors import AmqpError, Code
 from plait.wire.amqp.properties import Properties, decode_properties, encode_properties, with_headers
@@ -57,6 +58,7 @@ class Envelope(Struct, frozen=True):
     route: bytes
     """The exchange and the routing key, encoded."""
     properties: bytes
+    deaths: list[DeathCount]
 
 
 def read_incoming(properties: bytes) -> Incoming:
@@ -144,11 +146,13 @@ def _envelope(packed: bytes, key: bytes | None, queue: str) -> Envelope:
     headers = dict(pairs)
     published, removed_expiration = _published_properties(headers)
     properties = published or encode_properties(_converted_properties(headers, key))
-    if deaths := death_headers(pairs, had_zero_ttl=removed_expiration == b"0"):
-        properties = with_headers(properties, deaths)
+    deaths = read_counts(pairs)
+    if added := death_headers(deaths, had_zero_ttl=removed_expiration == b"0"):
+        properties = with_headers(properties, added)
     exchange = _short_text(headers.get(EXCHANGE) or b"")
     routing_key = _short_text(headers.get(ROUTING_KEY, queue.encode()) or b"")
-    return Envelope(exchange, routing_key, short(exchange.encode()) + short(routing_key.encode()), properties)
+    route = short(exchange.encode()) + short(routing_key.encode())
+    return Envelope(exchange, routing_key, route, properties, deaths)
 
 
 def _published_properties(headers: dict[str, bytes | None]) -> tuple[bytes | None, bytes | None]:

@@ -52,9 +52,13 @@ class Client:
 
     def observe(self) -> dict[str, Any]:
         counts = {}
+        consumers = {}
         for name in self.queues:
             declared = self._last_used.queue_declare(self.prefix + name, passive=True).method
             counts[name] = declared.message_count
+            # Known difference: RabbitMQ's quorum queues also count an unsettled basic.get as a consumer.
+            if "x-queue-type" not in self.queues[name]:
+                consumers[name] = declared.consumer_count
         self.connection.process_data_events()
         received = {number: list(reader.received) for number, reader in self.readers.items()}
         outcomes = {
@@ -62,7 +66,7 @@ class Client:
             "returned": list(self.returned),
             "replies": list(self.replies),
         }
-        return {"ready": counts, "received": received, **outcomes}
+        return {"ready": counts, "consumers": consumers, "received": received, **outcomes}
 
     # Steps
 
@@ -105,7 +109,7 @@ class Client:
         own.channel.basic_qos(prefetch_count=prefetch)
         own.tag = own.channel.basic_consume(
             self.prefix + queue,
-            lambda _, *message: self._receive(own, queue, not prefetch, *message),
+            lambda _, *message: self._receive(own, not prefetch, *message),
             auto_ack=not prefetch,
             arguments={"x-priority": priority},
         )
@@ -116,7 +120,7 @@ class Client:
         method, properties, body = own.channel.basic_get(self.prefix + queue, auto_ack)
         self.replies.append(method and method.message_count)
         if method is not None:
-            self._receive(own, queue, auto_ack, method, properties, body)
+            self._receive(own, auto_ack, method, properties, body)
         self._last_used = own.channel
 
     def settle(self, reader: int, numbers: list[int], action: str) -> None:
@@ -151,17 +155,12 @@ class Client:
             self.unconfirmed.remove(tag)
             self.confirms[tag] = frame.method.NAME
 
-    def _receive(self, own: Reader, queue: str, acked: bool, method: Any, properties: Any, body: bytes) -> None:
+    def _receive(self, own: Reader, acked: bool, method: Any, properties: Any, body: bytes) -> None:
         headers = dict(properties.headers)
         for death in headers.get("x-death", ()):
             death["time"] = type(death["time"])  # the brokers do not act at the same moment
-        redelivered = method.redelivered
-        if self.queues[queue].get("x-queue-type") == "quorum" and "x-death" in headers:
-            # A known difference: between quorum queues, RabbitMQ lets a dead letter keep its delivery count.
-            redelivered = None
-            headers.pop("x-delivery-count", None)
         fields = {name: value for name, value in vars(properties).items() if value is not None}
         route = method.exchange, method.routing_key
-        own.received.append((int(body), redelivered, route, fields | {"headers": headers}))
+        own.received.append((int(body), method.redelivered, route, fields | {"headers": headers}))
         if not acked:
             own.unacked[int(body)] = method.delivery_tag

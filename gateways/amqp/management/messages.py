@@ -9,12 +9,13 @@ from typing import Annotated, Any, Literal
 
 from msgspec import Meta, Struct
 
-from gateways.amqp.consume_queue import explain_consume, with_delivery_count
+from gateways.amqp.consume_queue import explain_consume
 from gateways.amqp.details import json_value
 from gateways.amqp.management.call import Call, Json
 from gateways.amqp.management.exchanges import real_name
 from gateways.amqp.message import envelope_of, read_incoming
 from gateways.amqp.publish import check_user
+from gateways.amqp.redelivery import mark_redelivery
 from gateways.amqp.scope import Scope
 from node.broker import RECEIVE_RECORDS_MAX, ReceivedRecords, ReceiveOptions, is_queue_full
 from node.monitoring.totals import in_slices
@@ -128,9 +129,7 @@ async def get(call: Call, vhost: str, queue: str) -> list[Json]:
 
 def _row(scope: Scope, record: Record, queue: str, deliveries: int, request: Get) -> Json:
     envelope, body = envelope_of(record, queue), bytes(record.value or b"")
-    encoded = envelope.properties
-    if deliveries > 1:
-        encoded = with_delivery_count(scope, queue, encoded, deliveries)
+    redelivered, encoded = mark_redelivery(scope, queue, envelope, deliveries)
     properties = {name: _decode_property(name, value) for name, value in decode_properties(encoded).items()}
     shown = body[: request.truncate]
     payload, encoding = "", "base64"
@@ -139,7 +138,7 @@ def _row(scope: Scope, record: Record, queue: str, deliveries: int, request: Get
             payload, encoding = shown.decode(), "string"
     return {
         "payload_bytes": len(body),
-        "redelivered": deliveries > 1,
+        "redelivered": redelivered,
         "exchange": envelope.exchange,
         "routing_key": envelope.routing_key,
         "properties": properties or [],

@@ -1,6 +1,7 @@
 """Consuming with pika and py-amqp on one broker."""
 
 import socket
+from itertools import cycle
 
 import amqp
 import pika
@@ -63,6 +64,21 @@ def test_only_a_queue_that_counts_deliveries_adds_a_header(channel, arguments, a
     channel.basic_nack(method.delivery_tag)
     _, second, _ = next(deliveries)
     assert [first.headers, second.headers] == [{"id": "a"}, {"id": "a"} | added]
+
+
+@pytest.mark.parametrize(
+    ("retry_type", "counts"), [("quorum", [None, 1, 2, 3]), ("classic", [None, None, 1, None, 2])]
+)
+def test_quorum_queues_count_the_rejections_of_a_dead_letter(channel, retry_type, counts):
+    for name, kind, target in (("q", "quorum", "retry"), ("retry", retry_type, "q")):
+        arguments = {"x-queue-type": kind, "x-dead-letter-exchange": "", "x-dead-letter-routing-key": target}
+        channel.queue_declare(name, durable=True, arguments=arguments)
+    channel.basic_publish("", "q", b"", pika.BasicProperties(headers={"id": "a"}))
+    for queue, count in zip(cycle(["q", "retry"]), counts):
+        method, properties, _ = next(channel.consume(queue))
+        channel.cancel()
+        assert (method.redelivered, properties.headers.get("x-delivery-count")) == (count is not None, count)
+        channel.basic_reject(method.delivery_tag, requeue=False)
 
 
 def test_closing_the_channel_applies_acks_and_requeues_the_rest_in_order(connection, channel):
