@@ -80,6 +80,7 @@ class Client:
             channel.close()
             self.replies.append("declared")
         except pika.exceptions.ChannelClosedByBroker as error:
+            # Known difference: the reply text can be worded differently.
             self.replies.append(error.reply_code)
             with suppress(pika.exceptions.ChannelClosedByBroker):  # pika raises it a second time
                 self.connection.process_data_events()

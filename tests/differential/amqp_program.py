@@ -1,7 +1,7 @@
 """A seeded random AMQP program that keeps small queues at their limits.
 
 Each step is a method of `Client` with its arguments. The program looks at what RabbitMQ has delivered, to avoid
-steps whose outcome depends on timing there, and the differences that docs/reference/amqp.md lists.
+steps whose outcome depends on timing there, and the known differences that docs/reference/amqp.md lists.
 """
 
 from __future__ import annotations
@@ -34,7 +34,10 @@ class Program:
         self._work = ["a", "b", "c"][: self._random.randint(1, 3)]
         self._bound = [queue for queue in self._work if self._random.random() < 0.8]
         self._takes_turns = {queue for queue in self._work if self._random.random() < 0.3}
-        """If these are quorum queues, they get high priorities, and nothing else that changes whose turn it is."""
+        """If these are quorum queues, they get high priorities, and no purge, expiry, requeue or evicting burst.
+
+        Known difference: after those, the two priority levels take their turns at other messages.
+        """
         self._queue_of: dict[int, str] = {}
         self._priority: dict[int, int | None] = {}
         self._expiring: set[int] = set()
@@ -83,8 +86,9 @@ class Program:
         if "x-dead-letter-exchange" in arguments:
             arguments["x-dead-letter-routing-key"] = f"{queue}-dead"
         if "x-queue-type" in arguments:
-            # How far a quorum queue with reject-publish overshoots its limit depends on timing.
+            # How far a quorum queue with reject-publish overshoots its limit varies between runs of RabbitMQ.
             sometimes(0.3, "x-overflow", "drop-head", "reject-publish-dlx")  # it ignores the second
+            # Known difference: with a limit of -1, RabbitMQ requeues a nacked message at the tail.
             sometimes(0.4, "x-delivery-limit", 0, 1, 2)
         else:
             sometimes(0.6, "x-overflow", "drop-head", "reject-publish", "reject-publish-dlx")
@@ -93,6 +97,8 @@ class Program:
             if "x-queue-type" not in arguments or queue not in self._takes_turns:
                 sometimes(0.6, "x-message-ttl", *SHORT_TTLS_MS)
         else:
+            # With 2 ms, whether a message expires or overflows varies between runs of RabbitMQ. Known difference:
+            # with 0 and drop-head, Plait dead-letters part of a burst as `maxlen`.
             sometimes(0.3, "x-message-ttl", 600_000, *[0] * (arguments.get("x-overflow") == "reject-publish"))
         return arguments
 
@@ -114,7 +120,7 @@ class Program:
         return evicts or self._has_short_ttl(queue)
 
     def _have_one_priority(self, queue: str, numbers: list[int]) -> bool:
-        """RabbitMQ dead-letters messages of several priorities by priority, and Plait in their order."""
+        """Known difference: RabbitMQ sorts by priority the dead letters that leave together."""
         return "x-max-priority" not in self._queues[queue] or len({self._priority[n] for n in numbers}) == 1
 
     def _publish(self) -> Iterator[Step]:
@@ -125,16 +131,20 @@ class Program:
         if all(self._has_turns(queue) for queue in queues if self._is_quorum(queue)):
             priorities += [5, 9, 10, 20, 200, 255]
         burst = random.choice([1, 1, 2, 4, 9])
-        if any(map(self._removes_bursts, queues)):  # the order of their dead letters would depend on batching
+        # The order in which a classic queue expires mixed priorities varies between runs of RabbitMQ. Known
+        # difference: RabbitMQ evicts after each message of a burst, and Plait after the burst.
+        if any(map(self._removes_bursts, queues)):
             priorities = [random.choice(priorities)]
             burst = 1 if any(map(self._has_turns, queues)) else burst
         sizes = random.choice([[3], [3, 4, 7, 12], [3, 12, 30, 900]])
         messages = [(next(self._numbers), random.choice(sizes), random.choice(priorities)) for _ in range(burst)]
         self._priority.update((number, priority) for number, _, priority in messages)
         expiration = random.choice([None, None, None, "600000", "0"])
-        if expiration == "0":  # RabbitMQ expires messages only at the head
+        if expiration == "0":
+            # Known difference: RabbitMQ expires messages only at the head.
             if any(self.ready[queue] or self._has_turns(queue) for queue in queues):
                 return
+            # Known difference: in Plait, a burst that expires at once still counts toward a length limit.
             messages = messages[:1] if any(map(self._has_limit, queues)) else messages
             self._expiring.update(number for number, _, _ in messages)
             self.emptying += queues
@@ -148,11 +158,14 @@ class Program:
     def _consume(self) -> Iterator[Step]:
         queue = self._random.choice(self._work)
         yield from self._open(queue)
-        # Distinct priorities decide which consumer gets a message.
-        priority = 0 if "x-single-active-consumer" in self._queues[queue] else self._reader * 7 % 61
+        # Known difference: consumers of equal priority can take their turns in another order.
+        priority = self._reader * 7 % 61
+        if "x-single-active-consumer" in self._queues[queue] and not self._is_quorum(queue):
+            priority = 0  # Known difference: RabbitMQ ignores it here.
         yield "consume", self._reader, queue, self._random.choice([0, 1, 1, 1, 2, 2, 3, 5]), priority
 
     def _can_get(self, queue: str) -> bool:
+        """Otherwise both brokers close the channel with 405."""
         return not (self._is_quorum(queue) and "x-single-active-consumer" in self._queues[queue])
 
     def _get(self) -> Iterator[Step]:
@@ -166,11 +179,13 @@ class Program:
         queue = self._queue_of[reader]
         if not numbers:
             return True
+        # Known difference: RabbitMQ keeps an expired message that is requeued behind another.
         if self._expiring.intersection(numbers) or (
             self._has_short_ttl(queue) and not self._have_one_priority(queue, numbers)
         ):
             return False
-        if self._is_quorum(queue):  # it requeues in the order of the requests, ahead of any priority
+        if self._is_quorum(queue):
+            # Known difference: RabbitMQ requeues in the order of the requests, ahead of any priority.
             if self._has_turns(queue) or numbers != sorted(numbers) or numbers[0] <= self._requeued.get(queue, 0):
                 return False
             self._requeued[queue] = numbers[-1]

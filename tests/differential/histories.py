@@ -1,7 +1,10 @@
 """Applies one random history to Plait and to RabbitMQ or Redis, and compares their state after each step.
 
 To make outcomes independent of server speed, a queue has either one consumer with any prefetch, or several with a
-prefetch of one. Which of several consumers gets a message is not compared.
+prefetch of one. Which of several consumers gets a message is not compared, because the SDK promises no choice.
+
+A program that uses the SDK was not written for the other server, so it cannot depend on what is left out here as
+a rule of the SDK. docs/reference/rabbitmq-and-redis.md lists these rules.
 """
 
 from __future__ import annotations
@@ -136,7 +139,8 @@ class History:
         self._rules = rules
         self._late_expiry = late_expiry
         """The other server sees that a message has expired when it is the next to be delivered, and not before:
-        what waits and what is dead is compared only when the queue is empty."""
+        what waits and what is dead is compared only when the queue is empty, and in any order. Expiry at any
+        position is a rule of the SDK."""
         self._consumers: list[int] = []  # the prefetch of each
         self._published = 0
         self._story: list[str] = []
@@ -186,6 +190,7 @@ class History:
             time.sleep(POLL_S)
 
     def _comparable(self, seen: Seen, most: int, whole: bool) -> Seen:
+        # Redis lists pending entries only by ID, and a classic queue shows no count beyond `redelivered`.
         order = tuple if all(side.in_order for side in self._sides) else sorted
         holders = []
         for priority, held in seen.holders:
@@ -205,7 +210,7 @@ class History:
 
     def _publish(self, number: int) -> None:
         if self._rules.max_length and self._held:
-            return  # what is held counts for Plait's limit, and not for RabbitMQ's
+            return  # a rule of the SDK: held messages count toward the limit
         value, priority = self._new(), number % 3 if self._rules.priorities else 0
         words = f"publish {value}" + (f", priority {priority}" if priority else "")
         self._do(words, lambda side: side.publish(value, priority=priority))
@@ -217,7 +222,7 @@ class History:
 
     def _publish_expired(self, _: int) -> None:
         if len(self._held) < sum(self._consumers):
-            return  # RabbitMQ would deliver it to a waiting consumer
+            return  # a rule of the SDK: not even a waiting consumer gets it
         value = self._new()
         self._do(f"publish {value}, expired", lambda side: side.publish(value, expired=True))
 
@@ -231,7 +236,7 @@ class History:
 
     def _next_prefetch(self, number: int) -> int:
         """Of one more consumer; 0: one more would leave open what comes next."""
-        if self._rules.max_deliveries:  # quorum queues redeliver in requeue order
+        if self._rules.max_deliveries:  # a rule of the SDK: a requeued message keeps its position
             return 0 if self._consumers else 1
         if len(self._consumers) == CONSUMERS_MAX:
             return 0

@@ -89,6 +89,7 @@ class AclProgram:
 
     def describe(self, wanted=EVERY_ACL):
         response = self._call("DescribeAcls", 3, **_row(_FILTER, wanted))
+        # ACLs are a set: their order affects no decision.
         return response.error_code or sorted(_acl(each, acl) for each in response.resources for acl in each.acls)
 
     def set_password(self, user, password):
@@ -125,6 +126,7 @@ class AclProgram:
     def _send(self, raw, api, version, body):
         response = raw.call(APIS[api], version, **body)
         assert response is not None, f"{self._address} closed the connection at {api}"
+        # Only the authorizer's part is compared: the rest depends on earlier probes that only a grant allowed.
         return sorted(
             f"{path}={value}"
             for path, value in _values(response, APIS[api].response)

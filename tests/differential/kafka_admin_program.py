@@ -36,7 +36,7 @@ OWN_SOURCES = (TOPIC_SOURCE, GROUP_SOURCE)
 OTHER_DEFAULTS = {
     "file.delete.delay.ms",  # set by KAFKA_SETTINGS
     "min.insync.replicas",  # Kafka's controller stores 1 as a default for all brokers
-    # The guides list the others as differences.
+    # Known difference: these have other defaults.
     "max.message.bytes",
     "message.timestamp.after.max.ms",
     "share.partition.max.record.locks",
@@ -207,7 +207,7 @@ class AdminProgram:
     def _offsets(self):
         """Return the positive offsets.
 
-        Plait stores no negative one, and gives a group offset 0, which no history commits, in an added partition.
+        Known differences: Plait stores no negative one, and gives a group offset 0 in an added partition.
         """
         body = [{"group_id": name, "topics": None} for name in self._groups]
         return {
@@ -229,6 +229,7 @@ def _timestamp_ms() -> int:
 
 
 def _error(result) -> str | None:
+    """Known difference: the message beside the code has Plait's wording."""
     return Code(result.error_code).name if result.error_code else None
 
 
@@ -238,7 +239,7 @@ def _configs(entries):
         if each.config_source in OWN_SOURCES or each.name not in OTHER_DEFAULTS
         else ()
         for each in entries
-        if not each.name.startswith("streams.")  # Plait has no streams groups
+        if not each.name.startswith("streams.")  # Known difference: Plait has no streams groups.
     }
 
 

@@ -25,7 +25,7 @@ LIMITS = {
 def client_history(seed: int) -> Iterator[Step]:
     """Producers, transactions, consumers and administrators, in a log from which only DeleteRecords removes."""
     random = Random(seed)
-    partitions, open_kinds, written, staged = 0, [], set(), set()
+    partitions, open_kinds, staged = 0, [], set()
     has_transactions, has_deleted, has_joined = random.random() < 0.75, False, False
 
     def percent() -> int:
@@ -36,6 +36,7 @@ def client_history(seed: int) -> Iterator[Step]:
             size_bytes, at_ms = random.choice(
                 ((50_000, 0), (300_000, 0), (9, -50 * MINUTE_MS), (9, 50 * MINUTE_MS))
             )
+            # Known difference: with no key and a bad timestamp, Kafka reports the first and Plait the second.
             keys = 5 if at_ms else random.choice((0, 5))
             return [Send(random.randrange(partitions), 1, size_bytes, keys, at_ms, random.random() < 0.5)]
         return [
@@ -52,11 +53,7 @@ def client_history(seed: int) -> Iterator[Step]:
     def end(kind: str) -> Step:
         open_kinds.remove(kind)
         staged.discard(kind)
-        return (
-            "end",
-            kind,
-            random.choice(("commit", "commit", "abort", "fence") if kind in written else ("commit",)),
-        )
+        return "end", kind, random.choice(("commit", "commit", "abort", "fence"))
 
     def limits(count: int) -> dict[str, str]:
         return {name: random.choice(LIMITS[name]) for name in random.sample(sorted(LIMITS), count)}
@@ -75,7 +72,6 @@ def client_history(seed: int) -> Iterator[Step]:
         elif action < 50:
             if (kind := random.choice(TRANSACTIONAL)) not in open_kinds:
                 open_kinds.append(kind)
-                written.discard(kind)
                 yield "begin", kind
             if random.random() < 0.2:
                 staged.add(kind)
@@ -84,19 +80,19 @@ def client_history(seed: int) -> Iterator[Step]:
                 yield "produce", kind, (chosen := sends())
                 if len(chosen) == 1 and chosen[0].count == 1:  # after a refusal, the transaction can only end
                     yield end(kind)
-            written.add(kind)
         elif action < 58 and open_kinds:
             yield end(random.choice(open_kinds))
         elif action < 72:
-            committed = random.random() < 0.6  # beyond an open transaction, such a read would wait
+            committed = random.random() < 0.6  # beyond an open transaction, such a read has no end to compare
             start = None if committed and open_kinds else random.choice((None, percent()))
             yield "read", partition, start, committed, random.choice((1, 10_000, 1_000_000))
         elif action < 82:
             at = random.choice(("earliest", "latest", "max_timestamp", random.randrange(-6_000, 6_000)))
-            # Kafka's searches also find markers, and its highest timestamp may be that of a deleted record.
+            # Kafka's searches also find markers, whose timestamps come from its clock.
+            # Known difference: its highest timestamp also counts deleted records and open transactions.
             if at in ("earliest", "latest") or not (has_transactions or (has_deleted and at == "max_timestamp")):
                 yield "lookup", partition, at, random.random() < 0.5
-        elif action < 87 and not open_kinds:  # Plait keeps the records of an open transaction
+        elif action < 87 and not open_kinds:  # Known difference: Plait keeps the records of an open transaction.
             has_deleted = True
             yield "delete_records", partition, percent()
         elif action < 91:
@@ -106,6 +102,7 @@ def client_history(seed: int) -> Iterator[Step]:
             has_joined = True
             yield "consume", random.choice(("classic", "consumer"))
         elif action == 95 and not staged:
+            # Known difference: only Kafka also deletes the offsets that an open transaction has staged.
             yield "delete_group", has_joined
             has_joined = False
         else:

@@ -1,6 +1,7 @@
 """A confluent-kafka program with one topic. Each step returns what must be the same on Kafka and on Plait.
 
-Kafka's transaction markers take offsets, so steps name a position by its rank: the number of records before it.
+Known difference: only Kafka's transaction markers take offsets. Steps therefore name a position by its rank, the
+number of records before it.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ from confluent_kafka.admin import (
 TIMEOUT_S = 60
 ABORT_SETTLES_S = 0.5
 BATCH_BYTES = 8_000
-"""Below every `max.message.bytes` of the histories, because Plait also accepts larger batches of small records."""
+"""Below every `max.message.bytes` here. Known difference: Plait also accepts larger batches of small records."""
 PRODUCERS = {
     "plain": {"max.in.flight": 5},
     "leader": {"acks": 1, "compression.type": "gzip"},
@@ -222,9 +223,9 @@ class Program:
             if not error.args[0].txn_requires_abort():
                 raise
             producer.abort_transaction(TIMEOUT_S)
-            del self.producers[kind]  # on Kafka, its next transaction often fails
+            del self.producers[kind]  # Known difference: its next transaction can fail on Kafka alone.
             return "aborted"
-        if kind in self.refused:  # likewise after an explicit abort, at a record that depends on timing
+        if kind in self.refused:  # likewise after an explicit abort
             del self.producers[kind]
         return None
 
@@ -254,10 +255,12 @@ class Program:
                 continue
             kind, at_ms = message.timestamp()
             value = message.value()
+            # An append time comes from the broker's clock.
             rank, time_ms = self._rank(partition, message.offset()), at_ms - self.start_ms if kind == 1 else None
             records.append(
                 (partition, rank, message.headers()[0][1], message.key(), value and hash(value), time_ms)
             )
+        # Kafka orders records only within a partition.
         return sorted(records, key=lambda record: record[0])
 
     def read(self, partition: int, percent: int | None, committed: bool, fetch_bytes: int) -> list[tuple]:
@@ -305,7 +308,7 @@ class Program:
             self.admin.list_consumer_group_offsets([ConsumerGroupTopicPartitions(self.name, self._all())])
         )
         rows = sorted(found.topic_partitions, key=lambda each: each.partition)
-        # In an added partition, Plait starts existing groups at 0, so that they miss nothing.
+        # Known difference: in an added partition, Plait starts existing groups at 0, so that they miss nothing.
         lowest = [OFFSET_INVALID if each.partition < self.first_partitions else 0 for each in rows]
         return [
             (max(low, self._rank(each.partition, each.offset)), each.metadata or "")
@@ -313,6 +316,6 @@ class Program:
         ]
 
     def delete_group(self, is_known: bool) -> object:
-        """Only Kafka remembers a group that has had no member, and whose offsets were aborted or deleted."""
+        """Known difference: only Kafka remembers a group that has had no member, and has no offsets left."""
         deleted = outcome(result, self.admin.delete_consumer_groups([self.name]))
         return deleted if is_known or deleted != "GROUP_ID_NOT_FOUND" else None

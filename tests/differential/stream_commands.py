@@ -1,6 +1,7 @@
 """Generates random Redis commands on a few keys, groups and IDs, so that they often meet.
 
 IDs are explicit, and idle times are either zero or far longer than a test, so replies do not depend on a clock.
+That also leaves out IDMP, which needs a generated ID.
 """
 
 from __future__ import annotations
@@ -95,7 +96,7 @@ class _Commands:
         return self.one("", "", "KEEPREF", "DELREF", "ACKED")
 
     def trim(self) -> str:
-        """Redis may keep any number of extra entries after `~`, so only exact trims can be compared."""
+        """Only exact trims, because what Redis keeps after `~` varies with its settings for memory blocks."""
         exact = self.maybe("=")
         return self.one(f"MAXLEN {exact} {self.random.randint(0, 8)}", f"MINID {exact} {self.id()}")
 

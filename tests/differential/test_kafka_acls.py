@@ -85,13 +85,14 @@ def play(brokers, history):
             if method == "probe" and expected and actual:
                 own = [each for each in acls if each.principal in (f"User:{arguments[0]}", "User:*")]
                 for probe, *pair in zip(kafka.probes, expected, actual, strict=True):
-                    if pair[0] != pair[1] and not may_differ(probe, own, history.name):
+                    if pair[0] != pair[1] and not may_differ(probe, own, history.name, *pair):
                         yield f"{probe[:2]}: Kafka {pair[0]}, Plait {pair[1]}\n  {probe.body} {own}"
             elif expected != actual:
                 yield f"{method}: Kafka {expected}, Plait {actual}\n  {arguments} {acls}"
 
 
-def may_differ(probe, acls, name):
+def may_differ(probe, acls, name, kafka, plait):
+    """Known differences. Where grants decide, Plait may allow more than Kafka, but never less."""
     if probe.api == "OffsetForLeaderEpoch":  # Kafka also serves it with ClusterAction, which is for its brokers
         brokers_only = [(RESOURCES["cluster"], OPERATIONS[each]) for each in ("all", "cluster_action")]
         if any((each.resource_type, each.operation) in brokers_only for each in acls):
@@ -99,7 +100,15 @@ def may_differ(probe, acls, name):
     if probe.api == "AlterUserScramCredentials":  # Plait also needs Describe, which Alter implies unless denied
         denied = [(each.resource_type, each.operation) for each in acls if each.permission_type != ALLOW]
         return (RESOURCES["cluster"], OPERATIONS["describe"]) in denied
-    return any(left_to_grants(acls, each, name) for each in probe.by_grant)
+    return not allows_less(kafka, plait) and any(left_to_grants(acls, each, name) for each in probe.by_grant)
+
+
+def allows_less(kafka, plait):
+    """Return whether Plait refuses a request that Kafka serves, or omits a name that Kafka lists."""
+    if any("error_code" in each for each in kafka):
+        return False
+    names = {each for each in kafka if "authorized_operations" not in each}
+    return any("error_code" in each for each in plait) or not names.issubset(plait)
 
 
 def left_to_grants(acls, needed, name):

@@ -174,6 +174,7 @@ def test_plait_removes_only_what_kafka_removes(brokers, first_seed):
                 kept = plait.read(0, None, committed, 1_000_000)
                 assert kept == sorted(set(kept)), "records are repeated or out of order"
                 deadline_s = time.monotonic() + AGREE_S
+                # Plait may keep more, because Kafka promises no time by which a record is removed.
                 while early := set(kafka.read(0, None, committed, 1_000_000)) - set(kept):
                     assert time.monotonic() < deadline_s, f"only Kafka has {sorted(each[1] for each in early)}"
                     time.sleep(0.2)
@@ -232,6 +233,7 @@ def test_plait_accepts_the_config_values_that_kafka_accepts(brokers):
         expected, actual = (admin.create_topics(topics, validate_only=True) for admin in (kafka, plait))
         for topic, value in zip(topics, CONFIG_VALUES, strict=True):
             refusal = actual[topic.topic].exception()
+            # Known difference: Plait accepts wider ranges.
             if expected[topic.topic].exception():
                 continue
             if refusal:
@@ -240,9 +242,10 @@ def test_plait_accepts_the_config_values_that_kafka_accepts(brokers):
             for admin in (kafka, plait):
                 result(admin.alter_configs([ConfigResource("topic", "configs", set_config={name: value})]))
             wait_for(lambda: overrides(kafka, "configs").keys() == {name})  # noqa: B023 - called at once
-            if (described := overrides(kafka, "configs")) != overrides(
-                plait, "configs"
-            ) and name != INTERNAL_CONFIG:
+            described = overrides(kafka, "configs")
+            if name == INTERNAL_CONFIG:  # Known difference: Kafka keeps the spelling of this number.
+                described[name] = str(int(described[name]))
+            if described != overrides(plait, "configs"):
                 differences.append((value, described, overrides(plait, "configs")))
             for admin in (kafka, plait):
                 alter(admin, "configs", {name: value})

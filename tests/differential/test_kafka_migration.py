@@ -158,6 +158,7 @@ def test_a_consumer_continues_on_plait_without_a_gap(tmp_path):
 
         assert copied() == shop.sent
         for partition, numbers in shop.received.items():
+            # MirrorMaker's translated offsets lag, so records are repeated, also between two Kafkas.
             assert list(dict.fromkeys(numbers)) == list(range(partition, shop.sent, PARTITIONS))
         repeated = sum(map(len, shop.received.values())) - shop.sent
         print(f"{shop.sent} records, {on_kafka} read on Kafka, {repeated} read twice")

@@ -52,10 +52,13 @@ acls --list --topic shop.carts --resource-pattern-type match
 
 
 def run(tools, command):
-    """Ignores Plait's administrator, and the order of lines and configs, which varies between runs of Kafka."""
+    """Omits the administrator that only Plait's setup has. Sorts lines, because the tools print hash sets."""
     status, output = tools.run(command)
+    if status:  # Known difference: an exception's message has Plait's wording.
+        return status, re.findall(r"\w+Exception", output)
     lines = [line for line in output.splitlines() if "user-principal 'admin'" not in line]
-    return status, [] if status else sorted(sorted(re.split(", | are ", line)) for line in lines)
+    # The order of a user's mechanisms varies between runs of Kafka.
+    return status, sorted(sorted(re.split(", | are ", line)) if "SCRAM" in line else [line] for line in lines)
 
 
 def test_acls_and_users(tmp_path):

@@ -65,6 +65,7 @@ def consume(port, queues, is_complete):
     received = defaultdict(list)
 
     def on_message(channel, method, found, body):
+        # A quorum queue adds this to whichever messages the shovel held when Plait was killed.
         if found.headers and found.headers.pop("x-delivery-count", None) is not None:
             found.headers = found.headers or None
         assert vars(found) == vars(properties(int(body)))
@@ -163,6 +164,7 @@ def test_the_guide_moves_every_confirmed_message(tmp_path):
                 counts = {queue: count(target, queue) for queue in BACKLOGS}
                 received = consume(new, BACKLOGS, lambda got: all(len(got[q]) == counts[q] for q in counts))
                 for queue, backlog in BACKLOGS.items():
+                    # A shovel delivers at least once, also between two RabbitMQs.
                     assert list(dict.fromkeys(received[queue])) == list(range(backlog)), queue
                     assert counts[queue] <= backlog + 3 * PREFETCH
                 print("duplicates:", sum(counts.values()) - sum(BACKLOGS.values()))

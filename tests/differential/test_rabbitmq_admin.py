@@ -1,7 +1,7 @@
 """Seeded histories of requests to the management API, on RabbitMQ 4.2 and Plait, beside running clients.
 
 After each step both must agree on the status, the definitions, the clients that still work, and the messages.
-Left out: password hashes and the administrator's own permissions.
+Password hashes are left out, because each has a random salt.
 """
 
 from __future__ import annotations
@@ -36,13 +36,13 @@ ARGUMENTS = [
 EXPRESSIONS = ["", "^$", ".*", "^.*$", "(?i)^JOBS", "[[:digit:]]", r"o(?!b)", r"^(\w+\.?)+$", r"\Q.\E", "a)|(b"]
 DEFINITIONS = [{"max-length": 2}, {"max-length": 1, "queue-mode": "lazy"}, {"delivery-limit": 9}, {"no": 1}]
 FIELDS = {
-    "vhosts": "name metadata",
-    "users": "name tags",
+    "vhosts": "name description tags metadata",
+    "users": "name tags limits",
     "permissions": "user vhost configure write read",
     "parameters": "vhost component name value",
     "policies": "vhost name pattern apply-to priority definition",
     "queues": "vhost name durable auto_delete arguments",
-    "exchanges": "vhost name type durable internal arguments",
+    "exchanges": "vhost name type durable auto_delete internal arguments",
     "bindings": "vhost source destination destination_type routing_key arguments",
 }
 
@@ -58,13 +58,14 @@ class Side:
         self.api, self.clients, self.saved = api, {}, {"queues": []}
 
     def request(self, method, where, body=None):
+        # Known difference: the body of a refusal can be worded differently.
         return self.api.request(method, where, body)[0]
 
     def save(self):
         self.saved = self.api(200, "GET definitions")
 
     def load(self):
-        """Queue limits are lifted, because the brokers stop at different queues when they reach one."""
+        """Known difference: beyond a queue limit, RabbitMQ imports no queue, and Plait those that fit."""
         for each in self.api(200, "GET vhost-limits"):
             self.request("DELETE", path("vhost-limits", each["vhost"], "max-queues"))
         for each in self.saved.get("parameters", ()):
@@ -106,6 +107,11 @@ class Side:
         return self.user.is_open
 
     def definitions(self):
+        """Rows are sorted, because RabbitMQ exports queues neither by name nor by age.
+
+        Known differences: Plait's administrators need no permissions, `/` has no description, a host whose last
+        limit was deleted has no empty row, and queues and hosts have more fields.
+        """
         found, admin = self.api(200, "GET definitions"), self.api.login.partition(":")[0]
         return {
             section: sorted(
@@ -192,7 +198,8 @@ class History:
         deadline_s = time.monotonic() + wait_s
         while True:
             rabbitmq, plait = (getattr(side, method)(*arguments) for side in self._sides)
-            if rabbitmq == 500 and plait in (400, 404):  # it fails to word a refusal for a name beyond ASCII
+            # Both refuse, but RabbitMQ crashes while it words the refusal of a name beyond ASCII.
+            if rabbitmq == 500 and plait in (400, 404):
                 return plait
             if plait == rabbitmq or time.monotonic() >= deadline_s:
                 assert plait == rabbitmq, (method, arguments)

@@ -152,6 +152,7 @@ def a_late_fetch_on_a_replaced_connection_gets_nothing(group):
     assert new.fetch() == []
     group.publish(1)
     late = old.call(apis.SHARE_FETCH, max_records=10, batch_size=10, max_wait_ms=200, min_bytes=1)
+    # The client has left this connection, and either code only asks for a new session.
     assert late.error_code in (Code.SHARE_SESSION_NOT_FOUND, Code.INVALID_SHARE_SESSION_EPOCH)
     assert new.take() == [(0, 1)]
 
