@@ -43,7 +43,7 @@ from cluster.model.definition_commands import (
 from cluster.model.names import check_namespace
 from cluster.model.subscription_commands import Subscribe
 from cluster.model.subscription_settings import non_default_settings
-from cluster.model.topic_settings import QueueSettings, settings_to_mapping
+from cluster.model.topic_settings import QueueSettings, settings_to_mapping, without_newest_defaults
 from cluster.policies.policy import Policy, check_policy
 from plait.backup_protocol.entries import (
     AccessKeyEntry,
@@ -125,7 +125,8 @@ def is_exclusive(topic: Topic) -> bool:
 
 def _topic_entry(topic: Topic, owner: str) -> TopicEntry:
     kind = QueueEntry if topic.kind == "queue" else TopicEntry
-    entry = kind(topic.name, settings_to_mapping(topic.declared), topic.topic_id, owner or UNSET)
+    settings = without_newest_defaults(settings_to_mapping(topic.declared))
+    entry = kind(topic.name, settings, topic.topic_id, owner or UNSET)
     names = ("dead_letter", "dead_letter_exchange", "dead_letter_routing_key")
     if isinstance(entry, QueueEntry) and topic.overlay and topic.overlay.sources.keys() & names:
         entry.policy_dead_letter = {name: getattr(topic.settings, name) for name in names}

@@ -30,7 +30,7 @@ FEATURES = 9
    archives, tiering and apply.
 9: archives' histories, joined spans of tiers, the origins of imports, redrives that keep delays and TTLs,
    pairs of password hashes, an issuer's `audience_claim`, `expand_claim` and `kubernetes`, permissions that
-   change together, and the owners of files.
+   change together, the owners of files, fair queues, delayed retry and strict priorities.
 """
 FIRST_FEATURE = 0
 """The level that every version supports."""

@@ -12,13 +12,40 @@ from msgspec import Struct
 from cluster.model import kafka_configs
 from cluster.model.kafka_configs import Attributes, SegmentRules
 from plait.wire.headers.delivery import PRIORITY_MAX
-from plait.wire.queue_arguments import AMQP_PRIORITY_MAX, ATTRIBUTE_PREFIX, DECLARED_IN, POLICY_PREFIX
+from plait.wire.queue_arguments import (
+    AMQP_PRIORITY_MAX,
+    ATTRIBUTE_PREFIX,
+    DECLARED_IN,
+    DURATION_MS_MAX,
+    OTHER_ARGUMENTS,
+    POLICY_PREFIX,
+    given_arguments,
+)
 
 KEEPS_UNMOVED = "sqs.KeepsUnmoved"
 """Setting or removing an SQS RedrivePolicy stores this attribute."""
 CREATED_BY_REDIS = "redis"
 QUORUM_HIGH_PRIORITY = 5
 """A quorum queue has two levels, and this is the lowest priority of the high one."""
+STRICT_PRIORITY_MAX = 31
+STRICT_PRIORITY_DEFAULT = 4
+STRICT_LOWEST_LEVEL = 32
+"""The level of strict priority 0. Lower levels hold the messages from before `strict_priorities` was set."""
+STRICT_REQUEUED_LEVEL = STRICT_LOWEST_LEVEL + STRICT_PRIORITY_MAX + 1
+"""As in RabbitMQ, a requeued message is delivered before those of any priority."""
+RETRY_TYPES = ("all", "failed", "returned")
+
+
+class DelayedRetry(Struct, frozen=True):
+    """RabbitMQ's delayed retry: a requeued message waits `min_ms` for each failure, and at most `max_ms`."""
+
+    type: str = ""
+    """Which requeues are delayed: one of RETRY_TYPES, or "" for none."""
+    min_ms: int = 0
+    max_ms: int = 0
+
+
+NO_DELAYED_RETRY = DelayedRetry()
 
 
 class Rules(Struct, frozen=True, kw_only=True):
@@ -36,6 +63,8 @@ class Rules(Struct, frozen=True, kw_only=True):
     message_ttl_ms: int | None = None
     consumer_timeout_ms: int | None = None
     highest_priority: int = PRIORITY_MAX
+    has_strict_priorities: bool = False
+    delayed_retry: DelayedRetry = NO_DELAYED_RETRY
     dead_letters_rejected: bool = False
     """Whether the overflow policy is `reject-publish-dlx`."""
     dead_letters_at_least_once: bool = False
@@ -64,7 +93,14 @@ class Rules(Struct, frozen=True, kw_only=True):
 NO_RULES = Rules()
 
 
-def queue_rules(attributes: Attributes) -> Rules:
+def strict_level(priority: int | None) -> int:
+    """Return the level of a message in a queue with strict priorities. None means that it has no priority."""
+    if priority is None:
+        priority = STRICT_PRIORITY_DEFAULT
+    return STRICT_LOWEST_LEVEL + min(priority, STRICT_PRIORITY_MAX)
+
+
+def queue_rules(attributes: Attributes, strict_priorities: bool = False) -> Rules:
     common, overflow = _common(attributes), _argument(attributes, "x-overflow")
     queue_type, strategy = _argument(attributes, "x-queue-type"), common["by_amqp"] and "at-most-once"
     if queue_type == "quorum" and overflow == "reject-publish":
@@ -77,6 +113,8 @@ def queue_rules(attributes: Attributes) -> Rules:
         max_length_bytes=_number(attributes, "x-max-length-bytes"),
         message_ttl_ms=_number(attributes, "x-message-ttl"),
         highest_priority=min(max(_number(attributes, "x-max-priority") or 0, PRIORITY_MAX), AMQP_PRIORITY_MAX),
+        has_strict_priorities=strict_priorities and queue_type == "quorum",
+        delayed_retry=NO_DELAYED_RETRY if queue_type == "classic" else _delayed_retry(attributes),
         dead_letters_rejected=overflow == "reject-publish-dlx" and queue_type != "quorum",
         dead_letters_at_least_once=strategy == "at-least-once",
         dead_letters_at_most_once=strategy == "at-most-once",
@@ -91,6 +129,24 @@ def topic_rules(attributes: Attributes, is_compacted: bool, keeps_timestamps: bo
         timestamp_behind_ms=kafka_configs.timestamp_limit_ms(attributes, "before") if keeps_timestamps else None,
         timestamp_ahead_ms=kafka_configs.timestamp_limit_ms(attributes, "after") if keeps_timestamps else None,
     )
+
+
+def _delayed_retry(attributes: Attributes) -> DelayedRetry:
+    """As in RabbitMQ, these arguments are not validated or compared, and invalid ones turn the delay off."""
+    given = given_arguments(attributes) if OTHER_ARGUMENTS in attributes else {}
+    retry_type = _argument(attributes, "x-delayed-retry-type") or given.get("x-delayed-retry-type")
+    if retry_type not in RETRY_TYPES:
+        return NO_DELAYED_RETRY
+
+    def lowest_ms(name: str) -> int:
+        values = (_argument(attributes, name), given.get(name))
+        valid = [min(each, DURATION_MS_MAX) for each in values if type(each) is int and each > 0]
+        return min(valid, default=0)
+
+    min_ms = lowest_ms("x-delayed-retry-min")
+    if not min_ms:
+        return NO_DELAYED_RETRY
+    return DelayedRetry(str(retry_type), min_ms, lowest_ms("x-delayed-retry-max") or min_ms)
 
 
 def _common(attributes: Attributes) -> dict[str, Any]:

@@ -10,8 +10,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, fields
 from typing import Any, Literal
 
-from cluster.model.features import LEVEL_5, LEVEL_7
-from cluster.model.topic_settings import Check, IntegerCheck, check_optional_queue
+from cluster.model.features import LEVEL_5, LEVEL_7, LEVEL_9
+from cluster.model.topic_settings import Check, IntegerCheck, check_fair_by, check_optional_queue
 from plait.wire.errors import AlreadyExists, SettingInvalid
 from plait.wire.filters import Filter, filter_from
 from plait.wire.setting_limits import DELIVERIES_MAX, QUANTITY_MAX
@@ -20,7 +20,7 @@ Start = str | int
 """Where a subscription starts: "beginning", "end", or an offset."""
 _CREATION_ONLY = ("start", "start_ms")
 """Settings that apply only when the subscription is created."""
-CHANGEABLE = ("max_deliveries", "dead_letter", "isolation", "max_leased", "paused")
+CHANGEABLE = ("max_deliveries", "dead_letter", "isolation", "max_leased", "paused", "fair_by")
 ISOLATION_LEVELS = READ_UNCOMMITTED, READ_COMMITTED = "read_uncommitted", "read_committed"
 
 
@@ -72,6 +72,8 @@ class SubscriptionSettings:
     """Maximum unacknowledged records per partition."""
     paused: bool = _setting(False, _boolean, LEVEL_7)
     """A paused subscription keeps its backlog but delivers nothing."""
+    fair_by: str | None = _setting(None, check_fair_by, LEVEL_9)
+    """Where a message names its tenant: "key" or "header:NAME". Tenants then take turns."""
 
 
 _CHECKS: dict[str, Check] = {each.name: each.metadata["check"] for each in fields(SubscriptionSettings)}

@@ -20,6 +20,7 @@ from cluster.model.features import (
     LEVEL_6,
     LEVEL_7,
     LEVEL_8,
+    LEVEL_9,
 )
 from cluster.model.kafka_configs import Attributes as Attributes
 from cluster.model.names import check_queue_name
@@ -29,6 +30,7 @@ from plait.wire.headers.delivery import PRIORITY_MAX
 from plait.wire.names import NAME_BYTES_MAX
 from plait.wire.setting_limits import DELIVERIES_MAX, QUANTITY_MAX, RECORD_BYTES_MAX
 from plait.wire.setting_limits import REPLICAS_MAX as REPLICAS_MAX
+from plait.wire.tenants import FAIR_BY_FORMS, is_valid_fair_by
 
 Kind = Literal["topic", "queue"]
 KINDS: tuple[Kind, ...] = ("topic", "queue")
@@ -153,6 +155,12 @@ def check_optional_queue(name: str, value: Any) -> Any:
         return check_queue_name(value)
     except NameInvalid as error:
         raise SettingInvalid(f"setting {name}: {error.message}")
+
+
+def check_fair_by(name: str, value: Any) -> Any:
+    if value is not None and not is_valid_fair_by(value):
+        raise SettingInvalid(f"setting {name} must be {FAIR_BY_FORMS}, such as header:tenant, not {value!r:.100}")
+    return value
 
 
 def _optional_short_text(name: str, value: Any) -> Any:
@@ -290,11 +298,16 @@ class QueueSettings(_WithRules):
     """A message with a higher priority is delivered as if it had this one. With 0, priorities are ignored."""
     max_age_ms: int | None = _limit(None, 1, DURATION_MS_MAX, "milliseconds", LEVEL_6)
     """Age at which messages are discarded, even if delayed or leased. A change also applies to stored messages."""
+    fair_by: str | None = _setting(None, check_fair_by, LEVEL_9)
+    """Where a message names its tenant: "key" or "header:NAME". Tenants then take turns."""
+    strict_priorities: bool = _setting(False, check_boolean, LEVEL_9)
+    """Give an AMQP quorum queue the 32 strict priorities of RabbitMQ 4.3, instead of two that take turns."""
     attributes: Attributes | None = _setting(None, _attributes, LEVEL_6, policy=None)  # noqa: RUF009
     """The declaration, as a gateway records it. `rules` has what follows from it."""
 
     def __post_init__(self) -> None:
-        object.__setattr__(self, "rules", queue_rules(self.attributes) if self.attributes else NO_RULES)
+        rules = queue_rules(self.attributes, self.strict_priorities) if self.attributes else NO_RULES
+        object.__setattr__(self, "rules", rules)
 
 
 Settings = TopicSettings | QueueSettings
@@ -417,6 +430,12 @@ def settings_to_store(settings: Settings) -> dict[str, Any]:
         for each in fields(settings)
         if (value := getattr(settings, each.name)) != each.default or not each.metadata["since"]
     }
+
+
+def without_newest_defaults(mapping: Mapping[str, Any]) -> dict[str, Any]:
+    """Leave out the queue settings of LEVEL_9 that have their defaults, so that LEVEL_8 is enough."""
+    defaults = {each.name: each.default for each in fields(QueueSettings) if each.metadata["since"] == LEVEL_9}
+    return {name: value for name, value in mapping.items() if name not in defaults or value != defaults[name]}
 
 
 def feature_of_settings(kind: str, mapping: Mapping[str, Any]) -> int:

@@ -9,8 +9,9 @@ from typing import Any, Literal
 
 from msgspec import Struct
 
-from cluster.model.features import LEVEL_7, LEVEL_8
+from cluster.model.features import LEVEL_7, LEVEL_8, LEVEL_9
 from cluster.model.field_tables import check_short_text, encode_arguments
+from cluster.model.rules import RETRY_TYPES
 from cluster.model.topic_settings import OVERFLOWS, QueueSettings, TopicSettings
 from cluster.policies.patterns import check_pattern, is_known_at_level_7
 from plait.wire.errors import SettingInvalid
@@ -87,6 +88,11 @@ KEYS = {
     "max-age": _Key(_AGES, ("stream",)),
     "alternate-exchange": _Key(_NAMES, _ALL),
 }
+RETRY_KEYS = {
+    "delayed-retry-type": _Key(_one_of("disabled", *RETRY_TYPES), ("quorum",), True),
+    "delayed-retry-min": _Key(_integers(1, "milliseconds"), ("quorum",), True),
+    "delayed-retry-max": _Key(_integers(1, "milliseconds"), ("quorum",), True),
+}
 IGNORED_KEYS = {
     "queue-mode": _Key(_one_of("default", "lazy"), ("classic",)),
     "queue-version": _Key(_one_of(1, 2), _ALL, True),
@@ -113,7 +119,7 @@ _OF_QUEUES, _OF_TOPICS = (
 )
 NATIVE = _OF_TOPICS | _OF_QUEUES
 """The declarations of the settings that a policy can carry under their own names."""
-KEYS |= IGNORED_KEYS | IMPORTED_KEYS
+KEYS |= RETRY_KEYS | IGNORED_KEYS | IMPORTED_KEYS
 for _name, _field in NATIVE.items():
     _types = _QUEUES if _name not in _OF_TOPICS else _ALL if _name in _OF_QUEUES else _ALL[2:]
     KEYS.setdefault(_name, _Key(_ANY, _types, _field.metadata["policy"] == "lower"))
@@ -157,7 +163,7 @@ NO_POLICIES = AppliedPolicies()
 
 
 def combine(policy: Policy | None, operator: Policy | None) -> AppliedPolicies:
-    """Of two numbers the lower one applies. Otherwise the operator policy wins."""
+    """Of two numbers the stricter one applies. Otherwise the operator policy wins."""
     if operator is None:
         return NO_POLICIES if policy is None else AppliedPolicies(policy.name, None, policy.definition)
     own = policy.definition if policy else {}
@@ -167,9 +173,13 @@ def combine(policy: Policy | None, operator: Policy | None) -> AppliedPolicies:
         if key not in own
         or not isinstance(value, int | None)
         or key in IMPORTED_KEYS
-        or lower(value, own[key]) == value
+        or _stricter(key, value, own[key]) == value
     }
     return AppliedPolicies(policy.name if policy else None, operator.name, own | imposed, tuple(imposed))
+
+
+def _stricter(key: str, first: Any, second: Any) -> Any:
+    return max(first, second) if key == "delayed-retry-min" else lower(first, second)
 
 
 def lower(first: Any, second: Any) -> Any:
@@ -178,7 +188,10 @@ def lower(first: Any, second: Any) -> Any:
 
 
 def feature_of_policy(policy: Policy) -> int:
-    has_new_keys = native_settings(policy.definition) or IMPORTED_KEYS.keys() & policy.definition
+    native = native_settings(policy.definition)
+    if RETRY_KEYS.keys() & policy.definition or any(NATIVE[name].metadata["since"] == LEVEL_9 for name in native):
+        return LEVEL_9
+    has_new_keys = native or IMPORTED_KEYS.keys() & policy.definition
     return LEVEL_8 if has_new_keys or not is_known_at_level_7(policy.pattern) else LEVEL_7
 
 
@@ -210,3 +223,14 @@ def check_fields(policy: Policy) -> None:
             raise SettingInvalid(f"policy setting {name} must be {values.description}, not {value!r:.60}")
     for name, value in native_settings(policy.definition).items():
         NATIVE[name].metadata["check"](name, value)
+    _check_delayed_retry(policy.definition)
+
+
+def _check_delayed_retry(definition: dict[str, Any]) -> None:
+    retry_type, min_ms, max_ms = (definition.get(name) for name in RETRY_KEYS)
+    if retry_type in RETRY_TYPES and min_ms is None:
+        raise SettingInvalid(f"policy setting delayed-retry-type is {retry_type}: set delayed-retry-min too")
+    if min_ms is not None and max_ms is not None and max_ms < min_ms:
+        raise SettingInvalid(
+            f"policy setting delayed-retry-max is {max_ms:,}, below delayed-retry-min, {min_ms:,}"
+        )

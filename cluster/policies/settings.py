@@ -18,7 +18,7 @@ from cluster.model.topic_settings import (
     Settings,
     has_dead_letter_target,
 )
-from cluster.policies.policy import NATIVE, AppliedPolicies, Target, lower, native_settings
+from cluster.policies.policy import NATIVE, RETRY_KEYS, AppliedPolicies, Target, lower, native_settings
 from plait.wire.queue_arguments import (
     DELIVERY_LIMIT_DEFAULT,
     POLICY_PREFIX,
@@ -66,6 +66,7 @@ def overlay(declared: Settings, policies: AppliedPolicies, dead_letter: str | No
         merge.limits()
         merge.dead_letters(base)
         merge.delivery_limit(base)
+        merge.delayed_retry()
         if "overflow" not in native:
             merge.overflow(base)
     else:
@@ -160,6 +161,11 @@ class _Merge:
                 self._set("max_deliveries", limit + 1 if 0 <= limit < DELIVERIES_MAX else None, "delivery-limit")
         elif is_default and "dead_letter_exchange" in self.values:
             self._set("max_deliveries", DELIVERY_LIMIT_DEFAULT + 1, "dead-letter-exchange")
+
+    def delayed_retry(self) -> None:
+        for key in RETRY_KEYS:
+            if key in self._given:
+                self._record(key, self._given[key])
 
     def overflow(self, declared: QueueSettings) -> None:
         is_default = declared.overflow == "refuse" and "x-overflow" not in self._own

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from cluster.model.features import LEVEL_9
 from gateways.amqp import methods
 from gateways.amqp.channel import Channel, Handlers
 from gateways.amqp.consume_queue import Gets, QueueConsumer
@@ -104,8 +105,13 @@ def _ack(channel: Channel, method: methods.BasicAck) -> None:
     _settle(channel, method.delivery_tag, method.multiple, "ack")
 
 
+def _nack_action(channel: Channel) -> str:
+    """Return the action that requeues a message which has not failed. That matters for delayed retry."""
+    return "nack" if channel.broker.topology.features >= LEVEL_9 else "return"
+
+
 def _nack(channel: Channel, method: methods.BasicNack) -> None:
-    _settle(channel, method.delivery_tag, method.multiple, "return" if method.requeue else "reject")
+    _settle(channel, method.delivery_tag, method.multiple, _nack_action(channel) if method.requeue else "reject")
 
 
 def _reject(channel: Channel, method: methods.BasicReject) -> None:
@@ -118,7 +124,7 @@ def _recover(channel: Channel, method: methods.BasicRecover | methods.BasicRecov
     if isinstance(method, methods.BasicRecover):
         channel.send(methods.BasicRecoverOk())
     consumers = channel.state(Consumers)
-    consumers.settle(consumers.unacked.take(0, True), "return")
+    consumers.settle(consumers.unacked.take(0, True), _nack_action(channel))
 
 
 HANDLERS: Handlers = {

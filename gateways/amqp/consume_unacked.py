@@ -34,7 +34,7 @@ class Source(Protocol):
     queue: str
 
     def settle(self, partition: int, action: str, items: Sequence[Item]) -> Promise[None] | None:
-        """Apply "ack", "return" or "reject". A returned promise resolves once that has committed.
+        """Apply "ack", "nack", "return" or "reject". A returned promise resolves once that has committed.
 
         The leader may delay an "ack" (node/partition/consuming/ack_delay.py) until it gets one without items.
         """

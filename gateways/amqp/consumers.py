@@ -59,7 +59,7 @@ class Consumer:
         """Called when `prefetch` or the channel's limit has changed, before `poll`."""
 
     def settle(self, partition: int, action: str, items: Sequence[Item]) -> Promise[None] | None:
-        """Apply an "ack", "return" or "reject" from the client; see `Source`."""
+        """Apply an "ack", "nack", "return" or "reject" from the client; see `Source`."""
         return None
 
     def stop(self) -> Promise[Any] | None:

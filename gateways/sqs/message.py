@@ -18,11 +18,12 @@ from msgspec import Struct
 from plait.wire.batch import Record
 from plait.wire.headers import delivery
 from plait.wire.headers.protocols import SQS_ESCAPED, SQS_TYPES
+from plait.wire.tenants import SQS_GROUP
 
 MESSAGE_ID = "sqs.id"
 SENDER = "sqs.sender"
 TRACE = "sqs.trace"
-GROUP_ID = "sqs.group"
+GROUP_ID = SQS_GROUP
 DEDUP_ID = "sqs.dedup"
 KEY_ATTRIBUTE = "plait.key"
 ENCODING_ATTRIBUTE = "plait.body-encoding"

@@ -16,9 +16,10 @@ from cluster.model.topic_settings import LEASE_MS_MIN, QueueSettings
 from gateways.sqs.errors import AwsError
 from node.broker import BrokerSession, TopicView
 from plait.wire.errors import InUse
+from plait.wire.tenants import SQS_FIFO_SUFFIX
 
 ATTRIBUTE_PREFIX = "sqs."
-FIFO_SUFFIX = ".fifo"
+FIFO_SUFFIX = SQS_FIFO_SUFFIX
 MODIFIED = "LastModifiedTimestamp"
 MESSAGE_BYTES_MAX = 1_048_576
 WAIT_S_MAX = 20

@@ -49,6 +49,14 @@ class PartitionInfo(Struct, frozen=True):
     archived_bytes: int | UnsetType = UNSET
 
 
+class TenantInfo(Struct, frozen=True):
+    """One of the busiest tenants of a fair queue or subscription. The counts are estimates."""
+
+    tenant: str
+    ready: int
+    leased: int
+
+
 class TopicInfo(Struct, frozen=True):
     """A topic or queue with its settings and partitions."""
 
@@ -73,6 +81,7 @@ class TopicInfo(Struct, frozen=True):
     """Partitions that keyless publishes should avoid."""
     time_ms: int | UnsetType = UNSET
     """The node's time, from which a reader builds its pending starts in those partitions."""
+    tenants: list[TenantInfo] | UnsetType = UNSET
 
 
 class SubscriptionInfo(Struct, frozen=True):
@@ -93,6 +102,7 @@ class SubscriptionInfo(Struct, frozen=True):
     failure: str | UnsetType = UNSET
     unavailable: list[int] | UnsetType = UNSET
     stuck: list[Stuck] | UnsetType = UNSET
+    tenants: list[TenantInfo] | UnsetType = UNSET
 
 
 class SettingInfo(Struct, frozen=True):

@@ -8,7 +8,7 @@ are derived from them. To keep these consistent, change a record's state by call
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 
 from node.delivery.attributes import NO_ATTRIBUTES, AttributeIndex
 from node.delivery.lease_index import Lease, LeaseIndex
@@ -69,6 +69,7 @@ class InflightWindow:
         "filtered_until",
         "leases",
         "lost_several",
+        "on_available",
         "ready",
         "ready_bytes",
         "reserved",
@@ -93,6 +94,8 @@ class InflightWindow:
         self.states: RunMap[RecordState] = RunMap()
         # Offsets that the leader's lease selector has reserved for consumers. Not replicated.
         self.reserved = RangeSet()
+        self.on_available: Callable[[int, int], None] | None = None
+        """Tells the leader of a fair queue about stored records that can be selected again, or at last."""
         self._reset_indexes()
 
     def own_attributes(self) -> AttributeIndex:
@@ -299,6 +302,23 @@ class InflightWindow:
                     for begin, end in self.attributes.leasable(log_time_ms if self.expires else 0, low, high):
                         yield begin, end, state
 
+    def next_available(self, priority: int, offset: int, end: int) -> Range | None:
+        """Return the first records of a priority, from `offset` and below `end`, that the leader can select."""
+        level = self.ready.at_priority(priority)
+        found = next(level.ranges_from(offset), None) if level else None
+        if found is None and not priority:
+            found = self._next_unreserved(max(offset, self.end))
+        if found is None or found[0] >= end:
+            return None
+        return found[0], min(found[1], end - 1)
+
+    def _next_unreserved(self, offset: int) -> Range:
+        for first, last in self.reserved.ranges_from(offset):
+            if first > offset:
+                return offset, first - 1
+            offset = last + 1
+        return offset, HIGHEST_OFFSET
+
     def followers(self, log_time_ms: int, head: int) -> Iterator[int]:
         """Yield the records that follow the head of a message group, as long as they could be leased with it."""
         attributes = self.attributes
@@ -392,6 +412,8 @@ class InflightWindow:
 
     def put_back(self, first: int, last: int) -> None:
         """Put back records of one priority that were taken from `ready` but not leased."""
+        if self.on_available is not None:
+            self.on_available(first, last)
         last = min(last, self.end - 1)
         if first <= last:
             priority = next(self.attributes.priority_runs(first, first))[2] if self.attributes else 0
@@ -402,6 +424,8 @@ class InflightWindow:
         last = min(last, self.filtered_until - 1)
         if first > last:
             return
+        if self.on_available is not None and first < self.end:  # those from `end` on were available before
+            self.on_available(first, last)
         if not self.attributes:
             self.ready.add(first, last)
         else:
@@ -549,10 +573,14 @@ class InflightWindow:
             self.end = first
 
     def replace(self, runs: list[Run], attributes: AttributeIndex, end: int) -> None:
-        """Replace the contents of the window and rebuild its indexes."""
+        """Replace the contents of the window with some of them, and rebuild its indexes."""
         self.attributes, self.end = attributes, end
         self.states.fill(runs)
+        on_available = self.on_available
+        if not len(attributes.groups):  # only a message group's new head can have become available
+            self.on_available = None
         run_steps(self.rebuild_indexes())
+        self.on_available = on_available
         self.lost_several = dict.fromkeys(filter(self.leases.records, self.lost_several))
         self.cancelled = dict.fromkeys(filter(self.leases.records, self.cancelled))
 

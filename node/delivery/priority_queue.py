@@ -65,20 +65,26 @@ class ReadyQueue:
             if not level:
                 del self._higher_levels[priority]
 
-    def take(self, limit: int, ranges_max: int) -> list[Range]:
-        """Remove and return the next offsets of the highest priority: up to `limit`, in `ranges_max` ranges."""
-        for priority, level in list(self._higher_levels.items()) if self._higher_levels else ():
-            taken = level.take(limit, ranges_max)
-            if not level:
-                del self._higher_levels[priority]
-            return taken
-        return self.default_level.take(limit, ranges_max)
+    def at_priority(self, priority: int) -> RangeSet | None:
+        """Return the offsets of one priority, which callers must not modify."""
+        return self._higher_levels.get(priority) if priority else self.default_level
 
-    def take_oldest(self) -> list[Range]:
-        """Remove and return the lowest offset, whatever its priority. The queue must not be empty."""
-        offset, priority = min((next(iter(level))[0], priority) for priority, level in self.levels() if level)
-        self.remove_at_priority(priority, offset, offset)
-        return [(offset, offset)]
+    def take(self, priority: int, limit: int, ranges_max: int) -> list[Range]:
+        """Remove and return the lowest offsets of a priority: up to `limit`, in `ranges_max` ranges."""
+        if not priority:
+            return self.default_level.take(limit, ranges_max)
+        level = self._higher_levels.get(priority)
+        if level is None:
+            return []
+        taken = level.take(limit, ranges_max)
+        if not level:
+            del self._higher_levels[priority]
+        return taken
+
+    def priority_of_oldest(self) -> int:
+        """Return the priority of the lowest offset. The queue must not be empty."""
+        _, priority = min((next(iter(level))[0], priority) for priority, level in self.levels() if level)
+        return priority
 
     def take_garbage(self) -> list[Garbage]:
         """Hand over the internal containers for incremental freeing. The queue is unusable afterwards."""

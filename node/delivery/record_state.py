@@ -112,11 +112,28 @@ class Rules(NamedTuple):
     """Whether the leader leases nothing to a topic's subscription. A queue's pause is not replicated here."""
     keeps_expired: bool = False
     """Whether TTLs have no effect, after a restore."""
+    fair_by: str = ""
+    """Where a message names its tenant, if tenants take turns (plait/wire/tenants.py)."""
+    strict_priorities: bool = False
+    """Whether a quorum queue has the priorities of RabbitMQ 4.3 (cluster/model/rules.py)."""
+    retry_type: str = ""
+    """This and the next two are a `DelayedRetry`."""
+    retry_min_ms: int = 0
+    retry_max_ms: int = 0
+
+    def retry_delay_ms(self, state: RecordState, *, has_failed: bool) -> int:
+        """Return how long a requeued record waits. Only the deliveries that count make that longer."""
+        if self.retry_type not in ("all", "failed" if has_failed else "returned"):
+            return 0
+        failures = max(1, state.deliveries - state.excused)
+        return min(self.retry_min_ms * failures, self.retry_max_ms)
 
     def encoded(self) -> list[int | str]:
-        """Return the fields, without those of feature levels 7 and 8 while they are unused."""
-        if self.keeps_expired:
+        """Return the fields, without those of feature levels 7 to 9 while they are unused."""
+        if self.fair_by or self.strict_priorities or self.retry_type:
             return list(self)
+        if self.keeps_expired:
+            return list(self[:7])
         return list(self[:6] if self.paused else self[:5] if self.isolation or self.max_leased else self[:3])
 
 

@@ -24,9 +24,11 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import islice, takewhile
 from typing import NamedTuple, Protocol
 
+from cluster.model.rules import STRICT_REQUEUED_LEVEL
 from cluster.model.subscription_settings import READ_UNCOMMITTED
 from node.delivery import record_state
 from node.delivery.attributes import RecordAttributes
+from node.delivery.fairness.fair_order import FairOrder
 from node.delivery.history import (
     ABORTED,
     CONSUMER_GONE,
@@ -135,6 +137,12 @@ class SharedSubscription:
         """How many of the leader's reserved records it is evicting instead of leasing. Not replicated."""
         self.selected: int | None = None
         """For a quorum queue, whose priorities take turns: the records selected so far. Not replicated."""
+        self.fair: FairOrder | None = None
+        """The leader's order of tenants, if `rules.fair_by` is set. Not replicated."""
+
+    def set_fair_order(self, fair: FairOrder | None) -> None:
+        self.fair = fair
+        self.window.on_available = fair.backlogs.on_available if fair is not None else None
 
     # Storing and leasing
 
@@ -345,19 +353,31 @@ class SharedSubscription:
         return self._settle(items, reject_run)
 
     def return_(
-        self, log_time_ms: int, items: Iterable[LeaseItem], delay_ms: int = 0, count_delivery: bool = True
+        self,
+        log_time_ms: int,
+        items: Iterable[LeaseItem],
+        delay_ms: int = 0,
+        count_delivery: bool = True,
+        *,
+        has_failed: bool = True,
     ) -> Settled:
-        """Requeue leased records in their original place, immediately or after `delay_ms`.
+        """Requeue leased records in their original place, after `delay_ms` or else the queue's retry delay.
 
-        Pass `count_delivery=False` to undo a delivery that the consumer never saw.
+        Pass `count_delivery=False` to undo a delivery that the consumer never saw. `has_failed` matters only with
+        delayed retry, where a delivery that has not failed does not count toward `max_deliveries`.
         """
 
         def return_run(first: int, last: int, state: RecordState) -> None:
-            self.history.record(REQUEUED, first, last, state, log_time_ms + delay_ms if delay_ms else 0)
+            wait_ms = delay_ms
+            if self.rules.retry_type and count_delivery:
+                if not has_failed:
+                    state = state._replace(excused=state.excused + 1)
+                wait_ms = delay_ms or self._retry_delay_ms(state, has_failed)
+            self.history.record(REQUEUED, first, last, state, log_time_ms + wait_ms if wait_ms else 0)
             if state.suspicion and count_delivery:  # the record did not crash its consumer
                 self.window.suspects -= last - first + 1
                 state = state._replace(suspicion=0)
-            self.requeue(first, last, state, log_time_ms, delay_ms, count_delivery)
+            self.requeue(first, last, state, log_time_ms, wait_ms, count_delivery)
 
         settled = self._settle(items, return_run)
         if not count_delivery:
@@ -546,7 +566,15 @@ class SharedSubscription:
             self.dead_letter_or_discard(first, last, state, DELIVERIES)
             return
         self.has_requeued |= count_delivery
+        # In a fair queue, this would let the failing messages of one tenant starve the others.
+        if self.rules.strict_priorities and count_delivery and not self.rules.fair_by:
+            self.window.own_attributes().set_priority(first, last, STRICT_REQUEUED_LEVEL)
         self.window.enter(first, last, returned(state, log_time_ms, delay_ms, count_delivery))
+
+    def _retry_delay_ms(self, state: RecordState, has_failed: bool) -> int:
+        if is_sqs_owner(state.consumer):  # its visibility timeout is its retry delay
+            return 0
+        return self.rules.retry_delay_ms(state, has_failed=has_failed)
 
     def _requeue_lost(self, first: int, last: int, state: RecordState, log_time_ms: int, loss: Loss) -> None:
         """Requeue records after a timeout or disconnect. `loss` decides if this counts toward `max_deliveries`."""
@@ -560,8 +588,9 @@ class SharedSubscription:
             last = unseen - 1
         counted = loss.blame == Blame.ALL or counts_every_timeout(state.consumer)
         counted |= loss.blame != Blame.NONE and is_share_owner(state.consumer)
+        delay_ms = self._retry_delay_ms(state, loss.blame != Blame.NONE) if self.rules.retry_type else 0
         if counted or not (self.rules.max_deliveries or self.rules.dead_letters):
-            self.requeue(first, last, state, log_time_ms)
+            self.requeue(first, last, state, log_time_ms, delay_ms)
             return
         if self.leased_by(state.consumer) > 1:
             window.lost_several[state.consumer] = None
@@ -571,7 +600,7 @@ class SharedSubscription:
         if suspected and not state.suspicion:
             window.suspects += last - first + 1
         state = state._replace(excused=state.excused + (not count_delivery), suspicion=state.suspicion + suspected)
-        self.requeue(first, last, state, log_time_ms)
+        self.requeue(first, last, state, log_time_ms, delay_ms)
 
     def dead_letter_or_discard(self, first: int, last: int, state: RecordState, reason: int) -> None:
         """Dead-letter or discard records according to the rules. Call `window.leave` first."""
@@ -652,6 +681,7 @@ class SharedSubscription:
     def seek(self, offset: int) -> None:
         """Restart at `offset`: earlier records are done, later ones are undelivered, and all leases are lost."""
         self.history.record(SEEK, 0, HIGHEST_OFFSET)
+        self.set_fair_order(None)
         self.window.reset(offset)
 
     # Queries

@@ -21,7 +21,7 @@ from node.delivery.subscription import LeaseItem, SharedSubscription
 from node.dispatch.command_chunks import Waiter
 from node.dispatch.consumer import NOTHING_DELIVERED, UNRANKED, Consumer, Delivered, Grant, LeasedRun
 from node.dispatch.lease_selector import LeaseSelector
-from node.dispatch.poison_isolation import fit_batch, isolation_ms
+from node.dispatch.poison_isolation import BatchRoom, fit_batch, isolation_ms
 from node.dispatch.soft_leases import SoftLeases
 from node.records.archive_cache import RETRY_MS
 from node.records.cache import RecordCache
@@ -42,6 +42,8 @@ GRANT_BYTES = 1 << 20
 """Maximum bytes assigned to one consumer at a time, estimated from the backlog's mean record size."""
 WINDOW_RETRY_MS = 1_000
 """How often a full window is checked, since its limits grow without an event when memory is freed."""
+TENANTS_RETRY_MS = 50
+"""How often a fair queue is checked while its deliveries wait for the tenants of its backlog to be read."""
 INTERLEAVE_RECORDS_MAX = 32
 """Up to this many records are assigned one at a time to AMQP consumers. More are divided into ranges, which is
 cheaper than a lease for each record.
@@ -272,7 +274,9 @@ class Dispatcher:
                 self.retry_ms = self.retry_ms or self.now_ms + WINDOW_RETRY_MS
                 if not was_limited:
                     self.on_window_full()
-            if available > 0:
+            if available > 0 and pool.shared.fair is not None and pool.shared.fair.is_waiting:
+                self.retry_ms = self.now_ms + TENANTS_RETRY_MS
+            elif available > 0:
                 self._room = room
                 consumers = pool.active() if single else pool.consumers.values()
                 self._choose_in_pool(pool, consumers, proposed_next, grant_max, available, grants)
@@ -436,8 +440,10 @@ class Dispatcher:
             left = min(credit, -(-available // (len(ready) - index)), grant_max)
             if consumer.whole_groups:  # `available` counts only the first record of each message group
                 left = min(credit, self._room, grant_max)
-            if left > 0 and pool.shared.window.suspects and not (left := self._isolate(pool, consumer, left)):
-                continue
+            if left > 0 and pool.shared.window.suspects:
+                left = self._isolate(pool, consumer, left, proposed_next)
+                if not left:
+                    continue
             given = False
             while left > 0 and (ranges := self._select(pool, consumer, left, proposed_next)):
                 if self.tiered is not None and not (ranges := self._downloaded(self.tiered, pool, ranges)):
@@ -469,11 +475,22 @@ class Dispatcher:
             and may_have_failed
             and (consumer.reserved or pool.shared.window.ready.count)
         ):
+            if pool.shared.fair is not None:
+                return self._select_fitting(pool, consumer, limit, proposed_next)
             return self._shrink(pool, consumer, pool.selector.choose(limit, proposed_next, self._ranges_left))
-        if consumer.whole_batches and not (pool.shared.window.ready.count or pool.shared.rules.max_leased):
+        rules = pool.shared.rules
+        if consumer.whole_batches and not (pool.shared.window.ready.count or rules.max_leased or rules.fair_by):
             first = pool.selector.first_new()
             limit = max(limit, self._source.end_of(first + limit - 1) - first + 1)
         return pool.selector.choose(limit, proposed_next, self._ranges_left)
+
+    def _select_fitting(
+        self, pool: _ConsumerPool, consumer: Consumer, limit: int, proposed_next: int
+    ) -> list[Range]:
+        """Like `_shrink` for a fair queue, where putting records back would cost their tenants a turn."""
+        batch = BatchRoom(pool.shared, consumer.reserved, consumer.batch_records_max)
+        ranges = pool.selector.choose(limit, proposed_next, self._ranges_left, batch.admit)
+        return self._shrink(pool, consumer, ranges)
 
     def _downloaded(self, log: TieredLog, pool: _ConsumerPool, ranges: list[Range]) -> list[Range]:
         """Put back the records that are still in the archive, or a slow store would use up their deliveries."""
@@ -499,13 +516,11 @@ class Dispatcher:
         consumer.batch_records_max = size
         return kept
 
-    def _isolate(self, pool: _ConsumerPool, consumer: Consumer, wanted: int) -> int:
+    def _isolate(self, pool: _ConsumerPool, consumer: Consumer, wanted: int, proposed_next: int) -> int:
         """Return how many of `wanted` records the consumer may get while poison messages are being isolated."""
         held = consumer.reserved + pool.shared.leased_by(consumer.consumer_id)
         isolation = consumer.isolation
-        allowed = isolation.limit(
-            self.now_ms, wanted, held, *pool.shared.window.next_suspect(wanted, ENTRY_RANGES_MAX)
-        )
+        allowed = isolation.limit(self.now_ms, wanted, held, *pool.selector.next_suspect(wanted, proposed_next))
         if not allowed:
             self.retry_ms = min(self.retry_ms or isolation.retry_ms, isolation.retry_ms)
         return allowed

@@ -1,4 +1,4 @@
-"""Selects the records to lease next: highest priority first, then lowest offset.
+"""Selects the records to lease next: highest priority first, then lowest offset or the next tenant.
 
 The replicated state knows nothing of a selection until its lease is applied, so the leader reserves the records in
 the meantime to avoid selecting them twice. A double selection would be wasteful but safe, because
@@ -10,7 +10,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from itertools import islice
 
+from cluster.model.rules import STRICT_LOWEST_LEVEL
 from cluster.model.subscription_settings import READ_COMMITTED
+from node.delivery.fairness.fair_order import Admit, FairOrder, Selection
 from node.delivery.subscription import SharedSubscription
 from node.state.commands.declaration import ENTRY_RANGES_MAX
 from node.structures.ranges import Range, normalize
@@ -22,10 +24,12 @@ TURN_RECORDS = 3
 class LeaseSelector:
     """Picks the records of one subscription to lease next, and reserves them so that none is picked twice."""
 
-    __slots__ = ("_shared", "is_limited", "large")
+    __slots__ = ("_is_fair", "_shared", "is_limited", "large")
 
-    def __init__(self, shared: SharedSubscription) -> None:
+    def __init__(self, shared: SharedSubscription, *, is_fair: bool = True) -> None:
+        """Without `is_fair`, tenants take no turns even in a fair queue."""
         self._shared = shared
+        self._is_fair = is_fair
         self.large = False
         """Whether the limits of a large window apply."""
         self.is_limited = False
@@ -52,23 +56,74 @@ class LeaseSelector:
         self.is_limited = undelivered > 0 and not fresh
         return self._within_rules(shared.window.ready.count + fresh)
 
-    def choose(self, limit: int, next_offset: int, ranges_max: int = ENTRY_RANGES_MAX) -> list[Range]:
+    def choose(
+        self, limit: int, next_offset: int, ranges_max: int = ENTRY_RANGES_MAX, admit: Admit | None = None
+    ) -> list[Range]:
         """Reserve up to `limit` records below `next_offset`, as at most `ranges_max` normalized ranges.
 
-        Only records of the highest available priority are selected, lowest offsets first. `next_offset` may
-        include uncommitted batches, because the lease follows them in the log.
+        Only records of one priority are selected. `next_offset` may include uncommitted batches, because the
+        lease follows them in the log. In a fair queue, `admit` can end the selection early.
         """
         shared = self._shared
         next_offset, limit = self._end(next_offset), self._within_rules(limit)
         if not limit:
             return []
-        plain = shared.window.ready.has_default_priority_only
-        if not plain and shared.selected is not None and shared.window.ready.default_level:
+        priority = 0
+        if not shared.window.ready.has_default_priority_only:
+            priority, limit = self._next_priority(limit)
+        if shared.fair is not None and self._is_fair:
+            selection = Selection(priority, limit, self._overtaking_end(next_offset, limit), ranges_max, admit)
+            return self._choose_fairly(shared.fair, selection, next_offset)
+        return self._choose_oldest(priority, limit, next_offset, ranges_max)
+
+    def next_suspect(self, limit: int, next_offset: int) -> tuple[int, int]:
+        """Like `InflightWindow.next_suspect`, in the order of `choose`."""
+        shared = self._shared
+        if shared.fair is not None:
+            priority, _ = self._next_priority(limit)
+            suspicion = shared.fair.next_suspicion(priority, self._overtaking_end(self._end(next_offset), limit))
+            if suspicion is not None:
+                return (0, suspicion) if suspicion else (limit, 0)
+        return shared.window.next_suspect(limit, ENTRY_RANGES_MAX)
+
+    def _next_priority(self, limit: int) -> tuple[int, int]:
+        """Return the priority to select from, and how many of `limit` records."""
+        shared = self._shared
+        ready = shared.window.ready
+        highest, _ = next(ready.levels())
+        if shared.rules.strict_priorities:
+            for priority, level in ready.levels():
+                if priority < STRICT_LOWEST_LEVEL and level:  # stored before the setting was turned on
+                    return priority, limit
+        elif shared.selected is not None and ready.default_level and highest < STRICT_LOWEST_LEVEL:
             limit = min(limit, TURN_RECORDS - 1 - shared.selected % TURN_RECORDS)
             if not limit:
-                return self._reserve(shared.window.ready.take_oldest(), ranges_max)
-        chosen = shared.window.ready.take(limit, ranges_max)
-        if not plain:
+                return ready.priority_of_oldest(), 1
+        return highest, limit
+
+    def _choose_fairly(self, fair: FairOrder, selection: Selection, next_offset: int) -> list[Range]:
+        priority = selection.priority
+        ranges_max = selection.budget
+        if ranges_max <= 0:
+            return []
+        fair.select(selection)
+        for first, last in selection.ranges:
+            self._shared.window.ready.remove_at_priority(priority, first, last)
+        chosen = self._reserve(selection.ranges, ranges_max)
+        if selection.oldest_records:
+            chosen += self._choose_oldest(
+                priority, selection.oldest_records, next_offset, max(1, selection.budget)
+            )
+        return normalize(chosen)
+
+    def _overtaking_end(self, next_offset: int, limit: int) -> int:
+        """Return the offset below which a tenant's records can be leased. A full window takes no more."""
+        return next_offset if self._capacity() >= limit else min(next_offset, self._shared.window.end)
+
+    def _choose_oldest(self, priority: int, limit: int, next_offset: int, ranges_max: int) -> list[Range]:
+        shared = self._shared
+        chosen = shared.window.ready.take(priority, limit, ranges_max)
+        if priority:
             return self._reserve(chosen, ranges_max)
         left = min(limit - sum([last - first + 1 for first, last in chosen]), self._capacity())
         offset = shared.window.end
@@ -121,7 +176,7 @@ class LeaseSelector:
 
     def _choose_head(self, next_offset: int) -> list[Range]:
         window = self._shared.window
-        if window.ready.count < 2 or not len(window.attributes.groups):
+        if window.ready.count < 2 or not len(window.attributes.groups) or self._shared.fair is not None:
             return self.choose(1, next_offset)
         offsets = (offset for first, last in window.ready for offset in range(first, last + 1))
         heads = ((offset, window.runs(offset, offset)[0][2].deliveries > 0) for offset in offsets)
@@ -147,6 +202,8 @@ class LeaseSelector:
             shared.window.reserved.remove(first, last)
             if first < shared.window.end and not all_leased:
                 shared.window.offer(first, last)
+            if shared.fair is not None and last >= shared.window.end:
+                shared.fair.backlogs.on_available(first, last)
 
     def _within_budget(self, chosen: list[Range], budget: int) -> list[Range]:
         """Cut `chosen` so that leasing it updates about `budget` stored ranges. The rest stays available."""

@@ -55,6 +55,21 @@ def fit_batch(shared: SharedSubscription, ranges: list[Range], held: int, size: 
     return HIGHEST_OFFSET, size
 
 
+class BatchRoom(Struct):
+    """Applies `fit_batch` to one range after another, in any order of offsets."""
+
+    shared: SharedSubscription
+    held: int
+    size: int
+
+    def admit(self, first: int, last: int) -> int:
+        """Add the records that fit, and return their number."""
+        end, self.size = fit_batch(self.shared, [(first, last)], self.held, self.size)
+        count = min(end, last + 1) - first
+        self.held += count
+        return count
+
+
 class Isolation(Struct):
     """Limits deliveries to one consumer so that it processes each suspected poison message alone."""
 

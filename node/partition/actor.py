@@ -202,6 +202,8 @@ class Partition(Actor):
         """
         if self.leader is not None:
             self.leader.upgrade_priorities()
+            if self.publishes.has_sqs_groups or self.topic.settings.rules.delayed_retry.type:  # both need LEVEL_9
+                self.post(SettingsChanged(), always=True)
         length = self.publishes.length.limit = length_limit_of(self.topic.settings, self._context.features())
         limits = admission_limits(limits_of(self.topic.settings, self._context.cluster_settings()), length)
         if limits != self.admission.limits:

@@ -12,6 +12,7 @@ from cluster.admission.limits import Backlog
 from node.delivery.inflight_window import WINDOW_LIMIT, InflightWindow
 from node.delivery.record_state import DEAD_LETTER_PENDING, DELAYED, HELD, RETURNED, UNDELIVERED
 from node.partition.actor import Partition
+from node.partition.consuming.tenant_scan import TENANT_LIMIT
 from node.state.redis.stream_groups import StreamGroup
 from plait.wire.errors import Unavailable
 
@@ -74,9 +75,16 @@ def report_delivery(partition: Partition, name: str, now_ms: int) -> DeliveryRep
     if is_full and window.end < min(state.last_stable_offset, window.filtered_until):
         cause = f"new messages wait while {window.outstanding:,} are unacknowledged or wait for a retry"
         stuck.append(limit_code(WINDOW_LIMIT, cause))
+    if shared.fair is not None and (limit := _tenant_limit(partition, name)):
+        stuck.append(limit_code(TENANT_LIMIT, f"newer messages cannot overtake the backlog, because {limit}"))
     if code := _diagnose(partition, name, report, idle_ms, now_ms):
         stuck.append(code)
     return report
+
+
+def _tenant_limit(partition: Partition, name: str) -> str:
+    scans = partition.leader.tenant_scans if partition.leader is not None else None
+    return scans.by_subscription[name].limit() if scans is not None else ""
 
 
 def _diagnose(partition: Partition, name: str, report: DeliveryReport, idle_ms: int, now_ms: int) -> str:

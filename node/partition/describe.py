@@ -14,6 +14,7 @@ from cluster.catalogue.topics import Topic
 from cluster.model.subscription_settings import non_default_settings
 from cluster.model.topic_settings import local_retention, settings_to_mapping
 from cluster.policies.settings import Overlay
+from node.delivery.fairness.fair_order import BUSIEST_TENANTS
 from node.partition.actor import Partition
 from node.partition.delivery_report import is_disk_full, report_delivery
 from node.state.machine import QUEUE_SUBSCRIPTION
@@ -86,10 +87,39 @@ def leader_stats(partition: Partition) -> PartitionStats:
         stats.partition["disk_full"] = True
     if limits := partition.limits.codes():
         stats.partition["limits"] = limits
+    if tenants := _tenant_fields(partition):
+        stats.partition["tenants"] = tenants
     now_ms = partition.log_time_ms(partition.host.clock.monotonic_ns())
     reports = {name: report_delivery(partition, name, now_ms) for name in stats.shared}
     attended = frozenset(name for name, each in reports.items() if each.consumers)
     return replace(stats, stuck={name: each.stuck for name, each in reports.items()}, attended=attended)
+
+
+def _tenant_fields(partition: Partition) -> dict[str, list[dict[str, Any]]]:
+    """Describe the busiest tenants of each fair subscription."""
+    found = {}
+    for name, shared in partition.state.shared.items():
+        if shared.fair is not None:
+            found[name] = [
+                {"tenant": each.name.decode(errors="backslashreplace"), "ready": each.ready, "leased": each.leased}
+                for each in shared.fair.busiest()
+            ]
+    return found
+
+
+def _busiest_tenants(partitions: Sequence[PartitionStats], subscription: str) -> dict[str, Any]:
+    """Return the field `tenants`, summed over the partitions, or nothing if the subscription is not fair."""
+    reports = [stats.partition.get("tenants", {}).get(subscription) for stats in partitions]
+    if all(report is None for report in reports):
+        return {}
+    ready: Counter[str] = Counter()
+    leased: Counter[str] = Counter()
+    for report in reports:
+        for each in report or ():
+            ready[each["tenant"]] += each["ready"]
+            leased[each["tenant"]] += each["leased"]
+    busiest = (ready + leased).most_common(BUSIEST_TENANTS)
+    return {"tenants": [{"tenant": name, "ready": ready[name], "leased": leased[name]} for name, _ in busiest]}
 
 
 def _tier_fields(partition: Partition) -> dict[str, int]:
@@ -158,6 +188,7 @@ def describe_topic(topic: Topic, partitions: Sequence[PartitionStats]) -> dict[s
         "settings": settings_to_mapping(topic.settings),
         "partitions_detail": [stats.partition for stats in partitions],
         **({"discarded": _discarded(partitions, QUEUE_SUBSCRIPTION)} if topic.kind == "queue" else {}),
+        **_busiest_tenants(partitions, QUEUE_SUBSCRIPTION),
         **(_policies(topic.overlay) if topic.overlay else {}),
     }
 
@@ -225,6 +256,7 @@ def _topic_subscription_fields(
         "positions": [[number, floor] for number, floor, _ in progress],
         "trimmed_records": sum(trimmed for _, _, trimmed in progress),
         "discarded": _discarded(partitions, shared.name),
+        **_busiest_tenants(partitions, shared.name),
         "durable": shared.settings.durable,
         "settings": non_default_settings(shared.settings),
     }

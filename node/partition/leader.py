@@ -23,6 +23,7 @@ from node.partition.consuming.orphaned_leases import OrphanedLeases
 from node.partition.consuming.pull_receive import CancelReceive, Receive, ReceiveHandler
 from node.partition.consuming.queue_lifecycle import QueueLifecycle
 from node.partition.consuming.subscription_sync import SubscriptionSync
+from node.partition.consuming.tenant_scan import TenantScans
 from node.partition.context import PartitionContext
 from node.partition.dead_letters.movers import Movers
 from node.partition.log_clock import LogClock
@@ -115,6 +116,7 @@ class PartitionLeader:
         "_stopped",
         "_term",
         "proposals",
+        "tenant_scans",
     )
 
     def __init__(self, replica: LeaderReplica, context: PartitionContext, term: int) -> None:
@@ -145,6 +147,7 @@ class PartitionLeader:
         self._orphans = OrphanedLeases(state, context.is_up, context.has_exited)
         self._receives: ReceiveHandler | None = None  # created by the first pull receive
         self._ack_delay = AckDelay()
+        self.tenant_scans: TenantScans | None = None  # created for the first fair subscription
 
     def _partition_count(self) -> int:
         return len(self._replica.topic.groups)
@@ -174,6 +177,7 @@ class PartitionLeader:
         self._orphans.check(self._publishes.log_time_ms)
         self._set_task_term(self._term)
         self.upgrade_priorities()
+        self._poll_tenants()
         replica.schedule_turn()
 
     def stop(self, error: PlaitError, now_ns: int) -> None:
@@ -185,6 +189,17 @@ class PartitionLeader:
         self._dispatcher.fail(error)
         self._lifecycle.set_term(0, 0, alone=True)
         self._set_task_term(0)
+        if self.tenant_scans is not None:
+            self.tenant_scans.stop()
+
+    def _poll_tenants(self) -> None:
+        if self.tenant_scans is None:
+            replica = self._replica
+            self.tenant_scans = TenantScans(self._state, replica.log, self._context, replica.schedule_turn)
+        self.tenant_scans.poll()
+        self._state.may_be_fair = bool(self.tenant_scans.by_subscription)
+        if not self._state.may_be_fair:
+            self.tenant_scans = None
 
     def _set_task_term(self, term: int) -> None:
         replica = self._replica
@@ -238,6 +253,8 @@ class PartitionLeader:
                 if ack_delay.acks and type(message) not in (Poll, Alarm):
                     ack_delay.end()
                 self._handle_message(message, now_ns)
+        if self._publishes.has_new_sqs_groups:
+            self._configure()
         if (receives := self._receives) is not None:
             receives.offer_credit()
         has_more = self._grant()
@@ -260,6 +277,8 @@ class PartitionLeader:
         self._lifecycle.poll()
         if self._state.topic_subscriptions or self._state.subscriptions_changed:
             self._replica.subscription_sync.poll()
+        if self._state.may_be_fair:
+            self._poll_tenants()
         dispatcher, publishes = self._dispatcher, self._publishes
         has_work = dispatcher.needs_turn(publishes.proposed_next) if self._receives is None else dispatcher
         if has_work or publishes.proposals or self.proposals.commands:
@@ -358,7 +377,11 @@ class PartitionLeader:
     def _configure(self, _: Any = None) -> None:
         """Replicate the queue's settings, and check again afterwards in case they changed in the meantime."""
         if not self._stopped:
-            commands = configure_commands(self._replica.topic, self._state, self._context)
+            publishes = self._publishes
+            publishes.has_new_sqs_groups = False
+            commands = configure_commands(
+                self._replica.topic, self._state, self._context, publishes.has_sqs_groups
+            )
             for command in commands:
                 self.proposals.add(command, self._configure if command is commands[-1] else ignore_result)
 

@@ -26,7 +26,7 @@ from cluster.model.features import LEVEL_7
 from cluster.model.topic_settings import Overflow, QueueSettings, Settings
 from node.delivery.attributes import RecordAttributes
 from node.delivery.body_sizes import BodySizes
-from node.delivery.record_state import RETURNED
+from node.delivery.record_state import DELAYED, RETURNED
 from node.delivery.subscription import SharedSubscription
 from node.dispatch.command_chunks import QueuedCommand
 from node.dispatch.lease_selector import LeaseSelector
@@ -162,6 +162,11 @@ class LengthLimiter:
         size_bytes = self._ready_bytes(end) - self._head_bytes(credit, end) if records else 0
         if limit.counts_dead_letters and (waiting := self._state.outbox.records):
             records, size_bytes = records + waiting, size_bytes + waiting * self._state.mean_record_bytes()
+        if self._shared.rules.retry_type:  # as in RabbitMQ, messages that wait for a retry take up room
+            window = self._shared.window
+            retries = max(0, window.counts[DELAYED] - window.attributes.schedule.records)
+            records += retries
+            size_bytes += retries * self._state.mean_record_bytes()
         if not limit.is_exceeded_by(records + count, size_bytes + sum(sizes)):
             return
         for index, size in enumerate(sizes or repeat(0, count)):
@@ -254,7 +259,7 @@ class LengthLimiter:
         """Reserve the records by which the queue is too long, and return the commands that remove them."""
         if self.limit is None or not self.must_evict(end):
             return []
-        limit, shared, selector = self.limit, self._shared, LeaseSelector(self._shared)
+        limit, shared, selector = self.limit, self._shared, LeaseSelector(self._shared, is_fair=False)
         records, size_bytes = self.ready_records(end), self._ready_bytes(end)
         commands: list[QueuedCommand] = []
         while len(commands) < EVICTIONS_PER_TURN_MAX:

@@ -33,6 +33,7 @@ from node.records.delivery_options import (
 )
 from node.records.entries import KEEPS_PRODUCERS, KEEPS_SENDERS, KIND_BATCH, PRODUCER, encode_batch
 from node.records.redis.stream_ids import ID_MAX
+from node.records.tenants import may_have_sqs_groups
 from node.records.validation import INLINE_PARSE_RECORDS, check_keys
 from node.state.commands import queues
 from node.state.dead_letter_outbox import OUTBOX_PRODUCERS, ROUTED_PRODUCERS
@@ -135,7 +136,9 @@ class PublishHandler:
         "cluster_is_restoring",
         "evict",
         "features",
+        "has_new_sqs_groups",
         "has_spare_memory",
+        "has_sqs_groups",
         "is_importing",
         "is_in_grace_period",
         "is_loading",
@@ -176,6 +179,10 @@ class PublishHandler:
         self.is_loading = False
         """See `Topic.is_loading`."""
         self.cluster_is_restoring: Callable[[], bool] = lambda: False
+        self.has_sqs_groups = False
+        """Whether a batch had a MessageGroupId, which makes a standard queue fair."""
+        self.has_new_sqs_groups = False
+        """Set together with that, and cleared once the leader has updated the queue's rules."""
         self.term = 0
         """The leader's Raft term, which each batch stores as its leader epoch."""
         self._name = name
@@ -276,6 +283,8 @@ class PublishHandler:
         client are still being checked, which this one must not overtake.
         """
         if self.settings is not None:
+            if self.settings.rules.has_strict_priorities:
+                return partial(parse_options, publish.batch, publish.header, finds_zero=True)
             if not queued and has_no_options(publish.batch, publish.header):
                 publish.header_options = []
                 return None
@@ -603,6 +612,9 @@ class PublishHandler:
             publish.options = option_runs_of(publish.batch, publish.header, settings, publish.header_options)
         except PlaitError as error:
             return error
+        is_from_producer = publish.producers or 0 <= publish.header.producer_id < OUTBOX_PRODUCERS
+        if not (self.has_sqs_groups or is_from_producer or settings.rules.by_amqp):
+            self.has_sqs_groups = self.has_new_sqs_groups = may_have_sqs_groups(publish.batch)
         state = self._state
         if not publish.options:
             return None

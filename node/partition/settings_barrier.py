@@ -13,7 +13,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from cluster.catalogue.topics import Topic
-from cluster.model.features import LEVEL_6
+from cluster.model.features import LEVEL_6, LEVEL_9
 from cluster.model.topic_settings import QueueSettings, has_dead_letter_target
 from node.delivery.record_state import Rules
 from node.partition.context import PartitionContext
@@ -21,6 +21,7 @@ from node.raft_groups.controlled_shutdown import choose_successor
 from node.state.commands import dead_letters, queues
 from node.state.dead_letter_outbox import VIA_EXCHANGE
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
+from plait.wire.tenants import BY_SQS_GROUP, SQS_FIFO_SUFFIX
 from replication.group.driver import Group
 from replication.machine.interface import RoleChange
 
@@ -74,7 +75,9 @@ class SettingsBarrier:
             on_ready(change)
 
 
-def configure_commands(topic: Topic, state: PartitionState, context: PartitionContext) -> list[list[Any]]:
+def configure_commands(
+    topic: Topic, state: PartitionState, context: PartitionContext, has_sqs_groups: bool = False
+) -> list[list[Any]]:
     """Build the commands that bring a queue's replicated rules and dead-letter target in line with its settings.
 
     The list is empty if the state was configured from a newer catalogue than this node has.
@@ -90,6 +93,15 @@ def configure_commands(topic: Topic, state: PartitionState, context: PartitionCo
     keeps = settings.rules.keeps_unmoved and context.features() >= LEVEL_6
     if keeps and settings.dead_letter and context.topic(settings.dead_letter) is None:
         rules = rules._replace(max_deliveries=0)
+    if context.features() >= LEVEL_9:
+        retry = settings.rules.delayed_retry
+        rules = rules._replace(
+            fair_by=settings.fair_by or _default_fair_by(topic, state, has_sqs_groups),
+            strict_priorities=settings.rules.has_strict_priorities,
+            retry_type=retry.type,
+            retry_min_ms=retry.min_ms,
+            retry_max_ms=retry.max_ms,
+        )
     commands: list[list[Any]] = []
     if rules != state.shared[QUEUE_SUBSCRIPTION].rules:
         commands.append(queues.configure(QUEUE_SUBSCRIPTION, rules.encoded()))
@@ -97,3 +109,9 @@ def configure_commands(topic: Topic, state: PartitionState, context: PartitionCo
     if commands or target != outbox.target.queue or (outbox.has_head and not target):
         commands.append(dead_letters.set_target(target, version, *([True] if keeps else ())))
     return commands
+
+
+def _default_fair_by(topic: Topic, state: PartitionState, has_sqs_groups: bool) -> str:
+    """A standard queue is fair from its first MessageGroupId on. Until then, no leader reads its backlog."""
+    has_sqs_groups |= state.shared[QUEUE_SUBSCRIPTION].rules.fair_by == BY_SQS_GROUP
+    return BY_SQS_GROUP if has_sqs_groups and not topic.name.endswith(SQS_FIFO_SUFFIX) else ""

@@ -12,12 +12,16 @@ from itertools import pairwise
 from typing import NamedTuple
 
 from cluster.model.features import FEATURES, LEVEL_7
+from cluster.model.rules import strict_level
 from cluster.model.topic_settings import QueueSettings
 from node.delivery.attributes import RecordAttributes
 from node.records.decompress import DECODED_BYTES_MAX, INLINE_BYTES_MAX
+from plait.wire.amqp.properties import decode_properties
+from plait.wire.amqp.tables import MALFORMED
 from plait.wire.batch import BatchHeader, as_bytes, header_runs, read_headers, sections
 from plait.wire.errors import BadRequest
 from plait.wire.headers.delivery import GROUP, ONCE, PREFIX, PRIORITY, PRIORITY_MAX, Delivery, read_delivery
+from plait.wire.headers.protocols import AMQP_PROPERTIES
 from plait.wire.queue_arguments import AMQP_PRIORITY
 from replication.runtime.environment import Buffer
 
@@ -32,9 +36,11 @@ class OptionRun(NamedTuple):
     """The priority that an AMQP publisher gave them, which replaces that of `delivery`; or 0."""
     message_id: str = ""
     """The MESSAGE_ID header of a record with a deduplication id."""
+    has_zero_priority: bool = False
+    """Whether an AMQP publisher gave them priority 0, instead of none. Only strict priorities need to know."""
 
 
-OptionCache = dict[bytes, tuple[Delivery, int, str]]
+OptionCache = dict[bytes, tuple[Delivery, int, str, bool]]
 """Parsed options by encoded headers, which most records share."""
 
 MESSAGE_ID = "sqs.id"
@@ -57,9 +63,10 @@ def option_runs_of(
 
     `parsed` is an earlier result of `parse_options`, if any. Raises BadRequest or BatchInvalid.
     """
-    found = parse_options(batch, header, DECODED_BYTES_MAX) if parsed is None else parsed
-    timed = settings.delay_ms or settings.message_ttl_ms is not None
-    return found or ([OptionRun(0, header.last_offset_delta, NO_OPTIONS)] if timed else [])
+    is_strict = settings.rules.has_strict_priorities
+    found = parse_options(batch, header, DECODED_BYTES_MAX, finds_zero=is_strict) if parsed is None else parsed
+    has_defaults = settings.delay_ms or settings.message_ttl_ms is not None or is_strict
+    return found or ([OptionRun(0, header.last_offset_delta, NO_OPTIONS)] if has_defaults else [])
 
 
 def has_no_options(batch: Buffer, header: BatchHeader) -> bool:
@@ -73,17 +80,23 @@ def _names_option(data: bytes) -> bool:
 
 
 def parse_options(
-    batch: Buffer, header: BatchHeader, max_decoded_bytes: int, cache: OptionCache | None = None
+    batch: Buffer,
+    header: BatchHeader,
+    max_decoded_bytes: int,
+    cache: OptionCache | None = None,
+    *,
+    finds_zero: bool = False,
 ) -> list[OptionRun] | None:
     """Parse the delivery options in a batch's headers, decompressing at most `max_decoded_bytes`.
 
     With a limit below DECODED_BYTES_MAX, returns None if parsing would be too slow for the event loop.
+    `finds_zero` asks for `OptionRun.has_zero_priority`.
     """
     found: list[OptionRun] = []
     start = 0
     for body, section in sections(batch, header, max_decoded_bytes):
         runs = [(0, b"\0")]
-        if _names_option(as_bytes(body)):
+        if finds_zero or _names_option(as_bytes(body)):
             if header.count > INLINE_PARSE_RECORDS and max_decoded_bytes < DECODED_BYTES_MAX:
                 return None
             runs = header_runs(body, section.count)
@@ -91,20 +104,21 @@ def parse_options(
             return []
         if max_decoded_bytes < DECODED_BYTES_MAX and sum(len(each) for _, each in runs) > INLINE_HEADER_BYTES:
             return None
-        _add_options(found, [(start + first, each) for first, each in runs], start + section.count, cache)
+        in_batch = [(start + first, each) for first, each in runs]
+        _add_options(found, in_batch, start + section.count, cache, finds_zero)
         start += section.count
     return [] if found == [OptionRun(0, header.count - 1, NO_OPTIONS)] else found
 
 
 def _add_options(
-    found: list[OptionRun], runs: list[tuple[int, bytes]], end: int, cache: OptionCache | None
+    found: list[OptionRun], runs: list[tuple[int, bytes]], end: int, cache: OptionCache | None, finds_zero: bool
 ) -> None:
     """Append the options of the (first index, encoded headers) runs, of which the last stops before `end`."""
     cache = {} if cache is None else cache
     for (first, headers), (stop, _) in pairwise((*runs, (end, b""))):
         options = cache.get(headers)
         if options is None:
-            options = cache[headers] = _read(headers, first)
+            options = cache[headers] = _read(headers, first, finds_zero)
         if options[0].dedup:  # each record is deduplicated separately
             found.extend(OptionRun(index, index, *options) for index in range(first, stop))
         elif found and found[-1][2:] == options:
@@ -113,7 +127,7 @@ def _add_options(
             found.append(OptionRun(first, stop - 1, *options))
 
 
-def _read(headers: bytes, index: int) -> tuple[Delivery, int, str]:
+def _read(headers: bytes, index: int, finds_zero: bool) -> tuple[Delivery, int, str, bool]:
     pairs = read_headers(headers)
     try:
         delivery = read_delivery(pairs) or NO_OPTIONS
@@ -124,7 +138,15 @@ def _read(headers: bytes, index: int) -> tuple[Delivery, int, str]:
     message_id = bytes(dict(pairs).get(MESSAGE_ID) or b"")[:MESSAGE_ID_BYTES] if delivery.dedup else b""
     # A native client that republishes a message with another priority may have copied the header.
     amqp_priority = amqp_priority if min(amqp_priority, PRIORITY_MAX) == delivery.priority else 0
-    return delivery, amqp_priority, message_id.decode(errors="replace")
+    is_zero = finds_zero and not delivery.priority and _has_zero_priority(dict(pairs).get(AMQP_PROPERTIES))
+    return delivery, amqp_priority, message_id.decode(errors="replace"), is_zero
+
+
+def _has_zero_priority(properties: bytes | None) -> bool:
+    try:
+        return properties is not None and decode_properties(properties).get("priority") == b"\0"
+    except MALFORMED:  # a native client can store any header
+        return False
 
 
 def resolve_attributes(
@@ -132,9 +154,12 @@ def resolve_attributes(
 ) -> Iterator[RecordAttributes]:
     """Combine delivery options with queue defaults, turning delays and TTLs into absolute log times."""
     level_of = settings.rules.priority_level if features >= LEVEL_7 else settings.rules.scaled_priority_level
-    for first, last, delivery, amqp_priority, message_id in option_runs:
+    for first, last, delivery, amqp_priority, message_id, has_zero_priority in option_runs:
         priority = min(delivery.priority, settings.max_priority)
-        if amqp_priority:
+        if settings.rules.has_strict_priorities:
+            given = amqp_priority or delivery.priority
+            priority = strict_level(given if given or has_zero_priority else None)
+        elif amqp_priority:
             priority = level_of(amqp_priority, settings.max_priority)
         delay_ms = delivery.delay_ms
         if delay_ms is None:

@@ -95,6 +95,8 @@ class PartitionState:
         """For a topic, the additional state of each subscription in `shared`."""
         self.subscriptions_changed = False
         """Set when a subscription is created, replaced or deleted. The partition clears it after reacting."""
+        self.may_be_fair = False
+        """Set when a subscription's rules change. The leader clears it unless one has `fair_by`."""
         if is_queue:
             self.shared[QUEUE_SUBSCRIPTION] = SharedSubscription(0)
         self.transactions = Transactions(self.is_queue, self.shared, self.dedup)

@@ -211,6 +211,31 @@ class RangeSet:
         self._changed(block)
         return added
 
+    def append(self, first: int, last: int) -> int:
+        """Like `add`, but faster for a range that follows all others after a gap."""
+        edges = self._blocks[-1]
+        if not self._count or first <= edges[-1] or len(edges) >= BLOCK_EDGES_MAX:
+            return self.add(first, last)
+        edges.append(first)
+        edges.append(last + 1)
+        self._count += last - first + 1
+        return last - first + 1
+
+    def remove_below(self, offset: int) -> int:
+        """Like `remove(0, offset - 1)`, but faster."""
+        before = self._count
+        while self._count and (edges := self._blocks[0])[0] < offset:
+            at = bisect_right(edges, offset)
+            if at % 2:  # `offset` is inside a range
+                at -= 1
+                self._count -= offset - edges[at]
+                edges[at] = offset
+            self._count -= sum(edges[1:at:2]) - sum(edges[0:at:2])
+            del edges[:at]
+            if not edges:
+                self._changed(0)
+        return before - self._count
+
     def remove(self, first: int, last: int) -> int:
         """Remove a range, and return the number of offsets removed."""
         if first > last or not self._count:

@@ -69,6 +69,11 @@ class Description:
         return dict(self.details.get("discarded", {}))
 
     @property
+    def tenants(self) -> list[dict[str, Any]]:
+        """The busiest tenants of a fair queue, each with `tenant`, `ready` and `leased`."""
+        return list(self.details.get("tenants", ()))
+
+    @property
     def unavailable(self) -> list[int]:
         """The partitions that have no leader, because most of their nodes are down."""
         return list(self.details.get("unavailable", ()))

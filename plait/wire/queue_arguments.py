@@ -15,6 +15,7 @@ from typing import Any
 from plait.wire.errors import SettingInvalid
 from plait.wire.headers.delivery import PRIORITY_MAX
 from plait.wire.setting_limits import DELIVERIES_MAX, QUANTITY_MAX, REPLICAS_MAX
+from plait.wire.tenants import FAIR_BY_FORMS, is_valid_fair_by
 
 ATTRIBUTE_PREFIX = "amqp."
 """Prefix of the queue attributes that record the declaration."""
@@ -47,13 +48,16 @@ _CHOICES = {
     "x-overflow": (("drop-head", "reject-publish", "reject-publish-dlx"), "invalid_overflow"),
     "x-dead-letter-strategy": (("at-most-once", "at-least-once"), "invalid_dlx_strategy"),
 }
-_TEXTS = ("x-dead-letter-exchange", "x-dead-letter-routing-key", "x-max-age")
-ARGUMENTS = (*_CHOICES, *_INTEGERS, *_TEXTS, "x-single-active-consumer")
-"""The arguments that have an effect."""
+_TEXTS = ("x-dead-letter-exchange", "x-dead-letter-routing-key", "x-max-age", "x-fair-by")
+_BOOLEANS = ("x-single-active-consumer", "x-strict-priorities")
+ARGUMENTS = (*_CHOICES, *_INTEGERS, *_TEXTS, *_BOOLEANS)
+"""The arguments that are validated. Of the others, only those of delayed retry have an effect."""
+_EXTENSIONS = {"x-fair-by": "fair_by", "x-strict-priorities": "strict_priorities"}
+"""Plait's own arguments, with their settings. They are set only if given, because they need feature level 9."""
 _GROUP_SIZE_OF = {"quorum": "x-quorum-initial-group-size", "stream": "x-initial-cluster-size"}
 _STREAM_ARGUMENTS = ("x-queue-type", "x-max-age", "x-max-length-bytes", "x-consumer-timeout")
-_NEVER_COMPARED = ("x-consumer-timeout", "x-dead-letter-strategy")
-"""RabbitMQ does not compare the first when a queue is declared again, and Plait 0.1 did not record the second."""
+_NEVER_COMPARED = ("x-consumer-timeout", "x-dead-letter-strategy", *_EXTENSIONS)
+"""Plait 0.1 did not record the strategy, and RabbitMQ does not compare the others in a repeated declaration."""
 _NOT_COMPARED = {"classic": "x-delivery-limit", "quorum": "x-max-priority"}
 """By queue type, the argument that RabbitMQ does not compare because only the other type has it."""
 _SETTING_OF = {
@@ -174,6 +178,7 @@ class Declaration:
             "dead_letter_exchange": get("x-dead-letter-exchange"),
             "dead_letter_routing_key": get("x-dead-letter-routing-key"),
             "expired": "dead-letter" if dead_letters else "drop",
+            **{setting: get(name) for name, setting in _EXTENSIONS.items() if name in self.arguments},
         }
 
     def _limit(self, name: str) -> int | None:
@@ -291,13 +296,15 @@ def _problem(name: str, value: Any) -> str:
         if low <= value <= high:
             return ""
         return f"{{value_{'too_large' if value > high else 'negative' if value else 'zero'},{value}}}"
-    if type(value) is not (bool if name == "x-single-active-consumer" else str):
+    if type(value) is not (bool if name in _BOOLEANS else str):
         return f"{{unacceptable_type,{_type_name(value)}}}"
     if name in _CHOICES and value not in _CHOICES[name][0]:
         choices, problem = _CHOICES[name]
         return f"{problem} {value!r:.40}; use one of {', '.join(choices)}"
     if name == "x-max-age" and not interval_ms(str(value)):
         return "invalid_max_age"
+    if name == "x-fair-by" and not is_valid_fair_by(value):
+        return f"give {FAIR_BY_FORMS}, not {value!r:.40}"
     return ""
 
 

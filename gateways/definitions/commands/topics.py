@@ -9,7 +9,7 @@ from cluster.catalogue.backup import is_exclusive
 from cluster.model.commands import ChangeTopic, Command, CreateTopic, DeleteTopic, ResizeTopic
 from cluster.model.subscription_commands import ChangeSubscription, Subscribe, Unsubscribe
 from cluster.model.subscription_settings import CHANGEABLE, subscription_settings_from
-from cluster.model.topic_settings import settings_to_mapping
+from cluster.model.topic_settings import settings_to_mapping, without_newest_defaults
 from gateways.definitions.places import Place
 from gateways.definitions.schema import Table, convert
 from gateways.definitions.state import State
@@ -28,10 +28,10 @@ def put_topic(state: State, place: Place, body: Any) -> Iterator[Command]:
     new = state.declarations(place).settings(with_dead_letter_key(state, place, body), old)
 
     if topic is None:
-        yield CreateTopic(kind, key, new, 0)
+        yield CreateTopic(kind, key, without_newest_defaults(new), 0)
     elif topic.kind != kind or new["partitions"] < old["partitions"]:
         yield DeleteTopic(key, topic.topic_id, 0)
-        yield CreateTopic(kind, key, new, 0)
+        yield CreateTopic(kind, key, without_newest_defaults(new), 0)
     else:
         changed = {name: value for name, value in new.items() if value != old[name]}
         if "partitions" in changed or "replicas" in changed:

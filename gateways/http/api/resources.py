@@ -71,6 +71,7 @@ async def destination(call: Call, name: str, *, kind: str) -> Json:
         "setting_sources": info and (info.setting_sources or {}),
         "partitions_detail": info and info.partitions_detail,
         "discarded": info and (info.discarded or {}),
+        "tenants": info and (info.tenants or []),
         "detail_error": error,
     }
 

@@ -19,6 +19,7 @@ from cluster.model.topic_settings import (
     check_applicable,
     settings_changed,
     settings_to_mapping,
+    settings_to_store,
 )
 from cluster.policies.settings import may_discard
 from cluster.policies.table import Policies
@@ -108,7 +109,7 @@ class Previews(BrokerService):
         changes = {name: (before[name], value) for name, value in after.items() if value != before[name]}
         with suppress(PlaitError):
             check_features(LEVEL_8, self._catalogue.features)
-            request = ForecastRpc(settings_to_mapping(new or old))
+            request = ForecastRpc(settings_to_store(new or old))
             counts = await self._ask_available(topic, request, len(topic.groups))
             stored, removed, estimated = (
                 sum(each[name] for each in counts.values()) for name in ("stored", "removed", "estimated")

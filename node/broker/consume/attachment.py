@@ -51,6 +51,8 @@ def settle_command(
             return leases.release(subscription, encoded)
         case "return":
             return leases.return_(subscription, encoded, span_ms)
+        case "nack":
+            return leases.nack(subscription, encoded)
         case "reject":
             return leases.reject(subscription, encoded, *([shorten_error(text)] if text else ()))
     if span_ms > LEASE_MS_MAX:

@@ -25,7 +25,7 @@ FILTER_SCAN_BYTES = 1 << 20
 FILTER_RANGES_MAX = 500
 """Maximum record ranges in one filter command."""
 FILTER_AHEAD_RECORDS = 10_000
-"""A filter scan pauses once this many matching records are waiting for delivery."""
+"""A filter scan pauses once this many matching records are waiting for delivery, unless tenants take turns."""
 FILTER_RETRY_MS = 1_000
 """Delay before a filter scan retries after an error."""
 
@@ -74,7 +74,7 @@ class FilterScanner:
         return (
             self._active
             and shared.window.filtered_until < self._end()
-            and ahead < FILTER_AHEAD_RECORDS
+            and (ahead < FILTER_AHEAD_RECORDS or shared.fair is not None)
             and (shared.window.range_count < ranges_max or shared.window.filtered_range_count < ranges_max)
         )
 

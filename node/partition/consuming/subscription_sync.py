@@ -295,7 +295,8 @@ def _rules_of(subscription: Subscription) -> list[Any]:
     settings = subscription.settings
     limit, has_target = settings.max_deliveries or 0, settings.dead_letter is not None
     isolation, max_leased = settings.isolation or "", settings.max_leased or 0
-    return Rules(limit, has_target, False, isolation, max_leased, settings.paused).encoded()
+    fair_by = settings.fair_by or ""
+    return Rules(limit, has_target, False, isolation, max_leased, settings.paused, fair_by=fair_by).encoded()
 
 
 def _offset_of(start: str | int) -> int:

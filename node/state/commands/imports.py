@@ -25,11 +25,12 @@ from node.state.import_progress import ImportProgress
 from node.state.producers import ProducerTable
 from node.state.redis.stream import StreamMarks
 from node.state.redrive import Redrive
-from node.state.subscriptions import NO_FILTER, TopicSubscription
+from node.state.subscriptions import NO_FILTER, QUEUE_SUBSCRIPTION, TopicSubscription
 from node.state.transactions import Transactions
 from node.structures.ranges import normalize, subtract
 from plait.backup_protocol.operations import Origin
 from plait.backup_protocol.tiers import NO_TIER
+from plait.wire.tenants import BY_SQS_GROUP
 from replication.machine.interface import STEP_ITEMS, Range, Steps, gather_steps, run_steps
 
 
@@ -123,7 +124,10 @@ def finish(state: Importable, _: int, log_time_ms: int) -> None:
     imported.outbox.target = state.outbox.target
     _match_subscriptions(imported, state)
     for name, shared in imported.shared.items():
-        shared.set_rules(state.shared[name].rules if name in state.shared else Rules())
+        rules = state.shared[name].rules if name in state.shared else Rules()
+        if name == QUEUE_SUBSCRIPTION and shared.rules.fair_by == BY_SQS_GROUP:  # which is in no setting
+            rules = rules._replace(fair_by=rules.fair_by or BY_SQS_GROUP)
+        shared.set_rules(rules)
     state.adopt(imported)
 
 
@@ -150,7 +154,7 @@ def _decode(restored: Callable[[bytes], Steps[Importable]], snapshot: bytes, end
     state.stream_marks.requests.clear()
     state.stream_groups.forget_requests()
     for shared in state.shared.values():
-        shared.rules = Rules()  # so that no requeue below dead-letters a record
+        shared.rules = Rules(fair_by=shared.rules.fair_by)  # so that no requeue below dead-letters a record
     yield from _end_transactions(state)
     state.outbox = yield from _unsent(state.outbox)
     for subscribed in state.topic_subscriptions.values():

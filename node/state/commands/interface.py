@@ -33,6 +33,7 @@ class State(Protocol):
     shared: dict[str, SharedSubscription]
     topic_subscriptions: dict[str, TopicSubscription]
     subscriptions_changed: bool
+    may_be_fair: bool
     outbox: Outbox
     dedup: DedupTable
     producers: ProducerTable

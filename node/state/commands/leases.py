@@ -128,6 +128,13 @@ def return_(
     return shared.return_(log_time_ms, items, delay_ms) if shared else _all_lost(items)
 
 
+@command(320, since=9, settles=True)
+def nack(state: State, _: int, log_time_ms: int, subscription: str, items: Sequence[LeaseItem], /) -> Settled:
+    """Requeue leased records that have not failed, as AMQP's basic.nack does from RabbitMQ 4.3 on."""
+    shared = state.shared.get(subscription)
+    return shared.return_(log_time_ms, items, has_failed=False) if shared else _all_lost(items)
+
+
 @command(68, since=6, settles=True)
 def release(state: State, _: int, log_time_ms: int, subscription: str, items: Sequence[LeaseItem], /) -> Settled:
     """Requeue leased records without counting the delivery."""

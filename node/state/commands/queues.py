@@ -19,9 +19,10 @@ QueueLimits = tuple[int | None, int | None]
 
 @command(13)
 def configure(state: State, _: int, log_time_ms: int, subscription: str, rules: list[Any], /) -> None:
-    """Set a queue's dead-letter rules."""
+    """Set a queue's delivery rules."""
     if subscription in state.shared:
         state.shared[subscription].set_rules(Rules(*rules))
+        state.may_be_fair = True
 
 
 @command(73, since=5)

@@ -42,6 +42,7 @@ def create(
     at = _clamp(state, offset)
     shared = state.shared[name] = SharedSubscription(at)
     shared.rules = Rules(*rules)
+    state.may_be_fair = True
     state.topic_subscriptions[name] = TopicSubscription(subscription_id, shared, at if has_filter else NO_FILTER)
     state.transactions.reset_subscription(name)
     state.subscriptions_changed = True
@@ -70,6 +71,7 @@ def configure(
     shared, outbox, budget = subscription.shared, subscription.outbox, DISCARD_RUNS_MAX
     if version > outbox.target.version:
         shared.rules = Rules(*rules)
+        state.may_be_fair = True
         outbox.set_subscription_target(queue, version)
     while outbox and not outbox.target.queue and budget > 0:
         dropped = outbox.pop()

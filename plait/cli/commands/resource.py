@@ -138,6 +138,7 @@ async def describe(client: Client, options: Options, kind: Kind, name: str) -> N
         print_line(line)
     if kind == "queue" and found.discarded:
         print(f"\ndiscarded: {format_discards(found.discarded)}")
+    print_tenants(found.tenants)
     if subscriptions:
         print()
         print_table([_subscription(each) for each in subscriptions], ("subscription", "kind", "lag", "discarded"))
@@ -244,6 +245,13 @@ def _nodes(nodes: Sequence[int] | None) -> str | None:
 def _subscription(found: Mapping[str, Any]) -> dict[str, Any]:
     lag = warnings.backlog_of(found)
     return {**found, "lag": lag, "discarded": format_discards(found.get("discarded", {}))}
+
+
+def print_tenants(tenants: Sequence[Mapping[str, Any]]) -> None:
+    if tenants:
+        rows = [{**each, "tenant": each["tenant"] or "(none)"} for each in tenants]
+        print()
+        print_table(rows, ("tenant", "ready", "leased"), "busiest tenants")
 
 
 def format_discards(counts: Mapping[str, int]) -> str | None:

@@ -21,6 +21,7 @@ from plait.cli.commands.resource import (
     format_discards,
     format_setting,
     parse_setting,
+    print_tenants,
     warn_missing_dead_letter_queue,
 )
 from plait.cli.commands.subscription_admin import pause, purge, resume
@@ -106,6 +107,7 @@ async def describe(
     else:
         print_table([_row(each) for each in found], COLUMNS)
         for each in found:
+            print_tenants(each.get("tenants", ()))
             print_stuck(each.get("stuck", ()), f"subscription {name}")
     warn_failures(found)
     warn_missing_targets(found)
@@ -120,6 +122,7 @@ def create(
     from_: Annotated[str | None, Parameter(name="--from", metavar="POSITION")] = None,
     max_deliveries: int | None = None,
     dead_letter: QueueName | None = None,
+    fair_by: str | None = None,
     filters: FilterFlags = FilterFlags(),  # noqa: B008 - frozen
     options: Options = DEFAULT_OPTIONS,
 ) -> int:
@@ -140,10 +143,17 @@ def create(
         Delivery attempts before a message is dead-lettered, or dropped without --dead-letter. Default unlimited.
     dead_letter
         Name of the dead-letter queue.
+    fair_by
+        Let tenants take turns. Where a message names its tenant: key or header:NAME.
     """
     try:
         start = parse_position(from_) or "beginning"
-        flags = {"max_deliveries": max_deliveries, "dead_letter": dead_letter, "filter": filters.filter()}
+        flags = {
+            "max_deliveries": max_deliveries,
+            "dead_letter": dead_letter,
+            "fair_by": fair_by,
+            "filter": filters.filter(),
+        }
     except (ValueError, SettingInvalid) as error:
         return usage_error(str(error))
     shared_options: SharedOptions = {key: value for key, value in flags.items() if value is not None}  # type: ignore[assignment]  # the keys match
@@ -169,7 +179,7 @@ def set_(topic: TopicName, name: SubscriptionName, /, *settings: str, options: O
     name
         Subscription name.
     settings
-        NAME=VALUE pairs for max_deliveries, dead_letter, max_leased and isolation. "none" removes one.
+        NAME=VALUE pairs for max_deliveries, dead_letter, max_leased, isolation and fair_by. "none" removes one.
     """
     try:
         values = dict(parse_setting(text) for text in settings)

@@ -95,6 +95,9 @@ class DispatchFlags:
     max_deliver_records_per_s: Annotated[
         int | None, Parameter(help="Delivery rate limit per partition, in messages per second. Default unlimited.")
     ] = None
+    fair_by: Annotated[
+        str | None, Parameter(help="Let tenants take turns. Where a message names its tenant: key or header:NAME.")
+    ] = None
     auto_delete: Annotated[
         bool, Parameter(negative="", help="Delete the queue when its last consumer leaves.")
     ] = False
@@ -109,6 +112,7 @@ class DispatchFlags:
             "single_active_consumer": self.single_active_consumer or NOT_GIVEN,
             "leases": NOT_GIVEN if self.leases is None else self.leases,
             "max_deliver_records_per_s": NOT_GIVEN if rate is None else rate,
+            "fair_by": NOT_GIVEN if self.fair_by is None else self.fair_by,
             "auto_delete": self.auto_delete or NOT_GIVEN,
             "expires_ms": self.expires,
         }

@@ -34,6 +34,8 @@ class SharedOptions(TypedDict, total=False):
     """The dead-letter queue, or its name. Without one, dead letters are discarded."""
     filter: Filter
     """Deliver only matching messages, and treat the rest as acknowledged."""
+    fair_by: str
+    """Let tenants take turns. Says where a message names its tenant: "key" or "header:NAME"."""
 
 
 class SharedConsumer(Consumer):

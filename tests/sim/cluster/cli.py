@@ -14,7 +14,7 @@ from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeRemainingColumn
 
 from tests.sim.cluster.layers import run_any
-from tests.sim.cluster.plan import ALL, LAYERS, TIERING, Plan, draw, layer_of, shrink
+from tests.sim.cluster.plan import ALL, LAYERS, SINGLE_WORKLOADS, Plan, draw, layer_of, shrink
 from tests.sim.cluster.runner import Batch, Journal, Tally, run_batch
 from tests.sim.cluster.sometimes import missed
 
@@ -43,7 +43,10 @@ def _arguments() -> argparse.Namespace:
     parser.add_argument("--plan", help="run the fault plan in this file, as printed by --shrink")
     parser.add_argument("--shrink", action="store_true", help="find the smallest plan that still fails")
     parser.add_argument(
-        "--layer", default=ALL, choices=(*LAYERS, TIERING, ALL), help="the layer to simulate (default: all)"
+        "--layer",
+        default=ALL,
+        choices=(*LAYERS, *SINGLE_WORKLOADS, ALL),
+        help="the layer to simulate (default: all)",
     )
     parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1, help="processes (default: one per core)")
     parser.add_argument("--twice", action="store_true", help="run each seed twice and compare the digests")

@@ -121,7 +121,9 @@ LAYERS = ("groups", "brokers", "fleets", "queues", "gateways")
 ALL = "all"
 """All of them, seed by seed."""
 TIERING = "tiering"
-"""The gateways layer with only that workload."""
+FAIRNESS = "fairness"
+SINGLE_WORKLOADS = (TIERING, FAIRNESS)
+"""Each stands for the gateways layer with only that workload."""
 LONG_MS: Mapping[str, tuple[int, int]] = {
     "lossy": (300, 2_500),
     "slow links": (300, 1_500),
@@ -228,9 +230,9 @@ def layer_of(layers: str, seed: int) -> str:
 
 def draw(seed: int, layer: str = "groups", *, kinds: tuple[str, ...] | None = None) -> Plan:
     """The plan of a seed; `kinds`: of these faults only."""
-    if layer == TIERING:
+    if layer in SINGLE_WORKLOADS:
         plan = draw(seed, "gateways", kinds=kinds)
-        return replace(plan, shape=replace(plan.shape, workload=TIERING))
+        return replace(plan, shape=replace(plan.shape, workload=layer))
     random = Random(f"plan {layer} {seed}")
     shape = _with_depth(_SHAPES[layer](random), layer, seed)
     usual = [kind for kind in KINDS[layer] if kind not in STALE_KINDS]
@@ -285,6 +287,8 @@ def _with_depth(shape: Shape, layer: str, seed: int) -> Shape:
         return replace(shape, workload="logins")
     if layer == "gateways" and seed % 41 == 40:
         return replace(shape, workload="scheduled moves")
+    if layer == "gateways" and seed % 43 == 42:
+        return replace(shape, workload=FAIRNESS)
     if layer == "gateways" and seed > 100 and seed % 10 == 1:
         return replace(shape, workload="wide fanout" if seed % 20 == 1 else "temporary queues")
     if layer == "gateways":

@@ -161,6 +161,7 @@ STATES = {
     "fleets": FLEET_STATES,
     "queues": QUEUE_STATES,
     "gateways": GATEWAY_STATES,
+    "fairness": ("backlog overtaken", "retry delayed", "tenant's message dead-lettered"),
     "tiering": (
         "archived record read",
         "archived record leased",

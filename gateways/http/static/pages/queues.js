@@ -14,6 +14,7 @@ import { Failure, Loaded } from "../components/failure.js";
 import { ListPage } from "../components/list.js";
 import { Partitions } from "../components/partitions.js";
 import { Discarded, Settings } from "../components/settings.js";
+import { Tenants } from "../components/tenants.js";
 import { StuckReasons } from "../components/status.js";
 import { apiUrl } from "../lib/api.js";
 import { count, duration, plural, size } from "../lib/format.js";
@@ -75,6 +76,7 @@ function Details({ path, queue, tab }) {
           <${Chart} title="Backlog" points=${points} lines=${{ backlog: "Backlog", leased: "In flight" }} />
         </div>
         <${Partitions} partitions=${queue.partitions_detail} />
+        <${Tenants} tenants=${queue.tenants} />
         <${Discarded} counts=${queue.discarded} />
       `
     }

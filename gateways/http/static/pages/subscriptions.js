@@ -10,6 +10,7 @@ import { SUBSCRIPTION_COLUMNS, SUBSCRIPTION_KINDS } from "../components/columns.
 import { Failure, Loaded } from "../components/failure.js";
 import { ListPage } from "../components/list.js";
 import { Discarded, Settings } from "../components/settings.js";
+import { Tenants } from "../components/tenants.js";
 import { StuckReasons } from "../components/status.js";
 import { apiUrl } from "../lib/api.js";
 import { count, duration, rate } from "../lib/format.js";
@@ -73,6 +74,7 @@ function Details({ path, subscription, tab }) {
           <${Chart} title="Message rate" points=${points} format=${rate} lines=${{ consume_rate: "Consumed" }} />
           <${Chart} title="Lag" points=${points} lines=${{ backlog: "Lag", leased: "In flight" }} />
         </div>
+        <${Tenants} tenants=${detail?.tenants} />
         <${Discarded} counts=${detail?.discarded} />
         ${
           kind === "stream" &&

@@ -237,3 +237,14 @@ def test_the_java_consumer_and_tool(cluster):
     assert [row[-2:] for row in tool("--describe", "--group", "g") if row[:1] == ["g"]] == [["0", "20"]] * 3
     tool("--delete-offsets", "--group", "g", "--topic", "orders")
     assert tool("--list") == []
+
+
+def test_a_fair_group_acquires_records_of_each_key(group, broker):
+    member = group.member()
+    with broker.native() as client:
+        client.topic(group.name).change_subscription(group.name, fair_by="key")
+    producer = Producer({"bootstrap.servers": group.bootstrap, "compression.type": "lz4"})
+    for key in "a" * 20 + "bb":
+        producer.produce(group.name, b"x" * 100, key)
+    producer.flush(30)
+    assert [offset for offset, _ in member.take(records=4, mode=0)] == [0, 1, 20, 21]

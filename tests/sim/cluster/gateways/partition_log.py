@@ -21,6 +21,8 @@ class PartitionLog:
     def __init__(self, name: str, is_queue: bool, broken: Broken) -> None:
         self.name = name
         self.state = PartitionState(is_queue)
+        self.term = 0
+        """That of the last entry."""
         self.values: list[bytes] = []
         """By offset."""
         self.on_record: Callable[[int], None] = lambda offset: None
@@ -32,6 +34,7 @@ class PartitionLog:
         return self.state.shared[QUEUE_SUBSCRIPTION]
 
     def apply(self, entry: Entry) -> None:
+        self.term = entry.term
         restored = run_steps(PartitionState.restored(self.state.snapshot()))
         results = self.state.apply(entry)
         if _comparable(restored.apply(entry)) != _comparable(results) or _contents(restored) != _contents(

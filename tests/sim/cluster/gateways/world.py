@@ -22,6 +22,7 @@ from tests.sim.cluster.brokers.world import BrokerWorld
 from tests.sim.cluster.gateways.archives import Archives
 from tests.sim.cluster.gateways.consuming import LengthLimits, Visibility
 from tests.sim.cluster.gateways.dead_letter_targets import DeadLetterTargets
+from tests.sim.cluster.gateways.fair_queues import FairQueues
 from tests.sim.cluster.gateways.final_answers import FinalAnswers
 from tests.sim.cluster.gateways.kafka_groups import KafkaGroups
 from tests.sim.cluster.gateways.kafka_transactions import KafkaTransactions
@@ -57,6 +58,7 @@ WORKLOADS = {
     "logins": Logins,
     "archives": Archives,
     "tiering": Tiers,
+    "fairness": FairQueues,
     "policies": Policies,
     "priority upgrade": PriorityUpgrade,
     "quotas": Quotas,

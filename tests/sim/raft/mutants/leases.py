@@ -66,11 +66,11 @@ MUTANTS = (
         "A message that is returned loses its place to those that were never delivered.",
         (
             edit(
-                LeaseSelector.choose,
+                LeaseSelector._choose_oldest,
                 (
-                    "chosen = shared.window.ready.take(limit, ranges_max)",
-                    "chosen = [] if plain and shared.window.end < next_offset "
-                    "else shared.window.ready.take(limit, ranges_max)",
+                    "chosen = shared.window.ready.take(priority, limit, ranges_max)",
+                    "chosen = [] if not priority and shared.window.end < next_offset "
+                    "else shared.window.ready.take(priority, limit, ranges_max)",
                 ),
             ),
         ),

@@ -1,0 +1,99 @@
+"""Each tenant's available records, by priority.
+
+Invariant: every available record in the tenant index is either in its tenant's offsets or in `unlisted`. The
+reverse does not hold. A record that is purged, expires or is leased out of turn stays listed until its tenant's
+turn, so that the state machine need not report it.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from heapq import nlargest
+from operator import attrgetter
+
+from node.delivery.fairness.rotation import Rotation
+from node.delivery.fairness.tenant_index import TenantIndex, TenantStart
+from node.delivery.inflight_window import InflightWindow
+from node.structures.ranges import RangeSet
+
+STEP_RUNS = 1_000
+"""About how many runs of records one step lists, which takes a millisecond or two."""
+SPARE_RECORDS = 1_000
+"""The lists are rebuilt once they have this many records more than twice the unsettled ones."""
+_LISTED = attrgetter("offsets.count")
+
+
+class TenantBacklogs:
+    __slots__ = ("_window", "index", "listed", "rotations", "unlisted")
+
+    def __init__(self, window: InflightWindow) -> None:
+        self._window = window
+        self.index = TenantIndex(window)
+        self.rotations: dict[int, Rotation] = {}
+        """By priority."""
+        self.unlisted = RangeSet()
+        """Records that may have become available, and wait for `list_some`."""
+        self.listed = 0
+        """The records that were listed, less those that have been selected since."""
+
+    @property
+    def tenant_count(self) -> int:
+        return sum([len(each.tenants) for each in self.rotations.values()])
+
+    def add(self, starts: Sequence[TenantStart], end: int) -> None:
+        """Take the tenants of the records below `end`, of which some may be known already."""
+        if end > self.index.end:
+            self.unlisted.add(self.index.end, end - 1)
+            self.index.add(starts, end)
+
+    def on_available(self, first: int, last: int) -> None:
+        self.unlisted.add(first, min(last, self.index.end - 1))
+
+    def list_some(self) -> None:
+        """Add the oldest of the unlisted records to their tenants, if they are available."""
+        window, runs = self._window, self.index.runs
+        budget = STEP_RUNS
+        while budget > 0 and self.unlisted:
+            first, last = next(iter(self.unlisted))
+            end = min(last + 1, runs.chunk_end(first, budget), window.states.chunk_end(first, budget))
+            if window.attributes:
+                end = min(end, window.attributes.chunk_end(first, budget))
+            self.unlisted.remove(first, end - 1)
+            budget -= 1 + runs.changes(first, end - 1) + window.states.changes(first, end - 1)
+            for priority, _ in window.ready.levels():
+                budget -= self._list(priority, first, end)
+
+    def _list(self, priority: int, first: int, end: int) -> int:
+        """Return the number of ranges that were available."""
+        ranges = 0
+        while (available := self._window.next_available(priority, first, end)) is not None:
+            if priority not in self.rotations:
+                self.rotations[priority] = Rotation()
+            self.listed += self.rotations[priority].add(self.index.runs.within(*available))
+            first = available[1] + 1
+            ranges += 1
+        return ranges
+
+    def drop_stale(self) -> None:
+        """Bound the memory of records that left without a turn, as they do in a queue that has no consumers."""
+        for priority in list(self.rotations):
+            if self._window.next_available(priority, 0, self.index.end) is None:
+                del self.rotations[priority]
+        if self.rotations and self.listed > 2 * self.index.unsettled + SPARE_RECORDS:
+            self.rotations.clear()
+            self.on_available(self._window.floor, self.index.end)
+        if not self.rotations:
+            self.listed = 0
+
+    def largest(self, count: int) -> Counter[bytes]:
+        """Estimate the available records of the tenants that have the most."""
+        sizes: Counter[bytes] = Counter()
+        for priority, rotation in self.rotations.items():
+            oldest = self._window.next_available(priority, 0, self.index.end)
+            if oldest is None:
+                continue
+            for tenant in nlargest(count, rotation.tenants.values(), key=_LISTED):
+                tenant.offsets.remove_below(oldest[0])
+                sizes[tenant.name] += tenant.offsets.count
+        return sizes

@@ -1,0 +1,260 @@
+"""Decides whose records a fair queue delivers next. Only the leader has this state, and no guarantee needs it.
+
+Within a priority, tenants take turns, and each gets its oldest records. Two rules refine that:
+
+- A tenant that holds more than its share of the records in flight misses turns. Equal turns alone would let one
+  tenant's slow messages occupy every worker.
+- A tenant whose next record is about to be the oldest anyway cedes its turn to the oldest records. Leasing and
+  reading consecutive records is many times cheaper, so a fast queue of equally busy tenants stays fast.
+
+Both are limited to a number of turns in a row, so no tenant starves.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from msgspec import Struct, field
+
+from node.delivery.fairness.backlogs import TenantBacklogs
+from node.delivery.fairness.rotation import Rotation, Tenant
+from node.delivery.inflight_window import InflightWindow
+from node.structures.ranges import Range, extend
+
+NEAR_ROUNDS = 8
+NEAR_MS = 2_000
+"""A record is near if delivery by age would reach it within NEAR_ROUNDS rounds, and within about this time."""
+NEAR_RECORDS_MIN = 256
+"""If fewer records are near, the queue is slow or small enough for exact turns."""
+FAST_TURN_RECORDS = 4
+"""The least records per turn in a queue that is too fast for exact turns."""
+SKIPPED_TURNS_MAX = 100
+NOISY_SHARE = 0.1
+"""A tenant with a smaller share of the records in flight never misses a turn, as on Amazon SQS."""
+RECOUNT_MS = 50
+"""How often the records in flight are counted by tenant."""
+STEPS_MAX = 2_000
+"""Maximum turns and stale ranges that one selection goes through."""
+BUSIEST_TENANTS = 10
+REPORT_MS = 1_000
+REPORT_TENANTS_MAX = 1_000
+"""With more tenants, the report of the busiest ones is reused for REPORT_MS."""
+
+Admit = Callable[[int, int], int]
+"""Returns how many of the records (first, last) fit into a consumer's batch."""
+
+
+class TenantLoad(NamedTuple):
+    name: bytes
+    ready: int
+    leased: int
+
+
+class Selection(Struct):
+    """The limits and the result of one call of `FairOrder.select`."""
+
+    priority: int
+    records_left: int
+    end: int
+    """No record at or after this offset may overtake others."""
+    budget: int
+    """How many more stored ranges the lease may touch."""
+    admit: Admit | None = None
+    is_blocked: bool = False
+    """Whether the next record must not join this batch. Its tenant keeps the turn."""
+    steps_left: int = STEPS_MAX
+    ranges: list[Range] = field(default_factory=list)
+    """The selected records, in the order of the turns."""
+    oldest_records: int = 0
+    """How many of the oldest available records the caller must add."""
+
+
+class FairOrder:
+    def __init__(self, window: InflightWindow, cost: Callable[[int, int], int], now_ms: Callable[[], int]) -> None:
+        """`cost` estimates the stored ranges that a lease of (first, last) touches."""
+        self._window = window
+        self._cost = cost
+        self._now_ms = now_ms
+        self.backlogs = TenantBacklogs(window)
+        self.first_local = 0
+        """Earlier records are in the archive, where only reading in order is affordable."""
+        self.waits_until_ms = 0
+        """A new leader delivers nothing before this time, unless it has read the tenants of its backlog."""
+        self._takes_suspect = False
+        self._noisy: set[bytes] = set()
+        self._recount_ms = 0
+        self._period = 0  # the current period of NEAR_MS
+        self._selected_now = 0
+        self._selected_before = 0
+        self._report: list[TenantLoad] = []
+        self._report_until_ms = 0
+
+    @property
+    def is_waiting(self) -> bool:
+        return self.waits_until_ms > 0 and self._now_ms() < self.waits_until_ms
+
+    def select(self, selection: Selection) -> None:
+        """Take turns until a limit of `selection` is reached. The caller reserves the records."""
+        wanted = selection.records_left
+        found = self._prepare(selection)
+        if found is None:
+            selection.oldest_records = wanted
+            return
+        rotation, oldest = found
+        near_records = self._near_records(len(rotation.tenants) + wanted)
+        turn_records = max(wanted // len(rotation.tenants), FAST_TURN_RECORDS if near_records else 1)
+        while selection.records_left > 0 and selection.budget > 0 and not selection.is_blocked:
+            tenant = self._next_tenant(rotation, selection, oldest)
+            if tenant is None:
+                if selection.records_left == wanted:  # the rest has not been read or listed yet
+                    selection.oldest_records = wanted
+                break
+            records = min(turn_records, selection.records_left)
+            if self._cedes(tenant, selection, oldest + near_records):
+                selection.oldest_records += records
+                selection.records_left -= records
+            elif not self._take(tenant, selection, records):
+                continue  # it is blocked, or had only stale records
+            tenant.turns_skipped = 0
+            rotation.end_turn()
+        self._selected_now += wanted - selection.records_left
+        self.backlogs.listed -= wanted - selection.records_left
+
+    def next_suspicion(self, priority: int, end: int) -> int | None:
+        """Return how often the next record crashed a consumer, or None if the oldest record is next.
+
+        `select` stops before a suspected poison message, unless this has just reported one.
+        """
+        selection = Selection(priority, 1, end, 1)
+        self._takes_suspect = True
+        if (found := self._prepare(selection)) is None:
+            return None
+        rotation, oldest = found
+        while (tenant := self._next_tenant(rotation, selection, oldest)) is not None:
+            if (head := self._head(tenant, selection)) is not None:
+                suspicion = self._suspicion(head[0])
+                self._takes_suspect = suspicion > 0
+                return suspicion
+            if tenant.offsets:
+                break
+        return None
+
+    def busiest(self) -> list[TenantLoad]:
+        """Estimate which tenants have the most records that are available or in flight."""
+        if self.backlogs.tenant_count > REPORT_TENANTS_MAX and self._now_ms() < self._report_until_ms:
+            return self._report
+        ready = self.backlogs.largest(REPORT_TENANTS_MAX // 10)
+        leased = self.backlogs.index.in_flight()
+        busiest = (ready + leased).most_common(BUSIEST_TENANTS)
+        self._report = [TenantLoad(name, ready[name], leased[name]) for name, _ in busiest]
+        self._report_until_ms = self._now_ms() + REPORT_MS
+        return self._report
+
+    def _prepare(self, selection: Selection) -> tuple[Rotation, int] | None:
+        """Return the tenants that take turns and the oldest available offset, or None to deliver by age."""
+        backlogs = self.backlogs
+        backlogs.list_some()
+        if (unlisted := backlogs.unlisted.first) is not None:  # a tenant's later records must not overtake it
+            selection.end = min(selection.end, unlisted)
+        rotation = backlogs.rotations.get(selection.priority)
+        if rotation is None or not rotation.tenants:
+            return None
+        oldest = self._window.next_available(selection.priority, 0, selection.end)
+        if oldest is None or oldest[0] < self.first_local:
+            return None
+        if len(rotation.tenants) > 1 and self._now_ms() >= self._recount_ms:
+            self._find_noisy(rotation)
+        return rotation, oldest[0]
+
+    def _find_noisy(self, rotation: Rotation) -> None:
+        self._recount_ms = self._now_ms() + RECOUNT_MS
+        counts = self.backlogs.index.in_flight()
+        total = counts.total()
+        allowed = 1 + total * max(NOISY_SHARE, 1 / len(rotation.tenants))
+        self._noisy = {name for name, count in counts.items() if count > allowed}
+
+    def _near_records(self, round_records: int) -> int:
+        """Return how far behind the oldest record a record counts as near, or 0 for exact turns."""
+        period = self._now_ms() // NEAR_MS
+        if period != self._period:
+            self._selected_before = self._selected_now if period == self._period + 1 else 0
+            self._selected_now = 0
+            self._period = period
+        near_records = min(NEAR_ROUNDS * round_records, max(self._selected_before, self._selected_now))
+        if near_records < NEAR_RECORDS_MIN or self._window.suspects:
+            return 0
+        return near_records
+
+    def _next_tenant(self, rotation: Rotation, selection: Selection, oldest: int) -> Tenant | None:
+        """Pass over the tenants that are empty or must miss a turn, and return the one whose turn it is."""
+        while rotation.tenants and selection.steps_left > 0:
+            selection.steps_left -= 1
+            tenant = rotation.current()
+            if tenant.offsets.remove_below(oldest):
+                tenant.turns_ceded = 0
+            if not tenant.offsets:
+                rotation.remove_current()
+            elif tenant.name in self._noisy and self._may_skip(tenant, rotation):
+                tenant.turns_skipped += 1
+                rotation.end_turn()
+            else:
+                return tenant
+        return None
+
+    def _may_skip(self, tenant: Tenant, rotation: Rotation) -> bool:
+        return tenant.turns_skipped < SKIPPED_TURNS_MAX and len(rotation.tenants) > len(self._noisy)
+
+    def _cedes(self, tenant: Tenant, selection: Selection, near_end: int) -> bool:
+        """Decide whether a tenant's turn goes to the oldest records."""
+        first = tenant.offsets.first
+        assert first is not None, "an empty tenant has no turn"
+        if first < near_end and tenant.turns_ceded < NEAR_ROUNDS:
+            tenant.turns_ceded += 1
+            return True
+        return first >= selection.end
+
+    def _take(self, tenant: Tenant, selection: Selection, records: int) -> int:
+        """Add up to `records` of a tenant's oldest records to the selection, and return their number."""
+        taken = 0
+        while taken < records and selection.budget > 0 and (head := self._head(tenant, selection)) is not None:
+            first = head[0]
+            last = self._last_fitting(selection, first, min(head[1], first + records - taken - 1))
+            if last < first:
+                selection.is_blocked = True
+                break
+            tenant.offsets.remove_below(last + 1)
+            extend(selection.ranges, first, last)
+            selection.budget -= self._cost(first, last)
+            taken += last - first + 1
+        selection.records_left -= taken
+        tenant.turns_ceded = 0
+        return taken
+
+    def _head(self, tenant: Tenant, selection: Selection) -> Range | None:
+        """Drop a tenant's stale offsets, and return its first available records below the selection's end."""
+        while tenant.offsets and selection.steps_left > 0:
+            first, last = next(iter(tenant.offsets))
+            available = self._window.next_available(selection.priority, first, selection.end)
+            if available is None:
+                tenant.offsets.remove_below(selection.end)
+                return None
+            if available[0] == first:
+                return first, min(last, available[1])
+            tenant.offsets.remove_below(available[0])
+            selection.steps_left -= 1
+        return None
+
+    def _last_fitting(self, selection: Selection, first: int, last: int) -> int:
+        """Shorten a range, so that a poison message does not fail the others of its batch."""
+        if self._window.suspects:
+            if self._suspicion(first) and not self._takes_suspect:
+                return first - 1
+            last = min(last, self._window.states.chunk_end(first, 0) - 1)
+        if selection.admit is not None:
+            return first + selection.admit(first, last) - 1
+        return last
+
+    def _suspicion(self, offset: int) -> int:
+        state = self._window.states.get(offset)
+        return state.suspicion if state is not None else 0

@@ -1,0 +1,95 @@
+"""The tenant of each unsettled record, as far as the leader has read its log."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+
+from node.delivery.inflight_window import InflightWindow
+from node.structures.ranges import Range
+from node.structures.run_map import RunMap
+
+NO_TENANT = b""
+"""The records that name no tenant count as one tenant."""
+SPARE_RUNS = 1_000
+"""By how many the stored runs may exceed the unsettled records before settled ones are forgotten."""
+SWEEP_GAPS_MAX = 200
+SWEEP_RUNS_MAX = 10_000
+"""One sweep visits at most this many ranges of settled records, and forgets about this many runs."""
+SAMPLED_RUNS_MAX = 500
+"""Maximum runs of leased records that are counted by tenant."""
+
+TenantStart = tuple[int, bytes]
+"""The first offset of consecutive records of one tenant, and that tenant."""
+
+
+class TenantIndex:
+    __slots__ = ("_swept_until", "_window", "end", "runs")
+
+    def __init__(self, window: InflightWindow) -> None:
+        self._window = window
+        self.runs: RunMap[bytes] = RunMap()
+        self.end = 0
+        """The first offset that has not been read."""
+        self._swept_until = 0
+
+    def add(self, starts: Sequence[TenantStart], end: int) -> None:
+        """Extend the index to `end`. An offset that compaction removed gets the tenant of the record before it."""
+        first = self.end
+        tenant = NO_TENANT
+        for offset, next_tenant in starts:
+            if offset > first:
+                self.runs.assign(first, offset - 1, tenant)
+                first = offset
+            tenant = next_tenant
+        self.runs.assign(first, end - 1, tenant)
+        self.end = end
+
+    def next_unsettled(self, offset: int) -> Range:
+        """Return the first unsettled records at or after `offset`. They may not have been published yet."""
+        for first, last, _ in self._window.runs_from(offset):
+            return max(first, offset), last
+        first = max(offset, self._window.end)
+        return first, max(first, self.end)
+
+    @property
+    def unsettled(self) -> int:
+        """An upper bound on the unsettled records in the index."""
+        return self._window.outstanding + max(0, self.end - self._window.end)
+
+    @property
+    def needs_sweep(self) -> bool:
+        return len(self.runs) > self.unsettled + SPARE_RUNS
+
+    def sweep(self) -> None:
+        """Forget some settled records, continuing where the last call stopped."""
+        offset = self._swept_until
+        stop = min(self.end, self.runs.chunk_end(offset, SWEEP_RUNS_MAX))
+        for _ in range(SWEEP_GAPS_MAX):
+            if offset >= stop:
+                break
+            first, last = self.next_unsettled(offset)
+            if offset < first:
+                self.runs.assign(offset, min(first, stop) - 1, None)
+            offset = last + 1 if first < stop else stop
+        self._swept_until = offset if offset < self.end else 0
+
+    def in_flight(self) -> Counter[bytes]:
+        """Count the records that consumers hold, by tenant. Of very many, only the oldest leases are counted."""
+        counts: Counter[bytes] = Counter()
+        budget = SAMPLED_RUNS_MAX
+        for first, last in self._held_ranges():
+            last = min(last, self.runs.chunk_end(first, budget) - 1)
+            runs = self.runs.within(first, last)
+            for low, high, tenant in runs:
+                counts[tenant] += high - low + 1
+            budget -= max(1, len(runs))
+            if budget <= 0:
+                break
+        return counts
+
+    def _held_ranges(self) -> Iterator[Range]:
+        for lease in self._window.leases.by_id.values():
+            for first, last, _ in self._window.runs_of_lease(lease, SAMPLED_RUNS_MAX):
+                yield first, last
+        yield from self._window.reserved

@@ -1,0 +1,247 @@
+"""Reads the tenants of a fair subscription's backlog from the log, for as long as this replica leads.
+
+Nothing of this is replicated. So a change of `fair_by` applies to the stored messages, and followers pay nothing.
+In exchange, a new leader reads its backlog once. Records that it has not read yet wait behind the others.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from functools import partial
+from itertools import islice
+
+import trio
+
+from node.delivery.fairness.fair_order import FairOrder
+from node.delivery.subscription import SharedSubscription
+from node.partition.context import PartitionContext
+from node.records.decompress import INLINE_BYTES_MAX
+from node.records.entries import batch_of
+from node.records.filtering import ScanPacer
+from node.records.tenants import TenantReader
+from node.state.machine import PartitionState
+from node.structures.incremental_free import free_all, free_chunk
+from plait.wire.batch import BatchHeader, batch_records, checked_records, read_header, sections
+from plait.wire.batch.records import Section
+from plait.wire.errors import BatchInvalid, PlaitError
+from replication.machine.interface import Entry
+from replication.runtime.environment import NS_PER_MS, Buffer
+from replication.storage.log import GroupLog
+
+TENANTS_MAX = 100_000
+RUNS_MAX = 10_000_000
+"""The scan pauses at this many waiting tenants, or changes of tenant between consecutive records."""
+TIGHT_MEMORY_RUNS_MAX = 10_000
+"""Replaces RUNS_MAX while the node is short of memory."""
+TENANT_LIMIT = "tenants"
+"""The name of these limits in `describe`."""
+FIRST_SCAN_WAIT_MS = 500
+"""How long deliveries wait for the first scan. It is less than the time that a receive request can wait."""
+READ_BYTES = 256 << 10
+STEP_RECORDS = 1_000
+"""Maximum records that are parsed without yielding to the event loop."""
+RETRY_MS = 5_000
+
+
+class TenantScans:
+    """Starts and stops the scans of one partition during one term."""
+
+    def __init__(
+        self, state: PartitionState, log: GroupLog, context: PartitionContext, schedule_turn: Callable[[], None]
+    ) -> None:
+        self._state = state
+        self._start = partial(TenantScan, state, log, context, schedule_turn)
+        self.by_subscription: dict[str, TenantScan] = {}
+
+    def poll(self) -> None:
+        """Follow the subscriptions' rules, and read any new records."""
+        scans = self.by_subscription
+        for name in [name for name, scan in scans.items() if not scan.serves(self._state.shared.get(name))]:
+            scans.pop(name).stop()
+        for name, shared in self._state.shared.items():
+            if shared.rules.fair_by:
+                if name not in scans:
+                    scans[name] = self._start(shared)
+                scans[name].poll()
+
+    def stop(self) -> None:
+        while self.by_subscription:
+            self.by_subscription.popitem()[1].stop()
+
+
+class TenantScan:
+    def __init__(
+        self,
+        state: PartitionState,
+        log: GroupLog,
+        context: PartitionContext,
+        schedule_turn: Callable[[], None],
+        shared: SharedSubscription,
+    ) -> None:
+        self._state = state
+        self._log = log
+        self._context = context
+        self._schedule_turn = schedule_turn
+        self._shared = shared
+        self._fair_by = shared.rules.fair_by
+        self._reader = TenantReader(self._fair_by)
+        self._order = FairOrder(shared.window, shared.cost, self._now_ms)
+        self._order.waits_until_ms = self._now_ms() + FIRST_SCAN_WAIT_MS
+        self._backlogs = self._order.backlogs
+        self._index = self._backlogs.index
+        self._is_running = False
+        self._is_stopped = False
+        shared.set_fair_order(self._order)
+
+    def serves(self, shared: SharedSubscription | None) -> bool:
+        """Return False if the subscription was deleted or moved by a seek, or its `fair_by` changed."""
+        return shared is not None and shared.fair is self._order and shared.rules.fair_by == self._fair_by
+
+    def stop(self) -> None:
+        self._is_stopped = True
+        self._shared.set_fair_order(None)
+        garbage = self._index.runs.take_garbage()
+        free_chunk(garbage)
+        if garbage:
+            self._context.tasks.spawn("tenants/discard", free_all, garbage, self._context.clock)
+
+    def poll(self) -> None:
+        """Do a little work at once, so that the next delivery sees a new message. A task does the rest."""
+        self._order.first_local = self._state.tier.end
+        self._backlogs.drop_stale()
+        if self._is_running:
+            return
+        if self._index.needs_sweep or self.limit():
+            self._index.sweep()
+        if self._must_read():
+            self._read_from_memory()
+        self._backlogs.list_some()
+        if self._has_work():
+            self._is_running = True
+            self._context.tasks.spawn("tenants", self._run)
+        else:
+            self._on_caught_up()
+
+    def limit(self) -> str:
+        """Return the limit at which the scan has paused, or an empty string."""
+        runs = len(self._index.runs)
+        if runs < TIGHT_MEMORY_RUNS_MAX or self._index.end >= self._end():
+            return ""
+        if self._backlogs.tenant_count >= TENANTS_MAX:
+            return f"{TENANTS_MAX:,} tenants have messages waiting"
+        if runs >= RUNS_MAX:
+            return f"the tenant changes {RUNS_MAX:,} times within the backlog"
+        return "" if self._context.has_spare_memory() else "the node is short of memory"
+
+    def _now_ms(self) -> int:
+        return self._context.clock.monotonic_ns() // NS_PER_MS
+
+    def _end(self) -> int:
+        return min(self._state.next_offset, self._shared.window.filtered_until)
+
+    def _must_read(self) -> bool:
+        """Pass over the records that are settled or archived, and return whether others follow."""
+        index = self._index
+        if index.end >= self._end():
+            return False
+        index.end, _ = index.next_unsettled(max(index.end, self._state.tier.end))
+        return index.end < self._end() and not self.limit()
+
+    def _has_work(self) -> bool:
+        if self._is_stopped:
+            return False
+        return bool(self._backlogs.unlisted) or self._index.needs_sweep or self._must_read()
+
+    def _on_caught_up(self) -> None:
+        self._order.waits_until_ms = 0
+        if not self._index.unsettled:  # an idle queue keeps nothing
+            self._reader.clear_cache()
+            self._index.runs.clear()
+
+    def _read_from_memory(self) -> None:
+        budget = STEP_RECORDS
+        for entry in self._log.cached_from_offset(self._index.end, INLINE_BYTES_MAX) or ():
+            budget -= entry.record_count
+            if budget < 0 or entry.base_offset >= self._end() or not self._add_small(entry):
+                return
+
+    def _add_small(self, entry: Entry) -> bool:
+        """Index a batch at once. Return False if it is too large for that, or damaged."""
+        if entry.record_count > STEP_RECORDS or len(entry.payload) > INLINE_BYTES_MAX:
+            return False
+        batch = batch_of(entry.payload)
+        try:
+            starts = self._reader.starts(batch_records(batch, read_header(batch), INLINE_BYTES_MAX))
+        except BatchInvalid:
+            return False
+        self._backlogs.add(starts, entry.base_offset + entry.record_count)
+        return True
+
+    async def _run(self) -> None:
+        try:
+            while self._has_work():
+                if self._backlogs.unlisted:
+                    self._backlogs.list_some()
+                if self._index.needs_sweep:
+                    self._index.sweep()
+                if self._must_read():
+                    await self._read_next()
+                await trio.lowlevel.checkpoint()
+        finally:
+            self._is_running = False
+        if not self._is_stopped:
+            self._on_caught_up()
+            self._schedule_turn()
+
+    async def _read_next(self) -> None:
+        first, end = self._index.end, self._end()
+        try:
+            entries = await self._log.read_from_offset(first, READ_BYTES)
+        except PlaitError:  # the delivery of these records reports it
+            await self._context.clock.sleep_ms(RETRY_MS)
+            return
+        pacer = ScanPacer(self._context.tasks)
+        for entry in entries:
+            if self._is_stopped or entry.base_offset >= end:
+                break
+            if self._add_small(entry):
+                await pacer.count_records(entry.record_count)
+            else:
+                await self._add_large(entry, pacer)
+        if self._is_stopped:
+            return
+        if self._index.end == first:  # compaction has removed the rest
+            self._backlogs.add((), end)
+        while self._backlogs.unlisted.count > STEP_RECORDS and not self._is_stopped:
+            self._backlogs.list_some()
+            await trio.lowlevel.checkpoint()
+
+    async def _add_large(self, entry: Entry, pacer: ScanPacer) -> None:
+        """Index a batch in steps. Records that cannot be decoded get no tenant."""
+        batch = batch_of(entry.payload)
+        with suppress(BatchInvalid):
+            header = read_header(batch)
+            parts, first_section = await pacer.decode(partial(_open, batch, header), 0)
+            section: Section | None = first_section
+            while section is not None and not self._is_stopped:
+                await self._add_section(section)
+                is_whole_batch = section[1] is header
+                section = None if is_whole_batch else await pacer.offload(lambda _: next(parts, None))
+        if not self._is_stopped:
+            self._backlogs.add((), entry.base_offset + entry.record_count)
+
+    async def _add_section(self, section: Section) -> None:
+        body, header = section
+        mean_record_bytes = 1 + len(body) // max(1, header.count)
+        step_records = min(STEP_RECORDS, 1 + INLINE_BYTES_MAX // mean_record_bytes)
+        records = checked_records(body, header)
+        while not self._is_stopped and (step := list(islice(records, step_records))):
+            self._backlogs.add(self._reader.starts(step), step[-1].offset + 1)
+            self._backlogs.list_some()
+            await trio.lowlevel.checkpoint()
+
+
+def _open(batch: Buffer, header: BatchHeader, max_bytes: int) -> tuple[Iterator[Section], Section]:
+    parts = sections(batch, header, max_bytes)
+    return parts, next(parts)
