@@ -422,6 +422,11 @@ class PartitionLeader:
             self._lifecycle.on_cancelled(message.consumers, message.promise)
         self.proposals.add_all(commands, message.promise.complete)
 
+    def _release_orphans(self, log_time_ms: int) -> None:
+        if owners := self._orphans.check(log_time_ms):
+            self._lifecycle.postpone_expiry(log_time_ms)
+            self._release_consumers(ConsumersGone(owners, loss=EXCUSED))
+
     def _claim(self, message: Submit) -> None:
         """Propose moving other consumers' leases to a consumer, which must be attached to this partition."""
         _, subscription, name, lease_ms, ranges, idle_ms, limit, counts = message.command
@@ -471,7 +476,7 @@ class PartitionLeader:
         self._publishes.tick(now_ns)
         self._expiry.expire(log_time_ms)
         if self._orphans.next_ms is not None and self._orphans.next_ms <= log_time_ms:
-            self._release_consumers(ConsumersGone(self._orphans.check(log_time_ms), loss=EXCUSED))
+            self._release_orphans(log_time_ms)
         if (command := self._lifecycle.idle_command(log_time_ms, self._dispatcher.ids)) is not None:
             self.proposals.add(command, self._lifecycle.on_idle_result)
         if self._retention.is_release_due(now_ns):

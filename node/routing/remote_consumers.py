@@ -327,8 +327,10 @@ class RemoteConsumers:
         if up:
             return
         for partition in self._replicas.all_partitions():
-            leads = partition.leader is not None
-            if leads and (partition.dispatcher.has_holders() or has_owner_without_deadline(partition.state)):
+            if partition.leader is None:
+                continue
+            may_gain_owner = partition.dispatcher.has_holders() or partition.lifecycle.has_attaching
+            if may_gain_owner or has_owner_without_deadline(partition.state):
                 partition.post(PeerDown(), always=True)
         if (session := self._sessions.pop(node, None)) is not None:
             session.close()

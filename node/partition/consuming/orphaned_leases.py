@@ -1,4 +1,4 @@
-"""Finds leases without a deadline whose owner's node is unreachable.
+"""Finds the registered consumers, and the owners of leases without a deadline, whose node is unreachable.
 
 Other leases time out. These would stay until the node restarts or is declared dead, which takes minutes.
 Those of a node that has exited end at the next check, before its clients have reconnected to another.
@@ -18,8 +18,8 @@ CHECK_MS = 2_000
 
 
 def has_owner_without_deadline(state: PartitionState) -> bool:
-    """Return whether there is a lease without a deadline, or an exclusive consumer, which keeps others out."""
-    return bool(state.usage.exclusive or _lease_owners(state))
+    """Return whether there is a lease without a deadline, or a registered consumer, which has none either."""
+    return bool(state.usage.consumers or _lease_owners(state))
 
 
 def _lease_owners(state: PartitionState) -> list[str]:
@@ -54,14 +54,14 @@ class OrphanedLeases:
 
     def check(self, now_ms: int) -> list[str]:
         """Return the owners whose leases must be released now."""
-        exclusive, shared = self._state.usage.exclusive, self._state.shared.values()
         owners = _lease_owners(self._state)
-        nodes = {owner: connection_of(owner)[0] for owner in filter(None, [*owners, exclusive])}
+        nodes = {owner: connection_of(owner)[0] for owner in [*owners, *self._state.usage.consumers]}
         down = {owner: node for owner, node in nodes.items() if not self._is_up(node)}
         self._since_ms = {node: self._since_ms.get(node, now_ms) for node in down.values()}
         self.next_ms = now_ms + CHECK_MS if down else None
-        if exclusive in down and exclusive not in owners and any(each.leased_by(exclusive) for each in shared):
-            del down[exclusive]  # its leases time out first
+        for consumer in sorted(down.keys() - owners):
+            if any(shared.leased_by(consumer) for shared in self._state.shared.values()):
+                del down[consumer]  # its leases time out first
         return [
             owner
             for owner, node in down.items()

@@ -137,6 +137,10 @@ class QueueLifecycle:
         """Whether every consumer must be registered in the replicated state."""
         return self._auto_delete or self._expires_ms is not None
 
+    @property
+    def has_attaching(self) -> bool:
+        return bool(self._attaching)
+
     def attach(self, consumer: Consumer, attached: list[str]) -> list[Any] | None:
         """Check that a consumer may attach, and return the command to apply first, if any.
 
@@ -263,6 +267,10 @@ class QueueLifecycle:
         usage = self._state.usage
         cancelled = self._auto_delete and not usage.consumers and usage.counted_ms == self._cancelled_ms
         return usage.expired or (cancelled and not self._attaching)
+
+    def postpone_expiry(self, log_time_ms: int) -> None:
+        """Keep the queue while the clients of a lost node reconnect."""
+        self._keep_until_ms = log_time_ms + RECONNECT_GRACE_MS
 
     def next_ms(self) -> int | None:
         """Return when to next check whether the queue is unused and should expire, or None for no check."""

@@ -54,3 +54,15 @@ def test_node_that_is_only_silent_gets_longer():
     state = SimpleNamespace(shared={"": SharedSubscription()}, usage=usage)
     orphans = OrphanedLeases(state, lambda node: False, lambda node: False)
     assert [orphans.check(now_ms) for now_ms in (0, SILENT_MS - 1, SILENT_MS)] == [[], [], ["2.1.1"]]
+
+
+def test_exit_of_its_node_ends_a_registered_consumer_unless_its_leases_will_time_out():
+    usage = QueueUsage()
+    for consumer in ("1.1.1", "2.1.1", "2.1.2"):
+        usage.attach(1, consumer, exclusive=False)
+    shared = SharedSubscription()
+    shared.lease(1, 0, "2.1.2", [(0, 0)], 30_000)
+    state = SimpleNamespace(shared={"": shared}, usage=usage)
+    orphans = OrphanedLeases(state, lambda node: node == 1, lambda node: node == 2)
+    assert orphans.check(0) == ["2.1.1"]
+    assert orphans.next_ms is not None

@@ -219,3 +219,12 @@ async def test_new_dead_letter_during_the_check_delays_deletion() -> None:
     queue.state.outbox.complete(0, 0)
     await queue.run_tasks()
     assert queue.expires_after(0)
+
+
+def test_expiry_waits_for_the_clients_of_a_lost_node() -> None:
+    queue = Queue(expires_ms=1_000)
+    queue.apply(Command.ATTACH, "2.1.1", False)
+    queue.lifecycle.postpone_expiry(queue.now_ms)
+    queue.disconnect("2.1.1")
+    assert not queue.expires_after(RECONNECT_GRACE_MS - 1)
+    assert queue.expires_after(1)
