@@ -15,7 +15,7 @@ from typing import Any
 from cluster.catalogue.machine import Catalogue
 from cluster.catalogue.topics import Topic
 from cluster.model.commands import Command, DeleteTopic
-from cluster.model.topic_settings import Settings, pinned_node
+from cluster.model.topic_settings import Settings, has_dead_letter_target, pinned_node
 from node.partition.consuming.orphaned_leases import SILENT_MS
 from replication.runtime.actor import Actor, Host
 from replication.runtime.promise import Promise, resolved
@@ -24,8 +24,10 @@ RETRY_MS = 250
 """Interval between deletion attempts."""
 DRAIN_TIMEOUT_MS = 60_000
 """How long a closed connection's queues wait for their dead letters to drain."""
-UNREACHABLE_MS = 5_000
+UNREACHABLE_MS = 2_000
 """How long after a node has exited the exclusive queues that only it stores are deleted."""
+RESTART_MS = 5_000
+"""The same for a queue with a dead-letter target, whose pending dead letters a quick restart saves."""
 DELETES_MAX = 64
 """Maximum deletions in flight."""
 
@@ -126,16 +128,20 @@ class ExclusiveQueues(Actor):
             pinned = [topic for topic in owned if pinned_node(topic.settings)]
             if not pinned or not self._leads() or self._is_up(node_of_owner(name)):
                 del self._unreachable[name]
-            elif (
-                now_ns - since_ns
-                >= (UNREACHABLE_MS if self._has_exited(node_of_owner(name)) else SILENT_MS) * 1_000_000
-            ):
-                for topic in pinned:
+                continue
+            for topic in pinned:
+                if now_ns - since_ns >= self._grace_ms(topic.settings) * 1_000_000:
                     self._delete(name, topic, self._submit)
         if len(self._in_flight) < DELETES_MAX:
             self._tried.clear()
         if (self._closed or self._unreachable) and not self.stopped:
             self.host.alarm(now_ns + RETRY_MS * 1_000_000, self, None)
+
+    def _grace_ms(self, settings: Settings) -> int:
+        """Return how long a queue is kept while the only node that stores it is unreachable."""
+        if not self._has_exited(pinned_node(settings)):
+            return SILENT_MS
+        return RESTART_MS if has_dead_letter_target(settings) else UNREACHABLE_MS
 
     def _delete(self, owner: str, topic: Topic, submit: Callable[[DeleteTopic], Promise[Any]]) -> None:
         is_next = topic.topic_id not in self._in_flight and topic.topic_id not in self._tried

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+
 from cluster.model.commands import Command, CreateTopic, DeleteTopic, SetLiveness
 from node.broker.auto_delete.exclusive_queues import DELETES_MAX, DRAIN_TIMEOUT_MS, ExclusiveQueues
 from node.raft_groups.leader_hints import LeaderHints
@@ -27,6 +29,8 @@ class Node:
     def __init__(self, node_id: int = 1, leads: bool = True) -> None:
         self.metadata = modern()
         self.leads = leads
+        self.is_owner_up = True
+        self.has_owner_exited = False
         self.refuses = False
         self.dead_letters_pending = False
         self.clock = ManualClock()
@@ -39,6 +43,8 @@ class Node:
             lambda: self.leads,
             self.submit,
             self.drain_and_delete,
+            lambda node: self.is_owner_up,
+            lambda node: self.has_owner_exited,
         )
 
     def submit(self, command: Command) -> Promise[Any]:
@@ -52,8 +58,8 @@ class Node:
     def drain_and_delete(self, command: DeleteTopic) -> Promise[Any]:
         return rejected(Unavailable("dead letters wait")) if self.dead_letters_pending else self.submit(command)
 
-    def create(self, queue: str, connection: str) -> None:
-        made = self.metadata.value(CreateTopic("queue", queue, {"exclusive": connection}, 5))
+    def create(self, queue: str, connection: str, **settings: Any) -> None:
+        made = self.metadata.value(CreateTopic("queue", queue, {"exclusive": connection, **settings}, 5))
         self.exclusives.created(made.settings)
 
     def turn(self) -> list[str]:
@@ -161,3 +167,21 @@ def test_end_resolves_once_every_queue_is_deleted() -> None:
     node.exclusives.end("amqp/1").then(lambda _: remaining.append(len(node.metadata.catalogue.exclusive_queues)))
     node.turn()
     assert remaining == [0]
+
+
+@pytest.mark.parametrize(
+    ("has_exited", "settings", "kept_ms"),
+    [(True, {}, 2_000), (True, {"dead_letter": "failed"}, 5_000), (False, {}, 60_000)],
+)
+def test_queue_of_a_lost_node_is_kept_for_the_documented_time(
+    has_exited: bool, settings: dict[str, Any], kept_ms: int
+) -> None:
+    node = Node(node_id=2)
+    node.metadata.value(CreateTopic("queue", "failed", {}, 5))
+    node.is_owner_up = False
+    node.has_owner_exited = has_exited
+    node.create("a", "1.1.amqp/1", replicas=1, **settings)
+    node.clock.now_ns = kept_ms * 1_000_000 - 1
+    assert "a" in node.turn()
+    node.clock.now_ns += 1
+    assert "a" not in node.turn()
