@@ -616,6 +616,7 @@ class Node:
             has_pending_dead_letters=lambda topic: self._dead_letter_probe.pending_in_queue(topic.topic_id),
             has_exited=lambda node: self.peers.has_exited(node),
             is_up=lambda node: self.peers.is_up(node),
+            is_connected=lambda node: self.peers.is_connected(node),
             is_restoring=lambda: catalogue.is_restoring,
             dead_letter_router=CatalogueRouter(self.metadata),
             clock_status=self.clock.status,

@@ -123,6 +123,8 @@ class PartitionContext:
     has_exited: Callable[[int], bool] = lambda node: True
     is_up: Callable[[int], bool] = lambda node: True
     """Returns whether a node is reachable from this one."""
+    is_connected: Callable[[int], bool] = lambda node: True
+    """Returns False as soon as the connection to a node breaks, while it still counts as up."""
     is_restoring: Callable[[], bool] = lambda: False
     """Returns whether a backup is being restored into the cluster."""
     clock_status: ClockStatus = field(default_factory=ClockStatus)

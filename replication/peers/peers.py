@@ -23,6 +23,7 @@ from replication.peers.join import Join, Joined, challenge_header, is_join, read
 from replication.peers.link import PeerLink
 from replication.peers.node_events import GroupMember, NodeEvents
 from replication.peers.protocol import (
+    CONTROL,
     NODE_REMOVED,
     STALE_DISK,
     HandshakeReader,
@@ -184,6 +185,11 @@ class Peers:
         """Return when this node was last out of touch with a peer, or for its own id, with all of them."""
         links = [self._links[node_id]] if node_id in self._links else self._links.values()
         return min((link.interrupted_ns() for link in links), default=0)
+
+    def is_connected(self, node_id: int) -> bool:
+        """Return whether the control connection is open. A crash closes it a moment before `is_up` changes."""
+        link = self._links.get(node_id)
+        return link.has_connection(CONTROL) if link is not None else node_id == self.identity.node_id
 
     def has_exited(self, node_id: int) -> bool:
         """Return whether a node's process is known to have ended. A silent one may be paused or cut off."""

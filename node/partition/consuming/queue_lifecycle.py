@@ -160,11 +160,7 @@ class QueueLifecycle:
             return None
         name, usage, exclusive = consumer.consumer_id, self._state.usage, consumer.options.exclusive
         if usage.exclusive not in ("", name):
-            if consumer.holds and self._has_exited(usage.exclusive):  # an AMQP client takes a refusal as final
-                raise Unavailable(
-                    f"the exclusive consumer of {self._topic.name} is ending with its node; try again"
-                )
-            raise self._refusal(HAS_EXCLUSIVE)
+            raise self._conflict(consumer, [usage.exclusive], HAS_EXCLUSIVE)
         if any(other != name and attaching.options.exclusive for other, attaching in self._attaching.items()):
             raise Unavailable(f"an exclusive consumer is attaching to {self._topic.name}; try again")
         if exclusive and usage.exclusive != name:
@@ -224,9 +220,21 @@ class QueueLifecycle:
 
         gone.then(on_result)
 
-    def _has_exited(self, consumer_id: str) -> bool:
-        node = connection_of(consumer_id)[0]
-        return not self._context.is_up(node) and self._context.has_exited(node)
+    def _conflict(self, consumer: Consumer, others: list[str], reason: int) -> PlaitError:
+        """Return the error for a consumer that `others` keep out. An AMQP client takes a refusal as final."""
+        if consumer.holds and all(map(self._may_be_ending, others)):
+            return Unavailable(f"a consumer of {self._topic.name} may have ended with its node; try again")
+        return self._refusal(reason)
+
+    def _may_be_ending(self, name: str) -> bool:
+        """Return whether a consumer's node has exited, or may just have crashed or restarted."""
+        if not is_connection(name):
+            return False
+        node = connection_of(name)[0]
+        if not self._context.is_up(node):
+            return self._context.has_exited(node)
+        is_attached = name in self._attaching or self._dispatcher.find(name) is not None
+        return not (is_attached and self._context.is_connected(node))
 
     def _awaits_exclusive(self) -> bool:
         """Return whether an exclusive consumer may yet reattach to a partition other than the first.
@@ -247,9 +255,9 @@ class QueueLifecycle:
             raise self._reattaching_error()
         # In AMQP, a channel that only holds unacknowledged messages is not a consumer.
         holders = () if consumer.holds else self._state.shared[QUEUE_SUBSCRIPTION].window.leases.holders()
-        name = consumer.consumer_id
-        if any(other != name for other in chain(attached, self._attaching, holders, self._state.usage.consumers)):
-            raise self._refusal(HAS_OTHERS)
+        known = chain(attached, self._attaching, holders, self._state.usage.consumers)
+        if others := [name for name in known if name != consumer.consumer_id]:
+            raise self._conflict(consumer, others, HAS_OTHERS)
 
     def _refusal(self, reason: int) -> PlaitError:
         queue = self._topic.name

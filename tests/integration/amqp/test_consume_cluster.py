@@ -222,11 +222,30 @@ def test_exclusive_consumer_of_a_killed_node_is_admitted_at_its_first_try(nodes,
     first = killed.connect().channel()
     first.basic_qos(prefetch_count=1)
     next(first.consume("q", exclusive=True))
-    killed.process.kill()
-    wait_until(lambda: all("node is down" in node.log.read_text() for node in nodes if node is not killed))
     with other.connect() as connection:
         deliveries = connection.channel().consume("q", exclusive=True)
+        killed.process.kill()
+        with pytest.raises(pika.exceptions.StreamLostError):
+            first.connection.sleep(10)
         assert [next(deliveries)[2] for _ in range(2)] == [b"0", b"1"]
+
+
+@pytest.mark.verify
+@pytest.mark.parametrize("is_on_leader", [True, False])
+def test_idle_consumer_of_a_killed_node_does_not_keep_an_exclusive_one_out(nodes, is_on_leader):
+    with nodes[0].connect() as connection:
+        connection.channel().queue_declare("q", durable=True, arguments={"x-expires": 600_000})
+    leader, follower, other = leader_and_followers(nodes)
+    killed = leader if is_on_leader else follower
+    first = killed.connect().channel()
+    first.basic_consume("q", print)
+    with other.connect() as connection:
+        channel = connection.channel()
+        killed.process.kill()
+        with pytest.raises(pika.exceptions.StreamLostError):
+            first.connection.sleep(10)
+        channel.basic_consume("q", print, exclusive=True)
+        assert channel.queue_declare("q", passive=True).method.consumer_count == 1
 
 
 @pytest.mark.verify

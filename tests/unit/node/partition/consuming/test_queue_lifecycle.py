@@ -7,14 +7,18 @@ from functools import partial
 from types import SimpleNamespace
 from typing import Any, cast
 
+import pytest
 import trio
 
 from cluster.catalogue.topics import Topic
 from cluster.model.topic_settings import QueueSettings
+from node.delivery.lease_owners import NO_DEADLINE_MS
 from node.delivery.record_state import EXPIRED
+from node.dispatch.consumer import Consumer, DispatchOptions
 from node.partition.consuming.queue_lifecycle import RECONNECT_GRACE_MS, QueueLifecycle
 from node.partition.context import PartitionContext
 from node.state.machine import PartitionState
+from plait.wire.errors import InUse, Unavailable
 from replication.runtime.promise import Promise
 from tests.partition_commands import Command
 from tests.unit.node.memory_log import command_entry
@@ -55,7 +59,7 @@ class Queue:
 
     def lead(self) -> None:
         """Simulate a leader change."""
-        context = SimpleNamespace(
+        self.context = SimpleNamespace(
             clock=InstantClock(),
             tasks=SimpleNamespace(spawn=lambda name, run, *args: self.tasks.append(partial(run, *args))),
             has_pending_dead_letters=self.has_pending_dead_letters,
@@ -64,9 +68,9 @@ class Queue:
             self.topic,
             0,
             self.state,
-            cast(PartitionContext, context),
+            cast(PartitionContext, self.context),
             lambda: None,
-            SimpleNamespace(has_exclusive=lambda: False),
+            SimpleNamespace(has_exclusive=lambda: False, find=lambda name: name if name in self.here else None),
         )
         self.lifecycle.set_term(1, self.now_ms, alone=True)
 
@@ -228,3 +232,28 @@ def test_expiry_waits_for_the_clients_of_a_lost_node() -> None:
     queue.disconnect("2.1.1")
     assert not queue.expires_after(RECONNECT_GRACE_MS - 1)
     assert queue.expires_after(1)
+
+
+@pytest.mark.parametrize("was_exclusive", [True, False])
+@pytest.mark.parametrize(
+    ("facts", "error"),
+    [
+        pytest.param({"up", "connected", "attached"}, InUse, id="healthy"),
+        pytest.param(set(), InUse, id="silent"),
+        pytest.param({"up", "attached"}, Unavailable, id="just crashed"),
+        pytest.param({"exited"}, Unavailable, id="exited"),
+        pytest.param({"up", "connected"}, Unavailable, id="restarted"),
+    ],
+)
+def test_amqp_consumer_waits_for_one_that_may_have_ended(
+    was_exclusive: bool, facts: set[str], error: type[Exception]
+) -> None:
+    queue = Queue(auto_delete=True)
+    queue.apply(Command.ATTACH, "2.1.1", was_exclusive)
+    queue.here = ["2.1.1"] if "attached" in facts else []
+    queue.context.is_up = lambda node: "up" in facts
+    queue.context.is_connected = lambda node: "connected" in facts
+    queue.context.has_exited = lambda node: "exited" in facts
+    consumer = Consumer("1.1.1", "", 1, NO_DEADLINE_MS, print, print, DispatchOptions(exclusive=True))
+    with pytest.raises(error):
+        queue.lifecycle.attach(consumer, queue.here)
