@@ -137,6 +137,10 @@ class QueueLifecycle:
         """Whether every consumer must be registered in the replicated state."""
         return self._auto_delete or self._expires_ms is not None
 
+    @property
+    def has_attaching(self) -> bool:
+        return bool(self._attaching)
+
     def attach(self, consumer: Consumer, attached: list[str]) -> list[Any] | None:
         """Check that a consumer may attach, and return the command to apply first, if any.
 
@@ -156,11 +160,7 @@ class QueueLifecycle:
             return None
         name, usage, exclusive = consumer.consumer_id, self._state.usage, consumer.options.exclusive
         if usage.exclusive not in ("", name):
-            if consumer.holds and self._has_exited(usage.exclusive):  # an AMQP client takes a refusal as final
-                raise Unavailable(
-                    f"the exclusive consumer of {self._topic.name} is ending with its node; try again"
-                )
-            raise self._refusal(HAS_EXCLUSIVE)
+            raise self._conflict(consumer, [usage.exclusive], HAS_EXCLUSIVE)
         if any(other != name and attaching.options.exclusive for other, attaching in self._attaching.items()):
             raise Unavailable(f"an exclusive consumer is attaching to {self._topic.name}; try again")
         if exclusive and usage.exclusive != name:
@@ -220,9 +220,21 @@ class QueueLifecycle:
 
         gone.then(on_result)
 
-    def _has_exited(self, consumer_id: str) -> bool:
-        node = connection_of(consumer_id)[0]
-        return not self._context.is_up(node) and self._context.has_exited(node)
+    def _conflict(self, consumer: Consumer, others: list[str], reason: int) -> PlaitError:
+        """Return the error for a consumer that `others` keep out. An AMQP client takes a refusal as final."""
+        if consumer.holds and all(map(self._may_be_ending, others)):
+            return Unavailable(f"a consumer of {self._topic.name} may have ended with its node; try again")
+        return self._refusal(reason)
+
+    def _may_be_ending(self, name: str) -> bool:
+        """Return whether a consumer's node has exited, or may just have crashed or restarted."""
+        if not is_connection(name):
+            return False
+        node = connection_of(name)[0]
+        if not self._context.is_up(node):
+            return self._context.has_exited(node)
+        is_attached = name in self._attaching or self._dispatcher.find(name) is not None
+        return not (is_attached and self._context.is_connected(node))
 
     def _awaits_exclusive(self) -> bool:
         """Return whether an exclusive consumer may yet reattach to a partition other than the first.
@@ -243,9 +255,9 @@ class QueueLifecycle:
             raise self._reattaching_error()
         # In AMQP, a channel that only holds unacknowledged messages is not a consumer.
         holders = () if consumer.holds else self._state.shared[QUEUE_SUBSCRIPTION].window.leases.holders()
-        name = consumer.consumer_id
-        if any(other != name for other in chain(attached, self._attaching, holders, self._state.usage.consumers)):
-            raise self._refusal(HAS_OTHERS)
+        known = chain(attached, self._attaching, holders, self._state.usage.consumers)
+        if others := [name for name in known if name != consumer.consumer_id]:
+            raise self._conflict(consumer, others, HAS_OTHERS)
 
     def _refusal(self, reason: int) -> PlaitError:
         queue = self._topic.name
@@ -263,6 +275,10 @@ class QueueLifecycle:
         usage = self._state.usage
         cancelled = self._auto_delete and not usage.consumers and usage.counted_ms == self._cancelled_ms
         return usage.expired or (cancelled and not self._attaching)
+
+    def postpone_expiry(self, log_time_ms: int) -> None:
+        """Keep the queue while the clients of a lost node reconnect."""
+        self._keep_until_ms = log_time_ms + RECONNECT_GRACE_MS
 
     def next_ms(self) -> int | None:
         """Return when to next check whether the queue is unused and should expire, or None for no check."""
