@@ -502,6 +502,8 @@ class InflightWindow:
         self.counts[RETURNED] += last - first + 1
         self._free_from = min(self._free_from, first)
         self.states.assign(first, last, UNDELIVERED)
+        if self.on_available is not None and priority:  # until now, they were available at priority 0
+            self.on_available(first, last)
         self.ready.add(first, last, priority)
         if self.attributes.sizes.records:
             self.ready_bytes += self.attributes.sizes.bytes_within(first, last)

@@ -241,8 +241,15 @@ class Dispatcher:
         """Return whether records leased to a consumer are still waiting to be read from disk."""
         return any(delivery.consumer_id == consumer_id for delivery in self._pending)
 
+    def read_cost_us(self, offset: int, counted: set[int]) -> int:
+        return self._source.read_cost_us(offset, counted)
+
     def clear_cache(self) -> None:
-        """Free the cached batches, unless a delivery is pending."""
+        """Free the cached batches, unless a delivery is pending or a quiet tenant would wait for a reload."""
+        for pool in self._pools.values():
+            fair = pool.shared.fair
+            if fair is not None and fair.backlogs.rotations and pool.consumers:
+                return
         if not self._pending:
             self._source.clear()
 
@@ -651,8 +658,13 @@ class Dispatcher:
         return False
 
     async def _load(self, delivery: _PendingDelivery) -> None:
+        pool = self._pools.get(delivery.subscription)
+        fair = pool.shared.fair if pool is not None else None
         try:
-            await self._source.load(delivery.first)
+            if fair is not None and delivery.first >= fair.in_order_end:
+                await self._source.load(delivery.first, delivery.last - delivery.first + 1)
+            else:
+                await self._source.load(delivery.first)
         except PlaitError as error:
             consumer = self._consumer_of(delivery)
             if consumer is not None and self._still_leased(delivery):

@@ -195,7 +195,9 @@ class PartitionLeader:
     def _poll_tenants(self) -> None:
         if self.tenant_scans is None:
             replica = self._replica
-            self.tenant_scans = TenantScans(self._state, replica.log, self._context, replica.schedule_turn)
+            self.tenant_scans = TenantScans(
+                self._state, replica.log, self._dispatcher.read_cost_us, self._context, replica.schedule_turn
+            )
         self.tenant_scans.poll()
         self._state.may_be_fair = bool(self.tenant_scans.by_subscription)
         if not self._state.may_be_fair:
@@ -264,6 +266,8 @@ class PartitionLeader:
         is_delayed = ack_delay.acks > 0 and ack_delay.holds(queued, now_ns)
         if not is_delayed and self.proposals.flush(self._replica.group) and has_more:
             self._replica.schedule_turn()
+        if self.tenant_scans is not None and not self._policy.soft:  # a soft lease awaits the commit
+            self.tenant_scans.read_proposed(self._publishes.leasable_next)
         self.set_alarm(now_ns, only_requests=only_proposes)
 
     def after_apply(self, has_new_records: bool) -> None:

@@ -12,6 +12,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
 from functools import partial
 from operator import attrgetter
+from typing import NamedTuple
 
 from node.records.decompress import DECODED_BYTES_MAX, decode_in_thread, decode_inline
 from node.records.entries import batch_of
@@ -31,6 +32,10 @@ CACHED_SECTIONS_MAX = 3
 """Maximum sections of large batches cached per partition. A reader that loses its section must start over."""
 COLD_READ_BYTES = 1 << 20
 """The size of one disk read."""
+DISK_READ_US = 200
+READ_BYTES_PER_US = 500
+FIRST_COLD_BATCH_US = 2_000
+"""For estimates. Decoding takes about a microsecond per record. The last applies until a batch was read."""
 
 Rest = tuple[Iterator[Section], int, int]
 """The sections of a batch that are not decoded yet, the number of their records, and their first offset."""
@@ -102,20 +107,35 @@ class DecodedBatch:
         return run
 
 
+class _DiskRead(NamedTuple):
+    entries: Sequence[Entry] = ()
+    offsets: Sequence[int] = ()
+    truncations: int = 0
+    """The log's truncation count at the read, which may include uncommitted entries."""
+
+
+_NO_READ = _DiskRead()
+
+
+def _decode_us(entry: Entry) -> int:
+    return entry.record_count + len(entry.payload) // READ_BYTES_PER_US
+
+
 class RecordCache:
     """Reads records by offset from one partition's log, through an LRU cache of decoded batches."""
 
     __slots__ = (
+        "_cold_batch_us",
+        "_cold_record_bytes",
         "_current",
         "_decoded",
         "_decoded_bytes",
         "_invalid",
         "_log",
+        "_scattered",
         "_tasks",
         "_unfinished",
         "_warm",
-        "_warm_offsets",
-        "_warm_truncations",
     )
 
     def __init__(self, log: RecordLog, tasks: Tasks | None = None) -> None:
@@ -127,9 +147,10 @@ class RecordCache:
         self._current: DecodedBatch | None = None  # the most recently used batch
         self._unfinished: DecodedBatch | None = None  # the section that was being read at the last `clear`
         self._invalid: tuple[int, BatchInvalid] | None = None  # (base offset, error) of the last failed decode
-        self._warm: Sequence[Entry] = ()
-        self._warm_offsets: Sequence[int] = ()
-        self._warm_truncations = 0  # the log's truncation count at the read, which may include uncommitted entries
+        self._warm = _NO_READ
+        self._scattered = _NO_READ  # the last read without read-ahead, which must not replace `_warm`
+        self._cold_batch_us = FIRST_COLD_BATCH_US  # a moving average
+        self._cold_record_bytes = 0
 
     def runs(self, first: int, last: int) -> tuple[list[RecordRun], int]:
         """Return the cached prefix of first..last as one run per batch, and the first missing offset.
@@ -170,9 +191,8 @@ class RecordCache:
         Looks among the decoded batches, then the cached log entries. Raises Unavailable if the batch has been
         evicted from both since the caller read the record.
         """
-        for batch in reversed(self._decoded.values()):
-            if batch.first <= offset <= batch.last:
-                return batch.header.producer_id
+        if (batch := self._find_decoded(offset)) is not None:
+            return batch.header.producer_id
         entry = self._hot(offset) or self._from_warm(offset)
         if entry is None:
             raise Unavailable(
@@ -180,20 +200,42 @@ class RecordCache:
             )
         return read_header(batch_of(entry.payload)).producer_id
 
-    async def load(self, first: int) -> None:
-        """Cache the batch that contains offset `first`, reading ahead if it is on disk. Raises StorageDamaged."""
-        entry = self._hot(first) or self._from_warm(first) or await self._read(first)
+    def read_cost_us(self, offset: int, counted: set[int]) -> int:
+        """Estimate the time to read a record. `counted` collects the batches in memory, which count only once."""
+        if self._find_decoded(offset) is not None:
+            return 0
+        entry = self._hot(offset) or self._from_warm(offset)
+        if entry is None:
+            return DISK_READ_US + self._cold_batch_us
+        if entry.base_offset in counted:
+            return 0
+        counted.add(entry.base_offset)
+        return _decode_us(entry)
+
+    async def load(self, first: int, records: int | None = None) -> None:
+        """Cache the batch that contains offset `first`. Raises StorageDamaged.
+
+        A read from disk takes about `records`, or by default as many as a sequential reader will need.
+        """
+        entry = self._hot(first) or self._from_warm(first) or await self._read(first, records)
         if entry is not None and await self._load_batch(entry, first):
             return
         raise StorageDamaged(f"the record at offset {first} is missing from disk; it was not delivered")
 
-    async def _read(self, first: int) -> Entry | None:
-        entries = await self._log.read_from_offset(first, COLD_READ_BYTES)
+    async def _read(self, first: int, records: int | None) -> Entry | None:
+        size_bytes = COLD_READ_BYTES
+        if records is not None:
+            size_bytes = min(size_bytes, 1 + (records - 1) * self._cold_record_bytes)
+        entries = await self._log.read_from_offset(first, size_bytes)
         if not entries or not entries[0].base_offset <= first < entries[0].base_offset + entries[0].record_count:
             return None
-        self._warm = entries
-        self._warm_offsets = [entry.base_offset for entry in entries]
-        self._warm_truncations = self._log.truncation_count
+        read = _DiskRead(entries, [entry.base_offset for entry in entries], self._log.truncation_count)
+        if records is None:
+            self._warm = read
+        else:
+            self._scattered = read
+            self._cold_batch_us = (3 * self._cold_batch_us + _decode_us(entries[0])) // 4
+            self._cold_record_bytes = len(entries[0].payload) // entries[0].record_count
         return entries[0]
 
     async def _load_batch(self, entry: Entry, offset: int) -> bool:
@@ -220,14 +262,25 @@ class RecordCache:
         self._unfinished = current if current is not None and current.source is not None else None
         self._decoded.clear()
         self._decoded_bytes, self._current, self._invalid = 0, None, None
-        self._warm, self._warm_offsets = (), ()
+        self._warm = self._scattered = _NO_READ
 
     def _batch(self, offset: int) -> DecodedBatch | None:
         current = self._current
         if current is not None and current.first <= offset <= current.last:
             return current
         entry = self._hot(offset) or self._from_warm(offset)
-        return self._decode(entry, offset) if entry is not None else None
+        if entry is not None:
+            return self._decode(entry, offset)
+        batch = self._find_decoded(offset) if self._scattered is not _NO_READ else None
+        if batch is not None:
+            self._touch(batch)
+        return batch
+
+    def _find_decoded(self, offset: int) -> DecodedBatch | None:
+        for batch in reversed(self._decoded.values()):
+            if batch.first <= offset <= batch.last:
+                return batch
+        return None
 
     def _decode(self, entry: Entry, offset: int) -> DecodedBatch | None:
         """Return an entry's records around `offset`, or None if decoding needs a thread. Raises BatchInvalid."""
@@ -266,9 +319,9 @@ class RecordCache:
         return None
 
     def _from_warm(self, offset: int) -> Entry | None:
-        if self._warm_truncations != self._log.truncation_count:
-            return None
-        at = bisect_right(self._warm_offsets, offset) - 1
-        if at >= 0 and offset < self._warm[at].base_offset + self._warm[at].record_count:
-            return self._warm[at]
+        for entries, offsets, truncations in (self._warm, self._scattered):
+            if entries and truncations == self._log.truncation_count:
+                at = bisect_right(offsets, offset) - 1
+                if at >= 0 and offset < entries[at].base_offset + entries[at].record_count:
+                    return entries[at]
         return None

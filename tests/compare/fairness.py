@@ -27,8 +27,8 @@ QUIET_INTERVAL_S = 0.02
 NAMES = (f"queue-{number}" for number in count())
 
 
-def message(tenant, body=BODY):
-    return plait.Message(body, headers={"tenant": str(tenant)})
+def message(tenant):
+    return plait.Message(BODY, headers={"tenant": str(tenant)})
 
 
 def summary(values):
@@ -51,7 +51,7 @@ async def quiet_p99_ms(queue):
     workers = [asyncio.create_task(work()) for _ in range(WORKERS)]
     await asyncio.sleep(1)
     for _ in range(QUIET_MESSAGES):
-        await queue.publish(message("quiet", b"%f" % time.perf_counter()))
+        await queue.publish(b"%f" % time.perf_counter(), headers={"tenant": "quiet"})
         await asyncio.sleep(random.uniform(0, 2 * QUIET_INTERVAL_S))
     await asyncio.sleep(1)
     for worker in workers:

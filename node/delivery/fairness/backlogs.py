@@ -70,10 +70,14 @@ class TenantBacklogs:
         while (available := self._window.next_available(priority, first, end)) is not None:
             if priority not in self.rotations:
                 self.rotations[priority] = Rotation()
-            self.listed += self.rotations[priority].add(self.index.runs.within(*available))
+            self.listed += self.rotations[priority].add(self.index.runs.within(*available), self._is_retry)
             first = available[1] + 1
             ranges += 1
         return ranges
+
+    def _is_retry(self, offset: int) -> bool:
+        state = self._window.states.get(offset)
+        return state is not None and state.deliveries > 0
 
     def drop_stale(self) -> None:
         """Bound the memory of records that left without a turn, as they do in a queue that has no consumers."""

@@ -3,11 +3,9 @@
 Within a priority, tenants take turns, and each gets its oldest records. Two rules refine that:
 
 - A tenant that holds more than its share of the records in flight misses turns. Equal turns alone would let one
-  tenant's slow messages occupy every worker.
-- A tenant whose next record is about to be the oldest anyway cedes its turn to the oldest records. Leasing and
-  reading consecutive records is many times cheaper, so a fast queue of equally busy tenants stays fast.
-
-Both are limited to a number of turns in a row, so no tenant starves.
+  tenant's slow messages occupy every worker. It misses only so many in a row, so it does not starve.
+- When turns have used up their budget of time (overtaking.py), the round pauses, and consumers get the oldest
+  records. A tenant that got records in that way has had its turn.
 """
 
 from __future__ import annotations
@@ -18,17 +16,16 @@ from typing import NamedTuple
 from msgspec import Struct, field
 
 from node.delivery.fairness.backlogs import TenantBacklogs
+from node.delivery.fairness.overtaking import RANGE_US, OvertakingBudget, ReadCost
 from node.delivery.fairness.rotation import Rotation, Tenant
 from node.delivery.inflight_window import InflightWindow
 from node.structures.ranges import Range, extend
+from node.structures.run_map import HIGHEST_OFFSET
 
-NEAR_ROUNDS = 8
-NEAR_MS = 2_000
-"""A record is near if delivery by age would reach it within NEAR_ROUNDS rounds, and within about this time."""
-NEAR_RECORDS_MIN = 256
-"""If fewer records are near, the queue is slow or small enough for exact turns."""
-FAST_TURN_RECORDS = 4
-"""The least records per turn in a queue that is too fast for exact turns."""
+PASS_US = 5
+"""The cost of passing over a tenant that has had its turn."""
+BY_AGE_MS = 1_000
+"""For this long after the budget ran out, a tenant's missing records count as delivered, and not as removed."""
 SKIPPED_TURNS_MAX = 100
 NOISY_SHARE = 0.1
 """A tenant with a smaller share of the records in flight never misses a turn, as on Amazon SQS."""
@@ -63,7 +60,12 @@ class Selection(Struct):
     admit: Admit | None = None
     is_blocked: bool = False
     """Whether the next record must not join this batch. Its tenant keeps the turn."""
-    steps_left: int = STEPS_MAX
+    is_over_budget: bool = False
+    oldest: int = 0
+    """The oldest available offset of this priority."""
+    batches: set[int] = field(default_factory=set)
+    """The batches whose reading has been paid for."""
+    steps_left: int = field(default_factory=lambda: STEPS_MAX)
     ranges: list[Range] = field(default_factory=list)
     """The selected records, in the order of the turns."""
     oldest_records: int = 0
@@ -71,7 +73,13 @@ class Selection(Struct):
 
 
 class FairOrder:
-    def __init__(self, window: InflightWindow, cost: Callable[[int, int], int], now_ms: Callable[[], int]) -> None:
+    def __init__(
+        self,
+        window: InflightWindow,
+        cost: Callable[[int, int], int],
+        read_cost_us: ReadCost,
+        now_ms: Callable[[], int],
+    ) -> None:
         """`cost` estimates the stored ranges that a lease of (first, last) touches."""
         self._window = window
         self._cost = cost
@@ -84,9 +92,11 @@ class FairOrder:
         self._takes_suspect = False
         self._noisy: set[bytes] = set()
         self._recount_ms = 0
-        self._period = 0  # the current period of NEAR_MS
-        self._selected_now = 0
-        self._selected_before = 0
+        self._read_cost_us = read_cost_us
+        self._by_age_until_ms = 0
+        self._overtaking = OvertakingBudget()
+        self.in_order_end = 0
+        """About where delivery by age has got to. It is not worth reading ahead of later records."""
         self._report: list[TenantLoad] = []
         self._report_until_ms = 0
 
@@ -97,29 +107,42 @@ class FairOrder:
     def select(self, selection: Selection) -> None:
         """Take turns until a limit of `selection` is reached. The caller reserves the records."""
         wanted = selection.records_left
-        found = self._prepare(selection)
-        if found is None:
+        rotation = self._prepare(selection)
+        if rotation is None:
             selection.oldest_records = wanted
+            self.in_order_end = HIGHEST_OFFSET
             return
-        rotation, oldest = found
-        near_records = self._near_records(len(rotation.tenants) + wanted)
-        turn_records = max(wanted // len(rotation.tenants), FAST_TURN_RECORDS if near_records else 1)
+        self.in_order_end = selection.oldest + wanted
+        if self.in_order_end < self.backlogs.index.end or self._window.suspects:  # otherwise all of them fit
+            self._take_turns(rotation, selection)
+        has_none = selection.records_left == wanted
+        if selection.is_over_budget or (has_none and not selection.is_blocked):
+            selection.oldest_records += selection.records_left
+            selection.records_left = 0
+        self.backlogs.listed -= wanted - selection.records_left
+
+    def _take_turns(self, rotation: Rotation, selection: Selection) -> None:
+        turn_records = max(1, selection.records_left // len(rotation.tenants))
         while selection.records_left > 0 and selection.budget > 0 and not selection.is_blocked:
-            tenant = self._next_tenant(rotation, selection, oldest)
+            if selection.is_over_budget:
+                if not rotation.prefer_new():
+                    return
+                selection.is_over_budget = False
+            tenant = self._next_tenant(rotation, selection)
             if tenant is None:
-                if selection.records_left == wanted:  # the rest has not been read or listed yet
-                    selection.oldest_records = wanted
-                break
+                return
             records = min(turn_records, selection.records_left)
-            if self._cedes(tenant, selection, oldest + near_records):
+            if tenant.was_served:
+                has_had_turn = self._spend(PASS_US, tenant, selection)
+            elif (tenant.offsets.first or 0) >= selection.end:  # older records must go first
                 selection.oldest_records += records
                 selection.records_left -= records
-            elif not self._take(tenant, selection, records):
-                continue  # it is blocked, or had only stale records
-            tenant.turns_skipped = 0
-            rotation.end_turn()
-        self._selected_now += wanted - selection.records_left
-        self.backlogs.listed -= wanted - selection.records_left
+                has_had_turn = True
+            else:
+                has_had_turn = self._take(tenant, selection, records) > 0
+            if has_had_turn:
+                tenant.turns_skipped = 0
+                rotation.end_turn()
 
     def next_suspicion(self, priority: int, end: int) -> int | None:
         """Return how often the next record crashed a consumer, or None if the oldest record is next.
@@ -128,10 +151,10 @@ class FairOrder:
         """
         selection = Selection(priority, 1, end, 1)
         self._takes_suspect = True
-        if (found := self._prepare(selection)) is None:
+        if (rotation := self._prepare(selection)) is None:
             return None
-        rotation, oldest = found
-        while (tenant := self._next_tenant(rotation, selection, oldest)) is not None:
+        while (tenant := self._next_tenant(rotation, selection)) is not None:
+            tenant.was_served = False  # or `select` would begin with another tenant
             if (head := self._head(tenant, selection)) is not None:
                 suspicion = self._suspicion(head[0])
                 self._takes_suspect = suspicion > 0
@@ -151,8 +174,8 @@ class FairOrder:
         self._report_until_ms = self._now_ms() + REPORT_MS
         return self._report
 
-    def _prepare(self, selection: Selection) -> tuple[Rotation, int] | None:
-        """Return the tenants that take turns and the oldest available offset, or None to deliver by age."""
+    def _prepare(self, selection: Selection) -> Rotation | None:
+        """Return the tenants that take turns, or None to deliver by age."""
         backlogs = self.backlogs
         backlogs.list_some()
         if (unlisted := backlogs.unlisted.first) is not None:  # a tenant's later records must not overtake it
@@ -165,7 +188,9 @@ class FairOrder:
             return None
         if len(rotation.tenants) > 1 and self._now_ms() >= self._recount_ms:
             self._find_noisy(rotation)
-        return rotation, oldest[0]
+        self._overtaking.refill(self._now_ms())
+        selection.oldest = oldest[0]
+        return rotation
 
     def _find_noisy(self, rotation: Rotation) -> None:
         self._recount_ms = self._now_ms() + RECOUNT_MS
@@ -174,25 +199,13 @@ class FairOrder:
         allowed = 1 + total * max(NOISY_SHARE, 1 / len(rotation.tenants))
         self._noisy = {name for name, count in counts.items() if count > allowed}
 
-    def _near_records(self, round_records: int) -> int:
-        """Return how far behind the oldest record a record counts as near, or 0 for exact turns."""
-        period = self._now_ms() // NEAR_MS
-        if period != self._period:
-            self._selected_before = self._selected_now if period == self._period + 1 else 0
-            self._selected_now = 0
-            self._period = period
-        near_records = min(NEAR_ROUNDS * round_records, max(self._selected_before, self._selected_now))
-        if near_records < NEAR_RECORDS_MIN or self._window.suspects:
-            return 0
-        return near_records
-
-    def _next_tenant(self, rotation: Rotation, selection: Selection, oldest: int) -> Tenant | None:
+    def _next_tenant(self, rotation: Rotation, selection: Selection) -> Tenant | None:
         """Pass over the tenants that are empty or must miss a turn, and return the one whose turn it is."""
         while rotation.tenants and selection.steps_left > 0:
             selection.steps_left -= 1
             tenant = rotation.current()
-            if tenant.offsets.remove_below(oldest):
-                tenant.turns_ceded = 0
+            if tenant.offsets.remove_below(selection.oldest) and self._now_ms() < self._by_age_until_ms:
+                tenant.was_served = True
             if not tenant.offsets:
                 rotation.remove_current()
             elif tenant.name in self._noisy and self._may_skip(tenant, rotation):
@@ -205,20 +218,27 @@ class FairOrder:
     def _may_skip(self, tenant: Tenant, rotation: Rotation) -> bool:
         return tenant.turns_skipped < SKIPPED_TURNS_MAX and len(rotation.tenants) > len(self._noisy)
 
-    def _cedes(self, tenant: Tenant, selection: Selection, near_end: int) -> bool:
-        """Decide whether a tenant's turn goes to the oldest records."""
-        first = tenant.offsets.first
-        assert first is not None, "an empty tenant has no turn"
-        if first < near_end and tenant.turns_ceded < NEAR_ROUNDS:
-            tenant.turns_ceded += 1
+    def _spend(self, cost_us: int, tenant: Tenant, selection: Selection) -> bool:
+        if self._overtaking.spend(cost_us, is_new_tenant=tenant.is_new):
             return True
-        return first >= selection.end
+        selection.is_over_budget = True
+        self._by_age_until_ms = self._now_ms() + BY_AGE_MS
+        return False
+
+    def _overtaking_cost_us(self, offset: int, selection: Selection) -> int:
+        """Return how much more a record costs than the next one by age. A suspect must keep its turn."""
+        ranges = selection.ranges
+        if offset == selection.oldest or (ranges and ranges[-1][1] + 1 == offset) or self._suspicion(offset):
+            return 0
+        return (RANGE_US if ranges else 0) + self._read_cost_us(offset, selection.batches)
 
     def _take(self, tenant: Tenant, selection: Selection, records: int) -> int:
         """Add up to `records` of a tenant's oldest records to the selection, and return their number."""
         taken = 0
         while taken < records and selection.budget > 0 and (head := self._head(tenant, selection)) is not None:
             first = head[0]
+            if not self._spend(self._overtaking_cost_us(first, selection), tenant, selection):
+                break
             last = self._last_fitting(selection, first, min(head[1], first + records - taken - 1))
             if last < first:
                 selection.is_blocked = True
@@ -228,7 +248,6 @@ class FairOrder:
             selection.budget -= self._cost(first, last)
             taken += last - first + 1
         selection.records_left -= taken
-        tenant.turns_ceded = 0
         return taken
 
     def _head(self, tenant: Tenant, selection: Selection) -> Range | None:

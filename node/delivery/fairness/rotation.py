@@ -1,12 +1,14 @@
 """The tenants that have records waiting at one priority, in the order of their turns.
 
-As in FQ-CoDel (RFC 8290), a tenant that had no backlog goes first, once. It then joins the round robin, and leaves
-only when a turn finds it empty, so publishing one message at a time gains it nothing.
+As in FQ-CoDel (RFC 8290), a tenant that had no backlog goes first, once. It then joins the round robin. In a
+short round it stays until a turn finds it empty, so publishing one message at a time gains it nothing. It leaves a
+long round at once, or its next message would wait for all of that round.
 """
 
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 
 from msgspec import Struct
 
@@ -14,14 +16,16 @@ from node.structures.ranges import RangeSet
 
 NEW_IN_A_ROW_MAX = 16
 """After this many new tenants, an older one has a turn. A stream of new tenants would otherwise starve it."""
+SHORT_ROUND_TENANTS = 16
 
 
 class Tenant(Struct, gc=False):
     name: bytes
     offsets: RangeSet
     """Its available records, and some that have been leased or removed since they were listed."""
-    turns_ceded: int = 0
-    """The turns that went to the queue's oldest records since its own oldest record last changed."""
+    is_new: bool
+    was_served: bool = False
+    """Whether it got records by age since its last turn."""
     turns_skipped: int = 0
     """The turns in a row that it missed for having too many records in flight."""
 
@@ -35,14 +39,14 @@ class Rotation:
         self._old: deque[Tenant] = deque()
         self._new_in_a_row = 0
 
-    def add(self, runs: list[tuple[int, int, bytes]]) -> int:
+    def add(self, runs: list[tuple[int, int, bytes]], is_retry: Callable[[int], bool]) -> int:
         """List (first, last, tenant) runs, and return the number of records that were not listed yet."""
         added = 0
         for first, last, name in runs:
             tenant = self.tenants.get(name)
             if tenant is None:
-                tenant = self.tenants[name] = Tenant(name, RangeSet())
-                self._new.append(tenant)
+                tenant = self.tenants[name] = Tenant(name, RangeSet(), is_new=not is_retry(first))
+                (self._new if tenant.is_new else self._old).append(tenant)
             added += tenant.offsets.append(first, last)
         return added
 
@@ -53,7 +57,20 @@ class Rotation:
     def end_turn(self) -> None:
         line = self._line()
         self._new_in_a_row = self._new_in_a_row + 1 if line is self._new else 0
-        self._old.append(line.popleft())
+        tenant = line.popleft()
+        tenant.is_new = False
+        tenant.was_served = False
+        if tenant.offsets or len(self.tenants) <= SHORT_ROUND_TENANTS:
+            self._old.append(tenant)
+        else:
+            del self.tenants[tenant.name]
+
+    def prefer_new(self) -> bool:
+        """Give the turn to a new tenant. Return False if there is none, or one has it already."""
+        if not self._new or self._line() is self._new:
+            return False
+        self._new_in_a_row = 0
+        return True
 
     def remove_current(self) -> None:
         del self.tenants[self._line().popleft().name]

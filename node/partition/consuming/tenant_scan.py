@@ -14,6 +14,7 @@ from itertools import islice
 import trio
 
 from node.delivery.fairness.fair_order import FairOrder
+from node.delivery.fairness.overtaking import ReadCost
 from node.delivery.subscription import SharedSubscription
 from node.partition.context import PartitionContext
 from node.records.decompress import INLINE_BYTES_MAX
@@ -48,10 +49,15 @@ class TenantScans:
     """Starts and stops the scans of one partition during one term."""
 
     def __init__(
-        self, state: PartitionState, log: GroupLog, context: PartitionContext, schedule_turn: Callable[[], None]
+        self,
+        state: PartitionState,
+        log: GroupLog,
+        read_cost_us: ReadCost,
+        context: PartitionContext,
+        schedule_turn: Callable[[], None],
     ) -> None:
         self._state = state
-        self._start = partial(TenantScan, state, log, context, schedule_turn)
+        self._start = partial(TenantScan, state, log, read_cost_us, context, schedule_turn)
         self.by_subscription: dict[str, TenantScan] = {}
 
     def poll(self) -> None:
@@ -65,6 +71,10 @@ class TenantScans:
                     scans[name] = self._start(shared)
                 scans[name].poll()
 
+    def read_proposed(self, end: int) -> None:
+        for scan in self.by_subscription.values():
+            scan.read_proposed(end)
+
     def stop(self) -> None:
         while self.by_subscription:
             self.by_subscription.popitem()[1].stop()
@@ -75,6 +85,7 @@ class TenantScan:
         self,
         state: PartitionState,
         log: GroupLog,
+        read_cost_us: ReadCost,
         context: PartitionContext,
         schedule_turn: Callable[[], None],
         shared: SharedSubscription,
@@ -86,7 +97,7 @@ class TenantScan:
         self._shared = shared
         self._fair_by = shared.rules.fair_by
         self._reader = TenantReader(self._fair_by)
-        self._order = FairOrder(shared.window, shared.cost, self._now_ms)
+        self._order = FairOrder(shared.window, shared.cost, read_cost_us, self._now_ms)
         self._order.waits_until_ms = self._now_ms() + FIRST_SCAN_WAIT_MS
         self._backlogs = self._order.backlogs
         self._index = self._backlogs.index
@@ -115,7 +126,7 @@ class TenantScan:
         if self._index.needs_sweep or self.limit():
             self._index.sweep()
         if self._must_read():
-            self._read_from_memory()
+            self._read_from_memory(self._state.next_offset)
         self._backlogs.list_some()
         if self._has_work():
             self._is_running = True
@@ -123,10 +134,19 @@ class TenantScan:
         else:
             self._on_caught_up()
 
+    def read_proposed(self, end: int) -> None:
+        """Read the uncommitted records below `end`, so that a lease need not wait for their commit."""
+        is_caught_up = self._state.next_offset <= self._index.end < end and not self._is_running
+        if is_caught_up and self._backlogs.rotations and not self._reached_limit():
+            self._read_from_memory(end)
+
     def limit(self) -> str:
         """Return the limit at which the scan has paused, or an empty string."""
+        return self._reached_limit() if self._index.end < self._end() else ""
+
+    def _reached_limit(self) -> str:
         runs = len(self._index.runs)
-        if runs < TIGHT_MEMORY_RUNS_MAX or self._index.end >= self._end():
+        if runs < TIGHT_MEMORY_RUNS_MAX:
             return ""
         if self._backlogs.tenant_count >= TENANTS_MAX:
             return f"{TENANTS_MAX:,} tenants have messages waiting"
@@ -159,11 +179,13 @@ class TenantScan:
             self._reader.clear_cache()
             self._index.runs.clear()
 
-    def _read_from_memory(self) -> None:
+    def _read_from_memory(self, end: int) -> None:
         budget = STEP_RECORDS
         for entry in self._log.cached_from_offset(self._index.end, INLINE_BYTES_MAX) or ():
             budget -= entry.record_count
-            if budget < 0 or entry.base_offset >= self._end() or not self._add_small(entry):
+            if budget < 0 or entry.base_offset + entry.record_count > end:
+                return
+            if entry.base_offset >= self._shared.window.filtered_until or not self._add_small(entry):
                 return
 
     def _add_small(self, entry: Entry) -> bool:

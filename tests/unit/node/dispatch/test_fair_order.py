@@ -8,7 +8,7 @@ import pytest
 
 from node.delivery import purge
 from node.delivery.attributes import RecordAttributes
-from node.delivery.fairness import backlogs, fair_order, tenant_index
+from node.delivery.fairness import backlogs, fair_order, overtaking, tenant_index
 from node.delivery.fairness.fair_order import FairOrder
 from node.delivery.record_state import CRASHED, Rules
 from node.delivery.subscription import SharedSubscription
@@ -28,10 +28,11 @@ class Queue:
 
     def __init__(self, **rules):
         self.now_ms = 1
+        self.read_us = 0
         self.tenants = []
         self.shared = SharedSubscription()
         self.shared.set_rules(Rules(fair_by="key", **rules))
-        self.fair = FairOrder(self.shared.window, self.shared.cost, lambda: self.now_ms)
+        self.fair = FairOrder(self.shared.window, self.shared.cost, lambda *_: self.read_us, lambda: self.now_ms)
         self.shared.set_fair_order(self.fair)
         self.selector = LeaseSelector(self.shared)
         self.held = {}
@@ -195,15 +196,27 @@ def test_messages_without_a_tenant_take_turns_as_one_and_can_be_retried():
     assert queue.work(9) == ["a", "", "a", "", ""]
 
 
-def test_equally_busy_tenants_are_leased_in_long_ranges():
+def test_costly_turns_pause_for_all_but_quiet_tenants():
     queue = Queue()
-    queue.publish(Random(1).choices(range(200), k=15_000))
-    queue.work(30, 200)
-    leases = [queue.choose(200) for _ in range(20)]
-    assert sum(map(len, leases)) < 100
-    assert len(offsets_of(each for lease in leases for each in lease)) == 4_000
-    queue.publish("q")
-    assert "q" in queue.work(1, 200)
+    queue.publish(sorted([*range(50)] * 100))
+    queue.work(50)
+    queue.read_us = overtaking.BURST_US // 10
+    queue.work(1, 50)
+    assert len(set(queue.work(1, 50))) == 1, "by age"
+    for _ in range(3):
+        queue.publish("q")
+        assert queue.work(1) == ["q"]
+    queue.wait(2_000)
+    assert len(set(queue.work(10))) == 10
+
+
+def test_a_failing_message_is_no_new_tenant():
+    queue = Queue()
+    queue.publish(["failing", *[*range(30)] * 3])
+    queue.settle(queue.shared.return_, queue.lease())
+    queue.work(16)
+    queue.settle(queue.shared.return_, queue.lease())
+    assert "failing" not in queue.work(25)
 
 
 def test_a_tenant_with_costly_ranges_does_not_use_up_the_turns_of_another():
@@ -308,9 +321,9 @@ def test_no_available_record_is_forgotten_or_reordered(seeds, monkeypatch):
     monkeypatch.setattr(tenant_index, "SPARE_RUNS", 2)
     monkeypatch.setattr(tenant_index, "SWEEP_RUNS_MAX", 3)
     for seed in seeds:
-        monkeypatch.setattr(fair_order, "NEAR_RECORDS_MIN", (4, 256)[seed % 2])
         monkeypatch.setattr(fair_order, "STEPS_MAX", (3, 2_000, 2_000)[seed % 3])
         random, queue, proposed = Random(seed), Queue(), []
+        queue.read_us = (0, 20_000)[seed % 2]
         for _ in range(200):
             random_step(random, queue, proposed)
             lists = queue.fair.backlogs

@@ -1,0 +1,38 @@
+"""Limits the time that a fair queue spends on delivering records out of order.
+
+A record that overtakes others needs its own range in a lease, and often its own batch from disk. That is up to a
+thousand times the cost of the next record by age. Costs are estimated, to keep the simulator deterministic.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+US_PER_MS = 100
+"""Overtaking may take a tenth of the time."""
+BURST_US = 100_000
+RANGE_US = 100
+"""What one more range in a lease costs the replicas and the consumer."""
+
+ReadCost = Callable[[int, set[int]], int]
+"""See `RecordCache.read_cost_us`."""
+
+
+class OvertakingBudget:
+    __slots__ = ("_credit_us", "_refilled_ms")
+
+    def __init__(self) -> None:
+        self._credit_us = BURST_US
+        self._refilled_ms = 0
+
+    def refill(self, now_ms: int) -> None:
+        self._credit_us = min(BURST_US, self._credit_us + (now_ms - self._refilled_ms) * US_PER_MS)
+        self._refilled_ms = now_ms
+
+    def spend(self, cost_us: int, *, is_new_tenant: bool) -> bool:
+        """Return False if the cost is refused. New tenants have a reserve, so that busy ones cannot delay them."""
+        lowest_us = -BURST_US if is_new_tenant else 0
+        if cost_us and self._credit_us <= lowest_us:
+            return False
+        self._credit_us -= cost_us
+        return True
