@@ -113,7 +113,8 @@ class FairOrder:
             self.in_order_end = HIGHEST_OFFSET
             return
         self.in_order_end = selection.oldest + wanted
-        if self.in_order_end < self.backlogs.index.end or self._window.suspects:  # otherwise all of them fit
+        fits_all = self.in_order_end >= self.backlogs.index.end
+        if not fits_all or self._window.suspects or selection.admit is not None:
             self._take_turns(rotation, selection)
         has_none = selection.records_left == wanted
         if selection.is_over_budget or (has_none and not selection.is_blocked):
