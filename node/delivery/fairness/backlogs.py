@@ -70,7 +70,7 @@ class TenantBacklogs:
         while (available := self._window.next_available(priority, first, end)) is not None:
             if priority not in self.rotations:
                 self.rotations[priority] = Rotation()
-            self.listed += self.rotations[priority].add(self.index.runs.within(*available), self._is_retry)
+            self.listed += self.rotations[priority].add(self.index.tenants(*available), self._is_retry)
             first = available[1] + 1
             ranges += 1
         return ranges

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 
 from node.delivery.inflight_window import InflightWindow
-from node.structures.ranges import Range
+from node.structures.ranges import Range, subtract
 from node.structures.run_map import RunMap
 
 NO_TENANT = b""
@@ -44,6 +44,14 @@ class TenantIndex:
             tenant = next_tenant
         self.runs.assign(first, end - 1, tenant)
         self.end = end
+
+    def tenants(self, first: int, last: int) -> list[tuple[int, int, bytes]]:
+        """Return (first, last, tenant) runs. A record that a redrive reopened may have been forgotten."""
+        runs = self.runs.within(first, last)
+        if len(runs) <= self.runs.changes(first, last):
+            unknown = subtract([(first, last)], [(low, high) for low, high, _ in runs])
+            runs += [(low, high, NO_TENANT) for low, high in unknown]
+        return runs
 
     def next_unsettled(self, offset: int) -> Range:
         """Return the first unsettled records at or after `offset`. They may not have been published yet."""

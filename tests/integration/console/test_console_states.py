@@ -151,3 +151,12 @@ def test_nodes_page_names_a_limit_outside_partitions(page, tmp_path):
                 plait.blocking.connect(broker.address(), connect_timeout_s=0.5).list()
         page.goto(f"http://{broker.address('http')}/#/nodes")
         expect(notice(page, "Node 1 reached the limit connections")).to_contain_text("has 1 connections")
+
+
+def test_a_fair_queue_shows_its_tenants_as_text(page, tmp_path):
+    with running(tmp_path, "--http", "127.0.0.1:0") as broker, plait.blocking.connect(broker.address()) as client:
+        queue = client.queue("jobs", fair_by="key")
+        queue.publish_many([plait.Message(b"", key=key) for key in [b"<b>acme</b>"] * 7 + [None]])
+        page.goto(f"http://{broker.address('http')}/#/queues/jobs")
+        expect(row(page, "<b>acme</b>")).to_contain_text("7")
+        expect(row(page, "No tenant")).to_contain_text("1")

@@ -118,7 +118,7 @@ def _amqp(arguments):
 
 
 _VALUES = (-1, 0, 1, 2, 16, 2**63 - 1, "", "x", "99999999999Y", "lazy", "random", "at-least-once", "drop-head")
-_VALUES += (None, True, "dead-letter", "soft", "compact", "append")
+_VALUES += (None, True, "dead-letter", "soft", "compact", "append", "disabled", "key")
 
 
 def _is_valid(name, value):

@@ -10,7 +10,7 @@ from node.delivery import purge
 from node.delivery.attributes import RecordAttributes
 from node.delivery.fairness import backlogs, fair_order, overtaking, tenant_index
 from node.delivery.fairness.fair_order import FairOrder
-from node.delivery.record_state import CRASHED, Rules
+from node.delivery.record_state import CRASHED, UNDELIVERED, Rules
 from node.delivery.subscription import SharedSubscription
 from node.dispatch.lease_selector import LeaseSelector
 from node.dispatch.poison_isolation import BatchRoom
@@ -244,6 +244,15 @@ def test_a_last_attempt_gets_its_own_batch_without_losing_its_turn():
     queue.publish("aaaaaab")
     queue.settle(queue.shared.return_, queue.lease(2)[1:])
     assert [queue.lease(4, admit=BatchRoom(queue.shared, 0, 4).admit) for _ in range(2)] == [[1, 2], [6]]
+
+
+def test_a_reopened_record_whose_tenant_was_forgotten_gets_a_turn():
+    queue = Queue()
+    queue.publish("baaaa")
+    queue.work(1)
+    queue.fair.backlogs.index.sweep()
+    queue.shared.window.enter(0, 0, UNDELIVERED)
+    assert "b" in queue.work(2)
 
 
 def test_archived_records_are_delivered_in_order():
