@@ -63,6 +63,8 @@ def purge_step(
     before = min(before, state.next_offset)
     dropped, until = purge.purge(shared, log_time_ms, first, before, leased)
     shared.dropped_now[reason] += dropped
+    if shared.selected and reason == PURGED:
+        shared.selected = 0  # as in RabbitMQ, the priorities start their turns again
     if shared.garbage:
         free_chunk(shared.garbage)
     return dropped, until, until >= before and not shared.garbage
