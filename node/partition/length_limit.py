@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
 from itertools import groupby, repeat
+from operator import itemgetter
 from typing import Any
 
 from msgspec import Struct
@@ -30,7 +31,8 @@ from node.delivery.record_state import DELAYED, RETURNED
 from node.delivery.subscription import SharedSubscription
 from node.dispatch.command_chunks import QueuedCommand
 from node.dispatch.lease_selector import LeaseSelector
-from node.state.commands import queues
+from node.partition.zero_ttl import ZeroTtlRecords
+from node.state.commands import lease_expiry, queues
 from node.state.commands.declaration import ENTRY_RANGES_MAX
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from node.structures.ranges import Range, extend, normalize, subtract
@@ -107,13 +109,14 @@ def admission_limits(limits: PartitionLimits, length: LengthLimit | None) -> Par
 class LengthLimiter:
     """Counts a queue partition's ready messages for its leader, and enforces its length limit."""
 
-    __slots__ = ("_drops", "_proposed", "_state", "credit", "limit")
+    __slots__ = ("_drops", "_proposed", "_state", "credit", "limit", "zero_ttl")
 
     def __init__(self, state: PartitionState) -> None:
         self._state = state
         self.limit: LengthLimit | None = None
         self.credit: Callable[[], int] = lambda: 0
         """How many more messages the AMQP consumers can take now."""
+        self.zero_ttl = ZeroTtlRecords(state)
         self._proposed = BodySizes()  # of uncommitted records
         self._drops: list[QueuedCommand] = []
 
@@ -151,8 +154,11 @@ class LengthLimiter:
             return [-(-len(batch) // header.count)] * header.count
         return [len(record.value or b"") for record in records_of(decompress_body(batch, header), header)]
 
-    def rejected(self, count: int, sizes: Sequence[int], end: int) -> Iterator[int]:
-        """Yield the indexes of the records that RabbitMQ would reject, of a batch to be stored at `end`."""
+    def rejected(self, count: int, sizes: Sequence[int], end: int, zero_ttl: Sequence[Range]) -> Iterator[int]:
+        """Yield the indexes of the records that RabbitMQ would reject, of a batch to be stored at `end`.
+
+        The records at the indexes in `zero_ttl` need room to enter, but leave it to the next.
+        """
         limit = self.limit
         if limit is None or limit.overflow != "refuse":
             return
@@ -160,6 +166,11 @@ class LengthLimiter:
         credit = ready + count if limit.expires_at_once else self.credit()
         records, spare = max(0, ready - credit), credit - ready
         size_bytes = self._ready_bytes(end) - self._head_bytes(credit, end) if records else 0
+        if records and self.zero_ttl.ranges:
+            self.zero_ttl.prune()
+            for first, last in subtract(self.zero_ttl.ranges, normalize(self._head(credit, end))):
+                records -= last - first + 1
+                size_bytes -= self._bytes_of(first, last)
         if limit.counts_dead_letters and (waiting := self._state.outbox.records):
             records, size_bytes = records + waiting, size_bytes + waiting * self._state.mean_record_bytes()
         if self._shared.rules.retry_type:  # as in RabbitMQ, messages that wait for a retry take up room
@@ -169,6 +180,7 @@ class LengthLimiter:
             size_bytes += retries * self._state.mean_record_bytes()
         if not limit.is_exceeded_by(records + count, size_bytes + sum(sizes)):
             return
+        expiring = {index for first, last in zero_ttl for index in range(first, last + 1)}
         for index, size in enumerate(sizes or repeat(0, count)):
             # A classic queue needs room even if a consumer is idle. A quorum queue rejects once it is over.
             if limit.is_exceeded_by(
@@ -177,7 +189,7 @@ class LengthLimiter:
                 yield index
             elif spare > 0:
                 spare -= 1
-            else:
+            elif index not in expiring:
                 records, size_bytes = records + 1, size_bytes + size
 
     def admits_oversized(self, count: int, sizes: Sequence[int], end: int) -> bool:
@@ -201,12 +213,13 @@ class LengthLimiter:
 
     def _head_bytes(self, records: int, end: int) -> int:
         """Return the size of the next `records` ready records."""
-        size_bytes = 0
+        return sum(self._bytes_of(first, last) for first, last in self._head(records, end))
+
+    def _head(self, records: int, end: int) -> Iterator[Range]:
         for first, last in self.in_delivery_order(end) if records else ():
-            size_bytes += self._bytes_of(first, min(last, first + records - 1))
+            yield first, min(last, first + records - 1)
             if (records := records - (last - first + 1)) <= 0:
                 break
-        return size_bytes
 
     def in_delivery_order(self, end: int) -> Iterator[Range]:
         window = self._shared.window
@@ -257,6 +270,8 @@ class LengthLimiter:
 
     def evict(self, end: int) -> list[QueuedCommand]:
         """Reserve the records by which the queue is too long, and return the commands that remove them."""
+        if self.zero_ttl.ranges:
+            self.zero_ttl.prune()
         if self.limit is None or not self.must_evict(end):
             return []
         limit, shared, selector = self.limit, self._shared, LeaseSelector(self._shared, is_fair=False)
@@ -276,8 +291,39 @@ class LengthLimiter:
                     extend(ranges, first, last)
             if not ranges:
                 break
-            commands.append(self._eviction(ranges, dead_letters=limit.overflow == "dead-letter"))
+            if self.zero_ttl.ranges and not limit.is_quorum:
+                commands += self._expire_or_evict(ranges, limit)
+            else:
+                commands.append(self._eviction(ranges, dead_letters=limit.overflow == "dead-letter"))
         return commands
+
+    def _expire_or_evict(self, reserved: list[Range], limit: LengthLimit) -> Iterator[QueuedCommand]:
+        """Remove records in order. One with a TTL of 0 expires, unless it exceeds the limit by itself."""
+        for expires, runs in groupby(self._split_by_reason(reserved, limit), key=itemgetter(0)):
+            ranges: list[Range] = []
+            for _, first, last in runs:
+                extend(ranges, first, last)
+            if expires:
+                yield self._removal(lease_expiry.expire_early(QUEUE_SUBSCRIPTION, ranges), ranges)
+            else:
+                yield self._eviction(ranges, dead_letters=limit.overflow == "dead-letter")
+
+    def _split_by_reason(self, reserved: list[Range], limit: LengthLimit) -> Iterator[tuple[bool, int, int]]:
+        """Yield (whether they expire, first, last) for the records in `reserved`, in the same order."""
+        for first, last in reserved:
+            evicted = subtract([(first, last)], self.zero_ttl.ranges)
+            evicted = normalize([*evicted, *self._oversized(first, last, limit)])
+            runs = [(False, *each) for each in evicted]
+            runs += [(True, *each) for each in subtract([(first, last)], evicted)]
+            yield from sorted(runs, key=itemgetter(1))
+
+    def _oversized(self, first: int, last: int, limit: LengthLimit) -> list[Range]:
+        """Return the records in first..last that would not fit into the empty queue."""
+        if limit.records == 0:
+            return [(first, last)]
+        committed = self._shared.window.attributes.sizes.runs.within(first, last)
+        proposed = self._proposed.runs.within(first, last)
+        return [(low, high) for low, high, size in (*committed, *proposed) if limit.is_exceeded_by(1, size)]
 
     def _least_surplus(self, size_bytes: int) -> int:
         """Return how many records must go even if they are the largest, so that none goes that would fit."""
@@ -287,8 +333,10 @@ class LengthLimiter:
         return (size_bytes - self.limit.size_bytes) // largest_bytes
 
     def _eviction(self, reserved: list[Range], *, dead_letters: bool) -> QueuedCommand:
+        return self._removal(queues.evict(QUEUE_SUBSCRIPTION, reserved, dead_letters), reserved)
+
+    def _removal(self, command: list[Any], reserved: list[Range]) -> QueuedCommand:
         self._shared.evicting += count_offsets(reserved)
-        command = queues.evict(QUEUE_SUBSCRIPTION, reserved, dead_letters)
         return command, partial(_on_evicted, self._shared, reserved)
 
 

@@ -22,6 +22,7 @@ from node.partition.counters import TrafficCounters
 from node.partition.length_limit import LengthLimit, LengthLimiter
 from node.partition.mailbox import Published
 from node.partition.redis.stream_ids import AppendRequest, IdAssigner
+from node.partition.zero_ttl import zero_ttl_indexes
 from node.raft_groups.final_answers import refuse
 from node.records.decompress import DECODED_BYTES_MAX
 from node.records.delivery_options import (
@@ -40,6 +41,7 @@ from node.state.dead_letter_outbox import OUTBOX_PRODUCERS, ROUTED_PRODUCERS
 from node.state.forward_dedup import NO_FORWARD_ID, ForwardId, Stored
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from node.state.producers import Duplicate, SpeculativeProducers
+from node.structures.ranges import Range
 from plait.wire.batch import BatchHeader, assigned, read_header
 from plait.wire.batch.header import with_max_timestamp
 from plait.wire.errors import BadRequest, Closed, LimitReached, NotFound, OutcomeUnknown, Overloaded, PlaitError
@@ -112,6 +114,8 @@ class Publish(Struct):
     """The records' delivery options combined with the queue's settings."""
     sizes: Sequence[int] = ()
     """The records' body sizes, if the queue limits the bytes of its ready messages."""
+    zero_ttl: Sequence[Range] = ()
+    """The indexes of records with a TTL of 0, if the queue has a length limit."""
     dropped: Sequence[int] = ()
     """The indexes of records that are stored only to be dropped or dead-lettered, because the queue is full."""
     appends: AppendRequest | None = None
@@ -217,6 +221,7 @@ class PublishHandler:
         self._producers = SpeculativeProducers(self._state.producers)
         self.proposed_next = self._state.next_offset
         self._unleasable.clear()
+        self.length.zero_ttl.truncate(0)
         self.stream_ids = IdAssigner(self._state)
 
     @property
@@ -347,6 +352,7 @@ class PublishHandler:
                 self._unleasable.pop()
             for _ in range(publish.header.count if publish.producers else int(publish.header.producer_id >= 0)):
                 self._producers.withdraw()
+        self.length.zero_ttl.truncate(self.proposed_next)
         self.stream_ids.withdraw(self.proposed_next)
         self.proposals.clear()
 
@@ -482,7 +488,7 @@ class PublishHandler:
             self._propose(publish)
 
     def _check_length(self, publish: Publish, limit: LengthLimit, now_ns: int) -> PlaitError | None:
-        """Set `publish.sizes` and `dropped`. Return an error if the queue's length limit rejects the batch."""
+        """Set `publish.sizes`, `zero_ttl` and `dropped`. Return an error if the length limit rejects the batch."""
         try:
             publish.sizes = self.length.measure(publish.batch, publish.header)
         except PlaitError as error:
@@ -491,12 +497,14 @@ class PublishHandler:
         if publish.kind == BatchKind.REJECTED:
             publish.dropped = range(header.count)
             return None
+        if publish.options:
+            publish.zero_ttl = self._zero_ttl_indexes(publish)
         is_routed = header.producer_id >= ROUTED_PRODUCERS
         if is_routed and self.may_drop_from(header.producer_id - ROUTED_PRODUCERS):
             if not limit.is_quorum:  # which takes such dead letters even if it is full
-                publish.dropped = list(self.length.rejected(*batch))
+                publish.dropped = list(self.length.rejected(*batch, publish.zero_ttl))
             return None
-        fits = next(self.length.rejected(*batch), header.count)
+        fits = next(self.length.rejected(*batch, publish.zero_ttl), header.count)
         if not fits and is_routed and limit.records != 0:  # one that can never fit must not block the others
             fits = int(self.length.admits_oversized(1, publish.sizes[:1], self.proposed_next))
         if fits == header.count:
@@ -507,6 +515,13 @@ class PublishHandler:
         if is_routed and isinstance(full, Overloaded):
             full.details["fits"] = fits
         return full
+
+    def _zero_ttl_indexes(self, publish: Publish) -> list[Range]:
+        features = self.features()
+        if self.settings is None or publish.header.is_transactional or features < LEVEL_8:
+            return []
+        attributes = resolve_attributes(publish.options, self.log_time_ms, self.settings, features)
+        return zero_ttl_indexes(attributes, self.log_time_ms)
 
     def _propose_appends(self, publish: Publish, appends: AppendRequest, now_ns: int) -> None:
         stamp = self.stream_ids.stamp_appends(appends, self.proposed_next, self.log_time_ms)
@@ -559,6 +574,8 @@ class PublishHandler:
             self._newest_expiry_ms = min(filter(None, (each.expires_at_ms for each in attributes)), default=0)
         if publish.sizes:
             attributes = self.length.with_sizes(attributes, publish.sizes, self.proposed_next)
+        if publish.zero_ttl:
+            self.length.zero_ttl.add(publish.zero_ttl, self.proposed_next)
         if publish.dropped:
             self.length.drop(self.proposed_next + index for index in publish.dropped)
         flags = KEEPS_SENDERS if self.features() >= LEVEL_7 else 0

@@ -34,7 +34,7 @@ class Program:
         self._work = ["a", "b", "c"][: self._random.randint(1, 3)]
         self._bound = [queue for queue in self._work if self._random.random() < 0.8]
         self._takes_turns = {queue for queue in self._work if self._random.random() < 0.3}
-        """If these are quorum queues, they get high priorities, and no purge, expiry, requeue or evicting burst.
+        """If these are quorum queues, they get high priorities, and no expiry, requeue or evicting burst.
 
         Known difference: after those, the two priority levels take their turns at other messages.
         """
@@ -97,9 +97,10 @@ class Program:
             if "x-queue-type" not in arguments or queue not in self._takes_turns:
                 sometimes(0.6, "x-message-ttl", *SHORT_TTLS_MS)
         else:
-            # With 2 ms, whether a message expires or overflows varies between runs of RabbitMQ. Known difference:
-            # with 0 and drop-head, Plait dead-letters part of a burst as `maxlen`.
-            sometimes(0.3, "x-message-ttl", 600_000, *[0] * (arguments.get("x-overflow") == "reject-publish"))
+            # With 2 ms, whether a message expires or overflows varies between runs of RabbitMQ. In a quorum
+            # queue it also does with 0, which lasts until the clock's next millisecond.
+            ttls_ms = [600_000] if "x-queue-type" in arguments else [600_000, 0]
+            sometimes(0.3, "x-message-ttl", *ttls_ms)
         return arguments
 
     def _is_quorum(self, queue: str) -> bool:
@@ -144,8 +145,9 @@ class Program:
             # Known difference: RabbitMQ expires messages only at the head.
             if any(self.ready[queue] or self._has_turns(queue) for queue in queues):
                 return
-            # Known difference: in Plait, a burst that expires at once still counts toward a length limit.
-            messages = messages[:1] if any(map(self._has_limit, queues)) else messages
+            # How much of such a burst overflows a quorum queue varies between runs of RabbitMQ.
+            if any(self._is_quorum(queue) and self._has_limit(queue) for queue in queues):
+                messages = messages[:1]
             self._expiring.update(number for number, _, _ in messages)
             self.emptying += queues
         yield "publish", target, messages, expiration, random.random() < 0.6
@@ -212,7 +214,7 @@ class Program:
 
     def _admin(self) -> Iterator[Step]:
         queue = self._random.choice(self._work)
-        if self._random.random() < 0.3 and not self._has_turns(queue):
+        if self._random.random() < 0.3:
             yield "purge", queue
             return
         declared, other = self._queues[queue], self._arguments(queue)

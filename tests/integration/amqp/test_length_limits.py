@@ -102,6 +102,27 @@ def test_messages_with_a_ttl_of_zero_take_no_room(channel):
     wait_until(lambda: ready(channel, "dead") == 10)
 
 
+@pytest.mark.parametrize(
+    ("arguments", "reasons"),
+    [
+        ({"x-max-length": 2} | REJECT, ["expired"] * 4),
+        ({"x-max-length-bytes": 9} | REJECT, ["expired"] * 4),
+        ({"x-max-length": 2}, ["expired"] * 4),
+        ({"x-max-length": 0}, ["maxlen"] * 4),
+        ({"x-max-length-bytes": 5}, ["expired", "maxlen", "expired", "expired"]),
+    ],
+)
+def test_a_burst_with_an_expiration_of_zero_does_not_overflow(channel, arguments, reasons):
+    declare(channel, arguments | DEAD_LETTERS)
+    bodies = [b"0000", b"11111111", b"2222", b"3333"]
+    for body in bodies:
+        channel._impl.basic_publish("", "q", body, pika.BasicProperties(expiration="0"))
+    wait_until(lambda: ready(channel, "dead") == 4)
+    dead = [channel.basic_get("dead") for _ in bodies]
+    assert [body for _, _, body in dead] == bodies
+    assert [properties.headers["x-first-death-reason"] for _, properties, _ in dead] == reasons
+
+
 def test_evictions_are_counted_and_a_changed_limit_applies_to_ready_messages(broker, channel):
     declare(channel, {"x-max-length": 0})
     burst(channel, [1] * 3)

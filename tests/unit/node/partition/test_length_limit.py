@@ -22,6 +22,7 @@ from node.state.commands.queues import evict, set_sizes
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from node.structures.run_map import RunMap
 from plait.wire.batch import BatchBuilder, read_header
+from plait.wire.headers.delivery import TTL
 from plait.wire.queue_arguments import AMQP_PRIORITY, parse_declaration
 from tests.partition_commands import Command
 from tests.unit.node.partition.settings_barrier_helpers import Queue
@@ -45,9 +46,11 @@ class AmqpQueue(Queue):
         partition.update_limits()
         self.lead()
 
-    def publish(self, sizes, priority=0):
+    def publish(self, sizes, priority=0, ttl_ms=None):
         builder = BatchBuilder()
         headers = [("plait.priority", b"%d" % min(9, priority)), (AMQP_PRIORITY, b"%d" % priority)]
+        if ttl_ms is not None:
+            headers.append((TTL, b"%d" % ttl_ms))
         for size in sizes:
             builder.append(b"x" * size, headers=headers, timestamp_ms=1)
         batch = builder.build()
@@ -230,3 +233,25 @@ def test_a_late_size_counts_once_and_only_for_a_stored_record(rounds, evicted):
         queue.commit()
     assert list(map(queue.window.attributes.sizes.runs.get, range(12))) == list(map(expected.get, range(12)))
     assert queue.window.ready_bytes == sum(expected.values())
+
+
+@pytest.mark.parametrize("limit", [{"x-max-length": 2}, {"x-max-length-bytes": 2}])
+@pytest.mark.parametrize("commits", [False, True])
+@pytest.mark.parametrize("prefetch", [0, 1])
+def test_earlier_batches_with_a_ttl_of_zero_leave_exactly_the_limit(limit, commits, prefetch):
+    queue = AmqpQueue(limit | {"x-overflow": "reject-publish"})
+    queue.consume(prefetch)
+    for _ in range(4):
+        assert queue.publish([1], ttl_ms=1).error is None
+        if commits:
+            queue.commit()
+    assert [queue.publish([1]).error is None for _ in range(3)] == [True, True, False]
+    assert queue.publish([1], ttl_ms=1).error is not None
+
+
+def test_a_withdrawn_batch_does_not_pass_its_ttl_of_zero_to_the_next():
+    queue = AmqpQueue({"x-max-length": 1, "x-overflow": "reject-publish"})
+    queue.group.full = True
+    assert queue.publish([1], ttl_ms=1).error is not None
+    queue.group.full = False
+    assert [queue.publish([1]).error is None for _ in range(2)] == [True, False]

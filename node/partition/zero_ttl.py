@@ -1,0 +1,51 @@
+"""Tracks the records with AMQP's TTL of 0 in a queue that has a length limit.
+
+RabbitMQ delivers or expires such a message before it looks at the next. Here it stays ready until its expiry has
+committed, so the leader must know which ready records take up no room. None of this is replicated.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from node.delivery.attributes import RecordAttributes
+from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
+from node.structures.ranges import Range, extend, normalize, subtract
+
+ZERO_TTL_MS = 1
+"""How a TTL of 0 is stored."""
+RANGES_MAX = 16
+"""Bounds the work per publish. Further ranges follow other messages, where they take up room in RabbitMQ too."""
+
+
+def zero_ttl_indexes(attributes: Iterable[RecordAttributes], log_time_ms: int) -> list[Range]:
+    """Return the records of a new batch that expire unless a consumer is waiting."""
+    return normalize(
+        (each.first, each.last)
+        for each in attributes
+        if each.expires_at_ms == log_time_ms + ZERO_TTL_MS and not each.deliver_at_ms
+    )
+
+
+class ZeroTtlRecords:
+    __slots__ = ("_state", "ranges")
+
+    def __init__(self, state: PartitionState) -> None:
+        self._state = state
+        self.ranges: list[Range] = []
+        """Their offsets. Call `prune` first to get only the ready ones."""
+
+    def add(self, indexes: Iterable[Range], base_offset: int) -> None:
+        for first, last in indexes:
+            extend(self.ranges, base_offset + first, base_offset + last)
+        del self.ranges[RANGES_MAX:]
+
+    def truncate(self, end: int) -> None:
+        """Forget the offsets from `end` on, which other records may get."""
+        self.ranges = [(first, min(last, end - 1)) for first, last in self.ranges if first < end]
+
+    def prune(self) -> None:
+        """Forget the records that are reserved, leased or gone."""
+        window = self._state.shared[QUEUE_SUBSCRIPTION].window
+        free = normalize(each for first, last in self.ranges for each in window.free_ranges(first, last))
+        self.ranges = subtract(free, list(window.reserved))
