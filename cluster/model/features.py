@@ -30,8 +30,8 @@ FEATURES = 9
    archives, tiering and apply.
 9: archives' histories, joined spans of tiers, the origins of imports, redrives that keep delays and TTLs,
    pairs of password hashes, an issuer's `audience_claim`, `expand_claim` and `kubernetes`, permissions that
-   change together, the owners of files, fair queues, delayed retry, strict priorities, and the order of equally
-   idle Redis entries.
+   change together, the owners of files, fair queues, delayed retry, strict priorities, the order of equally
+   idle Redis entries, and deleting a group's staged offsets.
 """
 FIRST_FEATURE = 0
 """The level that every version supports."""

@@ -196,19 +196,20 @@ class CoordinatorState:
             if self.groups.group(command.group) is None:
                 self.classic.keep_empty(command.group, command.log_time_ms)
         else:
-            self._delete_group(index, command.group)
+            self._delete_group(index, command.group, unstages=command.unstages)
         return None
 
     def _report_if_empty(self, name: str) -> None:
         if self.groups.group(name) is None and not self.classic.has_members(name):
             self.on_emptied(name)
 
-    def _delete_group(self, index: int, name: str) -> None:
+    def _delete_group(self, index: int, name: str, *, unstages: bool) -> None:
         if self.classic.has_members(name) or self.groups.group(name) is not None:
             raise InUse(f"group {name} has members; nothing was deleted: stop its consumers first")
         offsets_before = len(self.positions)
         self.positions.apply_command(index, encode_command(ForgetSubscription(name)))
-        if len(self.positions) == offsets_before and self.classic.group(name) is None:
+        had_staged = unstages and self.transactions.staged.unstage_group(name)
+        if len(self.positions) == offsets_before and not had_staged and self.classic.group(name) is None:
             raise NotFound(f"group {name} does not exist; nothing was deleted")
         self.classic.forget(name)
 
@@ -266,6 +267,7 @@ class Coordinator(Actor):
         has_level_7: Callable[[], bool] = lambda: False,
         clock_status: ClockStatus | None = None,
         configs_of: Callable[[str], GroupConfig] = lambda group: GroupConfig({}),
+        has_level_9: Callable[[], bool] = lambda: False,
     ) -> None:
         """`partition_count` takes a topic id, and returns 0 for a deleted topic and None for an unknown one.
 
@@ -283,6 +285,7 @@ class Coordinator(Actor):
         self.state.on_emptied = self._note_empty
         self.shares = ShareMembers(host.clock)
         self.has_level_7 = has_level_7
+        self.has_level_9 = has_level_9
         self._find_topic = find_topic
         self._configs_of = configs_of
         self._refusal = refusal

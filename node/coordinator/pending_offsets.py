@@ -170,6 +170,16 @@ class StagedOffsets:
                     staged.commits[encode_command(rest)] = rest
             self._count += sum(map(_size, staged.commits.values()))
 
+    def unstage_group(self, group: str) -> bool:
+        """Discard the offsets that Kafka producers have staged for a group. Return whether there were any."""
+        count_before = self._count
+        for staged in self._open.values():
+            for encoded, commit in list(staged.commits.items()):
+                if commit.subscription == group and commit.annotations:
+                    del staged.commits[encoded]
+                    self._count -= _size(commit)
+        return self._count < count_before
+
     def _is_current(self, commit: CommitOffsets) -> bool:
         """Return whether no later seek has invalidated the commit."""
         return commit.seek_epoch in (ANY_SEEK, self.positions.seek_epoch(commit.subscription, commit.topic_id))

@@ -12,7 +12,7 @@ from msgspec import Struct
 
 from cluster.catalogue.machine import COORDINATOR_TOPIC, Catalogue
 from cluster.catalogue.topics import Topic
-from cluster.model.features import LEVEL_7, check_features
+from cluster.model.features import LEVEL_7, LEVEL_9, check_features
 from cluster.model.names import feature_of_name
 from node.clock.cluster_clock import ClockStatus
 from node.coordinator.group_coordinator import Coordinator
@@ -117,6 +117,7 @@ class CoordinatorRegistry:
             lambda: self._catalogue.features >= LEVEL_7,
             self._clock_status,
             configs_of=self._catalogue.definitions.group_configs.of,
+            has_level_9=lambda: self._catalogue.features >= LEVEL_9,
         )
 
     def _find_topic(self, key: str | int) -> Topic | None:

@@ -73,10 +73,12 @@ class TimeOutRebalance(Struct, frozen=True, array_like=True, tag=4):
     log_time_ms: int
 
 
-class DeleteGroup(Struct, frozen=True, array_like=True, tag=5):
+class DeleteGroup(Struct, frozen=True, array_like=True, tag=5, omit_defaults=True):
     """Delete a group of any type that has no members, with its committed offsets."""
 
     group: str
+    unstages: bool = False
+    """Whether the offsets that open Kafka transactions have staged are deleted too. Needs feature level 9."""
 
 
 class NoteEmpty(Struct, frozen=True, array_like=True, tag=6):

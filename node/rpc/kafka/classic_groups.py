@@ -76,7 +76,7 @@ class DeleteGroupRpc(CoordinatorRpc[None]):
     group: str
 
     def execute(self, coordinator: Coordinator) -> Promise[None]:
-        return coordinator.classic.submit(DeleteGroup(self.group))
+        return coordinator.classic.submit(DeleteGroup(self.group, unstages=coordinator.has_level_9()))
 
 
 @rpc(161, since=6, read_only=True)

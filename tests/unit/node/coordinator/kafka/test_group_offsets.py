@@ -7,6 +7,7 @@ from random import Random
 import pytest
 
 from cluster.consumer_groups.kafka.classic_commands import (
+    DeleteGroup,
     Join,
     Leave,
     MemberProfile,
@@ -155,6 +156,25 @@ def test_the_offset_that_was_sent_last_wins_from_level_7(supersedes, expected):
         assert run_steps(replica.snapshot()) == run_steps(state.snapshot())
         assert replica.transactions.staged._count == state.transactions.staged._count
     assert [each.offset for each in stored(state, "g")] == expected
+
+
+@pytest.mark.parametrize(
+    ("unstages", "has_committed", "expected"), [(True, True, []), (True, False, []), (False, True, [7])]
+)
+def test_deleting_a_group_drops_its_staged_offsets_from_level_9(unstages, has_committed, expected):
+    state = new_state()
+    if has_committed:
+        state.apply_command(1, commit("g", [GroupOffset(1, 0, 3)]))
+    state.apply_command(2, encode_transaction_command(OpenOffsets(1, 0, DAY_MS, 1)))
+    for group in ("g", "other"):
+        commits = tuple(encode_commits(group, [GroupOffset(1, 0, 7)], 1))
+        state.apply_command(3, encode_transaction_command(StageGroupOffsets(1, 0, "", commits, -1, "", 1)))
+    state.apply_command(4, encode_classic_command(DeleteGroup("g", unstages)))
+    for replica in (state, restored(state)):
+        replica.apply_command(5, encode_transaction_command(SettleOffsets(1, 0, True, DAY_MS, 2)))
+        assert [each.offset for each in stored(replica, "g")] == expected
+        assert [each.offset for each in stored(replica, "other")] == [7]
+        assert replica.transactions.staged._count == 0
 
 
 def test_a_commit_over_the_metadata_limit_stores_nothing(monkeypatch):
