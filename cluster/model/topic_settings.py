@@ -321,6 +321,10 @@ def has_dead_letter_target(settings: Settings) -> bool:
     return routed or settings.dead_letter is not None
 
 
+def is_compacted(settings: Settings) -> bool:
+    return isinstance(settings, TopicSettings) and settings.cleanup != "delete"
+
+
 def stamps_append_time(settings: Settings) -> bool:
     return isinstance(settings, TopicSettings) and settings.timestamps == "append"
 

@@ -8,6 +8,7 @@ from functools import partial
 from cluster.auth.producer_ids import bind_producer_id
 from cluster.catalogue.topics import Topic
 from cluster.model.features import LEVEL_6, check_features
+from cluster.model.topic_settings import is_compacted
 from node.broker.resolver import NameResolver
 from node.broker.service import BrokerContext, BrokerService, spawned
 from node.partition.context import TargetPartition
@@ -113,7 +114,8 @@ class Publisher(BrokerService):
             return rejected(error)
         timestamps = valid_timestamps(topic.settings, self._forwarder.host.clock.wall_ms)
         features = self._catalogue.features
-        check = partial(check_batch, batch, header, limits, features, timestamps=timestamps)
+        needs_keys = timestamps is not None and is_compacted(topic.settings)
+        check = partial(check_batch, batch, header, limits, features, timestamps=timestamps, needs_keys=needs_keys)
         checked: Promise[Buffer] = self._validator.validate(client, len(batch), header.count, check)
         if flow is not None and isinstance(full := checked.error, Overloaded):
             checked = self._validator.validate(client, 0, header.count, check)  # its connection pauses instead

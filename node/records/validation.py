@@ -87,6 +87,7 @@ def check_batch(
     features: int,
     max_decoded_bytes: int,
     timestamps: range | None = None,
+    needs_keys: bool = False,
 ) -> Buffer | None:
     """Check that every record of a published batch can be delivered. Run this through `BatchValidator.validate`.
 
@@ -105,7 +106,7 @@ def check_batch(
         if timestamps is not None and (timestamps.start > 0 or highest_ms not in timestamps):
             if header.count > INLINE_PARSE_RECORDS and max_decoded_bytes < DECODED_BYTES_MAX:
                 return None
-            _check_timestamps(checked_records(body, section), timestamps, first)
+            _check_timestamps(checked_records(body, section), timestamps, first, needs_keys)
         first += section.count
     return batch if highest_ms == header.max_timestamp_ms else with_max_timestamp(batch, highest_ms)
 
@@ -117,8 +118,10 @@ def _older_limit(batch: Buffer, header: BatchHeader, limits: BatchLimits, featur
     return max(LEVEL_6_DECOMPRESSED_BYTES, limits.max_batch_bytes if features >= LEVEL_6 else 0)
 
 
-def _check_timestamps(records: Iterable[Record], valid: range, first: int) -> None:
+def _check_timestamps(records: Iterable[Record], valid: range, first: int, needs_keys: bool) -> None:
     for index, record in enumerate(records, first):
+        if needs_keys and record.key is None:
+            continue  # the leader refuses it for the missing key, which Kafka reports first
         if record.timestamp_ms >= 0 and record.timestamp_ms not in valid:
             raise BatchInvalid(
                 f"record {index} has the timestamp {record.timestamp_ms}, and the topic accepts {valid.start} to "

@@ -25,7 +25,7 @@ LIMITS = {
 def client_history(seed: int) -> Iterator[Step]:
     """Producers, transactions, consumers and administrators, in a log from which only DeleteRecords removes."""
     random = Random(seed)
-    partitions, open_kinds, staged = 0, [], set()
+    partitions, open_kinds = 0, []
     has_transactions, has_deleted, has_joined = random.random() < 0.75, False, False
 
     def percent() -> int:
@@ -36,8 +36,7 @@ def client_history(seed: int) -> Iterator[Step]:
             size_bytes, at_ms = random.choice(
                 ((50_000, 0), (300_000, 0), (9, -50 * MINUTE_MS), (9, 50 * MINUTE_MS))
             )
-            # Known difference: with no key and a bad timestamp, Kafka reports the first and Plait the second.
-            keys = 5 if at_ms else random.choice((0, 5))
+            keys = random.choice((0, 5))
             return [Send(random.randrange(partitions), 1, size_bytes, keys, at_ms, random.random() < 0.5)]
         return [
             Send(
@@ -52,7 +51,6 @@ def client_history(seed: int) -> Iterator[Step]:
 
     def end(kind: str) -> Step:
         open_kinds.remove(kind)
-        staged.discard(kind)
         return "end", kind, random.choice(("commit", "commit", "abort", "fence"))
 
     def limits(count: int) -> dict[str, str]:
@@ -74,7 +72,6 @@ def client_history(seed: int) -> Iterator[Step]:
                 open_kinds.append(kind)
                 yield "begin", kind
             if random.random() < 0.2:
-                staged.add(kind)
                 yield "stage_offset", kind, partition, percent()
             else:
                 yield "produce", kind, (chosen := sends())
@@ -101,8 +98,7 @@ def client_history(seed: int) -> Iterator[Step]:
             yield from (("lookup", number, "latest", True) for number in range(partitions))
             has_joined = True
             yield "consume", random.choice(("classic", "consumer"))
-        elif action == 95 and not staged:
-            # Known difference: only Kafka also deletes the offsets that an open transaction has staged.
+        elif action == 95:
             yield "delete_group", has_joined
             has_joined = False
         else:

@@ -119,6 +119,12 @@ def test_timestamps_outside_the_limits_are_refused(broker, admin, name):
     assert produce(broker, name, records) == [None] * 4
 
 
+def test_a_missing_key_is_reported_before_a_bad_timestamp(broker, admin, name):
+    create(admin, name, {"cleanup.policy": "compact", "message.timestamp.before.max.ms": str(HOUR_MS)})
+    records = [{"key": key, "value": b"", "timestamp": 1} for key in (None, b"k")]
+    assert produce(broker, name, records) == [Code.INVALID_RECORD, Code.INVALID_TIMESTAMP]
+
+
 def test_the_size_limit_applies_after_compression(broker, admin, name):
     create(admin, name, {"max.message.bytes": "10000"})
     records = [{"value": bytes(500_000)}, {"value": os.urandom(20_000)}]
