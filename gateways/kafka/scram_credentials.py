@@ -56,7 +56,6 @@ async def alter_credentials(request: Request) -> Response:
 async def _alter(request: Request, name: str, changes: list[Any]) -> None:
     request.broker.topology.check_cluster("alter")
     users = request.broker.users
-    stored = await users.credentials().wait()
     change, *others = changes
     if not name:
         raise KafkaError(Code.UNACCEPTABLE_CREDENTIAL, "the user name is empty")
@@ -66,7 +65,7 @@ async def _alter(request: Request, name: str, changes: list[Any]) -> None:
     if mechanism is None:
         raise KafkaError(Code.UNSUPPORTED_SASL_MECHANISM, f"use {' or '.join(SCRAM.values())}")
     password_hash = _verifier(mechanism, change) if hasattr(change, "salt") else ""
-    if not password_hash and mechanism not in stored.get(name, ()):
+    if not password_hash and not await users.has_credential(name, mechanism).wait():
         raise KafkaError(Code.RESOURCE_NOT_FOUND, f"user {name!r:.300} has no {mechanism} credential")
     await users.set_credential(name, mechanism, password_hash).wait()
 

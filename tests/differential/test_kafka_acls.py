@@ -97,9 +97,6 @@ def may_differ(probe, acls, name, kafka, plait):
         brokers_only = [(RESOURCES["cluster"], OPERATIONS[each]) for each in ("all", "cluster_action")]
         if any((each.resource_type, each.operation) in brokers_only for each in acls):
             return True
-    if probe.api == "AlterUserScramCredentials":  # Plait also needs Describe, which Alter implies unless denied
-        denied = [(each.resource_type, each.operation) for each in acls if each.permission_type != ALLOW]
-        return (RESOURCES["cluster"], OPERATIONS["describe"]) in denied
     return not allows_less(kafka, plait) and any(left_to_grants(acls, each, name) for each in probe.by_grant)
 
 

@@ -171,6 +171,11 @@ class SessionUsers(GuardedService):
         ) as audited:
             return audited.follow(self._broker.users.set_credential(name, mechanism, password_hash))
 
+    def has_credential(self, name: str, mechanism: str) -> Promise[bool]:
+        """Needs the right to delete it, because the answer to a deletion reveals the same."""
+        self._guard.require_administrator("change a SCRAM credential")
+        return self._broker.users.credentials().map(lambda stored: mechanism in stored.get(name, ()))
+
     def credentials(self) -> Promise[dict[str, dict[str, int]]]:
         self._guard.require_administrator("list SCRAM credentials")
         return self._broker.users.credentials()

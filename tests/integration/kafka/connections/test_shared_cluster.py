@@ -276,6 +276,19 @@ def test_scram_credentials_are_set_and_described(broker, admin, name):
     assert codes == [Code.UNACCEPTABLE_CREDENTIAL, Code.CLUSTER_AUTHORIZATION_FAILED]
 
 
+def test_changing_a_credential_needs_only_alter_on_the_cluster(broker, admin, name):
+    user = new_user(admin, read=name)
+    cluster = kafka.ResourceType.BROKER, "kafka-cluster", kafka.ResourcePatternType.LITERAL, f"User:{user}", "*"
+    allow = kafka.AclBinding(*cluster, kafka.AclOperation.ALTER, kafka.AclPermissionType.ALLOW)
+    deny = kafka.AclBinding(*cluster, kafka.AclOperation.DESCRIBE, kafka.AclPermissionType.DENY)
+    client = kafka.AdminClient(config(broker))
+    results(client.create_acls([allow, deny]))
+    deletions = [{"name": new_user(admin, read=name), "mechanism": 2}]
+    with logged_in(broker, user) as raw:
+        for expected in (0, Code.RESOURCE_NOT_FOUND):
+            assert raw.call(ALTER_USER_SCRAM_CREDENTIALS, 0, deletions=deletions).results[0].error_code == expected
+
+
 def test_producer_id_of_another_users_sdk_is_refused(broker, admin, name):
     admin.topic(name)
     ann, bob = (new_user(admin, write=name, read=name) for _ in range(2))
