@@ -56,7 +56,8 @@ class Client:
         for name in self.queues:
             declared = self._last_used.queue_declare(self.prefix + name, passive=True).method
             counts[name] = declared.message_count
-            # Known difference: RabbitMQ's quorum queues also count an unsettled basic.get as a consumer.
+            # Known difference: RabbitMQ's quorum queues also count an unsettled basic.get as a consumer. Plait
+            # counts only those that can get further messages, as a classic queue does.
             if "x-queue-type" not in self.queues[name]:
                 consumers[name] = declared.consumer_count
         self.connection.process_data_events()
@@ -80,7 +81,7 @@ class Client:
             channel.close()
             self.replies.append("declared")
         except pika.exceptions.ChannelClosedByBroker as error:
-            # Known difference: the reply text can be worded differently.
+            # The reply text is for people; clients act on the code.
             self.replies.append(error.reply_code)
             with suppress(pika.exceptions.ChannelClosedByBroker):  # pika raises it a second time
                 self.connection.process_data_events()

@@ -36,7 +36,8 @@ class Program:
         self._takes_turns = {queue for queue in self._work if self._random.random() < 0.3}
         """If these are quorum queues, they get high priorities, and no expiry, requeue or evicting burst.
 
-        Known difference: after those, the two priority levels take their turns at other messages.
+        Known difference: after those, the two priority levels take their turns at other messages. Plait
+        removes messages in ranges, and a requeued one keeps its position.
         """
         self._queue_of: dict[int, str] = {}
         self._priority: dict[int, int | None] = {}
@@ -88,7 +89,8 @@ class Program:
         if "x-queue-type" in arguments:
             # How far a quorum queue with reject-publish overshoots its limit varies between runs of RabbitMQ.
             sometimes(0.3, "x-overflow", "drop-head", "reject-publish-dlx")  # it ignores the second
-            # Known difference: with a limit of -1, RabbitMQ requeues a nacked message at the tail.
+            # With -1, the order varies between versions: RabbitMQ 4.2 requeues a nacked message at the tail, and
+            # the source of 4.3 puts it ahead of undelivered messages, as Plait does.
             sometimes(0.4, "x-delivery-limit", 0, 1, 2)
         else:
             sometimes(0.6, "x-overflow", "drop-head", "reject-publish", "reject-publish-dlx")
@@ -121,7 +123,10 @@ class Program:
         return evicts or self._has_short_ttl(queue)
 
     def _have_one_priority(self, queue: str, numbers: list[int]) -> bool:
-        """Known difference: RabbitMQ sorts by priority the dead letters that leave together."""
+        """Known difference: RabbitMQ sorts by priority the dead letters that leave together.
+
+        Plait settles ranges of offsets, and its dead letters follow in that order.
+        """
         return "x-max-priority" not in self._queues[queue] or len({self._priority[n] for n in numbers}) == 1
 
     def _publish(self) -> Iterator[Step]:
@@ -132,8 +137,9 @@ class Program:
         if all(self._has_turns(queue) for queue in queues if self._is_quorum(queue)):
             priorities += [5, 9, 10, 20, 200, 255]
         burst = random.choice([1, 1, 2, 4, 9])
-        # The order in which a classic queue expires mixed priorities varies between runs of RabbitMQ. Known
-        # difference: RabbitMQ evicts after each message of a burst, and Plait after the burst.
+        # The order in which a classic queue expires mixed priorities varies between runs of RabbitMQ.
+        # Known difference: RabbitMQ evicts after each message of a burst, and Plait after the burst, because it
+        # stores a burst as one batch.
         if any(map(self._removes_bursts, queues)):
             priorities = [random.choice(priorities)]
             burst = 1 if any(map(self._has_turns, queues)) else burst
@@ -142,7 +148,8 @@ class Program:
         self._priority.update((number, priority) for number, _, priority in messages)
         expiration = random.choice([None, None, None, "600000", "0"])
         if expiration == "0":
-            # Known difference: RabbitMQ expires messages only at the head.
+            # Known difference: RabbitMQ expires messages only at the head. Plait expires each on time, which
+            # programs that mix TTLs in one queue rely on.
             if any(self.ready[queue] or self._has_turns(queue) for queue in queues):
                 return
             # How much of such a burst overflows a quorum queue varies between runs of RabbitMQ.
@@ -160,10 +167,13 @@ class Program:
     def _consume(self) -> Iterator[Step]:
         queue = self._random.choice(self._work)
         yield from self._open(queue)
-        # Known difference: consumers of equal priority can take their turns in another order.
+        # Known difference: consumers of equal priority can take their turns in another order, because Plait leases
+        # ranges of messages.
         priority = self._reader * 7 % 61
         if "x-single-active-consumer" in self._queues[queue] and not self._is_quorum(queue):
-            priority = 0  # Known difference: RabbitMQ ignores it here.
+            # Known difference: RabbitMQ ignores the priority here. Plait's releases honour it, and programs may
+            # choose their active consumer that way.
+            priority = 0
         yield "consume", self._reader, queue, self._random.choice([0, 1, 1, 1, 2, 2, 3, 5]), priority
 
     def _can_get(self, queue: str) -> bool:
@@ -181,13 +191,15 @@ class Program:
         queue = self._queue_of[reader]
         if not numbers:
             return True
-        # Known difference: RabbitMQ keeps an expired message that is requeued behind another.
+        # Known difference: RabbitMQ keeps an expired message that is requeued behind another. Plait expires each
+        # on time (see `_publish`).
         if self._expiring.intersection(numbers) or (
             self._has_short_ttl(queue) and not self._have_one_priority(queue, numbers)
         ):
             return False
         if self._is_quorum(queue):
-            # Known difference: RabbitMQ requeues in the order of the requests, ahead of any priority.
+            # Known difference: RabbitMQ requeues in the order of the requests, ahead of any priority. Plait's
+            # manual promises that a requeued message keeps its position.
             if self._has_turns(queue) or numbers != sorted(numbers) or numbers[0] <= self._requeued.get(queue, 0):
                 return False
             self._requeued[queue] = numbers[-1]

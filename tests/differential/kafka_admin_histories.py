@@ -1,7 +1,7 @@
 """Seeded histories of Kafka admin requests. A step is a method of `AdminProgram` with its arguments.
 
-Known difference: Plait accepts more names and values (docs/reference/kafka.md), which are left out. A config that
-would remove records appears only in requests that must not apply it, because Kafka removes them on a timer.
+Names and values that only Plait accepts are left out, because no program that works on Kafka uses them. A config
+that would remove records appears only in requests that must not apply it, because Kafka removes them on a timer.
 """
 
 from __future__ import annotations
@@ -21,7 +21,10 @@ UNTIDY_LISTS = {
     "cleanup.policy": (" ", " compact", "delete , compact", "delete,delete"),
     "leader.replication.throttled.replicas": (" ", "0:1, 1:2", " 1:2 ", "0:1,0:1"),
 }
-"""Not with APPEND or SUBTRACT. Known difference: Kafka's SUBTRACT misses a padded or repeated item."""
+"""Not with APPEND or SUBTRACT. Known difference: Kafka's SUBTRACT misses a padded or repeated item.
+
+Plait acts on the list as it reads back, so that subtracting `delete` always stops deletion.
+"""
 VALID = {
     TOPIC: LISTS
     | {
@@ -195,7 +198,10 @@ class AdminHistory:
         return self.groups[not self._chance(0.2)]
 
     def _commit(self) -> tuple:
-        """Always includes one partition. Known difference: Plait's memberless groups end with their offsets."""
+        """Always includes one partition.
+
+        Known difference: a group that never had a member ends with its offsets, as Plait stores nothing else.
+        """
         offsets, texts = (-1, -5, 1, 2, 1_000, 2**63 - 1), (None, "", " \u00e9\0 ", "\u00e9" * 2_048, "x" * 4_097)
         rows = [(*each, self._random.choice(offsets), self._random.choice(texts)) for each in self._others()]
         return "commit", self._group(), [(self.topics[0], 0, self._random.randint(1, 9), ""), *rows]

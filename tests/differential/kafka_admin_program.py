@@ -36,7 +36,7 @@ OWN_SOURCES = (TOPIC_SOURCE, GROUP_SOURCE)
 OTHER_DEFAULTS = {
     "file.delete.delay.ms",  # set by KAFKA_SETTINGS
     "min.insync.replicas",  # Kafka's controller stores 1 as a default for all brokers
-    # Known difference: these have other defaults.
+    # Known difference: these read back Plait's defaults, which accept more or rebalance sooner.
     "max.message.bytes",
     "message.timestamp.after.max.ms",
     "share.partition.max.record.locks",
@@ -207,7 +207,8 @@ class AdminProgram:
     def _offsets(self):
         """Return the positive offsets.
 
-        Known differences: Plait stores no negative one, and gives a group offset 0 in an added partition.
+        Known differences: Plait stores no negative one, which means "no offset" in its store. It gives a group
+        offset 0 in an added partition, so that the group misses no record.
         """
         body = [{"group_id": name, "topics": None} for name in self._groups]
         return {
@@ -229,7 +230,7 @@ def _timestamp_ms() -> int:
 
 
 def _error(result) -> str | None:
-    """Known difference: the message beside the code has Plait's wording."""
+    """Omits the message, which is for people; clients act on the code."""
     return Code(result.error_code).name if result.error_code else None
 
 
@@ -239,7 +240,8 @@ def _configs(entries):
         if each.config_source in OWN_SOURCES or each.name not in OTHER_DEFAULTS
         else ()
         for each in entries
-        if not each.name.startswith("streams.")  # Known difference: Plait has no streams groups.
+        # Known difference: Plait has no streams groups, because its coordinator assigns no tasks.
+        if not each.name.startswith("streams.")
     }
 
 

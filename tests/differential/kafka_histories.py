@@ -86,10 +86,12 @@ def client_history(seed: int) -> Iterator[Step]:
         elif action < 82:
             at = random.choice(("earliest", "latest", "max_timestamp", random.randrange(-6_000, 6_000)))
             # Kafka's searches also find markers, whose timestamps come from its clock.
-            # Known difference: its highest timestamp also counts deleted records and open transactions.
+            # Known difference: its highest timestamp also counts deleted records and open transactions. Plait
+            # answers with a record that the client can read.
             if at in ("earliest", "latest") or not (has_transactions or (has_deleted and at == "max_timestamp")):
                 yield "lookup", partition, at, random.random() < 0.5
-        elif action < 87 and not open_kinds:  # Known difference: Plait keeps the records of an open transaction.
+        # Plait only keeps more: it stops at an open transaction, and returns the offset that it reached.
+        elif action < 87 and not open_kinds:
             has_deleted = True
             yield "delete_records", partition, percent()
         elif action < 91:

@@ -1,6 +1,7 @@
 """A confluent-kafka program with one topic. Each step returns what must be the same on Kafka and on Plait.
 
-Known difference: only Kafka's transaction markers take offsets. Steps therefore name a position by its rank, the
+Known difference: only Kafka's transaction markers take offsets, because Plait keeps outcomes outside the records
+(docs/decisions/0007-transactions-without-markers.md). Steps therefore name a position by its rank, the
 number of records before it.
 """
 
@@ -37,7 +38,7 @@ from confluent_kafka.admin import (
 TIMEOUT_S = 60
 ABORT_SETTLES_S = 0.5
 BATCH_BYTES = 8_000
-"""Below every `max.message.bytes` here. Known difference: Plait also accepts larger batches of small records."""
+"""Below every `max.message.bytes` here. Above that, Plait only accepts more: batches whose records each fit."""
 PRODUCERS = {
     "plain": {"max.in.flight": 5},
     "leader": {"acks": 1, "compression.type": "gzip"},
@@ -223,7 +224,8 @@ class Program:
             if not error.args[0].txn_requires_abort():
                 raise
             producer.abort_transaction(TIMEOUT_S)
-            del self.producers[kind]  # Known difference: its next transaction can fail on Kafka alone.
+            # Plait only accepts more: this producer's next transaction can fail on Kafka alone.
+            del self.producers[kind]
             return "aborted"
         if kind in self.refused:  # likewise after an explicit abort
             del self.producers[kind]
@@ -316,6 +318,9 @@ class Program:
         ]
 
     def delete_group(self, is_known: bool) -> object:
-        """Known difference: only Kafka remembers a group that has had no member, and has no offsets left."""
+        """Known difference: only Kafka remembers a group that has had no member, and has no offsets left.
+
+        Plait stores nothing else about such a group.
+        """
         deleted = outcome(result, self.admin.delete_consumer_groups([self.name]))
         return deleted if is_known or deleted != "GROUP_ID_NOT_FOUND" else None

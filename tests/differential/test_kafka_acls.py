@@ -92,8 +92,10 @@ def play(brokers, history):
 
 
 def may_differ(probe, acls, name, kafka, plait):
-    """Known differences. Where grants decide, Plait may allow more than Kafka, but never less."""
-    if probe.api == "OffsetForLeaderEpoch":  # Kafka also serves it with ClusterAction, which is for its brokers
+    """Known difference: where grants decide, Plait may allow more than Kafka, because they serve all protocols."""
+    # Known difference: Kafka also serves this with ClusterAction, the right of its own brokers. Plait's nodes do
+    # not replicate through Kafka's API.
+    if probe.api == "OffsetForLeaderEpoch":
         brokers_only = [(RESOURCES["cluster"], OPERATIONS[each]) for each in ("all", "cluster_action")]
         if any((each.resource_type, each.operation) in brokers_only for each in acls):
             return True

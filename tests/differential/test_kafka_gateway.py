@@ -233,7 +233,7 @@ def test_plait_accepts_the_config_values_that_kafka_accepts(brokers):
         expected, actual = (admin.create_topics(topics, validate_only=True) for admin in (kafka, plait))
         for topic, value in zip(topics, CONFIG_VALUES, strict=True):
             refusal = actual[topic.topic].exception()
-            # Known difference: Plait accepts wider ranges.
+            # Plait only accepts more, and no program that works on Kafka sets such a value.
             if expected[topic.topic].exception():
                 continue
             if refusal:
@@ -243,7 +243,9 @@ def test_plait_accepts_the_config_values_that_kafka_accepts(brokers):
                 result(admin.alter_configs([ConfigResource("topic", "configs", set_config={name: value})]))
             wait_for(lambda: overrides(kafka, "configs").keys() == {name})  # noqa: B023 - called at once
             described = overrides(kafka, "configs")
-            if name == INTERNAL_CONFIG:  # Known difference: Kafka keeps the spelling of this number.
+            # Known difference: Kafka keeps the spelling of this internal number. Plait treats it like every other
+            # number.
+            if name == INTERNAL_CONFIG:
                 described[name] = str(int(described[name]))
             if described != overrides(plait, "configs"):
                 differences.append((value, described, overrides(plait, "configs")))

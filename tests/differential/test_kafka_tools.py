@@ -54,7 +54,8 @@ acls --list --topic shop.carts --resource-pattern-type match
 def run(tools, command):
     """Omits the administrator that only Plait's setup has. Sorts lines, because the tools print hash sets."""
     status, output = tools.run(command)
-    if status:  # Known difference: an exception's message has Plait's wording.
+    # An exception's message is for people; scripts act on the status and the exception's class.
+    if status:
         return status, re.findall(r"\w+Exception", output)
     lines = [line for line in output.splitlines() if "user-principal 'admin'" not in line]
     # The order of a user's mechanisms varies between runs of Kafka.

@@ -58,14 +58,17 @@ class Side:
         self.api, self.clients, self.saved = api, {}, {"queues": []}
 
     def request(self, method, where, body=None):
-        # Known difference: the body of a refusal can be worded differently.
+        # The body of a refusal explains it to people; clients act on the status.
         return self.api.request(method, where, body)[0]
 
     def save(self):
         self.saved = self.api(200, "GET definitions")
 
     def load(self):
-        """Known difference: beyond a queue limit, RabbitMQ imports no queue, and Plait those that fit."""
+        """Known difference: beyond a queue limit, RabbitMQ imports no queue, and Plait those that fit.
+
+        Plait imports all that it can after any failure, and programs written for its releases may rely on that.
+        """
         for each in self.api(200, "GET vhost-limits"):
             self.request("DELETE", path("vhost-limits", each["vhost"], "max-queues"))
         for each in self.saved.get("parameters", ()):
@@ -109,8 +112,10 @@ class Side:
     def definitions(self):
         """Rows are sorted, because RabbitMQ exports queues neither by name nor by age.
 
-        Known differences: Plait's administrators need no permissions, `/` has no description, a host whose last
-        limit was deleted has no empty row, and queues and hosts have more fields.
+        The description of `/` is text for people, and Plait only adds fields to queues and hosts.
+
+        Known difference: Plait exports no rows that would have no effect in it, namely an administrator's
+        automatic permissions and the empty limits of a host whose last limit was deleted.
         """
         found, admin = self.api(200, "GET definitions"), self.api.login.partition(":")[0]
         return {
