@@ -205,6 +205,15 @@ class Program:
             self._requeued[queue] = numbers[-1]
         return True
 
+    def _may_disconnect(self, reader: int) -> bool:
+        queue, held = self._queue_of[reader], list(self._oracle.readers[reader].unacked)
+        dead = self._queues[queue].get("x-dead-letter-routing-key")
+        # Known difference: from one quorum queue to another, RabbitMQ's count of a dead letter includes these
+        # disconnects. Plait stores no cause with a delivery count, and knows only the rejections.
+        if held and dead and self._is_quorum(queue) and self._is_quorum(dead):
+            return False
+        return self._may_requeue(reader, held)
+
     def _settle(self) -> Iterator[Step]:
         if holders := [number for number, reader in self._oracle.readers.items() if reader.unacked]:
             reader = self._random.choice(holders)
@@ -221,7 +230,7 @@ class Program:
             reader = self._random.choice(readers)
             if self._oracle.readers[reader].tag and self._random.random() < 0.6:
                 yield "cancel", reader
-            elif self._may_requeue(reader, list(self._oracle.readers[reader].unacked)):
+            elif self._may_disconnect(reader):
                 yield "disconnect", reader
 
     def _admin(self) -> Iterator[Step]:
