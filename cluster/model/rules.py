@@ -29,8 +29,9 @@ QUORUM_HIGH_PRIORITY = 5
 """A quorum queue has two levels, and this is the lowest priority of the high one."""
 STRICT_PRIORITY_MAX = 31
 STRICT_PRIORITY_DEFAULT = 4
+"""The strict priority of an AMQP message that has none."""
 STRICT_LOWEST_LEVEL = 32
-"""The level of strict priority 0. Lower levels hold the messages from before `strict_priorities` was set."""
+"""The level of strict priority 0. Lower levels hold the messages stored without `strict_priorities`."""
 STRICT_REQUEUED_LEVEL = STRICT_LOWEST_LEVEL + STRICT_PRIORITY_MAX + 1
 """As in RabbitMQ, a requeued message is delivered before those of any priority."""
 RETRY_TYPES = ("all", "failed", "returned")
@@ -93,10 +94,7 @@ class Rules(Struct, frozen=True, kw_only=True):
 NO_RULES = Rules()
 
 
-def strict_level(priority: int | None) -> int:
-    """Return the level of a message in a queue with strict priorities. None means that it has no priority."""
-    if priority is None:
-        priority = STRICT_PRIORITY_DEFAULT
+def strict_level(priority: int) -> int:
     return STRICT_LOWEST_LEVEL + min(priority, STRICT_PRIORITY_MAX)
 
 

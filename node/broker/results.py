@@ -52,7 +52,8 @@ class PartitionInfo(Struct, frozen=True):
 class TenantInfo(Struct, frozen=True):
     """One of the busiest tenants of a fair queue or subscription. The counts are estimates."""
 
-    tenant: str
+    tenant: str | None
+    """Empty for the messages without a tenant, and None for those whose tenants have not been read yet."""
     ready: int
     leased: int
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from itertools import islice
+from typing import NamedTuple
 
 from cluster.model.rules import STRICT_LOWEST_LEVEL
 from cluster.model.subscription_settings import READ_COMMITTED
@@ -19,6 +20,14 @@ from node.structures.ranges import Range, normalize
 
 TURN_RECORDS = 3
 """In a quorum queue, one record in this many is the oldest, so that high priorities cannot starve the rest."""
+
+
+class _Next(NamedTuple):
+    """Up to `limit` records of this priority, below the offset `end`, are selected next."""
+
+    priority: int
+    limit: int
+    end: int
 
 
 class LeaseSelector:
@@ -70,7 +79,7 @@ class LeaseSelector:
             return []
         priority = 0
         if not shared.window.ready.has_default_priority_only:
-            priority, limit = self._next_priority(limit)
+            priority, limit, next_offset = self._next_priority(limit, next_offset)
         if shared.fair is not None and self._is_fair:
             selection = Selection(priority, limit, self._overtaking_end(next_offset, limit), ranges_max, admit)
             return self._choose_fairly(shared.fair, selection, next_offset)
@@ -80,26 +89,37 @@ class LeaseSelector:
         """Like `InflightWindow.next_suspect`, in the order of `choose`."""
         shared = self._shared
         if shared.fair is not None:
-            priority, _ = self._next_priority(limit)
-            suspicion = shared.fair.next_suspicion(priority, self._overtaking_end(self._end(next_offset), limit))
+            priority, _, end = self._next_priority(limit, self._end(next_offset))
+            suspicion = shared.fair.next_suspicion(priority, self._overtaking_end(end, limit))
             if suspicion is not None:
                 return (0, suspicion) if suspicion else (limit, 0)
         return shared.window.next_suspect(limit, ENTRY_RANGES_MAX)
 
-    def _next_priority(self, limit: int) -> tuple[int, int]:
-        """Return the priority to select from, and how many of `limit` records."""
+    def _next_priority(self, limit: int, end: int) -> _Next:
         shared = self._shared
         ready = shared.window.ready
         highest, _ = next(ready.levels())
-        if shared.rules.strict_priorities:
-            for priority, level in ready.levels():
-                if priority < STRICT_LOWEST_LEVEL and level:  # stored before the setting was turned on
-                    return priority, limit
-        elif shared.selected is not None and ready.default_level and highest < STRICT_LOWEST_LEVEL:
+        if shared.selected is None:
+            return _Next(highest, limit, end)
+        if highest >= STRICT_LOWEST_LEVEL:
+            return self._before_setting_change(limit, end) or _Next(highest, limit, end)
+        if ready.default_level:
             limit = min(limit, TURN_RECORDS - 1 - shared.selected % TURN_RECORDS)
             if not limit:
-                return ready.priority_of_oldest(), 1
-        return highest, limit
+                return _Next(ready.priority_of_oldest(), 1, end)
+        return _Next(highest, limit, end)
+
+    def _before_setting_change(self, limit: int, end: int) -> _Next | None:
+        """Select among the records from before the earliest change of `strict_priorities`, if there was one."""
+        heads = {priority: next(iter(level)) for priority, level in self._shared.window.ready.levels() if level}
+        strict = [first for priority, (first, _) in heads.items() if priority >= STRICT_LOWEST_LEVEL]
+        others = [first for priority, (first, _) in heads.items() if priority < STRICT_LOWEST_LEVEL]
+        if not others:
+            return None
+        change = max(min(strict), min(others))
+        priority = max(priority for priority, (first, _) in heads.items() if first < change)
+        first, last = heads[priority]
+        return _Next(priority, min(limit, last - first + 1), min(end, change))
 
     def _choose_fairly(self, fair: FairOrder, selection: Selection, next_offset: int) -> list[Range]:
         priority = selection.priority

@@ -97,13 +97,17 @@ def leader_stats(partition: Partition) -> PartitionStats:
 
 def _tenant_fields(partition: Partition) -> dict[str, list[dict[str, Any]]]:
     """Describe the busiest tenants of each fair subscription."""
-    found = {}
+    found: dict[str, list[dict[str, Any]]] = {}
     for name, shared in partition.state.shared.items():
         if shared.fair is not None:
             found[name] = [
                 {"tenant": each.name.decode(errors="backslashreplace"), "ready": each.ready, "leased": each.leased}
                 for each in shared.fair.busiest()
             ]
+            unread = partition.state.next_offset - shared.fair.backlogs.index.end
+            if unread > 0:
+                unread = min(unread, shared.backlog_records(partition.state.next_offset))
+                found[name].append({"tenant": None, "ready": unread, "leased": 0})
     return found
 
 
@@ -112,8 +116,8 @@ def _busiest_tenants(partitions: Sequence[PartitionStats], subscription: str) ->
     reports = [stats.partition.get("tenants", {}).get(subscription) for stats in partitions]
     if all(report is None for report in reports):
         return {}
-    ready: Counter[str] = Counter()
-    leased: Counter[str] = Counter()
+    ready: Counter[str | None] = Counter()
+    leased: Counter[str | None] = Counter()
     for report in reports:
         for each in report or ():
             ready[each["tenant"]] += each["ready"]

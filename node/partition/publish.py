@@ -289,7 +289,7 @@ class PublishHandler:
         """
         if self.settings is not None:
             if self.settings.rules.has_strict_priorities:
-                return partial(parse_options, publish.batch, publish.header, finds_zero=True)
+                return partial(parse_options, publish.batch, publish.header, is_strict=True)
             if not queued and has_no_options(publish.batch, publish.header):
                 publish.header_options = []
                 return None

@@ -12,7 +12,7 @@ from itertools import pairwise
 from typing import NamedTuple
 
 from cluster.model.features import FEATURES, LEVEL_7
-from cluster.model.rules import strict_level
+from cluster.model.rules import STRICT_PRIORITY_DEFAULT, strict_level
 from cluster.model.topic_settings import QueueSettings
 from node.delivery.attributes import RecordAttributes
 from node.records.decompress import DECODED_BYTES_MAX, INLINE_BYTES_MAX
@@ -36,11 +36,9 @@ class OptionRun(NamedTuple):
     """The priority that an AMQP publisher gave them, which replaces that of `delivery`; or 0."""
     message_id: str = ""
     """The MESSAGE_ID header of a record with a deduplication id."""
-    has_zero_priority: bool = False
-    """Whether an AMQP publisher gave them priority 0, instead of none. Only strict priorities need to know."""
 
 
-OptionCache = dict[bytes, tuple[Delivery, int, str, bool]]
+OptionCache = dict[bytes, tuple[Delivery, int, str]]
 """Parsed options by encoded headers, which most records share."""
 
 MESSAGE_ID = "sqs.id"
@@ -64,7 +62,7 @@ def option_runs_of(
     `parsed` is an earlier result of `parse_options`, if any. Raises BadRequest or BatchInvalid.
     """
     is_strict = settings.rules.has_strict_priorities
-    found = parse_options(batch, header, DECODED_BYTES_MAX, finds_zero=is_strict) if parsed is None else parsed
+    found = parse_options(batch, header, DECODED_BYTES_MAX, is_strict=is_strict) if parsed is None else parsed
     has_defaults = settings.delay_ms or settings.message_ttl_ms is not None or is_strict
     return found or ([OptionRun(0, header.last_offset_delta, NO_OPTIONS)] if has_defaults else [])
 
@@ -85,18 +83,18 @@ def parse_options(
     max_decoded_bytes: int,
     cache: OptionCache | None = None,
     *,
-    finds_zero: bool = False,
+    is_strict: bool = False,
 ) -> list[OptionRun] | None:
     """Parse the delivery options in a batch's headers, decompressing at most `max_decoded_bytes`.
 
     With a limit below DECODED_BYTES_MAX, returns None if parsing would be too slow for the event loop.
-    `finds_zero` asks for `OptionRun.has_zero_priority`.
+    `is_strict` gives AMQP messages the default of a queue with strict priorities.
     """
     found: list[OptionRun] = []
     start = 0
     for body, section in sections(batch, header, max_decoded_bytes):
         runs = [(0, b"\0")]
-        if finds_zero or _names_option(as_bytes(body)):
+        if is_strict or _names_option(as_bytes(body)):
             if header.count > INLINE_PARSE_RECORDS and max_decoded_bytes < DECODED_BYTES_MAX:
                 return None
             runs = header_runs(body, section.count)
@@ -105,20 +103,20 @@ def parse_options(
         if max_decoded_bytes < DECODED_BYTES_MAX and sum(len(each) for _, each in runs) > INLINE_HEADER_BYTES:
             return None
         in_batch = [(start + first, each) for first, each in runs]
-        _add_options(found, in_batch, start + section.count, cache, finds_zero)
+        _add_options(found, in_batch, start + section.count, cache, is_strict)
         start += section.count
     return [] if found == [OptionRun(0, header.count - 1, NO_OPTIONS)] else found
 
 
 def _add_options(
-    found: list[OptionRun], runs: list[tuple[int, bytes]], end: int, cache: OptionCache | None, finds_zero: bool
+    found: list[OptionRun], runs: list[tuple[int, bytes]], end: int, cache: OptionCache | None, is_strict: bool
 ) -> None:
     """Append the options of the (first index, encoded headers) runs, of which the last stops before `end`."""
     cache = {} if cache is None else cache
     for (first, headers), (stop, _) in pairwise((*runs, (end, b""))):
         options = cache.get(headers)
         if options is None:
-            options = cache[headers] = _read(headers, first, finds_zero)
+            options = cache[headers] = _read(headers, first, is_strict)
         if options[0].dedup:  # each record is deduplicated separately
             found.extend(OptionRun(index, index, *options) for index in range(first, stop))
         elif found and found[-1][2:] == options:
@@ -127,7 +125,7 @@ def _add_options(
             found.append(OptionRun(first, stop - 1, *options))
 
 
-def _read(headers: bytes, index: int, finds_zero: bool) -> tuple[Delivery, int, str, bool]:
+def _read(headers: bytes, index: int, is_strict: bool) -> tuple[Delivery, int, str]:
     pairs = read_headers(headers)
     try:
         delivery = read_delivery(pairs) or NO_OPTIONS
@@ -138,13 +136,14 @@ def _read(headers: bytes, index: int, finds_zero: bool) -> tuple[Delivery, int, 
     message_id = bytes(dict(pairs).get(MESSAGE_ID) or b"")[:MESSAGE_ID_BYTES] if delivery.dedup else b""
     # A native client that republishes a message with another priority may have copied the header.
     amqp_priority = amqp_priority if min(amqp_priority, PRIORITY_MAX) == delivery.priority else 0
-    is_zero = finds_zero and not delivery.priority and _has_zero_priority(dict(pairs).get(AMQP_PROPERTIES))
-    return delivery, amqp_priority, message_id.decode(errors="replace"), is_zero
+    if is_strict and not delivery.priority and _lacks_priority(dict(pairs).get(AMQP_PROPERTIES)):
+        amqp_priority = STRICT_PRIORITY_DEFAULT
+    return delivery, amqp_priority, message_id.decode(errors="replace")
 
 
-def _has_zero_priority(properties: bytes | None) -> bool:
+def _lacks_priority(properties: bytes | None) -> bool:
     try:
-        return properties is not None and decode_properties(properties).get("priority") == b"\0"
+        return properties is not None and "priority" not in decode_properties(properties)
     except MALFORMED:  # a native client can store any header
         return False
 
@@ -154,11 +153,10 @@ def resolve_attributes(
 ) -> Iterator[RecordAttributes]:
     """Combine delivery options with queue defaults, turning delays and TTLs into absolute log times."""
     level_of = settings.rules.priority_level if features >= LEVEL_7 else settings.rules.scaled_priority_level
-    for first, last, delivery, amqp_priority, message_id, has_zero_priority in option_runs:
+    for first, last, delivery, amqp_priority, message_id in option_runs:
         priority = min(delivery.priority, settings.max_priority)
         if settings.rules.has_strict_priorities:
-            given = amqp_priority or delivery.priority
-            priority = strict_level(given if given or has_zero_priority else None)
+            priority = strict_level(amqp_priority or delivery.priority)
         elif amqp_priority:
             priority = level_of(amqp_priority, settings.max_priority)
         delay_ms = delivery.delay_ms

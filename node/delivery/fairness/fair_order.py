@@ -2,7 +2,7 @@
 
 Within a priority, tenants take turns, and each gets its oldest records. Two rules refine that:
 
-- A tenant that holds more than its share of the records in flight misses turns. Equal turns alone would let one
+- A tenant that holds its share of the records in flight misses turns. Equal turns alone would let one
   tenant's slow messages occupy every worker. It misses only so many in a row, so it does not starve.
 - When turns have used up their budget of time (overtaking.py), the round pauses, and consumers get the oldest
   records. A tenant that got records in that way has had its turn.
@@ -16,6 +16,7 @@ from typing import NamedTuple
 from msgspec import Struct, field
 
 from node.delivery.fairness.backlogs import TenantBacklogs
+from node.delivery.fairness.noisy_tenants import NoisyTenants
 from node.delivery.fairness.overtaking import RANGE_US, OvertakingBudget, ReadCost
 from node.delivery.fairness.rotation import Rotation, Tenant
 from node.delivery.inflight_window import InflightWindow
@@ -26,11 +27,6 @@ PASS_US = 5
 """The cost of passing over a tenant that has had its turn."""
 BY_AGE_MS = 1_000
 """For this long after the budget ran out, a tenant's missing records count as delivered, and not as removed."""
-SKIPPED_TURNS_MAX = 100
-NOISY_SHARE = 0.1
-"""A tenant with a smaller share of the records in flight never misses a turn, as on Amazon SQS."""
-RECOUNT_MS = 50
-"""How often the records in flight are counted by tenant."""
 STEPS_MAX = 2_000
 """Maximum turns and stale ranges that one selection goes through."""
 BUSIEST_TENANTS = 10
@@ -90,8 +86,8 @@ class FairOrder:
         self.waits_until_ms = 0
         """A new leader delivers nothing before this time, unless it has read the tenants of its backlog."""
         self._takes_suspect = False
-        self._noisy: set[bytes] = set()
-        self._recount_ms = 0
+        self._has_announced = False  # whether `select` must begin with the record that `next_suspicion` saw
+        self._noisy = NoisyTenants(self.backlogs.index)
         self._read_cost_us = read_cost_us
         self._by_age_until_ms = 0
         self._overtaking = OvertakingBudget()
@@ -108,6 +104,7 @@ class FairOrder:
         """Take turns until a limit of `selection` is reached. The caller reserves the records."""
         wanted = selection.records_left
         rotation = self._prepare(selection)
+        self._has_announced = False
         if rotation is None:
             selection.oldest_records = wanted
             self.in_order_end = HIGHEST_OFFSET
@@ -152,6 +149,7 @@ class FairOrder:
         """
         selection = Selection(priority, 1, end, 1)
         self._takes_suspect = True
+        self._has_announced = False
         if (rotation := self._prepare(selection)) is None:
             return None
         while (tenant := self._next_tenant(rotation, selection)) is not None:
@@ -159,6 +157,7 @@ class FairOrder:
             if (head := self._head(tenant, selection)) is not None:
                 suspicion = self._suspicion(head[0])
                 self._takes_suspect = suspicion > 0
+                self._has_announced = True
                 return suspicion
             if tenant.offsets:
                 break
@@ -187,18 +186,11 @@ class FairOrder:
         oldest = self._window.next_available(selection.priority, 0, selection.end)
         if oldest is None or oldest[0] < self.first_local:
             return None
-        if len(rotation.tenants) > 1 and self._now_ms() >= self._recount_ms:
-            self._find_noisy(rotation)
+        if not self._has_announced:
+            self._noisy.update(rotation, selection.records_left, self._now_ms())
         self._overtaking.refill(self._now_ms())
         selection.oldest = oldest[0]
         return rotation
-
-    def _find_noisy(self, rotation: Rotation) -> None:
-        self._recount_ms = self._now_ms() + RECOUNT_MS
-        counts = self.backlogs.index.in_flight()
-        total = counts.total()
-        allowed = 1 + total * max(NOISY_SHARE, 1 / len(rotation.tenants))
-        self._noisy = {name for name, count in counts.items() if count > allowed}
 
     def _next_tenant(self, rotation: Rotation, selection: Selection) -> Tenant | None:
         """Pass over the tenants that are empty or must miss a turn, and return the one whose turn it is."""
@@ -209,15 +201,12 @@ class FairOrder:
                 tenant.was_served = True
             if not tenant.offsets:
                 rotation.remove_current()
-            elif tenant.name in self._noisy and self._may_skip(tenant, rotation):
+            elif self._noisy.must_skip(tenant, rotation):
                 tenant.turns_skipped += 1
                 rotation.end_turn()
             else:
                 return tenant
         return None
-
-    def _may_skip(self, tenant: Tenant, rotation: Rotation) -> bool:
-        return tenant.turns_skipped < SKIPPED_TURNS_MAX and len(rotation.tenants) > len(self._noisy)
 
     def _spend(self, cost_us: int, tenant: Tenant, selection: Selection) -> bool:
         if self._overtaking.spend(cost_us, is_new_tenant=tenant.is_new):
@@ -249,6 +238,7 @@ class FairOrder:
             selection.budget -= self._cost(first, last)
             taken += last - first + 1
         selection.records_left -= taken
+        self._noisy.on_taken(tenant, taken)
         return taken
 
     def _head(self, tenant: Tenant, selection: Selection) -> Range | None:

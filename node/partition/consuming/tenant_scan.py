@@ -42,6 +42,8 @@ FIRST_SCAN_WAIT_MS = 500
 READ_BYTES = 256 << 10
 STEP_RECORDS = 1_000
 """Maximum records that are parsed without yielding to the event loop."""
+BACKGROUND_STEP_RECORDS = 200
+"""The same for a large batch. A request takes many turns of the event loop, and waits for a step in each."""
 RETRY_MS = 5_000
 
 
@@ -256,7 +258,7 @@ class TenantScan:
     async def _add_section(self, section: Section) -> None:
         body, header = section
         mean_record_bytes = 1 + len(body) // max(1, header.count)
-        step_records = min(STEP_RECORDS, 1 + INLINE_BYTES_MAX // mean_record_bytes)
+        step_records = min(BACKGROUND_STEP_RECORDS, 1 + INLINE_BYTES_MAX // mean_record_bytes)
         records = checked_records(body, header)
         while not self._is_stopped and (step := list(islice(records, step_records))):
             self._backlogs.add(self._reader.starts(step), step[-1].offset + 1)

@@ -249,7 +249,8 @@ def _subscription(found: Mapping[str, Any]) -> dict[str, Any]:
 
 def print_tenants(tenants: Sequence[Mapping[str, Any]]) -> None:
     if tenants:
-        rows = [{**each, "tenant": each["tenant"] or "(none)"} for each in tenants]
+        labels = {"": "(none)", None: "(not read yet)"}
+        rows = [{**each, "tenant": labels.get(each["tenant"], each["tenant"])} for each in tenants]
         print()
         print_table(rows, ("tenant", "ready", "leased"), "busiest tenants")
 

@@ -102,15 +102,16 @@ def test_stored_messages_are_not_overtaken_when_the_setting_changes(broker, chan
     channel.queue_declare("q", durable=True, arguments=QUORUM | {"x-strict-priorities": is_strict})
     publish(channel, "priority", [None] * 4)
     with broker.native() as client:
-        client.queue("q").change(strict_priorities=not is_strict)
-    publish(channel, "priority", [None] * 4, 4)
-    assert numbers(channel) == list(range(8))
+        for first, value in (4, not is_strict), (8, is_strict):
+            client.queue("q").change(strict_priorities=value)
+            publish(channel, "priority", [None] * 4, first)
+    assert numbers(channel) == list(range(12))
 
 
-def test_a_purge_restarts_the_turns_of_priorities(channel):
-    channel.queue_declare("q", durable=True, arguments={"x-queue-type": "quorum"})
-    for _ in range(2):
-        for body, priority in [(b"low", 0), *[(b"high", 9)] * 4]:
-            channel.basic_publish("", "q", body, pika.BasicProperties(priority=priority))
-        assert [channel.basic_get("q", auto_ack=True)[2] for _ in range(4)] == [b"high", b"high", b"low", b"high"]
-        channel.queue_purge("q")
+def test_the_default_priority_of_other_protocols_stays_0(broker, channel):
+    channel.queue_declare("q", durable=True, arguments=STRICT)
+    with broker.native() as client:
+        for priority in 0, 1, 3:
+            client.queue("q").publish(b"%d" % priority, priority=priority)
+    publish(channel, "priority", [None], 4)
+    assert numbers(channel) == [4, 3, 1, 0]

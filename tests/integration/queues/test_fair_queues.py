@@ -22,6 +22,11 @@ async def work(source, count):
     return done
 
 
+async def until_listed(queue, tenant):
+    while tenant not in [each["tenant"] for each in (await queue.describe()).tenants]:
+        pass
+
+
 @pytest.fixture
 async def client(plait_broker):
     async with plait_broker.connect() as connected:
@@ -64,8 +69,7 @@ async def test_dead_letters_keep_their_tenant(client):
     await queue.publish_many(messages("aaab"))
     for message in await queue.receive(4):
         await message.reject()
-    while len((await dead.describe()).tenants) < 2:
-        pass
+    await until_listed(dead, "b")
     assert await work(dead, 4) == "abaa"
 
 
@@ -88,14 +92,14 @@ async def test_a_new_leader_reads_the_tenants_up_to_its_limit(tmp_path, monkeypa
         queue = await client.queue("jobs", fair_by="key")
         await queue.publish_many(messages("a" * 30 + "bbbb"))
         await cluster.move("jobs")
-        while len((await queue.describe()).tenants) < 2:
-            pass
+        await until_listed(queue, "b")
         assert await work(queue, 4) == "abab"
 
         monkeypatch.setattr(tenant_scan, "TIGHT_MEMORY_RUNS_MAX", 0)
         monkeypatch.setattr(tenant_scan, "TENANTS_MAX", 2)
         await queue.publish_many(messages("c"))
         await reports(queue, "limit_reached")
+        assert (await queue.describe()).tenants[-1] == {"tenant": None, "ready": 1, "leased": 0}
         assert await work(queue, 4) == "abab"
         assert "c" in await work(queue, 4)
         await reports(queue)

@@ -4,8 +4,13 @@ import { html } from "../lib/preact.js";
 import { Card } from "./basics.js";
 import { numberColumn, Table } from "./table.js";
 
+function name({ tenant }) {
+  if (tenant) return text(tenant);
+  return html`<em>${tenant === null ? "Not read yet" : "No tenant"}</em>`;
+}
+
 const COLUMNS = [
-  { title: "Tenant", style: "wrap", cell: (row) => (row.tenant ? text(row.tenant) : html`<em>No tenant</em>`) },
+  { title: "Tenant", style: "wrap", cell: name },
   numberColumn("Ready", "ready"),
   numberColumn("In flight", "leased"),
 ];

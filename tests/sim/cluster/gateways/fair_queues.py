@@ -69,7 +69,7 @@ class FairQueues(Workload):
     async def _scale_down(self) -> None:
         """Make a scan take many steps, and forget settled records early."""
         with (
-            patch.multiple(tenant_scan, STEP_RECORDS=4, READ_BYTES=500, RETRY_MS=100),
+            patch.multiple(tenant_scan, STEP_RECORDS=4, BACKGROUND_STEP_RECORDS=2, READ_BYTES=500, RETRY_MS=100),
             patch.multiple(backlogs, STEP_RUNS=4, SPARE_RECORDS=20),
             patch.multiple(tenant_index, SPARE_RUNS=0),
         ):

@@ -8,7 +8,7 @@ import pytest
 
 from node.delivery import purge
 from node.delivery.attributes import RecordAttributes
-from node.delivery.fairness import backlogs, fair_order, overtaking, tenant_index
+from node.delivery.fairness import backlogs, fair_order, noisy_tenants, overtaking, tenant_index
 from node.delivery.fairness.fair_order import FairOrder
 from node.delivery.record_state import CRASHED, UNDELIVERED, Rules
 from node.delivery.subscription import SharedSubscription
@@ -143,19 +143,20 @@ def test_a_stream_of_new_tenants_starves_no_older_one():
     assert done.count("a") >= 10
 
 
-def test_slow_messages_do_not_occupy_every_worker():
+@pytest.mark.parametrize("slow", ["s", "rst"])
+def test_slow_messages_do_not_occupy_every_worker(slow):
     """scylladb/seastar#2616: equal numbers of requests are not equal shares of time."""
     queue = Queue()
-    queue.publish("s" * 1_000 + "f" * 5_000)
+    queue.publish(slow * 300 + "f" * 5_000)
     ends_ms, busy_ms = {}, Counter()
     for _ in range(200):
         queue.wait(100)
         queue.settle(queue.shared.ack, [each for each in queue.held if ends_ms[each] <= queue.now_ms])
         while len(queue.held) < 10:
             (offset,) = queue.lease()
-            ends_ms[offset] = queue.now_ms + (5_000 if queue.tenants[offset] == "s" else 100)
+            ends_ms[offset] = queue.now_ms + (100 if queue.tenants[offset] == "f" else 5_000)
         busy_ms.update(queue.tenants[each] for each in queue.held)
-    assert busy_ms["f"] > 0.2 * busy_ms.total(), "equal turns give it 2%"
+    assert busy_ms["f"] > busy_ms.total() / (len(slow) + 1) / 2, "half of its share; equal turns give it 2%"
 
 
 def test_a_tenant_whose_messages_are_never_settled_is_not_starved():
@@ -163,7 +164,7 @@ def test_a_tenant_whose_messages_are_never_settled_is_not_starved():
     queue.publish("a" * 100)
     queue.lease(50)
     queue.publish("b" * 1_000)
-    assert queue.work(2 * fair_order.SKIPPED_TURNS_MAX + 5).count("a") == 2
+    assert queue.work(2 * noisy_tenants.SKIPPED_TURNS_MAX + 5).count("a") == 2
 
 
 def test_a_retry_keeps_its_place_within_its_tenant_and_takes_only_its_turns():
