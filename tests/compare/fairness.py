@@ -35,12 +35,12 @@ def summary(values):
     return f"{median(values):,.2f} ({min(values):,.2f} to {max(values):,.2f})"
 
 
-async def quiet_p99_ms(queue):
-    """Return the p99 from the start of a quiet tenant's publish until a worker has the message."""
+async def quiet_p99_ms(queue, *others):
+    """Return the p99 from the start of a quiet tenant's publish until a worker has it. Each queue has WORKERS."""
     random, waits = Random(1), []
 
-    async def work():
-        async with queue.consume(prefetch=1) as consumer:
+    async def work(source):
+        async with source.consume(prefetch=1) as consumer:
             async for each in consumer:
                 if each.value == BODY:
                     await asyncio.sleep(random.uniform(0, 2 * WORK_S))
@@ -48,7 +48,7 @@ async def quiet_p99_ms(queue):
                     waits.append(time.perf_counter() - float(each.value))
                 await each.ack()
 
-    workers = [asyncio.create_task(work()) for _ in range(WORKERS)]
+    workers = [asyncio.create_task(work(each)) for each in (queue, *others) for _ in range(WORKERS)]
     await asyncio.sleep(1)
     for _ in range(QUIET_MESSAGES):
         await queue.publish(b"%f" % time.perf_counter(), headers={"tenant": "quiet"})
@@ -64,8 +64,15 @@ async def quiet_p99_ms(queue):
 async def wait(client, options):
     empty, busy = [await client.queue(next(NAMES), **FAIR) for _ in range(2)]
     await busy.publish_many([message("busy")] * 1_000_000)
-    pairs = [(await quiet_p99_ms(busy), await quiet_p99_ms(empty)) for _ in range(options.rounds)]
-    report("quiet p99 in ms, behind a million / empty", pairs)
+    while (await busy.describe()).tenants[0]["ready"] < 1_000_000:  # noqa: ASYNC110 - the leader's state
+        await asyncio.sleep(0.1)
+    idle, loaded = [], []
+    for _ in range(options.rounds):
+        behind_ms = await quiet_p99_ms(busy)
+        idle.append((behind_ms, await quiet_p99_ms(empty)))
+        loaded.append((behind_ms, await quiet_p99_ms(empty, busy)))
+    report("quiet p99 in ms, behind a million / empty", idle)
+    report("the same, with the busy tenant's load beside the empty queue", loaded)
     await busy.delete()
 
 
