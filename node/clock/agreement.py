@@ -30,10 +30,10 @@ def agree(one_ms: int, other_ms: int) -> bool:
     return abs(one_ms - other_ms) <= TOLERANCE_MS
 
 
-def choose_time(readings: Sequence[Reading], nodes: int) -> tuple[int, bool]:
+def choose_time(readings: Sequence[Reading], nodes: int, is_guess: bool = False) -> tuple[int, bool]:
     """Return the time, and whether a majority of the cluster's `nodes` stands behind it, now or earlier.
 
-    The first reading is this node's own.
+    The first reading is this node's own. `is_guess` says that its time was neither stored nor ever agreed.
     """
     clocks = [each.system_ms for each in readings if each.system_ms >= EARLIEST_MS]
     votes = {time_ms: sum(agree(time_ms, other_ms) for other_ms in clocks) for time_ms in clocks}
@@ -44,5 +44,7 @@ def choose_time(readings: Sequence[Reading], nodes: int) -> tuple[int, bool]:
         return max(agreed, key=lambda each: agree(each.system_ms, each.cluster_ms)).cluster_ms, True
     # The earliest clock deletes the least, but time cannot have gone back while the nodes were down.
     last_ms = readings[0].cluster_ms
+    if is_guess:
+        last_ms = min(each.cluster_ms for each in readings)
     chosen_ms = min(votes, key=lambda each: (-votes[each], each < last_ms - TOLERANCE_MS, each), default=last_ms)
     return (readings[0].system_ms if agree(chosen_ms, readings[0].system_ms) else chosen_ms), False

@@ -42,6 +42,7 @@ class ClockMonitor:
         self.voters: Callable[[Iterable[int]], list[int]] = list
         """Picks the peers whose clocks count."""
         self._is_first = True
+        self._is_guess = True  # until a time is read from disk or agreed; a guess is never stored
         self._is_wrong = False
         self._is_saving = False
         self._next_save_ns = 0
@@ -62,6 +63,7 @@ class ClockMonitor:
         clock, peers = self._clock, self._peers
         stored = await self._environment.tasks.offload("identity", partial(read_time, self._environment.disk))
         if stored is not None:
+            self._is_guess = False
             clock.set(stored.cluster_ms)
             self._adopt_jump(stored)
         until_ns = clock.monotonic_ns() + FIRST_PEER_MS * NS_PER_MS
@@ -85,14 +87,17 @@ class ClockMonitor:
         answers = [await each.wait() for each in [self._ask(node) for node in self.voters(self._peers.nodes_up())]]
         own, now_ms = self._reading(), clock.monotonic_ns() // NS_PER_MS
         others = [each.after(now_ms) for each in answers if each is not None]
-        time_ms, is_agreed = choose_time([own, *others], len(self.voters(self._peers.nodes_known())) + 1)
+        nodes = len(self.voters(self._peers.nodes_known())) + 1
+        time_ms, is_agreed = choose_time([own, *others], nodes, self._is_guess)
+        if is_agreed:
+            self._is_guess = False
         clock.set(time_ms)
         status.is_agreed = is_agreed
         if not agree(time_ms, own.cluster_ms):
             self._on_jump(own.cluster_ms, time_ms, others)
         self._is_first = False
         self._report_error()
-        if clock.monotonic_ns() >= self._next_save_ns and not self._is_saving:
+        if clock.monotonic_ns() >= self._next_save_ns and not self._is_saving and not self._is_guess:
             self._is_saving, self._next_save_ns = True, clock.monotonic_ns() + SAVE_MS * NS_PER_MS
             self._environment.tasks.spawn("clock/save", self._save)
 

@@ -39,6 +39,7 @@ REGRESSIONS = {
     "queues-2358": "the harness took a delivery that had waited in a client for one behind the dead letter",
     "brokers-1744": "the checker took a dead letter that had arrived for one that its queue must not show",
     "tiering-95": "a new coordinator that had not yet followed a jump of all clocks timed a transaction out",
+    "fairness-843": "a node that had lost its stored time preferred its own wrong clock to a peer's",
     "gateways-79": "a new leader whose clock was an hour ahead stored a forwarded retry a second time",
 }
 """Name of the plan, and what it showed."""

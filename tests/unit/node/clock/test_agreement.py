@@ -33,3 +33,9 @@ def running(error_ms):
 )
 def test_choice(readings, nodes, expected):
     assert choose_time(readings, nodes) == expected
+
+
+def test_a_node_without_a_stored_time_does_not_insist_on_its_own_clock():
+    right_ms, ahead_ms = 1_700_000_000_000, 1_701_000_000_000
+    readings = [Reading(ahead_ms, ahead_ms, False), Reading(right_ms, right_ms, False)]
+    assert choose_time(readings, 3, is_guess=True) == (right_ms, False)
