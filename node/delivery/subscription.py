@@ -567,7 +567,7 @@ class SharedSubscription:
             return
         self.has_requeued |= count_delivery
         # In a fair queue, this would let the failing messages of one tenant starve the others.
-        if self.rules.strict_priorities and count_delivery and not self.rules.fair_by:
+        if count_delivery and self.rules.strict_priorities and not self.rules.fair_by:
             self.window.own_attributes().set_priority(first, last, STRICT_REQUEUED_LEVEL)
         self.window.enter(first, last, returned(state, log_time_ms, delay_ms, count_delivery))
 

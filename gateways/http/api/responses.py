@@ -112,6 +112,7 @@ DestinationDetail = _variant(
     settings=Json | None,
     setting_sources=dict[str, str] | None,
     partitions_detail=list[results.PartitionInfo] | None,
+    tenants=list[results.TenantInfo] | None,
     discarded=dict[str, int] | None,
     **_DETAIL,
 )

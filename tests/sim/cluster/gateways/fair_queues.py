@@ -64,7 +64,9 @@ class FairQueues(Workload):
     def _settings(self) -> dict[str, Any]:
         if self._kind == "quorum":
             return parse_declaration("work", "/", QUORUM, durable=True, auto_delete=False).settings() | self._rules
-        return {} if self._kind == "topic" else self._rules
+        if self._kind == "topic":
+            return {"retention_ms": None}  # clocks jump by more than the default
+        return self._rules
 
     async def _scale_down(self) -> None:
         """Make a scan take many steps, and forget settled records early."""
