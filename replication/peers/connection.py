@@ -55,6 +55,7 @@ class Connection:
         self.kind = kind
         self.received_ns = environment.clock.monotonic_ns()
         """When data was last received."""
+        self.was_closed_by_peer = False
         self.bytes_received = 0
         self.bytes_sent = 0
         self._stream = stream
@@ -87,9 +88,10 @@ class Connection:
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(self._write)
                     await self._read(handler)
+                    self.was_closed_by_peer = True
                     nursery.cancel_scope.cancel()
         except* (trio.BrokenResourceError, trio.ClosedResourceError):
-            pass  # the peer disconnected; the link decides whether it is down
+            self.was_closed_by_peer = True  # the link decides whether it is down
         except* BadRequest as broken:
             _logger.warning("peer breaks the rules", kind=self.kind, error=str(broken.exceptions[0]))
         except* Exception as errors:  # a bug on one connection must not crash the node

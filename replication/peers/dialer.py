@@ -54,6 +54,9 @@ class Link(Protocol):
     async def run(self, connection: Connection) -> None:
         """Read and write on `connection` until it closes."""
 
+    def address_answered(self) -> None:
+        """Handle a TCP connection to the peer's address, which a paused process also accepts."""
+
     def address_refused(self) -> None:
         """Handle "connection refused" from the peer's address."""
 
@@ -166,6 +169,7 @@ class Dialer:
         stream = await self._connect()
         if stream is None:
             return None
+        self._link.address_answered()
         connection: Connection | None = None
         try:
             with trio.fail_after(self._settings.handshake_ms / 1_000):

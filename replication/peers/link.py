@@ -86,7 +86,7 @@ class PeerLink(Actor):
         self.node = node
         self.up = False
         self.has_exited = False
-        """Whether the peer's address has refused a connection since it was last up."""
+        """Whether the peer's address has refused a connection, or vanished with it, since it was last up."""
         self.address: tuple[str, int] | None = None
         self.connections: dict[str, Connection | None] = dict.fromkeys(KINDS)
         self._owner = owner
@@ -98,6 +98,7 @@ class PeerLink(Actor):
         self._channels = Channels(node, self._settings, self._serve, owner.environment.turn.on_large_input)
         self.dialers = {kind: Dialer(self, kind, owner) for kind in KINDS}
         self._heard_ns = 0  # last receive time of the previous control connection
+        self._hung_up_ns: int | None = None  # when the peer closed it, unless its address has answered since
         self._interrupted_ns = 0  # when the control connection was last replaced, or this process paused
         self._busy_until_ns = 0  # the peer has announced that it may be silent until then
         self._heartbeats_received_ns = deque([0] * PROMPT_HEARTBEATS, PROMPT_HEARTBEATS)
@@ -229,6 +230,7 @@ class PeerLink(Actor):
             self._channels.reset()
         else:
             self._heard_ns = connection.received_ns
+            self._hung_up_ns = self._clock.monotonic_ns() if connection.was_closed_by_peer else None
             self._notify_recent_senders()
         self.dialers[kind].wake()
 
@@ -341,6 +343,7 @@ class PeerLink(Actor):
         """Extend the peer's heartbeat timeout by the time this process was stalled and not reading."""
         late_ns = now_ns - self._tick_ns if self._tick_ns else 0
         if late_ns > self._settings.silence_ms * NS_PER_MS // 4:
+            self._hung_up_ns = None  # it had no chance to dial
             if self._was_paused(now_ns):
                 self._interrupted_ns = now_ns
             for connection in self.connections.values():
@@ -352,9 +355,17 @@ class PeerLink(Actor):
         heard_ns = self._heard_ns if control is None else control.received_ns
         is_busy = control is not None and now_ns < self._busy_until_ns
         if self.up and now_ns - heard_ns >= self._settings.silence_ms * NS_PER_MS and not is_busy:
-            self.mark_down("silent")
+            self.has_exited = self._has_vanished(now_ns)
+            self.mark_down("it closed its connections, and its address is gone" if self.has_exited else "silent")
         elif bulk is not None and now_ns - bulk.received_ns >= self._settings.bulk_silence_ms * NS_PER_MS:
             self._drop(BULK)
+
+    def _has_vanished(self, now_ns: int) -> bool:
+        """A killed container closes its connections and takes its address along. A partition closes nothing."""
+        if self._hung_up_ns is None or any(self.connections.values()):
+            return False
+        dialed_ns = now_ns - self._hung_up_ns
+        return dialed_ns >= self._settings.silence_ms * NS_PER_MS // 2
 
     def _schedule_heartbeats(self, now_ns: int) -> None:
         control, bulk = self.connections[CONTROL], self.connections[BULK]
@@ -393,6 +404,9 @@ class PeerLink(Actor):
         self.address = address
         for dialer in self.dialers.values():
             dialer.start(address)
+
+    def address_answered(self) -> None:
+        self._hung_up_ns = None
 
     def address_refused(self) -> None:
         """Mark the peer as down after "connection refused", unless a control connection is still open."""

@@ -720,3 +720,31 @@ def test_equal_seeds_give_equal_runs() -> None:
         play(story, 5, trace=trace)
         digests.append(trace.digest())
     assert digests[0] == digests[1]
+
+
+@pytest.mark.parametrize(("hangs_up", "has_exited"), [(True, True), (False, False)])
+def test_peer_whose_address_vanishes_has_exited_only_if_it_hung_up(hangs_up, has_exited):
+    async def story(world):
+        a, b = await world.pair()
+        if hangs_up:
+            world.kill(b)
+        world.internet.cut("n2", "n1")
+        world.internet.cut("n1", "n2")
+        await until(lambda: not a.peers.is_up(2))
+        assert a.peers.has_exited(2) is has_exited
+
+    play(story)
+
+
+def test_paused_peer_has_not_exited_although_its_connections_were_reset():
+    async def story(world):
+        gate = Gate()
+        gate.install()
+        a, _ = await world.pair()
+        gate.pause("n2")
+        world.internet.reset("n2")
+        await until(lambda: not a.peers.is_up(2))
+        assert not a.peers.has_exited(2)
+        gate.resume("n2")
+
+    play(story)
