@@ -340,6 +340,18 @@ class RunMap(Generic[V]):
         elif not self._count:
             self.clear()
 
+    def extend(self, firsts: list[int], values: list[V], stop: int) -> None:
+        """Append touching runs after every assigned offset. Neighbours must differ. `stop` is exclusive."""
+        self.assign(firsts[0], stop - 1, values[0])
+        half = BLOCK_BOUNDARIES_MAX // 2
+        for at in range(1, len(firsts), half):
+            self._keys[-1][-1:-1] = firsts[at : at + half]
+            self._values[-1][-1:-1] = values[at : at + half]
+            self._starts[-1] = self._keys[-1][0]
+            if len(self._keys[-1]) > BLOCK_BOUNDARIES_MAX:
+                self._split(len(self._keys) - 1)
+        self._count += len(firsts) - 1
+
     def _append(self, first: int, stop: int, value: V) -> None:
         """Fast path of `assign` for a range that lies after every assigned offset."""
         if not self._owned[-1]:

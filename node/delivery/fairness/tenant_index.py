@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from operator import itemgetter
 
 from node.delivery.inflight_window import InflightWindow
 from node.structures.ranges import Range, subtract
@@ -35,14 +37,12 @@ class TenantIndex:
 
     def add(self, starts: Sequence[TenantStart], end: int) -> None:
         """Extend the index to `end`. An offset that compaction removed gets the tenant of the record before it."""
-        first = self.end
-        tenant = NO_TENANT
-        for offset, next_tenant in starts:
-            if offset > first:
-                self.runs.assign(first, offset - 1, tenant)
-                first = offset
-            tenant = next_tenant
-        self.runs.assign(first, end - 1, tenant)
+        known = bisect_right(starts, self.end, key=itemgetter(0))
+        later = starts[known:]
+        current = starts[known - 1][1] if known else NO_TENANT
+        self.runs.assign(self.end, (later[0][0] if later else end) - 1, current)
+        if later:
+            self.runs.extend([offset for offset, _ in later], [tenant for _, tenant in later], end)
         self.end = end
 
     def tenants(self, first: int, last: int) -> list[tuple[int, int, bytes]]:

@@ -1,7 +1,7 @@
 """The order of a fair queue. Where a test names a public report, it checks the situation described there."""
 
 from collections import Counter
-from itertools import count
+from itertools import count, groupby
 from random import Random
 
 import pytest
@@ -43,7 +43,8 @@ class Queue:
         self.tenants += tenants
         if attributes:
             self.shared.add_records(self.now_ms, RecordAttributes(first, len(self.tenants) - 1, **attributes))
-        starts = [(offset, str(name).encode()) for offset, name in enumerate(self.tenants[first:], first)]
+        names = [(offset, str(name).encode()) for offset, name in enumerate(self.tenants[first:], first)]
+        starts = [next(run) for _, run in groupby(names, key=lambda each: each[1])]
         self.fair.backlogs.add(starts, len(self.tenants))
         self.poll()
 

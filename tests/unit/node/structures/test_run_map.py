@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from itertools import pairwise, permutations
+from itertools import accumulate, pairwise, permutations
 from struct import pack
 
 import pytest
@@ -163,3 +163,20 @@ def test_frozen_map_ignores_later_updates(
     assert list(run_steps(same.numbered())) == list(dict.fromkeys(value for _, _, value in expected))
     assert list(fast) == list(slow)
     assert len(fast) == len(slow)
+
+
+@given(ASSIGNMENTS, st.integers(0, 2), st.lists(st.integers(1, 3), min_size=1, max_size=20))
+def test_extending_is_like_assigning_each_run(assignments, gap, lengths):
+    fast, slow = RunMap(), RunMap()
+    for first, length, value in assignments:
+        for each in fast, slow:
+            each.assign(first, first + length, value)
+    frozen, before = fast.freeze(), run_steps(slow.freeze().packed(ord))
+    edges = list(accumulate(lengths, initial=slow.none_from(1_000) + gap))
+    values = ["abc"[index % 3] for index in range(len(lengths))]
+    fast.extend(edges[:-1], values, edges[-1])
+    for (first, stop), value in zip(pairwise(edges), values, strict=True):
+        slow.assign(first, stop - 1, value)
+    assert (list(fast), len(fast), fast.edges()) == (list(slow), len(slow), slow.edges())
+    assert list(map(fast.get, range(150))) == list(map(slow.get, range(150)))
+    assert run_steps(frozen.packed(ord)) == before
