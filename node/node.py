@@ -19,6 +19,7 @@ from msgspec.structs import replace
 
 from cluster.admission.limit_log import LimitLog
 from cluster.admission.limits import NodePressure, Storage
+from cluster.catalogue.cluster_settings import SILENCE_MS_DEFAULT
 from cluster.catalogue.machine import COORDINATORS, METADATA_GROUP, Result, initial_voters
 from cluster.catalogue.topics import Topic
 from cluster.model.account_commands import AccountCommand, EnableAuthentication
@@ -81,6 +82,7 @@ from node.routing.rpc_client import RpcClient
 from node.routing.rpc_server import RpcServer
 from node.rpc.partition import FindOffsetRpc, IdempotentCommandRpc, ReleaseLeasesRpc
 from node.rpc.transactions import TransactionMarkerRpc
+from node.slow_hosts.monitor import SlowHosts
 from node.state.forward_dedup import incarnation_of
 from plait.wire.addresses import join_address
 from plait.wire.batch import BatchLimits
@@ -253,6 +255,7 @@ class Node:
             has_peers=lambda: bool(self._other_hosts(self.peers.nodes_known())),
             shares_space=settings.shares_space,
             shards=settings.shard.count,
+            on_delays=self.slow_hosts.sample,
         )
         environment.tasks.spawn("watch", self.watch.run)
         environment.tasks.spawn("clock", self.clock_monitor.run, self._on_tick)
@@ -467,9 +470,8 @@ class Node:
         host, metadata, is_up = self.host, self.metadata, self.peers.is_up
         catalogue = metadata.catalogue
         self._reassigner = Reassigner(host, catalogue, self.node_id, metadata.submit_nowait)
-        self.handover = ControlledShutdown(
-            self._environment.clock, self.peers, lambda: list(self.groups.opened.values())
-        )
+        self.slow_hosts = SlowHosts(self.peers, catalogue, lambda: self._leader_balancer.reconcile())
+        self.health.slowness = self.slow_hosts.own
         self._announcements = Announcements(host, self.peers, catalogue, self.groups.find)
         self._disk_alarms = DiskAlarms(self.peers, self.pressure, self._space_changed, self._other_hosts)
         outages, tasks = metadata.outages, self._environment.tasks
@@ -480,8 +482,13 @@ class Node:
             catalogue,
             lambda version: spawn(tasks, "leadership offer", metadata.wait_for_version(version)),
             self._settings.unstable_hold_ms,
+            self._announcements,
+            self.slow_hosts.is_set_aside,
         )
-        self._leader_balancer = LeaderBalancer(
+        self.handover = ControlledShutdown(
+            self._environment.clock, self.peers, lambda: list(self.groups.opened.values()), offers.wait_ms
+        )
+        self._leader_balancer: LeaderBalancer = LeaderBalancer(
             host,
             catalogue,
             self.node_id,
@@ -489,6 +496,8 @@ class Node:
             self.pressure.transferring,
             use_preferred=self._settings.spread_leaders,
             offer=offers.offer,
+            is_slow=self.slow_hosts.is_set_aside,
+            wait_ms=offers.wait_ms,
         )
         outages.on_bridges = lambda: self._leader_balancer.on_bridges(outages.bridges)
         self._controller = Controller(
@@ -649,6 +658,8 @@ class Node:
 
     def _catalogue_changed(self, result: Result | None) -> None:
         self._ephemeral_subscriptions.reconcile()
+        if result is None or isinstance(result.command, ChangeClusterSettings):
+            self.peers.extend_silence(self.metadata.catalogue.settings.silence_ms - SILENCE_MS_DEFAULT)
         if result is None or isinstance(result.value, ClusterNode):
             self._peer_addresses.reconcile(self.metadata.catalogue)
             self._leader_balancer.reconcile()

@@ -24,6 +24,8 @@ from plait.serve_tls import BrokerTls
 from plait.wire.addresses import join_address
 from replication.runtime.environment import Environment
 
+SUGGEST_INTERVAL_S = 5
+
 _logger = structlog.get_logger("plait.serve")
 
 
@@ -67,7 +69,15 @@ class Gateways:
             broker.overview.gateways[each.protocol] = each
             nursery.start_soon(each.run, name=f"{each.protocol} gateway")
         self._sources.append(partial(client_metrics.put, listeners=listeners))
+        nursery.start_soon(self._move_clients_while_slow, health)
         return listening
+
+    async def _move_clients_while_slow(self, health: Health) -> None:
+        while True:
+            await trio.sleep(SUGGEST_INTERVAL_S)
+            if health.reasons_to_avoid():
+                for each in self.listeners:
+                    each.suggest_other_hosts()
 
     def _native(self, environment: Environment, _: str, address: Address) -> Listener:
         gateway = NativeGateway(environment, self._broker, *address, self._limits)

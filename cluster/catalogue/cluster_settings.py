@@ -12,7 +12,7 @@ from difflib import get_close_matches
 from typing import Any
 
 from cluster.admission.limits import IN_FLIGHT_BYTES, IN_FLIGHT_PUBLISHES, NODE_IN_FLIGHT_BYTES, PartitionLimits
-from cluster.model.features import LEVEL_3, LEVEL_7
+from cluster.model.features import LEVEL_3, LEVEL_7, LEVEL_9
 from cluster.model.topic_settings import (
     LEASE_MS_MAX,
     LEASE_MS_MIN,
@@ -28,6 +28,12 @@ from cluster.placement.placer import REPLICAS_DEFAULT
 from plait.wire.errors import SettingInvalid
 from plait.wire.setting_limits import QUANTITY_MAX
 
+SILENCE_MS_DEFAULT = 1_000
+"""Also the lowest `silence_ms`, because a node's longest stalls must stay below half of it."""
+SILENCE_MS_MAX = 30_000
+SLOW_HOST_MS_DEFAULT = 100
+SLOW_HOST_MS_MIN = 10
+SLOW_HOST_MS_MAX = 60_000
 DEAD_AFTER_S_DEFAULT = 300
 """Default time without contact before a node is declared dead."""
 DEAD_AFTER_S_MAX = 7 * 86_400
@@ -103,6 +109,21 @@ class ClusterSettings:
         "replicas",
         "Default number of replicas per partition",
         "replicas of the topic or queue",
+    )
+    silence_ms: int = _number(
+        SILENCE_MS_DEFAULT,
+        SILENCE_MS_DEFAULT,
+        SILENCE_MS_MAX,
+        "milliseconds",
+        "Time without contact before a node counts as down and its partitions elect other leaders",
+        since=LEVEL_9,
+    )
+    slow_host_ms: int | None = _setting(
+        SLOW_HOST_MS_DEFAULT,
+        IntegerCheck(SLOW_HOST_MS_MIN, SLOW_HOST_MS_MAX, "milliseconds", optional=True),
+        "milliseconds",
+        "Delay, beyond three times that of its peers, at which a host gives up its leaderships",
+        since=LEVEL_9,
     )
     dead_after_s: int = _number(
         DEAD_AFTER_S_DEFAULT,

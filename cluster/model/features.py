@@ -31,7 +31,7 @@ FEATURES = 9
 9: archives' histories, joined spans of tiers, the origins of imports, redrives that keep delays and TTLs,
    pairs of password hashes, an issuer's `audience_claim`, `expand_claim` and `kubernetes`, permissions that
    change together, the owners of files, fair queues, delayed retry, strict priorities, the order of equally
-   idle Redis entries, and deleting a group's staged offsets.
+   idle Redis entries, deleting a group's staged offsets, slow hosts and the silence limit.
 """
 FIRST_FEATURE = 0
 """The level that every version supports."""

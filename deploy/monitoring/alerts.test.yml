@@ -150,6 +150,20 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'plait_slow{job="plait",instance="a",cause="disk",shard="0"}', values: 1x60}
+      - {series: 'plait_slow{job="plait",instance="a",cause="disk",shard="1"}', values: 1x60}
+      - {series: 'plait_slow{job="plait",instance="b",cause="disk"}', values: 0x60}
+    alert_rule_test:
+      - alertname: PlaitHostSlow
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: plait, instance: a, cause: disk}
+            exp_annotations:
+              summary: "a has given up its leaderships because its disk is slow."
+              description: "See `plait cluster status`. Repair or replace the host before you restart another."
+
+  - interval: 1m
+    input_series:
       - {series: 'plait_memory_percent{job="plait",instance="a"}', values: 95x60}
       - {series: 'plait_memory_percent{job="plait",instance="b"}', values: 80x60}
     alert_rule_test:

@@ -92,6 +92,14 @@ groups:
           summary: "Writes to the disk of {{ $labels.instance }} do not complete."
           description: "Repair the disk or replace the node. It rejoins replication once the disk responds."
 
+      - alert: PlaitHostSlow
+        expr: max without (shard) (plait_slow) == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has given up its leaderships because its {{ $labels.cause }} is slow."
+          description: "See `plait cluster status`. Repair or replace the host before you restart another."
+
       - alert: PlaitMemoryHigh
         expr: plait_memory_percent > 90
         for: 10m

@@ -105,6 +105,8 @@ class HttpRoutes:
             return await self._asset(request, "index.html")
         if path == "/metrics":
             self._policy.check_scraper(request.headers)
+        if path == "/readyz" and query == "fast":
+            return await self._readyz(*self._health.reasons_to_avoid())
         return await self._handlers[path]()
 
     def _check_console(self, request: HttpRequest) -> None:
@@ -140,8 +142,9 @@ class HttpRoutes:
     async def _healthz(self) -> HttpResponse:
         return self._health_response("healthy", (await self._health.of_host())[0])
 
-    async def _readyz(self) -> HttpResponse:
-        return self._health_response("ready", (await self._health.of_host())[1])
+    async def _readyz(self, *other_reasons: str) -> HttpResponse:
+        _, reasons = await self._health.of_host()
+        return self._health_response("ready", [*reasons, *other_reasons])
 
     async def _metrics(self) -> HttpResponse:
         return response(200, METRICS_TYPE, await self._scrape())

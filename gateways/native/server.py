@@ -39,5 +39,8 @@ class NativeGateway(Listener):
     def consumers_of(self, session: Session) -> list[ConsumerInfo]:
         return session.broker.lease_holders.describe()
 
+    def suggest_other_host(self, session: Session) -> None:
+        session.suggest_other_host()
+
     def encode_refusal(self, error: PlaitError) -> bytes:
         return b"".join(connection_error(error))

@@ -177,6 +177,11 @@ class Session:
     def send_heartbeat(self) -> None:
         self.write_buffer.append(responses.ok(0))
 
+    def suggest_other_host(self) -> None:
+        """Tell the client that this host is slow, unless a reconnect would delete its exclusive queues."""
+        if self.heartbeat_timeout_s and not self._has_queues:  # only then does the client expect a pushed OK
+            self.write_buffer.append(responses.ok(0, responses.SLOW_HOST))
+
     def take_throttle_ms(self) -> int:
         """Return and reset the requested pause in reading."""
         throttle_ms, self.throttle_ms = self.throttle_ms, FULL_POLL_MS if self._pause.is_full else 0

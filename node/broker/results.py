@@ -153,6 +153,8 @@ class NodeStatus(Struct, frozen=True):
     version: str | UnsetType = UNSET
     stage: str | UnsetType = UNSET
     not_ready: list[str] | UnsetType = UNSET
+    slow: dict[str, str] | UnsetType = UNSET
+    """While the host is set aside, the cause ("cpu", "disk" or "network") with an explanation."""
     limits_reached: dict[str, str] | UnsetType = UNSET
     """The latest refusal of each limit that belongs to no partition and was reached in the last minute."""
     uptime_s: int | UnsetType = UNSET

@@ -22,6 +22,7 @@ from node.monitoring.resource_monitor import ResourceMonitor
 from node.monitoring.totals import PartitionSum, ReplicaSum, in_slices
 from node.raft_groups.registry import GroupRegistry
 from node.replicas import Replicas
+from node.slow_hosts.delays import CAUSES
 from plait.version import __version__
 from replication.peers.peers import Peers
 from replication.runtime.actor import Host
@@ -128,6 +129,9 @@ class MetricsCollector:
         page.put(metrics.MEMORY_PERCENT, pressure.memory_percent)
         page.put(metrics.LOOP_LAG, node.watch.lag_ms / 1_000)
         page.put(metrics.LOOP_STALLS, node.watch.stalls)
+        slowness = self.health.slowness()
+        for cause in CAUSES:
+            page.put(metrics.SLOW, int(slowness is not None and slowness.cause == cause), cause)
         page.put(metrics.CLOCK_ERROR, node.clock_monitor.error_ms / 1_000)
         page.put(metrics.CLOCK_GRACE, node.clock_monitor.grace_ms / 1_000)
         page.put(metrics.OVERFLOWS, host.overflows)

@@ -12,6 +12,7 @@ from plait.wire.addresses import join_address
 
 if TYPE_CHECKING:
     from node.metadata.service import Metadata
+    from node.slow_hosts.judgement import Slowness
     from replication.peers.peers import Peers
     from replication.storage.store import Store
 
@@ -37,6 +38,8 @@ class Health:
         self.metadata: Metadata | None = None
         self.catching_up = ""
         """Why the replicas have not caught up since startup. Empty once they have."""
+        self.slowness: Callable[[], Slowness | None] = lambda: None
+        """Returns why this host is set aside, if it is."""
         self.of_shards: Callable[[], Awaitable[tuple[list[str], list[str]]]] | None = None
         """Returns the liveness and readiness failures of the host's other shards."""
 
@@ -70,6 +73,13 @@ class Health:
         if self.stage == SERVING and self.catching_up:
             found.append(self.catching_up)
         return found
+
+    def reasons_to_avoid(self) -> list[str]:
+        """Return why clients would be served faster by another host. That is no reason to be unready."""
+        slowness = self.slowness()
+        if slowness is None or not slowness.delays_clients:
+            return []
+        return [f"this host is slow: {slowness.describe()}"]
 
     def missing_nodes(self) -> dict[int, str]:
         """Return the peer address, or "" if it is unknown, of each node that this one cannot reach."""

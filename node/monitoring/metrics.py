@@ -17,6 +17,7 @@ MEMORY_PERCENT = Metric(
 )
 LOOP_LAG = Metric("loop_lag_seconds", "gauge", "Worst event loop delay among recent samples.")
 LOOP_STALLS = Metric("loop_stalls_total", "counter", "Event loop stalls of at least 500 ms.")
+SLOW = Metric("slow", "gauge", "1 while this host is set aside for a slow cpu, disk or network.", ("cause",))
 SCRAPE = Metric("scrape_seconds", "gauge", "Time taken to collect these metrics.")
 
 DISK_FREE = Metric("disk_free_bytes", "gauge", "Free space of the disk with the data directory.")

@@ -56,6 +56,7 @@ class ResourceMonitor:
         shares_space: bool = False,
         has_peers: Callable[[], bool] = lambda: False,
         shards: int = 1,
+        on_delays: Callable[[int, int | None], None] = lambda late_ms, write_ms: None,
     ) -> None:
         """The cluster settings supply the memory limit if `memory_bytes_max` is None, and the free-space threshold
         if `shares_space` is set. `on_storage` receives each disk sample before admission control does.
@@ -71,6 +72,7 @@ class ResourceMonitor:
         self._leadership_log = leadership_log
         self._memory_bytes_max = memory_bytes_max
         self._on_storage = on_storage
+        self._on_delays = on_delays
         self._late_ms: deque[int] = deque(maxlen=LAG_SAMPLES_MAX)
         self._refused: dict[str, int] = {}  # counts already logged, by reason
         self._refused_ns = 0
@@ -144,6 +146,7 @@ class ResourceMonitor:
 
     def _record_lag(self, late_ms: int) -> None:
         self._late_ms.append(late_ms)
+        self._on_delays(late_ms, self._store.watchdog.write_ms)
         if late_ms >= STALL_MS:
             self.stalls += 1
             _logger.warning("loop stalled", ms=late_ms, stalls=self.stalls)

@@ -141,10 +141,12 @@ class StatusService:
         async for partition in in_slices(self._clock, list(self._replicas.all_partitions())):
             partitions.count(partition)
         self._led = led
+        slowness = self._health.slowness()
         return {
             "version": __version__,
             "stage": self._health.stage,
             "not_ready": self._health.readiness_failures(),
+            "slow": {slowness.cause: slowness.describe()} if slowness is not None else {},
             "limits_reached": self._limits.recent(),
             "uptime_s": (now_ns - self._began_ns) // 1_000_000_000,
             "hears": other_hosts(self._catalogue, self._groups.node_id, self._peers.nodes_up()),

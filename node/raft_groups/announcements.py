@@ -17,6 +17,7 @@ from cluster.catalogue.machine import Catalogue
 from cluster.model.features import LEVEL_6
 from cluster.placement.leader_lookup import Leader, LeaderTable
 from node.raft_groups.missing_listeners import MissingListener
+from plait.wire.addresses import is_dns_name
 from plait.wire.errors import BadRequest
 from replication.group.driver import Group
 from replication.peers.channels import ReceivedResponse, Response
@@ -95,6 +96,12 @@ class Announcements(Actor):
     def last_address(self, node: int, listener: str) -> Address | None:
         """Like `address`, but also for a node that is down."""
         return self._addresses.get(node, {}).get(listener)
+
+    def may_use_dns(self, node: int) -> bool:
+        """Return whether a node advertises a DNS name. One that has announced nothing is like its peers."""
+        own = self._addresses.get(node)
+        candidates = [own] if own else self._addresses.values()
+        return any(is_dns_name(host) for addresses in candidates for host, _ in addresses.values())
 
     def leader(self, group: int) -> Leader:
         """Return a group's leader in the latest known term. Its node id is 0 if it is unknown or down."""

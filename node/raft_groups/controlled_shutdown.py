@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
+from functools import cache
 from typing import Any
 
 import structlog
@@ -39,8 +40,11 @@ _logger = structlog.get_logger("plait.node")
 class ControlledShutdown:
     """Transfers leaderships at shutdown and tracks which peers are shutting down."""
 
-    def __init__(self, clock: Clock, peers: Peers, groups: Callable[[], Iterable[Group]]) -> None:
-        """`groups` returns the Raft groups that are open on this node."""
+    def __init__(
+        self, clock: Clock, peers: Peers, groups: Callable[[], Iterable[Group]], wait_ms: Callable[[int], int]
+    ) -> None:
+        """`groups` returns the Raft groups that are open on this node. For `wait_ms`, see `choose_successor`."""
+        self._wait_ms = wait_ms
         self._clock = clock
         self._peers = peers
         self._groups = groups
@@ -85,10 +89,11 @@ class ControlledShutdown:
 
     async def _transfer_round(self) -> bool:
         """Run one round of transfers and return whether another round may help."""
+        wait_ms = cache(self._wait_ms)
         successors = [
             (group, successor)
             for group in self._led_groups()
-            if (successor := choose_successor(group, self.may_lead, self._offers)) is not None
+            if (successor := choose_successor(group, self.may_lead, self._offers, wait_ms)) is not None
         ]
         if not successors:
             return False
@@ -111,11 +116,22 @@ class ControlledShutdown:
 
 
 def choose_successor(
-    group: Group, may_lead: Callable[[int], bool], offers: Mapping[int, int]
+    group: Group,
+    may_lead: Callable[[int], bool],
+    offers: Mapping[int, int],
+    wait_ms: Callable[[int], int] = lambda node: 0,
 ) -> FollowerStatus | None:
-    """Choose a group's next leader: prefer caught-up voters, then the node offered the fewest leaderships."""
+    """Choose a group's next leader.
+
+    Prefer caught-up voters, then the node with the least `wait_ms` until it would be given leaderships anyway, and
+    then the node that was offered the fewest.
+    """
+
+    def rank(each: FollowerStatus) -> tuple[int, ...]:
+        return not each.caught_up, each.has_backlog, wait_ms(each.node), offers.get(each.node, 0), each.node
+
     eligible = [each for each in group.followers() if each.voter and may_lead(each.node)]
-    return min(eligible, key=lambda each: (not each.caught_up, offers.get(each.node, 0), each.node), default=None)
+    return min(eligible, key=rank, default=None)
 
 
 async def _wait_all(promises: Iterable[Promise[Any]]) -> None:

@@ -1,7 +1,8 @@
 """Decides whether a peer should be given leaderships now. Moving them to the wrong node stalls their clients.
 
 A peer has to wait if it went down repeatedly, since each loss costs an election. It declines while it lacks a link
-that another node has, and while its catalogue is behind, since it could not serve (settings_barrier.py).
+that another node has, and while its catalogue is behind, since it could not serve (settings_barrier.py). It also
+declines for a while after a restart, if clients may still be connecting to an IP address that it had before.
 """
 
 from __future__ import annotations
@@ -12,7 +13,10 @@ from typing import Any
 
 from cluster.catalogue.machine import Catalogue
 from cluster.model.features import LEVEL_8
+from node.raft_groups.announcements import Announcements
 from node.raft_groups.outages import Outages
+from node.slow_hosts.judgement import WELL_MS
+from plait.wire.addresses import STALE_ADDRESS_MS
 from plait.wire.errors import BadRequest
 from replication.peers.channels import Response
 from replication.peers.peers import Peers
@@ -21,7 +25,11 @@ from replication.runtime.promise import Promise, resolved
 
 CHANNEL = "lead"
 """Peer channel whose request is [catalogue version], and whose response is [whether the node accepts]."""
-TIMEOUT_MS = 1_000
+ACCEPTS: list[Any] = [True]
+ACCEPTS_BUT_SLOW: list[Any] = [True, "slow"]
+"""A host knows before its peers that it is slow. They would otherwise hand its leaderships straight back."""
+TIMEOUT_MS = 5_000
+"""Long enough for a node with a slow link."""
 HOLD_MS = 15_000
 """How long a node waits for leaderships after it went down, for each other recent time that it did."""
 RECENT_HOLDS = 20
@@ -37,7 +45,12 @@ class LeadershipOffers:
         catalogue: Catalogue,
         reach_version: Callable[[int], Promise[None]],
         hold_ms: int,
+        announcements: Announcements,
+        is_slow: Callable[[int], bool],
     ) -> None:
+        self._announcements = announcements
+        self._is_slow = is_slow
+        self._started_ns = clock.monotonic_ns()
         self._clock = clock
         self._peers = peers
         self._outages = outages
@@ -56,14 +69,35 @@ class LeadershipOffers:
         if self._catalogue.features < LEVEL_8:
             return resolved(True)
         call = self._peers.call(node, CHANNEL, [self._catalogue.version], timeout_ms=TIMEOUT_MS)
-        return call.map(lambda response: response[0] == [True])
+        accepted = (ACCEPTS, ACCEPTS_BUT_SLOW) if self._outages.bridges else (ACCEPTS,)
+        return call.map(lambda response: response[0] in accepted)
+
+    def wait_ms(self, node: int) -> int:
+        """Estimate how long a peer should still lead nothing, for a node that cannot keep its leaderships."""
+        if self._is_slow(node):
+            return WELL_MS
+        known = self._catalogue.node(node)
+        if known is None or not self._may_have_moved(node):
+            return 0
+        uptime_ms = max(0, self._clock.wall_ms() - known.registered_ms)
+        return max(0, STALE_ADDRESS_MS - uptime_ms)
+
+    def _may_have_moved(self, node: int) -> bool:
+        known = self._catalogue.node(node)
+        has_restarted = known is not None and known.incarnation > 1
+        return has_restarted and self._announcements.may_use_dns(node)
 
     def _on_offer(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
         if len(head) != 1 or type(head[0]) is not int:
             raise BadRequest(f"unknown request {head!r:.60} on channel {CHANNEL}; nothing was done")
         if self._outages.lacked_link_since(self._clock.monotonic_ns() - self._hold_ns):
             return resolved(([False], ()))
-        return self._reach_version(head[0]).map(lambda _: ([True], ()))
+        uptime_ms = (self._clock.monotonic_ns() - self._started_ns) // NS_PER_MS
+        own = self._peers.identity.node_id
+        if uptime_ms < STALE_ADDRESS_MS and self._may_have_moved(own):
+            return resolved(([False], ()))
+        answer = ACCEPTS_BUT_SLOW if self._is_slow(own) else ACCEPTS
+        return self._reach_version(head[0]).map(lambda _: (answer, ()))
 
     def _node_changed(self, node: int, up: bool) -> None:
         if not up:

@@ -4,12 +4,16 @@ A group moves back to its preferred leader once that node accepts (leadership_of
 from a node that is draining or leaving. A node that is low on disk space transfers all its leaderships
 immediately; publishes wait for the transfer (cluster/admission/partition.py), so producers see only a delay. So
 does a node with a broken peer link, since the node at its other end could not forward requests to it.
+
+A slow host (node/slow_hosts) hands its leaderships to hosts that are not slow. It is given one only by a node that
+cannot serve, because a slow leader is better than none.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
 from functools import partial
+from itertools import islice
 from typing import Any
 
 from cluster.catalogue.machine import METADATA_GROUP, Catalogue
@@ -31,7 +35,7 @@ TRANSFERS = 64
 
 
 class LeaderBalancer(Actor):
-    """Moves Raft leaderships to their preferred nodes, and off this node when its disk is nearly full."""
+    """Moves Raft leaderships to their preferred nodes, and off this node when others would serve better."""
 
     def __init__(
         self,
@@ -43,11 +47,14 @@ class LeaderBalancer(Actor):
         *,
         use_preferred: bool,
         offer: Callable[[int], Promise[bool]] = lambda node: resolved(True),
+        is_slow: Callable[[int], bool] = lambda node: False,
+        wait_ms: Callable[[int], int] = lambda node: 0,
     ) -> None:
         """`may_lead` returns whether a peer can take over leadership now.
 
         The balancer fills `leaving` with the groups it will transfer for lack of disk space. `use_preferred`
-        enables transfers to preferred leaders. `offer` asks whether a peer should take over.
+        enables transfers to preferred leaders. `offer` asks whether a peer should take over. For `wait_ms`, see
+        `choose_successor`.
         """
         super().__init__(host, "leading")
         self._catalogue = catalogue
@@ -56,6 +63,9 @@ class LeaderBalancer(Actor):
         self._use_preferred = use_preferred
         self._leaving = leaving
         self._offer = offer
+        self._is_slow = is_slow
+        self._wait_ms = wait_ms
+        self._transferring: set[int] = set()
         self._low_disk = False
         self._bridges: Collection[int] = ()
         self._offers: dict[int, int] = {}  # transfers offered, by node
@@ -84,12 +94,16 @@ class LeaderBalancer(Actor):
 
     def _schedule_round(self) -> None:
         self._update_leaving()
-        self._pause_ms = URGENT_INTERVAL_MS if self._is_urgent else BALANCE_INTERVAL_MS
+        self._pause_ms = self._first_pause_ms
         self._schedule_in(0 if self._is_urgent else BALANCE_DELAY_MS)
 
     @property
+    def _first_pause_ms(self) -> int:
+        return URGENT_INTERVAL_MS if self._is_urgent else BALANCE_INTERVAL_MS
+
+    @property
     def _is_urgent(self) -> bool:
-        return self._low_disk or bool(self._bridges)
+        return self._low_disk or bool(self._bridges) or self._is_slow(self._node_id)
 
     def on_bridges(self, bridges: Collection[int]) -> None:
         """Hand all leaderships to these peers, which reach nodes that this one does not."""
@@ -117,16 +131,35 @@ class LeaderBalancer(Actor):
             by_node.setdefault(group.membership.members()[replica], []).append((group, replica))
         for node, transfers in by_node.items():
             accepted = resolved(True) if self._low_disk else self._offer(node)
-            accepted.then(partial(self._transfer, transfers[:TRANSFERS]))
-        if misplaced or self._leaving:
+            accepted.then(partial(self._transfer, transfers))
+        has_progressed = len(misplaced) < self._misplaced
+        if misplaced or self._leaving or (self._is_urgent and self._led):
+            if has_progressed:
+                self._pause_ms = self._first_pause_ms
             self._schedule_in(self._pause_ms)
-            if not self._is_urgent or len(misplaced) >= self._misplaced:
-                self._pause_ms = min(2 * self._pause_ms, BACKOFF_MAX_MS)
+            self._pause_ms = min(2 * self._pause_ms, BACKOFF_MAX_MS)
         self._misplaced = len(misplaced)
 
     def _transfer(self, transfers: list[tuple[Group, int]], accepted: Promise[bool]) -> None:
-        for group, replica in transfers if accepted.value and not self.stopped else ():
-            group.transfer(replica)  # the next round retries a failure
+        """Start some transfers. Over a slow link, those of earlier rounds are still running."""
+        if not accepted.value or self.stopped:
+            return
+        is_slow = self._is_slow(self._node_id)
+        ready = (each for each in transfers if self._can_transfer(*each))
+        for group, replica in islice(ready, TRANSFERS):
+            self._transferring.add(group.group)
+            group.transfer(replica, is_slow=is_slow).then(partial(self._on_transfer_ended, group.group))
+            if is_slow:
+                self._schedule_in(URGENT_INTERVAL_MS)
+
+    def _can_transfer(self, group: Group, replica: int) -> bool:
+        if group.group in self._transferring:
+            return False
+        target = next((each for each in group.followers() if each.replica == replica), None)
+        return target is not None and target.caught_up and (self._is_urgent or not target.has_backlog)
+
+    def _on_transfer_ended(self, group: int, outcome: Promise[None]) -> None:
+        self._transferring.discard(group)  # the next round retries a failure
 
     def _update_leaving(self) -> None:
         """While disk space is low, list the groups that another node could lead, possibly after catching up."""
@@ -143,17 +176,19 @@ class LeaderBalancer(Actor):
     def _successor(self, group: Group) -> int:
         """Return the replica to transfer leadership to, or 0 to keep it."""
         if self._is_urgent:
-            successor = choose_successor(
-                group, self._may_lead if self._low_disk else self._is_bridge, self._offers
-            )
+            successor = choose_successor(group, self._serves_better, self._offers, self._wait_ms)
             if successor is None or not successor.caught_up:
                 return 0  # keep leading until a follower has caught up
             self._offers[successor.node] = self._offers.get(successor.node, 0) + 1
             return successor.replica
         return self._preferred(group) if self._use_preferred else 0
 
-    def _is_bridge(self, node: int) -> bool:
-        return node in self._bridges and self._may_lead(node)
+    def _serves_better(self, node: int) -> bool:
+        if self._low_disk:
+            return self._may_lead(node)
+        if self._bridges:
+            return node in self._bridges and self._may_lead(node)
+        return self._is_active(node) and not self._is_slow(node)
 
     def _preferred(self, group: Group) -> int:
         """Return the replica on the group's preferred node, or 0 if a transfer is unnecessary or impossible."""
@@ -164,6 +199,7 @@ class LeaderBalancer(Actor):
             assignment is None
             or assignment.preferred == self._node_id
             or not self._is_active(assignment.preferred)
+            or self._is_slow(assignment.preferred)
         ):
             return 0
         replica = next(each.replica for each in assignment.target if each.node == assignment.preferred)
@@ -174,7 +210,7 @@ class LeaderBalancer(Actor):
         own = self._catalogue.node(self._node_id)
         if own is None or own.state == "active":
             return 0
-        successor = choose_successor(group, self._is_active, self._offers)
+        successor = choose_successor(group, self._is_active, self._offers, self._wait_ms)
         return successor.replica if successor is not None else 0
 
     def _is_active(self, number: int) -> bool:

@@ -18,6 +18,7 @@ from uuid import uuid4
 import trio
 
 from plait import AuthenticationFailed, PlaitError, TimedOut, TlsFailed, __version__, connect
+from plait.wire.addresses import STALE_ADDRESS_MS
 
 Status = dict[str, Any]
 POLL_S = 1
@@ -60,7 +61,7 @@ class Hooks:
     async def before_stop(self, limit_s: str) -> None:
         """Keep this pod's node running while others depend on it, unless the whole release is being deleted."""
         with suppress(PlaitError, trio.TooSlowError), trio.move_on_after(int(limit_s)):
-            while (status := await self._status())["has_majority"] and why_needed(status, os.environ["POD_NAME"]):
+            while not may_stop(await self._status(), os.environ["POD_NAME"]):
                 if not _resolves(self._service):
                     return
                 await trio.sleep(POLL_S)
@@ -145,6 +146,18 @@ class Hooks:
                     shown = cause
                 await trio.sleep(POLL_S)
         return shown or "the cluster does not answer"
+
+
+def may_stop(status: Status, pod: str) -> bool:
+    """Of a partition's two other replicas, one must be at an address that Kafka clients have learned."""
+    if not status["has_majority"]:
+        return True
+    restarted = [each for each in status["nodes"] if each["name"] != pod and _has_just_restarted(each)]
+    return len(restarted) < 2 and not why_needed(status, pod)
+
+
+def _has_just_restarted(node: Status) -> bool:
+    return bool(node["heard"] and node["incarnation"] > 1 and 1_000 * node["uptime_s"] < STALE_ADDRESS_MS)
 
 
 def why_needed(status: Status, pod: str) -> str:

@@ -3,6 +3,11 @@
 from __future__ import annotations
 
 PORT_MAX = 65_535
+STALE_ADDRESS_MS = 40_000
+"""For how long after a node's restart a Kafka client may still be connecting to its previous IP address.
+
+Nothing answers at the address of a deleted pod. librdkafka waits for 30 s, and DNS may be a few seconds behind.
+"""
 
 
 def split_address(text: str) -> tuple[str, int]:
@@ -16,3 +21,9 @@ def split_address(text: str) -> tuple[str, int]:
 def join_address(host: str, port: int) -> str:
     """Format an address as "HOST:PORT" or "[IPV6]:PORT"."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def is_dns_name(host: str) -> bool:
+    """Return whether a host is a name whose IP address can change."""
+    is_ip_address = ":" in host or host.replace(".", "").isdigit()
+    return not is_ip_address and host != "localhost"

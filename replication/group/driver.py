@@ -295,8 +295,8 @@ class Group(Actor):
         self._process_output()
         return promise
 
-    def transfer(self, replica: int) -> Promise[None]:
-        """Transfer leadership to a voter.
+    def transfer(self, replica: int, *, is_slow: bool = False) -> Promise[None]:
+        """Transfer leadership to a voter. It may take longer if this host `is_slow`.
 
         The promise resolves when this replica steps down, or rejects with NotLeader or Unavailable.
         """
@@ -305,7 +305,7 @@ class Group(Actor):
         if replica == self.replica:
             return rejected(Unavailable(f"replica {replica} already leads {self.name}; choose another replica"))
         try:
-            self.core.transfer(self.host.clock.monotonic_ns(), replica)
+            self.core.transfer(self.host.clock.monotonic_ns(), replica, is_slow=is_slow)
         except PlaitError as error:
             return rejected(error)
         promise = self._pending.add_transfer()
@@ -480,8 +480,8 @@ class Group(Actor):
     def _tick(self, core: RaftCore, now_ns: int) -> None:
         """Run the Raft core's timer if it is due. An election waits while too many others run on this node."""
         self._wake_if_due(core, now_ns)
-        if self._is_due(core, now_ns) and self._transport.leader_is_slow(core):
-            core.leader_is_slow(now_ns)
+        if self._is_due(core, now_ns) and self._links is not None and self._transport.leader_is_slow(core):
+            core.leader_is_slow(now_ns, self._links.silence_ms)
         if self._is_due(core, now_ns) and (self._is_alone() or self._transport.may_campaign(core)):
             core.tick(now_ns)
 

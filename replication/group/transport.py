@@ -23,6 +23,10 @@ class Links(Protocol):
     def has_withdrawn(self) -> bool:
         """Whether this node takes no part in replication, because its disk hangs."""
 
+    @property
+    def silence_ms(self) -> int:
+        """How long a connected node may send nothing before it is down."""
+
     def send(self, group_id: int, node_id: int, message: Message) -> None:
         """Send a Raft message without blocking. Delivery is not guaranteed."""
 

@@ -63,7 +63,7 @@ class Connection:
         self._clock = environment.clock
         self._turn = environment.turn
         self._handler: FrameHandler | None = None
-        self._stall_s = stall_ms / 1_000
+        self.stall_s = stall_ms / 1_000
         self._scope = trio.CancelScope()
         self._wake = trio.Event()
         self._writer_idle = False
@@ -151,10 +151,10 @@ class Connection:
             await self._wake.wait()
 
     async def _send(self, data: memoryview) -> None:
-        with trio.move_on_after(self._stall_s) as limit:
+        with trio.move_on_after(self.stall_s) as limit:
             await self._stream.send_all(data)
         if limit.cancelled_caught:
-            _logger.warning("peer takes nothing", kind=self.kind, seconds=self._stall_s)
+            _logger.warning("peer takes nothing", kind=self.kind, seconds=self.stall_s)
             self.close()
             await trio.lowlevel.checkpoint()
 

@@ -91,7 +91,6 @@ class Dialer:
         self._link = link
         self._kind = kind
         self._owner = owner
-        self._settings = owner.settings
         self._address: tuple[str, int] | None = None
         self._failures = 0  # consecutive
         self._hello_in_flight = False
@@ -148,7 +147,7 @@ class Dialer:
         )
 
     async def _back_off(self) -> None:
-        settings = self._settings
+        settings = self._owner.settings
         max_ms = min(settings.backoff_min_ms << min(self._failures, DOUBLINGS_MAX), settings.backoff_max_ms)
         min_ms = max_ms / 2 if self._failures else 0
         clock, random = self._owner.environment.clock, self._owner.environment.random
@@ -172,7 +171,7 @@ class Dialer:
         self._link.address_answered()
         connection: Connection | None = None
         try:
-            with trio.fail_after(self._settings.handshake_ms / 1_000):
+            with trio.fail_after(self._owner.settings.handshake_ms / 1_000):
                 connection = await self._handshake(stream)
         except (trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError):
             self._failures += 1
@@ -184,7 +183,7 @@ class Dialer:
     async def _connect(self) -> Stream | None:
         assert self._address is not None, "the address must be set before dialing"
         try:
-            with trio.fail_after(self._settings.connect_ms / 1_000):
+            with trio.fail_after(self._owner.settings.connect_ms / 1_000):
                 return await self._owner.environment.network.connect(*self._address)
         except OSError as error:
             self._failures += 1
@@ -221,5 +220,5 @@ class Dialer:
             return None
 
     def _connection(self, stream: Stream, reader: HandshakeReader, confirm: bytes) -> Connection:
-        environment, stall_ms = self._owner.environment, self._settings.stall_ms
+        environment, stall_ms = self._owner.environment, self._owner.settings.stall_ms
         return Connection(self._kind, stream, reader.reader, environment, stall_ms, confirm)

@@ -39,6 +39,7 @@ from replication.peers.protocol import (
     unseal,
 )
 from replication.peers.send_queue import SendQueue
+from replication.peers.settings import PeerSettings
 from replication.raft.messages import Append, Message
 from replication.runtime.actor import Actor, Host
 from replication.runtime.environment import NS_PER_MS, Buffer
@@ -154,6 +155,12 @@ class PeerLink(Actor):
             connection.notify()
 
     # connections
+
+    def use_settings(self, settings: PeerSettings) -> None:
+        self._settings = settings
+        for connection in self.connections.values():
+            if connection is not None:
+                connection.stall_s = settings.stall_ms / 1_000
 
     def has_connection(self, kind: str) -> bool:
         return self.connections[kind] is not None

@@ -72,6 +72,7 @@ class Peers:
         self.environment = environment
         self.identity = identity
         self.settings = settings or PeerSettings()
+        self._initial_settings = self.settings
         self.counters = Counters()
         self.process = environment.random.getrandbits(PROCESS_BITS)
         self.incarnations: dict[int, Incarnation] = {}
@@ -158,6 +159,16 @@ class Peers:
         link = self._links.pop(node, None)
         if link is not None:
             link.stop()
+
+    @property
+    def silence_ms(self) -> int:
+        return self.settings.silence_ms
+
+    def extend_silence(self, extra_ms: int) -> None:
+        """Allow this much more silence than the initial settings do, also on open connections."""
+        self.settings = self._initial_settings.with_longer_silence(extra_ms)
+        for link in self._links.values():
+            link.use_settings(self.settings)
 
     def is_up(self, node_id: int) -> bool:
         """Return whether the node was heard from within `silence_ms`. The local node is always up."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 KIBIBYTE = 1 << 10
 MEBIBYTE = 1 << 20
@@ -62,3 +62,13 @@ class PeerSettings:
     """Time after which a group that is still awake stops counting against `wakes_max`."""
     mismatch_beats: int = 5
     """Heartbeats for which two nodes must disagree about which Raft groups are idle before waking those groups."""
+
+    def with_longer_silence(self, extra_ms: int) -> PeerSettings:
+        """Extend every timeout that a pause or a long round trip could exceed."""
+        return replace(
+            self,
+            silence_ms=self.silence_ms + extra_ms,
+            handshake_ms=self.handshake_ms + extra_ms,
+            stall_ms=self.stall_ms + extra_ms,
+            bulk_silence_ms=self.bulk_silence_ms + extra_ms,
+        )

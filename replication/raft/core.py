@@ -287,9 +287,9 @@ class RaftCore:
             elections.on_election_timeout(self, now_ns)
 
     @_input
-    def leader_is_slow(self, now_ns: int) -> None:
+    def leader_is_slow(self, now_ns: int, silence_ms: int) -> None:
         """Record that the leader's node is up but its messages are late, which postpones an election."""
-        elections.postpone(self, now_ns)
+        elections.postpone(self, now_ns, max(silence_ms, self.settings.slow_ms))
 
     def propose(self, now_ns: int, proposals: Sequence[Proposal], expected_term: int) -> int:
         """Append proposals as the leader of `expected_term` and return the first index.
@@ -347,10 +347,15 @@ class RaftCore:
         return self.reads.add()
 
     @_input
-    def transfer(self, now_ns: int, target: int) -> None:
-        """Transfer leadership to a voter, aborting after an election timeout. Raises NotLeader or Unavailable."""
+    def transfer(self, now_ns: int, target: int, *, is_slow: bool = False) -> None:
+        """Transfer leadership to a voter. Raises NotLeader or Unavailable.
+
+        The transfer is aborted after an election timeout, or after `slow_ms` if this replica's host `is_slow`.
+        """
         self.require_leader(self.term)
         leader.transfer(self, now_ns, target)
+        if is_slow:
+            self.transfer_ns = now_ns + self.settings.slow_ms * NS_PER_MS
 
     def persisted(self, now_ns: int, io: int) -> None:
         """Record that writes up to number `io` are durable, and release the messages held for them."""

@@ -52,12 +52,12 @@ def on_election_timeout(core: RaftCore, now_ns: int) -> None:
         core.send(QuiesceResponse(core.replica, former_leader, core.term, core.log.last_index, agreed=False))
 
 
-def postpone(core: RaftCore, now_ns: int) -> None:
-    """Extend an expired election timeout, unless the leader has been silent for `slow_ms`."""
+def postpone(core: RaftCore, now_ns: int, limit_ms: int) -> None:
+    """Extend an expired election timeout, unless the leader has been silent for `limit_ms`."""
     if core.election_ns is None or now_ns < core.election_ns:
         return
     core.heard_ns = min(core.heard_ns + now_ns - core.election_ns, now_ns)  # this node's stall is no silence
-    if now_ns - core.heard_ns < core.settings.slow_ms * NS_PER_MS:
+    if now_ns - core.heard_ns < limit_ms * NS_PER_MS:
         # Short, in case the node turns out to be down, and random, so that the followers do not split the vote.
         core.election_ns = now_ns + 1 + core.random.randrange(core.settings.election_ms * NS_PER_MS // 2)
 

@@ -26,6 +26,8 @@ class FollowerStatus:
     """Number of committed entries that the follower has not acknowledged."""
     index: int
     """Index of the last log entry that the follower has acknowledged."""
+    has_backlog: bool = False
+    """Whether older entries have yet to be sent to it. A transfer to it would stop publishes until they are."""
 
 
 def followers(core: RaftCore, now_ns: int) -> list[FollowerStatus]:
@@ -40,6 +42,7 @@ def followers(core: RaftCore, now_ns: int) -> list[FollowerStatus]:
             _caught_up(core, progress, now_ns),
             max(0, core.commit - progress.match),
             progress.match,
+            progress.next <= min(core.commit, core.heartbeat_index),
         )
         for _, progress in sorted(core.progress.items())
     ]

@@ -222,6 +222,8 @@ class Environment:
     memory: Callable[[], Memory] = unknown_memory
     release_memory: Callable[[bool], None] = lambda collect: None
     """Returns freed memory to the operating system. With `collect`, it first collects all garbage."""
+    cpu_ns: Callable[[], int] = lambda: 0
+    """Returns the CPU time that this process has used."""
     download: Download = no_download
     """Gets a small document over HTTPS. Raises OSError."""
     download_from_kubernetes: Download = no_download

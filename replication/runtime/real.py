@@ -299,6 +299,7 @@ def real_environment(
         turn=poller.turn,
         memory=real_memory,
         release_memory=portable.release_memory,
+        cpu_ns=time.process_time_ns,
         download=download,
         download_from_kubernetes=download_from_kubernetes,
     )

@@ -12,6 +12,11 @@ STALL_MS = 500
 """Time without a completed sync after which the WAL is stalled. Also the most that one sample adds to that time,
 because a pause of this process says nothing about the disk.
 """
+RELAPSE_MS = 60_000
+RECOVERY_FACTOR_MAX = 16
+"""A disk that hangs again within RELAPSE_MS needs twice as long to recover, up to this factor. A node that has
+withdrawn writes nothing, so a very slow disk looks healthy.
+"""
 
 _logger = structlog.get_logger("plait.storage")
 
@@ -23,6 +28,11 @@ class DiskWatchdog:
         self._blocks = 0
         self._sampled_ns = 0
         self._recovered_ns = 0  # when a hung disk counts as healthy again
+        self._relapse_until_ns = 0
+        self._recovery_factor = 1
+        self._sync_ns = 0
+        self.write_ms: int | None = None
+        """How long writes have taken since the previous sample, or None if there were none."""
         self.waited_ms = 0
         """How long writes have waited without any of them completing."""
         self.hung = False
@@ -39,14 +49,26 @@ class DiskWatchdog:
         wal.may_block_loop = not has_peers  # a node with peers must be able to withdraw and to forward requests
         elapsed_ms = min((now_ns - self._sampled_ns) // NS_PER_MS, STALL_MS - 1)
         self.waited_ms = self.waited_ms + elapsed_ms if wal.has_work and wal.blocks_written == self._blocks else 0
-        self._blocks, self._sampled_ns = wal.blocks_written, now_ns
+        self.write_ms = self._write_ms()
+        self._blocks = wal.blocks_written
+        self._sync_ns = wal.sync_ns
+        self._sampled_ns = now_ns
         stalled = self.waited_ms >= STALL_MS
         self.backlogged = stalled and (self.backlogged or wal.has_queued(settings.wal_backlog_bytes))
-        if stalled:
-            self._recovered_ns = now_ns + settings.hung_after_ms * NS_PER_MS
         if not self.hung and self.waited_ms >= settings.hung_after_ms:
             self.hung = True
+            is_relapse = now_ns < self._relapse_until_ns
+            self._recovery_factor = min(2 * self._recovery_factor, RECOVERY_FACTOR_MAX) if is_relapse else 1
             _logger.error("disk is hung", waited_ms=self.waited_ms)
+        if stalled:
+            self._recovered_ns = now_ns + self._recovery_factor * settings.hung_after_ms * NS_PER_MS
         elif self.hung and now_ns >= self._recovered_ns:
             self.hung = False
+            self._relapse_until_ns = now_ns + RELAPSE_MS * NS_PER_MS
             _logger.info("disk responds again")
+
+    def _write_ms(self) -> int | None:
+        wal = self._wal
+        if blocks := wal.blocks_written - self._blocks:
+            return (wal.sync_ns - self._sync_ns) // blocks // NS_PER_MS
+        return self.waited_ms if self.waited_ms >= STALL_MS else None

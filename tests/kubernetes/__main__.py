@@ -18,6 +18,7 @@ from tests.kubernetes.template_steps import Ipv6Steps, TemplateSteps
 
 SCENARIOS = {"secured": SecuredSteps, "open": OpenSteps, "template": TemplateSteps, "ipv6": Ipv6Steps}
 """Each gets a new Kubernetes and an empty working directory. Its public methods are its steps, in order."""
+PAUSE_S_MAX = 5
 DIAGNOSIS = """kubectl get pods; kubectl get events --field-selector=type=Warning | tail -8
 for pod in $(kubectl get pods -o name); do kubectl logs --prefix --all-containers --tail=6 $pod || true; done"""
 
@@ -77,6 +78,7 @@ def run_steps(steps):
         load.stop()
     if longest_s:
         print(f"nothing confirmed was lost; the longest pause was {longest_s:.1f} s")
+    assert longest_s <= PAUSE_S_MAX, f"a client waited for more than {PAUSE_S_MAX} s"
 
 
 def main(arguments):

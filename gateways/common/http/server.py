@@ -58,6 +58,9 @@ class HttpListener(Listener):
     def identify(self, session: HttpSession) -> tuple[str, str, str]:
         return session.user, "", session.user_agent.decode("latin-1")
 
+    def suggest_other_host(self, session: HttpSession) -> None:
+        session.closes_after_response = True  # a load balancer then chooses again
+
     def encode_refusal(self, error: PlaitError) -> bytes:
         response = self.refusal(status_of(error), error.message, {})
         return response.encode_head(CLOSE) + response.body

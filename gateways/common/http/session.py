@@ -43,6 +43,7 @@ class HttpSession:
         high, low = limits.outbox_bytes_high, limits.outbox_bytes_low
         self.write_buffer = WriteBuffer(high, low, driver.output_ready, self.proceed, self.proceed)
         self.user_agent = b""
+        self.closes_after_response = False
         self._last_user = ""
         self._application = application
         self._driver = driver
@@ -142,6 +143,8 @@ class HttpSession:
             return
         self._running, self.heartbeat_timeout_s = None, IDLE_TIMEOUT_S
         request.cancel, request.respond = None, _discard  # they are part of reference cycles
+        if self.closes_after_response and not self.reading_paused:  # or a pipelined request would be lost
+            request.keep_alive = False
         connection = CLOSE if not request.keep_alive else b"Connection: keep-alive\r\n" * request.is_http_10
         output = (response.encode_head(connection), b"" if request.method == b"HEAD" else response.body)
         if request.keep_alive:

@@ -54,6 +54,8 @@ async def status(client: Client, *, options: Options = DEFAULT_OPTIONS) -> None:
     for node in nodes:
         for reason in node.get("not_ready", ()):
             print_line(f"node {node['node']} is not ready: {reason}")
+        for reason in node.get("slow", {}).values():
+            print_line(f"node {node['node']} ({node['name']}) is set aside as slow: {reason}")
         for name, cause in node.get("limits_reached", {}).items():
             print_line(f"node {node['node']} reached the limit {name} in the last minute: {cause}")
         if fenced := node.get("fenced"):

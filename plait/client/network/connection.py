@@ -22,7 +22,7 @@ from plait.client.network.declarations import Declarations
 from plait.client.network.environment import ClientEnvironment, Stream
 from plait.client.network.failover import Address, Failover
 from plait.client.network.login import Exchange, Login
-from plait.client.network.protocol import ConnectionCore, ConnectionEnded, ResponseReceived
+from plait.client.network.protocol import ConnectionCore, ConnectionEnded, HostIsSlow, ResponseReceived
 from plait.client.network.sockets import RECEIVE_BYTES_MAX
 from plait.client.network.tokens import TokenLogin
 from plait.client.network.transport import ENDED, Transport, transport_for
@@ -73,6 +73,8 @@ PINGS_PER_TIMEOUT = 4
 """Heartbeats sent within the broker's heartbeat timeout."""
 DRAIN_S = 0.25
 """Time allowed for in-flight requests before following a redirect."""
+SLOW_DRAIN_S = 5.0
+"""The same before leaving a slow host, which still responds."""
 RENEW_S_MIN = 0.5
 """The shortest interval between two renewals of a token."""
 
@@ -151,6 +153,7 @@ class Connection:
         self.namespace = namespace
         self._core: ConnectionCore[Callback] | None = None
         self._draining = new_event()
+        self._drain_s = DRAIN_S
         self._response_received: Event | None = None
         self._up: Future[None] = Future()
         self._down_since_s = anyio.current_time()
@@ -516,6 +519,8 @@ class Connection:
                     receiver.on_gone(error)
             elif isinstance(event, ConnectionEnded):
                 raise event.error
+            elif isinstance(event, HostIsSlow):
+                self._leave_slow_host()
         if self._response_received is not None:
             self._response_received.set()
 
@@ -540,10 +545,16 @@ class Connection:
             self._record_error(reply)
             self._draining.set()
 
+    def _leave_slow_host(self) -> None:
+        """A client with consumers stays, because the messages that they are working on would be requeued."""
+        if self.ready and not self.receivers and self._failover.on_slow_host(self.loop.time()):
+            self._drain_s = SLOW_DRAIN_S
+            self._draining.set()
+
     async def _drain(self, core: ConnectionCore[Callback], scope: anyio.CancelScope) -> None:
         """Wait for a redirect, then disconnect once in-flight requests finish or DRAIN_S passes."""
         await self._draining.wait()
-        with anyio.move_on_after(DRAIN_S):
+        with anyio.move_on_after(self._drain_s):
             while core.pending_short:
                 self._response_received = new_event()
                 await self._response_received.wait()
@@ -583,6 +594,7 @@ class Connection:
         assert core.welcome is not None, "connected without a WELCOME"
         self._core = core
         self._draining = new_event()
+        self._drain_s = DRAIN_S
         self._failover.on_connect(core.welcome.node_id, anyio.current_time())
         self.welcome = core.welcome
         self.incarnation += 1

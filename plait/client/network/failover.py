@@ -4,6 +4,7 @@
 - On NotLeader with a known leader address, connect to the leader.
 - On NotLeader without a leader, allow NO_LEADER_S for an election, then try the next address. Stay if the
   partition is offline: a switch would not help it, and would restart the consumers of all other partitions.
+- If the broker says that its host is slow, try the next address.
 
 Leader hints can be stale, so rapid redirects back off. Otherwise two brokers that point at each other would keep
 the client in a busy loop.
@@ -25,6 +26,8 @@ STABLE_S = 2.0
 """A connection that lasts this long resets the redirect backoff."""
 REDIRECT_WAIT_MAX_S = 0.25
 """Maximum delay before following a redirect."""
+SLOW_RETRY_S = 60.0
+"""How long the client stays on a slow host that it has had to return to."""
 PATIENCE_MAX = 16
 """Maximum factor for the connect timeout of an address that keeps timing out."""
 
@@ -45,6 +48,7 @@ class Failover:
         self._wait_s = 0.0
         self._failed: dict[Address, TlsFailed | None] = {}  # since the last connection
         self._timeouts: Counter[Address] = Counter()  # likewise
+        self._stay_until_s: dict[Address, float] = {}
         self._up_since_s: float | None = None
         self._leaderless_since_s: float | None = None
 
@@ -117,6 +121,13 @@ class Failover:
                 return False
             target = self.addresses[(self._index + 1) % len(self.addresses)]
         self._target = target
+        return True
+
+    def on_slow_host(self, now_s: float) -> bool:
+        """Return whether to leave a broker whose host is slow."""
+        if not self.has_alternative or now_s < self._stay_until_s.get(self._current, now_s):
+            return False
+        self._stay_until_s[self._current] = now_s + SLOW_RETRY_S
         return True
 
     def on_success(self) -> None:

@@ -16,7 +16,7 @@ from plait.wire.native.features import OPTION_HEARTBEAT, OPTION_LEADERS, OPTION_
 from plait.wire.native.frames import FrameReader, encode_frame
 from plait.wire.native.requests.core import Hello
 from plait.wire.native.requests.users import OPTION_SCRAM, OPTION_TOKEN, Authenticate
-from plait.wire.native.responses import ConsumerGone, Deliver, Failed, Ok, Welcome, parse_response
+from plait.wire.native.responses import SLOW_HOST, ConsumerGone, Deliver, Failed, Ok, Welcome, parse_response
 
 T = TypeVar("T")
 
@@ -40,7 +40,11 @@ class ConnectionEnded:
     error: PlaitError
 
 
-Event = Welcome | Ok | ResponseReceived[T] | Deliver | ConsumerGone | ConnectionEnded
+class HostIsSlow:
+    """The broker suggests that the client use another host."""
+
+
+Event = HostIsSlow | Welcome | Ok | ResponseReceived[T] | Deliver | ConsumerGone | ConnectionEnded
 
 
 class ConnectionCore(Generic[T]):
@@ -108,6 +112,8 @@ class ConnectionCore(Generic[T]):
                     events.append(response)
                 elif response.correlation:  # 0 is a heartbeat
                     events.append(ResponseReceived(self._token(response.correlation), response))
+                elif SLOW_HOST in response.fields:
+                    events.append(HostIsSlow())
             elif isinstance(response, (Deliver, ConsumerGone)):
                 events.append(response)
             elif isinstance(response, Welcome):

@@ -49,6 +49,8 @@ MESSAGE_CHARACTERS_MAX = 4000
 """Length at which error messages are truncated."""
 _APPEND_TIME = 1
 _DELIVERED = "lease_id base_offset base_timestamp_ms first_delta count deliveries flags body_length"
+SLOW_HOST = "slow"
+"""The field of a heartbeat that asks the client to use another host. Older clients ignore it."""
 
 
 @dataclass(slots=True)

@@ -94,3 +94,13 @@ def test_a_version_is_forced_only_once(tmp_path, monkeypatch):
         monkeypatch.setenv("LAST_FORCED_VERSION", "v1")
         trio.run(apply, "1", str(file), "--prune", "--force")
         assert not client.list()
+
+
+@pytest.mark.parametrize(("starts", "uptime_s", "may_stop"), [(2, 30, False), (2, 45, True), (1, 30, True)])
+def test_the_last_pod_of_a_rollout_waits_until_clients_can_reach_the_first(starts, uptime_s, may_stop):
+    nodes = [
+        {"name": f"mq-{number}", "heard": True, "incarnation": starts, "uptime_s": each}
+        for number, each in enumerate([900, 5, uptime_s])
+    ]
+    status = {"has_majority": True, "under_replicated": 0, "leaderless": 0, "nodes": nodes}
+    assert hooks.may_stop(status, "mq-0") is may_stop

@@ -14,6 +14,8 @@ function state(node) {
     return html`<${Badge} tone="bad">Unreachable<//>`;
   if (node.not_ready?.length)
     return html`<${Badge} tone="warning">Not ready<//>`;
+  if (Object.keys(node.slow ?? {}).length)
+    return html`<${Badge} tone="warning">Slow<//>`;
   return html`<${Badge} tone=${node.state === "active" ? "good" : "neutral"}>${label(node.state)}<//>`;
 }
 
@@ -98,6 +100,9 @@ const Unhealthy = ({ status }) => html`
 const Problems = ({ node }) => html`
   ${node.not_ready?.map(
     (reason) => html`<${Notice} tone="warning" title="Node ${node.node} is not ready">${reason}<//>`,
+  )}
+  ${Object.values(node.slow ?? {}).map(
+    (reason) => html`<${Notice} tone="warning" title="Node ${node.node} is set aside as slow">${reason}<//>`,
   )}
   ${Object.entries(node.limits_reached ?? {}).map(
     ([name, cause]) => html`<${Notice} tone="warning" title="Node ${node.node} reached the limit ${name}">${cause}<//>`,

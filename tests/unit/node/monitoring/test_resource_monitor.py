@@ -29,7 +29,7 @@ class Disk:
     pressure = "none"
     wanted = (0, 0)
     settings = StorageSettings()
-    watchdog = SimpleNamespace(sample=lambda now_ns, has_peers: None, hung=False, backlogged=False)
+    watchdog = SimpleNamespace(sample=lambda now_ns, has_peers: None, hung=False, backlogged=False, write_ms=None)
 
     def set_space_thresholds(self, low_bytes: int, critical_bytes: int) -> None:
         self.wanted = (low_bytes, critical_bytes)

@@ -15,7 +15,7 @@ from replication.group.driver import Group
 from replication.raft.follower_lag import FollowerStatus
 from replication.raft.membership import Membership
 from replication.runtime.actor import Host
-from replication.runtime.promise import Promise
+from replication.runtime.promise import Promise, resolved
 from tests.unit.cluster.logged_catalogue import CatalogueHarness as Definitions
 from tests.unit.replication.runtime.actor_helpers import TrioClock
 
@@ -29,14 +29,18 @@ class Led:
         self.group = group
         self.membership = Membership({node: node for node in (ME, OTHER, THIRD)})
         self.caught_up = caught_up
+        self.has_backlog = False
         self.asked: list[int] = []
 
     def followers(self) -> list[FollowerStatus]:
-        return [FollowerStatus(node, node, True, node in self.caught_up, 0, 0) for node in (OTHER, THIRD)]
+        return [
+            FollowerStatus(node, node, True, node in self.caught_up, 0, 0, self.has_backlog)
+            for node in (OTHER, THIRD)
+        ]
 
-    def transfer(self, replica: int) -> Promise[None]:
+    def transfer(self, replica: int, is_slow=False) -> Promise[None]:
         self.asked.append(replica)
-        return Promise()
+        return resolved(None)
 
 
 class Harness:
@@ -44,6 +48,7 @@ class Harness:
 
     def __init__(self) -> None:
         self.closed: set[int] = set()
+        self.slow = set()
         self.leaving: dict[int, None] = {}
         self.host = Host(TrioClock(), self.failed)
         self.definitions = Definitions(founded=False)
@@ -52,7 +57,13 @@ class Harness:
             self.definitions.do(RegisterNode(node, f"n{node}", 2, 1, f"n{node}:1", f"n{node}:2", "", 1))
         catalogue = self.definitions.catalogue
         self.balancer = LeaderBalancer(
-            self.host, catalogue, ME, lambda node: node not in self.closed, self.leaving, use_preferred=True
+            self.host,
+            catalogue,
+            ME,
+            lambda node: node not in self.closed,
+            self.leaving,
+            use_preferred=True,
+            is_slow=self.slow.__contains__,
         )
 
     def change(self, node: int, state: str) -> None:
@@ -179,3 +190,48 @@ async def test_metadata_leadership_is_kept_until_a_target_is_eligible(
     harness.balancer.reconcile()
     await trio.sleep(10)
     assert set(group.asked) == {THIRD}
+
+
+async def test_publishes_are_not_stopped_for_a_successor_that_is_far_behind(harness, autojump_clock):
+    """redpanda-data/redpanda#2592, cockroachdb/cockroach#115659"""
+    group = Led(METADATA_GROUP)
+    group.has_backlog = True
+    harness.leads(group)
+    harness.change(ME, "draining")
+    await trio.sleep(20)
+    assert not group.asked
+    group.has_backlog = False
+    await trio.sleep(20)
+    assert group.asked
+
+
+async def test_a_slow_host_gets_leaderships_only_from_a_node_that_cannot_serve(harness, autojump_clock):
+    harness.slow |= {ME, OTHER}
+    harness.closed.add(THIRD)
+    harness.leads(group := Led(7))
+    await trio.sleep(20)
+    assert not group.asked
+    harness.balancer.on_bridges([OTHER])
+    await trio.sleep(1)
+    assert set(group.asked) == {OTHER}
+
+
+async def test_a_slow_host_hands_over_thousands_of_leaderships_in_seconds(harness, autojump_clock, nursery):
+    """cockroachdb/cockroach#19355"""
+    left = set(range(1, 2_000))
+
+    class Distant(Led):
+        def transfer(self, replica, is_slow):
+            nursery.start_soon(self.finish, done := Promise())
+            return done
+
+        async def finish(self, done):
+            await trio.sleep(0.8)
+            left.remove(self.group)
+            harness.lost(self)
+            done.resolve(None)
+
+    harness.slow.add(ME)
+    harness.leads(*map(Distant, left))
+    await trio.sleep(3)
+    assert not left

@@ -35,6 +35,8 @@ class Links:
     def send(self, group_id: int, node_id: int, message: Message) -> None:
         """See Links."""
 
+    silence_ms = 1_000
+
     def is_slow(self, node_id: int, since_ns: int) -> bool:
         return False
 

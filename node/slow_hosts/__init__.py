@@ -1,0 +1,1 @@
+"""Finds the hosts that are much slower than their peers, so that leaderships and clients can leave them."""

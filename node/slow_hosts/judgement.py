@@ -1,0 +1,101 @@
+"""Decides whether a host is slow, for how long it stays set aside, and which hosts may be set aside together.
+
+Rules:
+- A host is slow only in comparison with a majority of the hosts. If all are slow, none is set aside.
+- At most a minority of the hosts is set aside.
+- A host that is set aside still votes and replicates, and leads what no other can. So a wrong judgement costs
+  only speed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from node.slow_hosts.delays import CAUSES, Cause, Delays, RecentDelays
+
+SLOW_SECONDS = 6
+"""A host is judged by the delays that it reached in this many of the recent seconds."""
+PEER_SECONDS = 3
+"""Its peers report those of fewer seconds. When all slow down together, it knows that before it judges itself."""
+FACTOR = 3
+WELL_MS = 60_000
+"""How long a host must be well to lead again."""
+WELL_MS_MAX = 16 * WELL_MS
+"""That time doubles with each relapse, because a host may look well only while it leads nothing."""
+RELAPSE_MS = 600_000
+
+_SYMPTOMS: dict[Cause, str] = {
+    "cpu": "it waited {:,} ms per second for the CPU",
+    "disk": "writes to its disk took {:,} ms",
+    "network": "round trips over its network took {:,} ms",
+}
+
+
+class Slowness(Struct, frozen=True):
+    cause: Cause
+    delay_ms: int
+    peers_ms: int
+    is_over: bool = False
+    """Whether the host is well again, but not yet for long enough."""
+
+    @property
+    def delays_clients(self) -> bool:
+        """A node needs no disk to forward requests."""
+        return self.cause != "disk" and not self.is_over
+
+    def describe(self) -> str:
+        text = f"{_SYMPTOMS[self.cause].format(self.delay_ms)}, against {self.peers_ms:,} ms on other hosts"
+        return f"{text}; it has recovered, and leads again if it stays well" if self.is_over else text
+
+
+def delays_for_peers(recent: RecentDelays) -> Delays:
+    """A disk that is seldom used has fewer than PEER_SECONDS measurements."""
+    return recent.lowest() | recent.reached_in(PEER_SECONDS)
+
+
+def find_slowness(recent: RecentDelays, peers: Sequence[Delays], tolerance_ms: int) -> Slowness | None:
+    own = recent.reached_in(SLOW_SECONDS)
+    for cause in CAUSES:
+        others_ms = sorted(each[cause] for each in peers if cause in each)
+        majority = (len(others_ms) + 1) // 2 + 1
+        if cause not in own or len(others_ms) < majority:
+            continue
+        peers_ms = others_ms[majority - 1]
+        expected_ms = peers_ms if cause == "cpu" else max(peers_ms, own.get("loop", 0))
+        if own[cause] > FACTOR * expected_ms + tolerance_ms:
+            return Slowness(cause, own[cause], peers_ms)
+    return None
+
+
+def majority_round_trip_ms(round_trips_ms: Sequence[int]) -> int:
+    """Return the time in which enough peers respond to form a majority with this host."""
+    return sorted(round_trips_ms)[(len(round_trips_ms) - 1) // 2]
+
+
+def choose_set_aside(slow: Mapping[int, Slowness], hosts: int) -> dict[int, Slowness]:
+    """Choose among the slow hosts by what seldom changes, so that all nodes choose the same."""
+    in_order = sorted(slow, key=lambda host: (slow[host].is_over, host))
+    minority = max(0, hosts - 1) // 2
+    return {host: slow[host] for host in in_order[:minority]}
+
+
+class Recovery:
+    """Keeps a host's slowness until the host has been well for a while."""
+
+    def __init__(self) -> None:
+        self.slowness: Slowness | None = None
+        self._well_ms = WELL_MS
+        self._until_ms: int | None = None
+
+    def update(self, now_ms: int, found: Slowness | None) -> None:
+        if found is not None:
+            if self.slowness is None:
+                is_relapse = self._until_ms is not None and now_ms < self._until_ms + RELAPSE_MS
+                self._well_ms = min(2 * self._well_ms, WELL_MS_MAX) if is_relapse else WELL_MS
+            self.slowness = found
+            self._until_ms = now_ms + self._well_ms
+        elif self.slowness is not None and self._until_ms is not None:
+            self.slowness = replace(self.slowness, is_over=True) if now_ms < self._until_ms else None

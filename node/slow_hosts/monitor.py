@@ -1,0 +1,167 @@
+"""Exchanges the hosts' delays once a second, and keeps the list of the hosts that are set aside.
+
+A host's first shard asks the first shard of each other host, which also measures the round trips. It judges only
+its own host. The other shards send it their delays and adopt its list. Nothing is stored or replicated, so no
+entry outlasts the host that it is about.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+import msgspec
+import structlog
+from msgspec import Struct
+
+from cluster.catalogue.machine import Catalogue
+from cluster.model.features import LEVEL_9
+from node.slow_hosts.delays import DelayMeter, Delays, RecentDelays, keep_worst
+from node.slow_hosts.judgement import (
+    Recovery,
+    Slowness,
+    choose_set_aside,
+    delays_for_peers,
+    find_slowness,
+    majority_round_trip_ms,
+)
+from plait.wire.errors import BadRequest
+from replication.peers.channels import ReceivedResponse, Response
+from replication.peers.peers import Peers
+from replication.runtime.environment import NS_PER_MS
+from replication.runtime.promise import Promise, resolved
+
+CHANNEL = "delays"
+"""Peer channel whose request is [a shard's Delays], and whose response is [Report]. Needs feature level 9."""
+INTERVAL_MS = 1_000
+
+_logger = structlog.get_logger("plait.node")
+
+
+class Report(Struct, frozen=True):
+    delays: Delays
+    slowness: Slowness | None
+    """The sender's judgement of its own host."""
+    set_aside: dict[int, Slowness]
+    """By host. Only for the sender's other shards."""
+
+
+class _Probe(Struct):
+    """What is known of one peer that is up."""
+
+    report: Report | None = None
+    round_trip_ms: int = 0
+    sent_ms: int | None = None
+    """Set while a request is in flight."""
+
+    def delay_ms(self, now_ms: int) -> int:
+        return self.round_trip_ms if self.sent_ms is None else max(self.round_trip_ms, now_ms - self.sent_ms)
+
+
+class SlowHosts:
+    def __init__(self, peers: Peers, catalogue: Catalogue, on_change: Callable[[], None]) -> None:
+        """`on_change` is called when a host is set aside, or returns."""
+        self._peers = peers
+        self._catalogue = catalogue
+        self._on_change = on_change
+        self._node_id = peers.identity.node_id
+        self._meter = DelayMeter(peers.environment.cpu_ns)
+        self._shard_delays: Delays = {}
+        self._recent = RecentDelays()
+        self._reported: Delays = {}
+        self._recovery = Recovery()
+        self._probes: dict[int, _Probe] = {}
+        self._set_aside: dict[int, Slowness] = {}
+        self._due_ms = self._now_ms() + INTERVAL_MS
+        peers.serve(CHANNEL, self._serve)
+
+    def own(self) -> Slowness | None:
+        """Return why this node's host is set aside, if it is."""
+        return self._set_aside.get(self._catalogue.host_of(self._node_id))
+
+    def is_set_aside(self, node: int) -> bool:
+        return self._catalogue.host_of(node) in self._set_aside
+
+    def sample(self, late_ms: int, write_ms: int | None) -> None:
+        """See `DelayMeter.sample`. Call this several times per second."""
+        self._meter.sample(late_ms, write_ms)
+        if self._now_ms() < self._due_ms:
+            return
+        self._due_ms = self._now_ms() + INTERVAL_MS
+        delays = self._meter.take()
+        if self._catalogue.features < LEVEL_9:  # an older node would hand the leaderships back
+            return
+        first_shard = self._catalogue.host_of(self._node_id)
+        if first_shard == self._node_id:
+            self._judge(delays)
+        else:
+            self._follow(first_shard, delays)
+
+    def _judge(self, delays: Delays) -> None:
+        hosts = [each.node_id for each in self._catalogue.hosts()]
+        self._record(delays)
+        self._ask([host for host in hosts if host != self._node_id], {})
+        reports = {host: probe.report for host, probe in self._probes.items() if probe.report is not None}
+        tolerance_ms = self._catalogue.settings.slow_host_ms
+        if tolerance_ms is None:
+            self._recovery = Recovery()
+        else:
+            found = find_slowness(self._recent, [each.delays for each in reports.values()], tolerance_ms)
+            self._recovery.update(self._now_ms(), found)
+        slow = {host: report.slowness for host, report in reports.items() if report.slowness is not None}
+        if self._recovery.slowness is not None:
+            slow[self._node_id] = self._recovery.slowness
+        self._adopt(choose_set_aside(slow, len(hosts)))
+
+    def _record(self, delays: Delays) -> None:
+        keep_worst(delays, self._shard_delays)
+        self._shard_delays = {}
+        if self._probes:
+            now_ms = self._now_ms()
+            delays["network"] = majority_round_trip_ms([each.delay_ms(now_ms) for each in self._probes.values()])
+        self._recent.add(delays)
+        self._reported = delays_for_peers(self._recent)
+
+    def _follow(self, first_shard: int, delays: Delays) -> None:
+        self._ask([first_shard], delays)
+        report = self._probes.get(first_shard, _Probe()).report
+        self._adopt(report.set_aside if report is not None else {})
+
+    def _adopt(self, set_aside: dict[int, Slowness]) -> None:
+        before = self._set_aside
+        self._set_aside = set_aside
+        for host in sorted(set_aside.keys() - before.keys()):
+            _logger.warning("host is slow, and is set aside", host=host, why=set_aside[host].describe())
+        for host in sorted(before.keys() - set_aside.keys()):
+            _logger.info("host is no longer set aside", host=host)
+        if before.keys() != set_aside.keys():
+            self._on_change()
+
+    def _ask(self, nodes: list[int], delays: Delays) -> None:
+        self._probes = {node: self._probes.get(node) or _Probe() for node in nodes if self._peers.is_up(node)}
+        for node, probe in self._probes.items():
+            if probe.sent_ms is None:
+                probe.sent_ms = self._now_ms()
+                self._peers.call(node, CHANNEL, [delays]).then(partial(self._on_response, probe))
+
+    def _on_response(self, probe: _Probe, done: Promise[ReceivedResponse]) -> None:
+        assert probe.sent_ms is not None, "a response has a request"
+        if done.error is None:
+            head, _ = done.result()
+            probe.report = msgspec.convert(head[0], Report, str_keys=True)
+            probe.round_trip_ms = self._now_ms() - probe.sent_ms
+        probe.sent_ms = None
+
+    def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
+        try:
+            (delays,) = msgspec.convert(head, tuple[Delays])
+        except msgspec.ValidationError:
+            raise BadRequest(f"unknown request {head!r:.60} on channel {CHANNEL}") from None
+        keep_worst(self._shard_delays, delays)
+        is_own_shard = self._catalogue.host_of(node) == self._node_id
+        report = Report(self._reported, self._recovery.slowness, self._set_aside if is_own_shard else {})
+        return resolved(([msgspec.to_builtins(report, str_keys=True)], ()))
+
+    def _now_ms(self) -> int:
+        return self._peers.environment.clock.monotonic_ns() // NS_PER_MS
