@@ -15,6 +15,12 @@ from tests.integration.simulated_cluster import HOSTS, World, simulate
 from tests.sampling import sampled
 
 
+@pytest.fixture(autouse=True)
+def _short_recovery(monkeypatch):
+    """A host whose disk hung is also set aside as slow, which test_slow_hosts.py covers."""
+    monkeypatch.setattr("node.slow_hosts.judgement.WELL_MS", 5_000)
+
+
 async def _until(condition: Callable[[], object], limit_s: float) -> None:
     with trio.fail_after(limit_s):
         while not condition():  # noqa: ASYNC110 - simulated time costs nothing
