@@ -21,7 +21,8 @@ import plait
 import plait.blocking
 from plait.broker_process import BrokerProcess
 from tests.chaos.boxes import children
-from tests.chaos.faults import DOWN_S_MAX, Kind, NotNow
+from tests.chaos.faults import DOWN_S_MAX, Kind
+from tests.chaos.reservations import NotNow
 from tests.integration.backup.minio import Minio
 
 TOKENS, RESTORES, PAUSE_S = 20, 20, 0.05

@@ -154,6 +154,8 @@ class Box:
         command += ["--ready-file", str(self._ready_file), "--shards", str(self.shards), *flags]
         variables = environment({"CHAOS_CLOCK": str(self.clock)})
         variables["PYTHONPATH"] = os.pathsep.join((str(CLOCKS), variables["PYTHONPATH"]))
+        if self.disk.speed is not None:
+            variables |= self.disk.speed.variables
         with self.log.open("ab") as log:
             self._process = subprocess.Popen(
                 command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=variables

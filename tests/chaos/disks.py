@@ -1,7 +1,7 @@
 """Per-node disks that can be made full, slow, hung or read-only, and that outlive the node's process.
 
     loop    ext4 on an in-memory loop device: supports all faults (needs root and Linux)
-    folder  a plain directory: supports no faults
+    folder  a plain directory: can only be capped
 
 A read-only disk stays read-only until it is remounted, as after a device error.
 """
@@ -15,6 +15,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from random import Random
+
+from tests.chaos.cloud.disk_speed import DiskSpeed
 
 DISK_MEBIBYTES = 160
 """Size of a node's disk."""
@@ -58,9 +60,9 @@ class Shelf:
         if self.why_not or not (THROTTLES / "blkio.throttle.write_iops_device").exists():
             self.why_not_slow = self.why_not or f"{THROTTLES} has no throttle of writes"
 
-    def new_disk(self, name: str) -> Disk:
+    def new_disk(self, name: str, speed: DiskSpeed | None = None) -> Disk:
         """Create an empty disk."""
-        disk = Disk(self.folder, name, real=not self.why_not, throttled=not self.why_not_slow)
+        disk = Disk(self.folder, name, real=not self.why_not, throttled=not self.why_not_slow, speed=speed)
         self.disks.append(disk)
         return disk
 
@@ -76,7 +78,8 @@ class Shelf:
 class Disk:
     """One node's disk."""
 
-    def __init__(self, shelf: Path, name: str, *, real: bool, throttled: bool) -> None:
+    def __init__(self, shelf: Path, name: str, *, real: bool, throttled: bool, speed: DiskSpeed | None) -> None:
+        self.speed = speed
         self.folder = shelf / name
         self._image = shelf / f"{name}.image"
         self._real = real

@@ -8,8 +8,8 @@ from __future__ import annotations
 import os
 import shutil
 import signal
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from random import Random
 
@@ -21,6 +21,8 @@ from tests.chaos.boxes import Box, BoxFailed, is_running, until
 from tests.chaos.fleet import ASK_S, Fleet
 from tests.chaos.membership_faults import remove_while_down, shrink_while_down, until_healthy
 from tests.chaos.paused_leader import paused_leader
+from tests.chaos.reservations import NotNow, taken
+from tests.chaos.slow_host_faults import SLOW_S_MAX, capped_disk, slow_link, starved_cpu
 from tests.chaos.wires import Names, both
 
 DOWN_S_MAX = 4.0
@@ -39,26 +41,6 @@ WRITES_PER_S = (3, 40)
 HUNG_QUEUE = "hung-disk"
 IDLE_QUEUE = "idle"
 IDLE_PARTITIONS = 200
-
-
-class NotNow(Exception):
-    """No node is available for the fault."""
-
-
-@contextmanager
-def taken(fleet: Fleet, random: Random, count: int = 1) -> Iterator[list[Box]]:
-    """Reserve nodes that no other fault is using. Raises NotNow."""
-    free = [box for box in fleet.members if box.is_up and not box.busy]
-    if len(free) < count:
-        raise NotNow
-    boxes = random.sample(free, count)
-    for box in boxes:
-        box.busy = True
-    try:
-        yield boxes
-    finally:
-        for box in boxes:
-            box.busy = False
 
 
 async def _pause(random: Random, longest_s: float, least_s: float = 0.1) -> None:
@@ -459,6 +441,8 @@ class Kind:
     weight: int
     alone: bool = False
     """Never overlaps with another fault."""
+    extra_s: float = 0
+    """What a fault that lasts long by design adds to the run's time budget."""
 
 
 KINDS = (
@@ -475,6 +459,9 @@ KINDS = (
     Kind("full disk", full_disk, 6),
     Kind("read-only disk", read_only_disk, 5),
     Kind("slow disk", slow_disk, 5),
+    Kind("capped disk", capped_disk, 5, extra_s=SLOW_S_MAX),
+    Kind("slow link", slow_link, 5, extra_s=SLOW_S_MAX),
+    Kind("starved CPU", starved_cpu, 5, extra_s=SLOW_S_MAX),
     Kind("hung disk", hung_disk, 4, alone=True),
     Kind("kill with idle groups", kill_with_idle_groups, 2, alone=True),
     Kind("clock step", clock_step, 5),
@@ -504,5 +491,7 @@ def possible(fleet: Fleet) -> tuple[list[Kind], dict[str, str]]:
         why_not["hung disk"] = fleet.shelf.why_not or "fsfreeze is not installed"
     if fleet.shelf.why_not_slow:
         why_not["slow disk"] = fleet.shelf.why_not_slow
+    if fleet.spare.disk.speed is None:
+        why_not["capped disk"] = "it needs Linux and a C compiler"
     kinds = KINDS + SHARD_KINDS if fleet.shards > 1 else KINDS
     return [kind for kind in kinds if kind.name not in why_not], why_not

@@ -17,6 +17,9 @@ from plait.client.client import Client
 from plait.config.settings import parse_address
 from plait.wire.errors import PlaitError
 from tests.chaos.boxes import Box, BoxFailed
+from tests.chaos.cloud.c_programs import can_compile
+from tests.chaos.cloud.disk_speed import DiskSpeed
+from tests.chaos.cloud.profiles import Profile
 from tests.chaos.disks import Shelf
 from tests.chaos.events import Events
 from tests.chaos.kafka_load import KAFKA_PARTITIONS
@@ -34,16 +37,19 @@ DEAD_AFTER_S = 5
 class Fleet:
     """Nodes 1 to `nodes` bootstrap the cluster; one more joins and leaves."""
 
-    def __init__(self, folder: Path, nodes: int, random: Random, events: Events, shards: int = 1) -> None:
+    def __init__(
+        self, folder: Path, nodes: int, random: Random, events: Events, shards: int, profile: Profile
+    ) -> None:
         self.events = events
         self.random = random
         self.shards = shards
-        self.wires = Wires(random)
+        self.wires = Wires(random, profile.round_trip_ms / 1_000)
         self.shelf = Shelf(folder, nodes + 1)
-        self.boxes = [
-            Box(f"n{number}", folder / f"n{number}", self.shelf.new_disk(f"n{number}"), shards)
-            for number in range(1, nodes + 2)
-        ]
+        self.boxes: list[Box] = []
+        for number in range(1, nodes + 2):
+            name = f"n{number}"
+            speed = DiskSpeed(folder, profile) if can_compile() else None
+            self.boxes.append(Box(name, folder / name, self.shelf.new_disk(name, speed), shards))
         self.founders = self.boxes[:-1]
         self._flags: list[str] = []
         self.extra_flags: list[str] = []

@@ -27,12 +27,15 @@ import trio
 
 from tests.chaos.archive_load import ArchiveLoad
 from tests.chaos.boxes import BoxFailed
+from tests.chaos.cloud import profiles
+from tests.chaos.cloud.c_programs import can_compile
 from tests.chaos.events import Events
-from tests.chaos.faults import Kind, NotNow, possible
+from tests.chaos.faults import Kind, possible
 from tests.chaos.fleet import Fleet
 from tests.chaos.judging import Judge, remove, replicas_are_equal
 from tests.chaos.load import Round
 from tests.chaos.report import QUIET, Report
+from tests.chaos.reservations import NotNow
 
 ROUND_FAULTS = 25
 """Faults between two checks."""
@@ -69,6 +72,7 @@ class Chaos:
         round_faults: int = ROUND_FAULTS,
         minutes: float = math.inf,
         archive: bool = False,
+        profile: profiles.Profile = profiles.NO_DELAYS,
     ) -> None:
         """`kinds`: only these, in this order, one after the other; else at random. After so many minutes no more
         round is begun."""
@@ -82,6 +86,8 @@ class Chaos:
         self._round_faults = round_faults
         self._minutes = minutes
         self._archive = archive
+        self._profile = profile
+        self._budget = trio.CancelScope()
         self._random = Random(seed)
         self._struck = 0
 
@@ -89,7 +95,7 @@ class Chaos:
         """Run all rounds and report any violations."""
         events = Events(self._folder / "events.txt", self._quiet)
         self.report = Report(self._seed, self._nodes, events)
-        fleet = self._fleet = Fleet(self._folder, self._nodes, self._random, events, self._shards)
+        fleet = self._fleet = Fleet(self._folder, self._nodes, self._random, events, self._shards, self._profile)
         self._possible, self.report.skipped = possible(fleet)
         archive, servers = ArchiveLoad(self._folder, fleet) if self._archive else None, ExitStack()
         try:
@@ -122,7 +128,8 @@ class Chaos:
         return self.report
 
     async def _end_early(self, scope: trio.CancelScope) -> None:
-        with trio.move_on_after(120 + FAULT_S * self._faults):
+        self._budget.deadline = trio.current_time() + 120 + FAULT_S * self._faults
+        with self._budget:
             await self.report.events.ended.wait()
         if not self.report.events.broken:
             self.report.events.violation("the run takes too long")
@@ -200,6 +207,7 @@ class Chaos:
 
     async def _done(self, kind: Kind) -> None:
         events = self.report.events
+        self._budget.deadline += kind.extra_s
         try:
             events.note("fault", kind.name)
             await kind.strike(self._fleet, Random(self._random.getrandbits(64)))
@@ -287,7 +295,13 @@ def main() -> int:
     )
     parser.add_argument("--archive", action="store_true", help="archive and tier to MinIO; restore 20 checkpoints")
     parser.add_argument("--keep", action="store_true", help="keep the logs and events of a successful run too")
+    profiles.add_options(parser)
     given = parser.parse_args()
+    profile = profiles.chosen(given)
+    if profile != profiles.NO_DELAYS:
+        if not can_compile():
+            parser.error("--profile and --disk-mb-per-s need Linux and a C compiler")
+        print(profile)
     seed = random.randrange(1 << 32) if given.seed is None else given.seed
     folder = Path(tempfile.mkdtemp(prefix="plait-chaos-"))
     print(f"seed {seed}, {given.faults} faults, {given.nodes} nodes; logs and events: {folder}", flush=True)
@@ -300,6 +314,7 @@ def main() -> int:
         kinds=given.kind,
         minutes=given.minutes,
         archive=given.archive,
+        profile=profile,
     )
     good = False
     try:

@@ -9,8 +9,9 @@ from __future__ import annotations
 
 import socket
 import struct
+from collections import deque
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from random import Random
 
@@ -21,6 +22,8 @@ from replication.peers.protocol import HandshakeReader, Refusal, read_hello
 
 CHUNK_BYTES = 64 * 1024
 """Taken from a socket at once."""
+CHUNKS_IN_FLIGHT = 256
+"""Per direction of a connection. With more, the sender has to wait."""
 FIRST_WORD_S = 10.0
 """Timeout for a connection to identify its node."""
 RESET = struct.pack("ii", 1, 0)
@@ -68,11 +71,20 @@ class Way:
             raise CutHere
 
 
+@dataclass(frozen=True, slots=True)
+class Chunk:
+    arrival_s: float
+    data: bytes
+    """Empty at the end of the connection."""
+
+
 class Wires:
     """All links between the nodes of a fleet."""
 
-    def __init__(self, random: Random) -> None:
+    def __init__(self, random: Random, round_trip_s: float = 0.0) -> None:
         self.random = random
+        self._round_trip_s = round_trip_s
+        self._slow_round_trips_s: dict[str, float] = {}
         self._ways: dict[Names, Way] = {}
         self._connections: dict[trio.CancelScope, Names] = {}
 
@@ -95,6 +107,20 @@ class Wires:
     def heal(self, pairs: list[Names]) -> None:
         """Restore the links."""
         self.set(pairs)
+
+    @contextmanager
+    def slowed(self, name: str, round_trip_s: float) -> Iterator[None]:
+        """Lengthen a node's round trips. Unlike `Way.delay_s`, this leaves the bandwidth as it is."""
+        self._slow_round_trips_s[name] = round_trip_s
+        try:
+            yield
+        finally:
+            del self._slow_round_trips_s[name]
+
+    def _latency_s(self, source: str, target: str) -> float:
+        if source == target:  # shards of one host
+            return 0.0
+        return max(self._slow_round_trips_s.get(name, self._round_trip_s) for name in (source, target)) / 2
 
     async def serve(
         self, nursery: trio.Nursery, target: str, port: int, own: tuple[str, int], who: Callable[[int, str], str]
@@ -121,6 +147,7 @@ class Wires:
                 if not said:
                     return
                 self._connections[scope] = source, target
+                await trio.sleep(self._latency_s(source, target))
                 await self.way(source, target).passed(len(said), self.random)
                 far = await trio.open_tcp_stream(*own)
                 await far.send_all(said)
@@ -137,13 +164,35 @@ class Wires:
     ) -> None:
         try:
             while data := await source.receive_some(CHUNK_BYTES):
-                await self._passed(names, len(data))
-                await target.send_all(data)
+                if self._latency_s(*names):
+                    await self._pump_with_latency(data, source, target, names)
+                else:
+                    await self._passed(names, len(data))
+                    await target.send_all(data)
             await self._passed(names, 0)
         except (CutHere, *GONE):
             with suppress(CutHere):  # a held link hides the disconnect from the other side
                 await self._passed(names, 0)
         scope.cancel()
+
+    async def _pump_with_latency(
+        self, first: bytes, source: trio.SocketStream, target: trio.SocketStream, names: Names
+    ) -> None:
+        """Keep reading while earlier chunks travel, so that their delays overlap. Return when all have arrived."""
+        in_flight = deque([self._chunk(first, names)])
+        while in_flight:
+            with trio.move_on_at(in_flight[0].arrival_s):
+                while in_flight[-1].data and len(in_flight) < CHUNKS_IN_FLIGHT:
+                    in_flight.append(self._chunk(await _receive(source), names))
+                await trio.sleep_forever()
+            arrived = bytearray()
+            while in_flight and in_flight[0].arrival_s <= trio.current_time():
+                arrived += in_flight.popleft().data
+            await self._passed(names, len(arrived))
+            await target.send_all(arrived)
+
+    def _chunk(self, data: bytes, names: Names) -> Chunk:
+        return Chunk(trio.current_time() + self._latency_s(*names), data)
 
     async def _passed(self, names: Names, size_bytes: int) -> None:
         way = self.way(*names)
@@ -151,6 +200,13 @@ class Wires:
         while (now := self.way(*names)) is not way:
             way = now
             await way.passed(0, self.random)
+
+
+async def _receive(stream: trio.SocketStream) -> bytes:
+    """Treat a reset as the end, so that it does not overtake the bytes in flight."""
+    with suppress(*GONE):
+        return await stream.receive_some(CHUNK_BYTES)
+    return b""
 
 
 async def _first_word(stream: trio.SocketStream, who: Callable[[int, str], str]) -> tuple[str, bytes]:
