@@ -114,12 +114,16 @@ class SimDisk:
         """Called before each operation: to take a `copy()` there, or to crash."""
         self.latency_ns: Callable[[Operation], int] = lambda _: 0
         """Latency of an operation. Simulated threads collect it with `take_cost_ns()`."""
+        self.bytes_per_s = 0
+        """The write bandwidth, which all simulated threads share. 0 means no cap."""
         self.full_errno = errno.ENOSPC
         """The error when `capacity_bytes` is reached."""
         self.hung = False
         """While set, a simulated thread that has changed or synced anything does not return."""
         self.changes = 0
         self._cost_ns = 0
+        self._new_bytes = 0
+        self._idle_at_ns = 0
         self._syncs: dict[int, int] = {}  # of each inode, counted from its first write that went astray
         self._astray: list[tuple[Inode, int, bytes, int]] = []  # (inode, position, data, its syncs then)
         self._seen = Names()
@@ -255,6 +259,7 @@ class SimDisk:
             other._changes.append(
                 NameChange(change.sequence, change.folder, change.name, inode, change.gone, change.makes_folder)
             )
+        other.bytes_per_s = self.bytes_per_s
         other._sequence, other._inodes = self._sequence, self._inodes
         return other
 
@@ -270,6 +275,15 @@ class SimDisk:
         """Simulated time that the operations since the last call took."""
         cost_ns, self._cost_ns = self._cost_ns, 0
         return cost_ns
+
+    def take_transfer_ns(self, now_ns: int) -> int:
+        """Queue the bytes written since the last call behind the earlier ones, and return the wait for all."""
+        size_bytes, self._new_bytes = self._new_bytes, 0
+        if not self.bytes_per_s:
+            return 0
+        start_ns = max(now_ns, self._idle_at_ns)
+        self._idle_at_ns = start_ns + size_bytes * 10**9 // self.bytes_per_s
+        return self._idle_at_ns - now_ns
 
     def mend_last_writes(self) -> None:
         """Put down writes that went astray and that no later write of their file vouches for.
@@ -335,6 +349,8 @@ class SimDisk:
             self._trace.update(f"{kind.value} {name} {position} {size_bytes}\n".encode())
         self.before(operation)
         self._cost_ns += self.latency_ns(operation)
+        if kind is OperationKind.WRITE:
+            self._new_bytes += size_bytes
         fault = self.faults.at(operation)
         if fault is None:
             return None

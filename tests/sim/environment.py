@@ -99,6 +99,8 @@ class SimTasks:
                 return work()
             finally:
                 cost_ns, changed = self._disk.take_cost_ns(), self._disk.changes != changes
+                if changed:
+                    cost_ns += self._disk.take_transfer_ns(round(trio.current_time() * 1e9))
                 while changed and self._disk.hung and not self._disk.dead:
                     await self._delay(HUNG_POLL_NS)
                 if cost_ns or not late:

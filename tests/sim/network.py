@@ -84,6 +84,8 @@ class _Pipe:
                 self._send(delay_s, overtaken, piece)
 
     def _send(self, delay_s: float, overtaken: bool, data: bytes) -> None:
+        if self.internet.slow_hosts:
+            delay_s += max(self.internet.slow_hosts.get(host, 0.0) for host in self.link)
         arrival = trio.current_time() + delay_s + self.internet.random.uniform(*self.internet.delay_s)
         if overtaken and arrival > self._last:
             insort(self.pieces, (arrival, data), key=_arrival)
@@ -353,6 +355,8 @@ class Internet:
         self.random = random
         self.delay_s = DELAY_S
         """Least and greatest time that a piece takes to arrive."""
+        self.slow_hosts: dict[str, float] = {}
+        """Seconds added to every piece that a host sends or receives."""
         self.whole_share = 0.0
         """Chance that a read gives all that has arrived instead of some of the first piece."""
         self.weather: Weather | None = None
@@ -379,6 +383,7 @@ class Internet:
     def heal(self) -> None:
         """All links work again; what waited arrives."""
         self._cut.clear()
+        self.slow_hosts.clear()
         self._notify()
 
     def is_cut(self, source: str, target: str) -> bool:

@@ -91,6 +91,9 @@ class Box:
         """Its disk is as fast as usual."""
         self.disk.latency_ns = self.world.usual_latency(self.random)
 
+    def restore_bandwidth(self) -> None:
+        self.disk.bytes_per_s = self.world.plan.shape.disk_bytes_per_s
+
     def make_room(self) -> None:
         """Its disk is as large as usual."""
         self.disk.capacity_bytes = CAPACITY_BYTES
@@ -101,6 +104,7 @@ class Box:
         self.disk.hung = False
         self.make_room()
         self.speed_up()
+        self.restore_bandwidth()
         self.world.gate.resume(self.name)
 
     def rot(self, random: Random) -> str:

@@ -13,8 +13,10 @@ from pathlib import Path
 from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeRemainingColumn
 
+from tests.chaos.cloud.profiles import PROFILES
+from tests.sim.cluster.cloud import plan_for
 from tests.sim.cluster.layers import run_any
-from tests.sim.cluster.plan import ALL, LAYERS, SINGLE_WORKLOADS, Plan, draw, layer_of, shrink
+from tests.sim.cluster.plan import ALL, LAYERS, SINGLE_WORKLOADS, Plan, layer_of, shrink
 from tests.sim.cluster.runner import Batch, Journal, Tally, run_batch
 from tests.sim.cluster.sometimes import missed
 
@@ -29,7 +31,8 @@ def main() -> int:
     if options.plan:
         return _replay(Plan.from_json(Path(options.plan).read_text()), options, console)
     if options.seed is not None:
-        return _replay(draw(options.seed, layer_of(options.layer, options.seed)), options, console)
+        plan = plan_for(options.seed, layer_of(options.layer, options.seed), options.profile)
+        return _replay(plan, options, console)
     first, _, last = options.seeds.partition("..")
     seeds = range(int(first), int(last or first) + 1)
     return _many(seeds, options, console)
@@ -48,6 +51,9 @@ def _arguments() -> argparse.Namespace:
         choices=(*LAYERS, *SINGLE_WORKLOADS, ALL),
         help="the layer to simulate (default: all)",
     )
+    parser.add_argument(
+        "--profile", default="", choices=PROFILES, help="give every plan these delays, and slow hosts"
+    )
     parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1, help="processes (default: one per core)")
     parser.add_argument("--twice", action="store_true", help="run each seed twice and compare the digests")
     parser.add_argument(
@@ -57,8 +63,8 @@ def _arguments() -> argparse.Namespace:
         "--journal", type=Path, metavar="FILE", help="record each run, and skip the seeds that have passed"
     )
     options = parser.parse_args()
-    if options.journal and (options.twice or options.validate):
-        parser.error("a journal knows plain runs only; nothing was run: leave out --twice and --validate")
+    if options.journal and (options.twice or options.validate or options.profile):
+        parser.error("a journal knows plain runs only: leave out --twice, --validate and --profile")
     return options
 
 
@@ -84,7 +90,14 @@ def _many(seeds: Sequence[int], options: argparse.Namespace, console: Console) -
 
         journal = Journal(options.journal) if options.journal else None
         batch = run_batch(
-            layer, seeds, options.jobs, options.twice, look, validate=options.validate, journal=journal
+            layer,
+            seeds,
+            options.jobs,
+            options.twice,
+            look,
+            validate=options.validate,
+            journal=journal,
+            profile=options.profile,
         )
     absent = {name: missed(name, tally.runs, tally.faults, tally.states) for name, tally in batch.tallies.items()}
     _report(seeds, batch, absent, console)

@@ -161,6 +161,7 @@ class Cluster:
             Random(self.random.getrandbits(64)), sector_bytes=self.plan.shape.sector_bytes, traced=False
         )
         disk.latency_ns = self.usual_latency(Random(self.random.getrandbits(64)))
+        disk.bytes_per_s = self.plan.shape.disk_bytes_per_s
         return disk
 
     def usual_latency(self, random: Random) -> partial[int]:

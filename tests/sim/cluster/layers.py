@@ -6,9 +6,10 @@ from cluster.catalogue.machine import COORDINATORS
 from tests.sim.cluster.brokers.fleet import FleetWorld
 from tests.sim.cluster.brokers.watching import watched
 from tests.sim.cluster.brokers.world import BrokerWorld
+from tests.sim.cluster.cloud import plan_for
 from tests.sim.cluster.cluster import Report
 from tests.sim.cluster.gateways.world import GatewayWorld, unwatched_dispatch
-from tests.sim.cluster.plan import LAYERS, Plan, draw
+from tests.sim.cluster.plan import LAYERS, Plan
 from tests.sim.cluster.runs import run_plan
 from tests.sim.cluster.world import World
 
@@ -16,9 +17,9 @@ COORDINATORS_OF = {"brokers": COORDINATORS, "fleets": 3, "queues": 1, "gateways"
 """Coordinator partitions by layer: in a fleet each of them moves with the others, and one workload needs one."""
 
 
-def run_layer(layer: str, seed: int, *, validate: bool = False) -> Report:
+def run_layer(layer: str, seed: int, *, validate: bool = False, profile: str = "") -> Report:
     """One seed."""
-    return run_any(draw(seed, layer), validate=validate)
+    return run_any(plan_for(seed, layer, profile), validate=validate)
 
 
 def run_any(plan: Plan, *, trace: bool = False, validate: bool = False) -> Report:

@@ -60,6 +60,9 @@ class Nemesis:
             "rot": self._rot,
             "lost write": self._lost_write,
             "misdirected write": self._misdirected_write,
+            "capped disk": self._capped_disk,
+            "slow host link": self._slow_host_link,
+            "starved CPU": self._starved_cpu,
         }
 
     async def run(self) -> None:
@@ -255,6 +258,40 @@ class Nemesis:
         for box in self._world.machines:
             self._world.wrong_clocks.add(box.name)
             box.clock.step_wall(jump_ms)
+
+    # ---- slow hosts
+
+    def _capped_disk(self, fault: PlannedFault, random: Random) -> bool:
+        box = self._victim(fault)
+        box.disk.bytes_per_s = random.choice((20_000, 60_000, 200_000))
+        self._after(fault, box.restore_bandwidth)
+        return True
+
+    def _slow_host_link(self, fault: PlannedFault, random: Random) -> bool:
+        """Unlike "slow links", this also delays handshakes, snapshots and the host's clients."""
+        name = self._victim(fault).name
+        slow_hosts = self._world.internet.slow_hosts
+        slow_hosts[name] = random.choice((0.05, 0.1, 0.2))
+        self._after(fault, lambda: slow_hosts.pop(name, None))
+        return True
+
+    def _starved_cpu(self, fault: PlannedFault, random: Random) -> bool:
+        """The host runs for a tenth of the time. Its stops are too short for it to be declared down."""
+        world = self._world
+        name = self._victim(fault).name
+        stopped_s = random.uniform(0.2, 0.6) * world.plan.shape.election_ms / 1_000
+        until_s = trio.current_time() + fault.for_ms / 1_000
+
+        async def stop_and_continue() -> None:
+            while trio.current_time() < until_s and not world.healed.is_set():
+                if not world.gate.is_paused(name):  # another fault's pause must last
+                    world.gate.pause(name)
+                    await trio.sleep(stopped_s)
+                    world.gate.resume(name)
+                await trio.sleep(stopped_s / 9)
+
+        world.nursery.start_soon(stop_and_continue)
+        return True
 
     # ---- disks
 

@@ -58,6 +58,8 @@ class Shape:
     sector_bytes: int = 512
     sync_us: int = 300
     """Time of one sync of the disk, in the mean."""
+    disk_bytes_per_s: int = 0
+    """The bandwidth of a healthy disk. 0 means no cap."""
     delay_us: tuple[int, int] = (200, 2_000)
     crumbs: bool = False
     """Streams arrive in arbitrary pieces."""
@@ -180,6 +182,8 @@ FLEET_KINDS = (
 STALE_KINDS = ("paused leader", "unstable node")
 """Faults that leave a node behind while it still has clients. They are added to STALE_SHARE of the plans."""
 STALE_SHARE = 0.2
+SLOW_HOST_KINDS = ("capped disk", "slow host link", "starved CPU")
+"""Faults that cloud.py adds, in any layer."""
 ABSENT: Mapping[str, tuple[str, ...]] = {
     "groups": (*CLIENT_KINDS, *FLEET_KINDS, *STALE_KINDS, "outage"),
     "brokers": (*GROUP_KINDS, *FLEET_KINDS, "outage"),
@@ -498,6 +502,7 @@ def shrink(plan: Plan, fails: Callable[[Plan], bool], tries: int = 150) -> Plan:
         {"read_share": 0.0},
         {"settle_share": 0.0},
         {"delay_us": (100, 500)},
+        {"disk_bytes_per_s": 0},
     ):
         attempt(replace(plan, shape=replace(plan.shape, **simpler)))
     for number, fault in enumerate(plan.faults):

@@ -31,7 +31,7 @@ HASH_SEEDS = ("1", "2")
 COLLECT_EVERY = 4
 """Runs after which a worker collects what they left."""
 VALIDATE = "validate"
-"""Third argument of a worker that has the reference model judge what the cores do."""
+"""Last argument of a worker that has the reference model judge what the cores do."""
 
 
 @dataclass(slots=True)
@@ -147,6 +147,7 @@ def run_batch(
     *,
     validate: bool = False,
     journal: Journal | None = None,
+    profile: str = "",
 ) -> Batch:
     """Run all seeds of a layer, or of ALL; `twice` with different hash seeds, in so many processes at a time.
 
@@ -163,7 +164,7 @@ def run_batch(
     with selectors.DefaultSelector() as selector:
         while waiting or selector.get_map():
             while waiting and len(selector.get_map()) < jobs:
-                _start(selector, layers, *waiting.pop(0), validate)
+                _start(selector, layers, *waiting.pop(0), validate, profile)
             for key, _ in selector.select():
                 _hear(selector, key.data, batch, journal)
                 progress(batch)
@@ -179,7 +180,12 @@ class _Worker:
 
 
 def _start(
-    selector: selectors.BaseSelector, layers: str, hash_seed: str, seeds: Sequence[int], validate: bool
+    selector: selectors.BaseSelector,
+    layers: str,
+    hash_seed: str,
+    seeds: Sequence[int],
+    validate: bool,
+    profile: str,
 ) -> None:
     process = subprocess.Popen(
         [
@@ -188,6 +194,7 @@ def _start(
             "tests.sim.cluster.runner",
             layers,
             ",".join(map(str, seeds)),
+            profile,
             *[VALIDATE] * validate,
         ],
         stdout=subprocess.PIPE,
@@ -219,13 +226,13 @@ def _hear(selector: selectors.BaseSelector, worker: _Worker, batch: Batch, journ
             ]
 
 
-def run_one(layers: str, seed: int, *, validate: bool = False) -> Outcome:
+def run_one(layers: str, seed: int, *, validate: bool = False, profile: str = "") -> Outcome:
     """One seed in this process."""
     from tests.sim.cluster.layers import run_layer  # the parent process needs none of it
 
     layer = layer_of(layers, seed)
     from_s = time.process_time()
-    report = run_layer(layer, seed, validate=validate)
+    report = run_layer(layer, seed, validate=validate, profile=profile)
     return Outcome(
         layer,
         seed,
@@ -241,11 +248,12 @@ def run_one(layers: str, seed: int, *, validate: bool = False) -> Outcome:
     )
 
 
-def _work(layers: str, seeds: Sequence[int], validate: bool) -> None:
+def _work(layers: str, seeds: Sequence[int], profile: str, validate: bool) -> None:
     structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.CRITICAL))
     gc.disable()
     for number, seed in enumerate(seeds):
-        sys.stdout.write(json.dumps(asdict(run_one(layers, seed, validate=validate))) + "\n")
+        outcome = run_one(layers, seed, validate=validate, profile=profile)
+        sys.stdout.write(json.dumps(asdict(outcome)) + "\n")
         sys.stdout.flush()
         if number == 0:
             gc.collect()
@@ -255,4 +263,4 @@ def _work(layers: str, seeds: Sequence[int], validate: bool) -> None:
 
 
 if __name__ == "__main__":
-    _work(sys.argv[1], [int(seed) for seed in sys.argv[2].split(",")], VALIDATE in sys.argv[3:])
+    _work(sys.argv[1], [int(seed) for seed in sys.argv[2].split(",")], sys.argv[3], VALIDATE in sys.argv[4:])

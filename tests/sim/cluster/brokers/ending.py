@@ -45,6 +45,7 @@ class Ending:
         self._world = world
         self._stage = "before"
         self._told = ""
+        self._live_limit = trio.CancelScope()
         self._auditor = ClientMachine(world, 0)
         self._dead: dict[tuple[int, int], bytes] = {}
         """Dead letters that were read, by their places: an attempt that failed may have acknowledged some."""
@@ -54,10 +55,13 @@ class Ending:
         world = self._world
         world.heal()
         live_s = LIVE_S + LIVE_ELECTIONS * world.plan.shape.election_ms / 1_000
-        with trio.move_on_after(live_s) as limit:
+        healed_s = trio.current_time()
+        self._live_limit.deadline = healed_s + live_s
+        with self._live_limit:
             await self._come_right()
-        if limit.cancelled_caught:
-            world.events.violation(f"not alive {live_s:.0f} s after everything was healed: {self._why()}")
+        if self._live_limit.cancelled_caught:
+            waited_s = trio.current_time() - healed_s
+            world.events.violation(f"not alive {waited_s:.0f} s after everything was healed: {self._why()}")
             return
         world.events.note("alive")
         with trio.move_on_after(REST_S) as limit:
