@@ -1,4 +1,4 @@
-"""Starts clusters of Plait and its peers on free loopback ports, with default settings where possible."""
+"""Starts clusters of Plait and its peers on free ports, with default settings where possible."""
 
 from __future__ import annotations
 
@@ -11,11 +11,27 @@ from pathlib import Path
 
 from tests.chaos.boxes import free_ports
 from tests.compare import install
+from tests.compare.hosts import LOOPBACK, Cloud, Hosts
 from tests.compare.processes import Processes
 from tests.differential.servers import rabbitmq_environment
 from tests.integration.secured import Authority, peer_flags, tls_flags
 
 KAFKA_CLUSTER_ID = "cGxhaXQtY29tcGFyZS0wMQ"
+PLAIT_LISTENERS = ("native", "peer", "http", "amqp", "kafka", "sqs", "redis")
+
+
+@dataclass(frozen=True)
+class Member:
+    """One node of a cluster."""
+
+    pid: int
+    ip: str
+    ports: dict[str, int]
+    variables: dict[str, str] = field(default_factory=dict)
+    """What the broker's command line tools need to reach this node."""
+
+    def address(self, listener: str) -> str:
+        return f"{self.ip}:{self.ports[listener]}"
 
 
 @dataclass(frozen=True)
@@ -28,25 +44,57 @@ class Cluster:
     """Whether every node holds this many queues. Only needed if the protocol cannot check it."""
     connect: dict[str, str] = field(default_factory=dict)
     """Extra arguments of the protocol's load client."""
+    hosts: Hosts = LOOPBACK
+    members: list[Member] = field(default_factory=list)
+    start_spare: Callable[[], Member] | None = None
+    """Starts a node that joins on the next host, and waits until it accepts clients."""
+
+    @property
+    def ip(self) -> str:
+        """Of the first node."""
+        return self.hosts.ip(0)
 
 
-def plait(processes: Processes, nodes: int, python: Path, secure: bool = False, shards: int = 1) -> Cluster:
+def plait(
+    processes: Processes, nodes: int, python: Path, secure: bool = False, shards: int = 1, hosts: Hosts = LOOPBACK
+) -> Cluster:
     """`secure` turns on authentication, and TLS for clients and between nodes."""
     secure_flags, connect = _secure(processes.folder) if secure else ([], {})
-    ports = free_ports(7 * nodes)
-    native, peer, http, amqp, kafka, sqs, redis = ([f"127.0.0.1:{port}" for port in ports[n::7]] for n in range(7))
-    ready_files = [processes.folder / f"ready-{n}.json" for n in range(nodes)]
-    for n in range(nodes):
-        flags = ["--native", native[n], "--peer", peer[n], "--http", http[n], "--ready-file", ready_files[n]]
-        flags += ["--amqp", amqp[n], "--kafka", kafka[n], "--sqs", sqs[n], "--redis", redis[n]]
+    ports = [_ports(*PLAIT_LISTENERS) for _ in range(nodes)]
+    peers = ",".join(f"{hosts.ip(n)}:{ports[n]['peer']}" for n in range(nodes))
+
+    def start(n: int, own_ports: dict[str, int]) -> Member:
+        flags = ["--data", f"node-{n}", "--ready-file", ready_file(n), *secure_flags]
+        for listener, port in own_ports.items():
+            flags += [f"--{listener}", f"{hosts.ip(n)}:{port}"]
         if shards > 1:
             flags += ["--shards", shards, "--shard-port-offset", 0]
-        if nodes > 1:
-            flags += ["--initial", ",".join(peer)]
-        processes.spawn(python, "-m", "plait", "serve", "--data", f"node-{n}", *flags, *secure_flags)
-    processes.wait_until(lambda: all(file.exists() for file in ready_files), "the ready files")
-    first_ports = {"native": ports[0], "amqp": ports[3], "kafka": ports[4], "sqs": ports[5], "redis": ports[6]}
-    return Cluster(processes, nodes, first_ports, connect=connect)
+        if isinstance(hosts, Cloud):
+            flags += ["--insecure", "--rack", hosts.zone(n)]
+        if n >= nodes:
+            flags += ["--join", peers]
+        elif nodes > 1:
+            flags += ["--initial", peers]
+        process = processes.spawn(*hosts.on(n), python, "-m", "plait", "serve", *flags)
+        return Member(process.pid, hosts.ip(n), own_ports)
+
+    def ready_file(n: int) -> Path:
+        return processes.folder / f"ready-{n}.json"
+
+    def start_spare() -> Member:
+        member = start(nodes, _ports(*PLAIT_LISTENERS))
+        processes.wait_until(ready_file(nodes).exists, "the new node's ready file")
+        return member
+
+    members = [start(n, ports[n]) for n in range(nodes)]
+    processes.wait_until(lambda: all(ready_file(n).exists() for n in range(nodes)), "the ready files")
+    return Cluster(
+        processes, nodes, ports[0], connect=connect, hosts=hosts, members=members, start_spare=start_spare
+    )
+
+
+def _ports(*names: str) -> dict[str, int]:
+    return dict(zip(names, free_ports(len(names)), strict=True))
 
 
 def _secure(folder: Path) -> tuple[list[str | Path], dict[str, str]]:
@@ -58,113 +106,171 @@ def _secure(folder: Path) -> tuple[list[str | Path], dict[str, str]]:
     return [*flags, "--admin-password-file", folder / "password"], connect
 
 
-def rabbitmq(processes: Processes, nodes: int, extra_settings: str = "", plugins: str = "") -> Cluster:
+def rabbitmq(
+    processes: Processes, nodes: int, extra_settings: str = "", plugins: str = "", hosts: Hosts = LOOPBACK
+) -> Cluster:
     prefix = install.rabbitmq()
-    epmd_port, *ports = free_ports(1 + 2 * nodes)
-    amqp, distribution = ports[:nodes], ports[nodes:]
+    (epmd_port,) = free_ports(1)
+    ports = [_ports("amqp", "distribution") for _ in range(nodes + 1)]
     folders = [processes.folder / f"node-{n}" for n in range(nodes)]
     cookie = secrets.token_hex()
-    environments = []
-    for n, folder in enumerate(folders):
+
+    def configure(n: int) -> dict[str, str]:
+        folder = processes.folder / f"node-{n}"
         folder.mkdir()
         (folder / ".erlang.cookie").touch(0o600)
         (folder / ".erlang.cookie").write_text(cookie)
-        environments.append(rabbitmq_environment(folder, amqp[n], epmd_port, distribution[n]))
+        environment = rabbitmq_environment(folder, ports[n]["amqp"], epmd_port, ports[n]["distribution"])
+        environment["PATH"] = f"{prefix}/bin:{os.environ['PATH']}"
         (folder / "enabled_plugins").write_text(f"[{plugins}].")
-    members = "".join(
-        f"cluster_formation.classic_config.nodes.{n} = {environment['RABBITMQ_NODENAME']}\n"
-        for n, environment in enumerate(environments, 1)
-    )
-    processes.spawn(prefix / "bin/epmd", "-address", "127.0.0.1", "-port", epmd_port)
-    processes.wait_until(lambda: _accepts(epmd_port), "epmd")
-    for environment in environments:
-        with open(environment["RABBITMQ_CONFIG_FILE"], "a") as settings:
-            settings.write(members + extra_settings)
-        path = {"PATH": f"{prefix}/bin:{os.environ['PATH']}"}
-        processes.spawn(prefix / "lib/rabbitmq/sbin/rabbitmq-server", variables=environment | path)
-    wait_for_ports(processes, amqp)
+        if isinstance(hosts, Cloud):
+            _move_rabbitmq(environment, hosts.ip(n))
+        return environment
+
+    def start(n: int) -> Member:
+        ip = hosts.ip(n)
+        if not _accepts(ip, epmd_port):
+            processes.spawn(*hosts.on(n), prefix / "bin/epmd", "-address", ip, "-port", epmd_port)
+            wait_for_ports(processes, [epmd_port], ip)
+        with open(environments[n]["RABBITMQ_CONFIG_FILE"], "a") as settings:
+            for number, each in enumerate(environments, 1):
+                settings.write(f"cluster_formation.classic_config.nodes.{number} = {each['RABBITMQ_NODENAME']}\n")
+            settings.write(extra_settings)
+        server = prefix / "lib/rabbitmq/sbin/rabbitmq-server"
+        process = processes.spawn(*hosts.on(n), server, variables=environments[n])
+        return Member(process.pid, ip, ports[n], environments[n])
+
+    def start_spare() -> Member:
+        environments.append(configure(nodes))
+        member = start(nodes)
+        _wait_for_members(processes, [member], "amqp")
+        return member
 
     def has_replicas(queues: int) -> bool:
         # Each replica has a directory whose name starts with the virtual host: "/" is 2F.
         return all(len(list(folder.glob("mnesia/*/quorum/*/2F_*"))) == queues for folder in folders)
 
-    return Cluster(processes, nodes, {"amqp": amqp[0]}, has_replicas)
+    environments = [configure(n) for n in range(nodes)]
+    members = [start(n) for n in range(nodes)]
+    _wait_for_members(processes, members, "amqp")
+    return Cluster(processes, nodes, ports[0], has_replicas, hosts=hosts, members=members, start_spare=start_spare)
 
 
-def kafka(processes: Processes, nodes: int) -> Cluster:
-    ports = free_ports(2 * nodes)
-    addresses = [f"127.0.0.1:{port}" for port in ports]
-    for command in kafka_commands(processes.folder, addresses[:nodes], addresses[nodes:]):
-        processes.spawn(*command)
-    wait_for_ports(processes, ports[:nodes])
-    return Cluster(processes, nodes, {"kafka": ports[0]})
+def _move_rabbitmq(environment: dict[str, str], ip: str) -> None:
+    """Change a node's settings from loopback to the address of its own host."""
+    file = Path(environment["RABBITMQ_CONFIG_FILE"])
+    file.write_text(file.read_text().replace("127.0.0.1", ip) + "loopback_users = none\n")
+    flags = "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS"
+    environment[flags] = environment[flags].replace("127,0,0,1", ip.replace(".", ","))
+    environment["RABBITMQ_NODENAME"] = f"rabbit@{ip}"
+    environment["RABBITMQ_USE_LONGNAME"] = "true"
 
 
-def kafka_commands(folder: Path, clients: list[str], controllers: list[str]) -> list[list[str | Path]]:
-    """Format a data directory for each pair of addresses, and return the commands that start the nodes."""
-    java, nodes = ["java", "-Xmx1g", "-cp", f"{install.kafka()}/*"], len(clients)
-    files = [folder / f"node-{n}.properties" for n in range(nodes)]
-    for n, file in enumerate(files):
-        settings = {
+def kafka(processes: Processes, nodes: int, hosts: Hosts = LOOPBACK) -> Cluster:
+    ports = [_ports("kafka", "controller") for _ in range(nodes + 1)]
+    voters = ",".join(f"{n}@{hosts.ip(n)}:{ports[n]['controller']}" for n in range(nodes))
+
+    def format_storage(n: int) -> Path:
+        settings = _kafka_settings(nodes) | {
             "node.id": n,
-            "process.roles": "broker,controller",
-            "listeners": f"PLAINTEXT://{clients[n]},CONTROLLER://{controllers[n]}",
-            "controller.listener.names": "CONTROLLER",
-            "controller.quorum.voters": ",".join(f"{m}@{address}" for m, address in enumerate(controllers)),
-            "log.dirs": folder / f"node-{n}",
-            "min.insync.replicas": nodes // 2 + 1,
-            "offsets.topic.replication.factor": nodes,
-            "share.coordinator.state.topic.replication.factor": nodes,
-            "share.coordinator.state.topic.min.isr": nodes // 2 + 1,
-            "group.share.min.record.lock.duration.ms": 1_000,
-            "auto.create.topics.enable": "false",
-            "log.segment.delete.delay.ms": 0,  # frees the disk before the next workload
+            "process.roles": "broker",
+            "listeners": f"PLAINTEXT://{hosts.ip(n)}:{ports[n]['kafka']}",
+            "controller.quorum.voters": voters,
+            "log.dirs": processes.folder / f"node-{n}",
         }
+        if n < nodes:
+            settings["process.roles"] += ",controller"
+            settings["listeners"] += f",CONTROLLER://{hosts.ip(n)}:{ports[n]['controller']}"
+        if isinstance(hosts, Cloud):
+            settings["broker.rack"] = hosts.zone(n)
+            settings["replica.selector.class"] = "org.apache.kafka.common.replica.RackAwareReplicaSelector"
+        file = processes.folder / f"node-{n}.properties"
         file.write_text("".join(f"{key}={value}\n" for key, value in settings.items()))
-        install.run(*java, "kafka.tools.StorageTool", "format", "-t", KAFKA_CLUSTER_ID, "-c", file)
-    return [[*java, "kafka.Kafka", file] for file in files]
+        install.run(*kafka_java(), "kafka.tools.StorageTool", "format", "-t", KAFKA_CLUSTER_ID, "-c", file)
+        return file
+
+    def start(n: int, file: Path) -> Member:
+        process = processes.spawn(*hosts.on(n), *kafka_java(), "kafka.Kafka", file)
+        return Member(process.pid, hosts.ip(n), ports[n])
+
+    def start_spare() -> Member:
+        member = start(nodes, format_storage(nodes))
+        _wait_for_members(processes, [member], "kafka")
+        return member
+
+    files = [format_storage(n) for n in range(nodes)]  # first, because the start time excludes it
+    members = [start(n, file) for n, file in enumerate(files)]
+    _wait_for_members(processes, members, "kafka")
+    return Cluster(processes, nodes, ports[0], hosts=hosts, members=members, start_spare=start_spare)
 
 
-def moto(processes: Processes, nodes: int) -> Cluster:
+def kafka_java() -> list[str]:
+    return ["java", "-Xmx1g", "-cp", f"{install.kafka()}/*"]
+
+
+def _kafka_settings(nodes: int) -> dict[str, object]:
+    return {
+        "controller.listener.names": "CONTROLLER",
+        "min.insync.replicas": nodes // 2 + 1,
+        "offsets.topic.replication.factor": nodes,
+        "share.coordinator.state.topic.replication.factor": nodes,
+        "share.coordinator.state.topic.min.isr": nodes // 2 + 1,
+        "group.share.min.record.lock.duration.ms": 1_000,
+        "auto.create.topics.enable": "false",
+        "log.segment.delete.delay.ms": 0,  # frees the disk before the next workload
+    }
+
+
+def moto(processes: Processes, nodes: int, hosts: Hosts = LOOPBACK) -> Cluster:
     """Start one process that keeps its queues in memory, whatever `nodes` is."""
     (port,) = free_ports(1)
     variables = {"AWS_ACCESS_KEY_ID": "x", "AWS_SECRET_ACCESS_KEY": "x", "AWS_EC2_METADATA_DISABLED": "true"}
-    processes.spawn(install.moto(), "--host", "127.0.0.1", "--port", port, variables=variables)
-    wait_for_ports(processes, [port])
-    return Cluster(processes, 1, {"sqs": port})
+    processes.spawn(*hosts.on(0), install.moto(), "--host", hosts.ip(0), "--port", port, variables=variables)
+    wait_for_ports(processes, [port], hosts.ip(0))
+    return Cluster(processes, 1, {"sqs": port}, hosts=hosts)
 
 
-def elasticmq(processes: Processes, nodes: int) -> Cluster:
+def elasticmq(processes: Processes, nodes: int, hosts: Hosts = LOOPBACK) -> Cluster:
     """Start one process that keeps its queues in memory, whatever `nodes` is."""
     (port,) = free_ports(1)
     settings = {
-        "node-address.host": "127.0.0.1",
+        "node-address.host": hosts.ip(0),
         "node-address.port": port,
-        "rest-sqs.bind-hostname": "127.0.0.1",
+        "rest-sqs.bind-hostname": hosts.ip(0),
         "rest-sqs.bind-port": port,
         "rest-stats.enabled": "false",
         "pekko.http.server.max-connections": 4096,  # for the long polls
     }
     flags = [f"-D{key}={value}" for key, value in settings.items()]
-    processes.spawn("java", "-Xmx1g", *flags, "-cp", f"{install.elasticmq()}/*", "org.elasticmq.server.Main")
-    wait_for_ports(processes, [port])
-    return Cluster(processes, 1, {"sqs": port})
+    processes.spawn(
+        *hosts.on(0), "java", "-Xmx1g", *flags, "-cp", f"{install.elasticmq()}/*", "org.elasticmq.server.Main"
+    )
+    wait_for_ports(processes, [port], hosts.ip(0))
+    return Cluster(processes, 1, {"sqs": port}, hosts=hosts)
 
 
-def redis(processes: Processes, nodes: int) -> Cluster:
+def redis(processes: Processes, nodes: int, hosts: Hosts = LOOPBACK) -> Cluster:
     """Start one process that syncs before it replies, whatever `nodes` is."""
     (port,) = free_ports(1)
     durable = "--appendonly", "yes", "--appendfsync", "always", "--save", ""
-    processes.spawn(install.redis() / "bin/redis-server", "--bind", "127.0.0.1", "--port", port, *durable)
-    wait_for_ports(processes, [port])
-    return Cluster(processes, 1, {"redis": port})
+    listener = ["--bind", hosts.ip(0), "--port", port]
+    if isinstance(hosts, Cloud):
+        listener += ["--protected-mode", "no"]
+    processes.spawn(*hosts.on(0), install.redis() / "bin/redis-server", *listener, *durable)
+    wait_for_ports(processes, [port], hosts.ip(0))
+    return Cluster(processes, 1, {"redis": port}, hosts=hosts)
 
 
-def wait_for_ports(processes: Processes, ports: list[int]) -> None:
+def wait_for_ports(processes: Processes, ports: list[int], ip: str = "127.0.0.1") -> None:
     for port in ports:
-        processes.wait_until(lambda port=port: _accepts(port), f"port {port}")
+        processes.wait_until(lambda port=port: _accepts(ip, port), f"port {port}")
 
 
-def _accepts(port: int) -> bool:
+def _wait_for_members(processes: Processes, members: list[Member], listener: str) -> None:
+    for member in members:
+        wait_for_ports(processes, [member.ports[listener]], member.ip)
+
+
+def _accepts(ip: str, port: int) -> bool:
     with socket.socket() as probe:
-        return probe.connect_ex(("127.0.0.1", port)) == 0
+        return probe.connect_ex((ip, port)) == 0

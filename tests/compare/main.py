@@ -5,28 +5,27 @@ from __future__ import annotations
 import argparse
 import math
 import os
-import resource
-import signal
 import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from itertools import cycle, islice
 from pathlib import Path
 
+from tests.chaos.cloud import profiles
 from tests.compare import brokers, install, table
+from tests.compare.hosts import LOOPBACK, running_cloud
 from tests.compare.measure import measure, running_load
+from tests.compare.network import isolate
 from tests.compare.plan import PEERS, SHARDED, WORKLOADS, Peer
-from tests.compare.processes import CompareFailed, Processes
+from tests.compare.processes import Processes, run_command
 
 SETTLE_S = 2.0
 """Wait between startup and reading the idle memory."""
 WARM_UP_TOPIC_S = 10.0
 """The JVM warm-up replaces its topic this often, to bound disk usage."""
-OPEN_FILES = 65_536
-"""The limit that brokers and clients inherit, for the idle connections."""
 VARIABLES = """variables:
   PLAIT_COMPARE_CACHE    directory for peers, wheels and environments (default: ~/.cache/plait-compare)
   PLAIT_COMPARE_PYTHON   interpreter for Plait and all clients (default: installed from conda-forge)"""
@@ -47,7 +46,12 @@ def parse_options() -> argparse.Namespace:
     add("--jvm-warm-up-s", type=float, default=120, metavar="S", help="0 skips it (default: 120)")
     add("--wheel", type=Path, metavar="FILE", help="measure this wheel instead of building one")
     add("--data", type=Path, metavar="DIR", help="where brokers store data (default: the cache)")
+    profiles.add_options(parser)
     options = parser.parse_args()
+    options.profile = profiles.chosen(options)
+    options.zones = options.profile != profiles.NO_DELAYS
+    if options.zones and options.secure:
+        parser.error("--secure runs only on loopback: leave out --profile and --disk-mb-per-s")
     if options.rounds < 1 or not 0.01 <= options.round_s < math.inf:
         parser.error(f"need at least 1 round of at least 0.01 s, got {options.rounds} of {options.round_s} s")
     if options.wheel and not options.wheel.is_file():
@@ -62,10 +66,14 @@ def parse_options() -> argparse.Namespace:
 
 @contextmanager
 def started(
-    start: Callable[[Processes, int], brokers.Cluster], nodes: int, folder: Path
+    start: Callable[..., brokers.Cluster], nodes: int, folder: Path, profile: profiles.Profile
 ) -> Iterator[tuple[brokers.Cluster, table.Startup]]:
-    with Processes(folder) as processes:
-        cluster = start(processes, nodes)
+    with ExitStack() as stack:
+        hosts = LOOPBACK
+        if profile != profiles.NO_DELAYS:
+            hosts = stack.enter_context(running_cloud(folder.with_suffix(".hosts"), nodes, profile))
+        processes = stack.enter_context(Processes(folder))
+        cluster = start(processes, nodes, hosts=hosts)
         elapsed_s = time.perf_counter() - processes.first_spawn_s
         time.sleep(SETTLE_S)
         yield cluster, table.Startup(elapsed_s, processes.memory_bytes() / cluster.nodes)
@@ -74,10 +82,11 @@ def started(
 def compare(python: Path, peer: Peer, nodes: int, options: argparse.Namespace) -> tuple[list[str], str]:
     """Return the workload rows and the startup row for one peer and cluster size."""
     print(f"starting Plait and {peer.title} on {nodes} node(s)", file=sys.stderr)
+    start_plait = partial(brokers.plait, python=python)
     with (
         tempfile.TemporaryDirectory(prefix="data-", dir=(options.data or install.cache()).resolve()) as folder,
-        started(partial(brokers.plait, python=python), nodes, Path(folder, "plait")) as (ours, our_startup),
-        started(peer.start, nodes, Path(folder, "peer")) as (theirs, their_startup),
+        started(start_plait, nodes, Path(folder, "plait"), options.profile) as (ours, our_startup),
+        started(peer.start, nodes, Path(folder, "peer"), options.profile) as (theirs, their_startup),
     ):
         if peer.warm_up and options.jvm_warm_up_s > 0:
             print(f"warming up the JVM for {options.jvm_warm_up_s:g} s", file=sys.stderr)
@@ -91,7 +100,7 @@ def compare(python: Path, peer: Peer, nodes: int, options: argparse.Namespace) -
                 continue
             sides = [(theirs, peer.protocol), (ours, peer.protocol if workload.same_client else "native")]
             baseline, result = measure(python, sides, workload, options.rounds, options.round_s)
-            rows.append(table.workload_row(workload.title, nodes, result, baseline))
+            rows.append(table.workload_row(workload.title, nodes, result, baseline, zones=options.zones))
             print(rows[-1], file=sys.stderr)
     return rows, table.startup_row(peer.title, nodes, our_startup, their_startup)
 
@@ -104,14 +113,14 @@ def compare_plait(python: Path, nodes: int, options: argparse.Namespace) -> list
     native = {name: ("native", each) for name, each in WORKLOADS.items() if not each.same_client}
     with (
         tempfile.TemporaryDirectory(prefix="data-", dir=(options.data or install.cache()).resolve()) as folder,
-        started(start_changed, nodes, Path(folder, "changed")) as (changed, _),
-        started(start, nodes, Path(folder, "plain")) as (plain, _),
+        started(start_changed, nodes, Path(folder, "changed"), options.profile) as (changed, _),
+        started(start, nodes, Path(folder, "plain"), options.profile) as (plain, _),
     ):
         for name, (protocol, workload) in (native if options.secure else SHARDED).items():
             if name in options.workloads:
                 sides = [(changed, protocol), (plain, protocol)]
                 results = measure(python, sides, workload, options.rounds, options.round_s)
-                rows.append(table.workload_row(workload.title, nodes, *results))
+                rows.append(table.workload_row(workload.title, nodes, *results, zones=options.zones))
                 print(rows[-1], file=sys.stderr)
     return rows
 
@@ -127,20 +136,24 @@ def describe_setup(python: Path, wheel: Path, options: argparse.Namespace) -> st
 
 def main() -> None:
     options = parse_options()
-    _, most_files = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (min(most_files, OPEN_FILES), most_files))
     base_python = install.base_python()
     wheel = options.wheel.resolve() if options.wheel else install.wheel(base_python)
     python = install.venv(base_python, wheel)
     sections = [describe_setup(python, wheel, options)]
+    if options.zones:
+        sections.append(f"{options.profile}.")
+        if options.shards == 1:
+            for name in options.peers:
+                PEERS[name].install()
+        isolate()
     if options.secure or options.shards > 1:
         rows = [row for nodes in options.nodes for row in compare_plait(python, nodes, options)]
         titles = ("plain", "TLS and authentication") if options.secure else ("1", f"{options.shards} shards")
-        print(*sections, "\n".join([table.workload_header(*titles), *rows]), sep="\n\n")
+        print(*sections, "\n".join([table.workload_header(*titles, zones=options.zones), *rows]), sep="\n\n")
         return
     startups = [table.startup_header()]
     for peer in (PEERS[name] for name in options.peers):
-        lines = [table.workload_header(peer.title)]
+        lines = [table.workload_header(peer.title, zones=options.zones)]
         for nodes in options.nodes:
             rows, startup = compare(python, peer, nodes, options)
             lines += rows
@@ -150,9 +163,4 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-        signal.signal(number, lambda number, _: sys.exit(128 + number))  # unwinds, which kills the brokers
-    try:
-        main()
-    except CompareFailed as error:
-        sys.exit(f"scripts/compare: {error}")
+    run_command(main)

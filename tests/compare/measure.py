@@ -10,7 +10,7 @@ import subprocess
 import uuid
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
-from dataclasses import astuple
+from dataclasses import fields
 from pathlib import Path
 
 from tests.compare import redis_benchmark
@@ -31,9 +31,11 @@ class Load:
         brokers = self._cluster.processes
         os.sync()  # the other broker's unsynced data would be written during this round
         before_s = brokers.cpu_s()
+        before_bytes = self._cluster.hosts.bytes_between_zones()
         print(duration_s, file=self._process.stdin, flush=True)
         reply = self._reply(duration_s + TIMEOUT_S)
         cpu_s = brokers.cpu_s() - before_s
+        zone_bytes = self._cluster.hosts.bytes_between_zones() - before_bytes
         count = reply["count"]
         return Result(
             count / reply["elapsed_s"] if count else None,
@@ -42,6 +44,7 @@ class Load:
             cpu_s / count if count else None,
             brokers.memory_bytes() / self._cluster.nodes,
             cpu_s / reply["elapsed_s"],
+            zone_bytes=zone_bytes / count if count else None,
         )
 
     def finish(self) -> None:
@@ -60,7 +63,13 @@ class Load:
 @contextmanager
 def running_load(python: Path, cluster: Cluster, protocol: str, workload: Workload) -> Iterator[Load]:
     name = f"{workload.kind}-{uuid.uuid4().hex[:8]}"
-    job = {"protocol": protocol, "port": cluster.ports[protocol], "nodes": cluster.nodes, "name": name}
+    job = {
+        "protocol": protocol,
+        "host": cluster.ip,
+        "port": cluster.ports[protocol],
+        "nodes": cluster.nodes,
+        "name": name,
+    }
     argument = json.dumps(job | {"kind": workload.kind, "options": workload.options, "connect": cluster.connect})
     with Processes(cluster.processes.folder / f"{protocol}-{name}") as processes:
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
@@ -93,6 +102,8 @@ def measure(
 
 
 def _medians(results: list[Result]) -> Result:
-    *columns, _ = zip(*map(astuple, results), strict=True)
-    medians = (None if None in column else statistics.median(column) for column in columns)
-    return Result(*medians, rates=tuple(each.rate for each in results if each.rate))
+    medians = {}
+    for name in (each.name for each in fields(Result) if each.name != "rates"):
+        column = [getattr(result, name) for result in results]
+        medians[name] = None if None in column else statistics.median(column)
+    return Result(**medians, rates=tuple(each.rate for each in results if each.rate))

@@ -7,7 +7,6 @@ from dataclasses import dataclass, replace
 from itertools import product
 
 from tests.compare import brokers, install
-from tests.compare.processes import Processes
 
 CODECS = ("none", "lz4")
 
@@ -27,7 +26,9 @@ class Workload:
 @dataclass(frozen=True)
 class Peer:
     title: str
-    start: Callable[[Processes, int], brokers.Cluster]
+    install: Callable[[], object]
+    start: Callable[..., brokers.Cluster]
+    """Takes the processes, the number of nodes and `hosts`."""
     workloads: tuple[str, ...]
     protocol: str
     """Selects a port of the cluster and a `load/*_client.py` module."""
@@ -173,12 +174,14 @@ WORKLOADS = {
 PEERS = {
     "rabbitmq": Peer(
         f"RabbitMQ {install.RABBITMQ_VERSION}",
+        install.rabbitmq,
         brokers.rabbitmq,
         ("single", "shared", "spread", "ack", "ack-awaited", "worker", *(n for n in WORKLOADS if "amqp" in n)),
         "amqp",
     ),
     "kafka": Peer(
         f"Kafka {install.KAFKA_VERSION}",
+        install.kafka,
         brokers.kafka,
         ("batched-100", "batched-1k", *KAFKA_CLIENT),
         "kafka",
@@ -193,13 +196,16 @@ PEERS = {
         ),
     ),
     # Concurrent receives from one of moto's queues return the same message.
-    "moto": Peer(f"moto {install.MOTO_VERSION}", brokers.moto, ("sqs-send", "sqs-1", "sqs-spread"), "sqs"),
+    "moto": Peer(
+        f"moto {install.MOTO_VERSION}", install.moto, brokers.moto, ("sqs-send", "sqs-1", "sqs-spread"), "sqs"
+    ),
     "elasticmq": Peer(
         f"ElasticMQ {install.ELASTICMQ_VERSION}",
+        install.elasticmq,
         brokers.elasticmq,
         tuple(SQS_CLIENT),
         "sqs",
         warm_up=("sqs-shared", "sqs-batch"),
     ),
-    "redis": Peer(f"Redis {install.REDIS_VERSION}", brokers.redis, tuple(REDIS_CLIENT), "redis"),
+    "redis": Peer(f"Redis {install.REDIS_VERSION}", install.redis, brokers.redis, tuple(REDIS_CLIENT), "redis"),
 }

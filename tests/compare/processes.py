@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import os
+import resource
+import signal
 import subprocess
+import sys
 import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -15,10 +18,24 @@ TIMEOUT_S = 180.0
 POLL_S = 0.005
 CLOCK_TICKS = os.sysconf("SC_CLK_TCK")
 LOG_TAIL_CHARACTERS = 3_000
+OPEN_FILES = 65_536
+"""The limit that brokers and clients inherit, for many connections or partitions."""
 
 
 class CompareFailed(Exception):
     """An installation, broker or client failed."""
+
+
+def run_command(main: Callable[[], None]) -> None:
+    """Run a benchmark's main function. A signal unwinds it, which kills the brokers."""
+    _, most_files = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (min(most_files, OPEN_FILES), most_files))
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        signal.signal(number, lambda number, _: sys.exit(128 + number))
+    try:
+        main()
+    except CompareFailed as error:
+        sys.exit(f"scripts/compare: {error}")
 
 
 def clean_environment() -> dict[str, str]:
@@ -80,6 +97,15 @@ class Processes:
         for pid in self._tree():
             with suppress(OSError):  # it has just exited
                 total += memory_bytes(pid)
+        return total
+
+    def written_bytes(self) -> int:
+        """Return the bytes that the processes have written to disks, or left in the page cache for them."""
+        total = 0
+        for pid in self._tree():
+            with suppress(OSError):  # it has just exited
+                counters = dict(line.split(": ") for line in Path(f"/proc/{pid}/io").read_text().splitlines())
+                total += int(counters["write_bytes"])
         return total
 
     def _tree(self) -> dict[int, list[str]]:

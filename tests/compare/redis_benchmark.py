@@ -32,11 +32,14 @@ class Benchmark:
         brokers = self._cluster.processes
         requests = max(LEAST_REQUESTS_PER_CLIENT * self._clients, int(self._rate * duration_s))
         before_s = brokers.cpu_s()
+        before_bytes = self._cluster.hosts.bytes_between_zones()
         row = _run(self._cluster, "-c", self._clients, "-n", requests, *self._command)
         cpu_s = (brokers.cpu_s() - before_s) / requests
+        zone_bytes = (self._cluster.hosts.bytes_between_zones() - before_bytes) / requests
         self._rate = float(row["rps"])
         p50_s, p99_s = (float(row[f"{name}_latency_ms"]) / 1000 for name in ("p50", "p99"))
-        return Result(self._rate, p50_s, p99_s, cpu_s, brokers.memory_bytes() / self._cluster.nodes)
+        memory_bytes = brokers.memory_bytes() / self._cluster.nodes
+        return Result(self._rate, p50_s, p99_s, cpu_s, memory_bytes, zone_bytes=zone_bytes)
 
 
 @contextmanager
@@ -80,12 +83,12 @@ def _fill(cluster: Cluster, client: redis.Redis, key: str, entries: int) -> None
 
 
 def _connect(cluster: Cluster) -> redis.Redis:
-    return redis.Redis("127.0.0.1", cluster.ports["redis"], decode_responses=True, socket_timeout=60)
+    return redis.Redis(cluster.ip, cluster.ports["redis"], decode_responses=True, socket_timeout=60)
 
 
 def _run(cluster: Cluster, *arguments: object) -> dict[str, str]:
     """Return redis-benchmark's figures. It fails on the first error reply."""
-    target = "-h", "127.0.0.1", "-p", cluster.ports["redis"]
+    target = "-h", cluster.ip, "-p", cluster.ports["redis"]
     output = install.run(install.redis() / "bin/redis-benchmark", "--csv", *map(str, (*target, *arguments)))
     (row,) = csv.DictReader(line for line in output.splitlines() if line.startswith('"'))
     return row

@@ -20,6 +20,8 @@ class Result:
     """CPU time per second, summed over all nodes."""
     rates: tuple[float, ...] = ()
     """Of each round."""
+    zone_bytes: float | None = None
+    """Bytes between zones per message."""
 
 
 @dataclass(frozen=True)
@@ -29,12 +31,15 @@ class Startup:
     """Per node."""
 
 
-def workload_header(peer: str, ours: str = "Plait") -> str:
+def workload_header(peer: str, ours: str = "Plait", *, zones: bool = False) -> str:
     figures = ("Messages/s", "Rate ratio", "p50, ms", "p99, ms", "CPU per message, µs", "CPU ratio", "MB per node")
+    if zones:
+        figures += ("Bytes between zones per message",)
     return _header(f"{ours} / {peer}", "Nodes", *figures)
 
 
-def workload_row(title: str, nodes: int, plait: Result, peer: Result) -> str:
+def workload_row(title: str, nodes: int, plait: Result, peer: Result, *, zones: bool = False) -> str:
+    zone_cells = [_pair(plait.zone_bytes, peer.zone_bytes)] if zones else []
     return _row(
         title,
         str(nodes),
@@ -47,6 +52,7 @@ def workload_row(title: str, nodes: int, plait: Result, peer: Result) -> str:
         else f"{_pair(plait.cores, peer.cores, 100)} % of a core",
         _number(plait.cpu_s / peer.cpu_s) if plait.cpu_s and peer.cpu_s else "-",
         _pair(plait.memory_bytes, peer.memory_bytes, 1e-6),
+        *zone_cells,
     )
 
 

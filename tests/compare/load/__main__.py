@@ -12,10 +12,10 @@ from time import perf_counter
 from . import workloads
 
 
-async def main(protocol, port, nodes, name, kind, options, connect):
+async def main(protocol, host, port, nodes, name, kind, options, connect):
     module = importlib.import_module(f".{protocol}_client", __package__)
     async with AsyncExitStack() as stack:
-        client = module.Client(stack, port, nodes, **connect)
+        client = module.Client(stack, host, port, nodes, **connect)
         run = await getattr(workloads, kind)(client, name, **options)
         print(json.dumps("ready"), flush=True)
         while line := await asyncio.to_thread(sys.stdin.readline):  # the loop keeps sending heartbeats

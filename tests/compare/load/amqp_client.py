@@ -8,7 +8,8 @@ from .amqp_pipeline import Pipeline, Requester, open_channel
 
 
 class Client:
-    def __init__(self, stack, port, nodes):
+    def __init__(self, stack, host, port, nodes):
+        self._host = host
         self._stack, self._port, self._nodes = stack, port, nodes
         self._created = {}
 
@@ -28,11 +29,11 @@ class Client:
 
     async def pipeline(self, name, prefetch):
         await self._queue(name)
-        return Pipeline(await open_channel(self._port), await open_channel(self._port), name, prefetch)
+        return Pipeline(await self._pika_channel(), await self._pika_channel(), name, prefetch)
 
     async def requester(self, name, reply_to):
         await self._queue(name)
-        return Requester(await open_channel(self._port), await open_channel(self._port), name, reply_to).request
+        return Requester(await self._pika_channel(), await self._pika_channel(), name, reply_to).request
 
     async def fanout(self, name, queues):
         channel = await self._channel()
@@ -43,14 +44,17 @@ class Client:
         return lambda body: exchange.publish(aio_pika.Message(body, delivery_mode=persistent), "")
 
     async def open_idle(self):
-        await open_channel(self._port)
+        await self._pika_channel()
 
     async def delete_all(self):
         for queue in self._created.values():
             await queue.delete(if_unused=False, if_empty=False)
 
+    async def _pika_channel(self):
+        return await open_channel(self._host, self._port)
+
     async def _channel(self):
-        connection = await aio_pika.connect(host="127.0.0.1", port=self._port)
+        connection = await aio_pika.connect(host=self._host, port=self._port)
         await self._stack.enter_async_context(connection)
         return await connection.channel(publisher_confirms=True, on_return_raises=True)
 

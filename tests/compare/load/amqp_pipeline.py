@@ -11,11 +11,11 @@ from pika.adapters.asyncio_connection import AsyncioConnection
 PERSISTENT = pika.BasicProperties(delivery_mode=2)
 
 
-async def open_channel(port):
+async def open_channel(host, port):
     """Return a channel on a new connection, which lasts until the process exits."""
     opened = asyncio.get_running_loop().create_future()
     AsyncioConnection(
-        pika.ConnectionParameters("127.0.0.1", port, stack_timeout=60),
+        pika.ConnectionParameters(host, port, stack_timeout=60),
         on_open_callback=lambda connection: connection.channel(on_open_callback=opened.set_result),
         on_open_error_callback=_fail,
         on_close_callback=_fail,

@@ -16,9 +16,9 @@ NO_PAUSE = {"fetch.wait.max.ms": 10}
 
 
 class Client:
-    def __init__(self, stack, port, nodes):
+    def __init__(self, stack, host, port, nodes):
         self._stack = stack
-        self._settings = {"bootstrap.servers": f"127.0.0.1:{port}"}
+        self._settings = {"bootstrap.servers": f"{host}:{port}"}
         self._nodes = nodes
         self._admin = AdminClient(self._settings)
         self._created = []

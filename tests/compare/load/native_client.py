@@ -12,9 +12,9 @@ SENDS_PER_CLOCK_READ = 1000
 
 
 class Client:
-    def __init__(self, stack, port, nodes, prefix="", **options):
+    def __init__(self, stack, host, port, nodes, prefix="", **options):
         self._stack, self._nodes = stack, nodes
-        self._address, self._options = f"{prefix}127.0.0.1:{port}", options
+        self._address, self._options = f"{prefix}{host}:{port}", options
         self._created = {}
         self._consumers = []
 

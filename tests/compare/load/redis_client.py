@@ -33,13 +33,14 @@ class Connection(asyncio.Protocol):
 
 
 class Client:
-    def __init__(self, stack, port, nodes):
+    def __init__(self, stack, host, port, nodes):
+        self._host = host
         self._stack, self._port = stack, port
         self.keys = []
 
     async def connect(self):
         loop = asyncio.get_running_loop()
-        transport, connection = await loop.create_connection(Connection, "127.0.0.1", self._port)
+        transport, connection = await loop.create_connection(Connection, self._host, self._port)
         self._stack.callback(transport.close)
         return connection
 

@@ -16,13 +16,14 @@ CONTENT_LENGTH = re.compile(rb"\r\ncontent-length: *(\d+)")
 class Connection(asyncio.Protocol):
     """Sends one request at a time, and reconnects if the server does not keep the connection alive."""
 
-    def __init__(self, port):
+    def __init__(self, host, port):
+        self._host = host
         self._port = port
         self._transport = self._response = None
         self._received = b""
         self._closed = None
         self._head = (
-            f"POST / HTTP/1.1\r\nHost: 127.0.0.1:{port}\r\nAuthorization: {AUTHORIZATION}\r\n"
+            f"POST / HTTP/1.1\r\nHost: {host}:{port}\r\nAuthorization: {AUTHORIZATION}\r\n"
             "Content-Type: application/x-amz-json-1.0\r\nX-Amz-Target: AmazonSQS.%b\r\n"
             "Content-Length: %d\r\n\r\n%b"
         ).encode()
@@ -32,7 +33,7 @@ class Connection(asyncio.Protocol):
         if self._closed is not None:
             await self._closed
         self._closed = loop.create_future()
-        self._transport, _ = await loop.create_connection(lambda: self, "127.0.0.1", self._port)
+        self._transport, _ = await loop.create_connection(lambda: self, self._host, self._port)
 
     async def call(self, action, **parameters):
         if self._transport is None or self._transport.is_closing():
@@ -68,13 +69,14 @@ class Connection(asyncio.Protocol):
 
 
 class Client:
-    def __init__(self, stack, port, nodes):
+    def __init__(self, stack, host, port, nodes):
+        self._host = host
         self._stack, self._port = stack, port
         self._urls = {}
         self._tasks = []
 
     async def connect(self):
-        connection = Connection(self._port)
+        connection = Connection(self._host, self._port)
         await connection.connect()
         self._stack.callback(connection.close)
         return connection

@@ -1,0 +1,1 @@
+"""scripts/compare --slow-hosts. See docs/reference/benchmark-method.md."""

@@ -1,0 +1,153 @@
+"""What needs each broker's own tools: counting a node's leaderships, and moving replicas to a fourth node.
+
+The fourth node is in the first one's zone, so it gets half as many replicas as that one has. Command line tools
+run at a low priority, since they share the cores with the brokers.
+"""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Callable
+from contextlib import closing
+from http.client import HTTPConnection
+
+import plait.blocking
+from tests.compare import install
+from tests.compare.brokers import Cluster, Member, kafka_java
+from tests.compare.processes import TIMEOUT_S, CompareFailed
+from tests.compare.slow_hosts.destinations import REPLICAS, kafka_admin
+
+MOVE_S = 300.0
+LOW_PRIORITY = ("nice", "-n", "10")
+
+Move = Callable[[], None]
+"""Moves the replicas, and returns when they have caught up."""
+
+
+class PlaitOperator:
+    poll_s = 0.5
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+
+    def leaderships(self, node: int, names: list[str]) -> int:
+        """Count all Raft groups, so also the catalogue and the coordinators."""
+        return _metric(self._cluster.members[node], "plait_raft_leaders")
+
+    def leader_changes(self) -> int:
+        return sum(_metric(member, "plait_raft_leaderships_gained_total") for member in self._cluster.members)
+
+    def nodes_declared_down(self) -> int:
+        return sum(log.read_text().count("node is down") for log in self._cluster.processes.folder.glob("*.log"))
+
+    def prepare_move(self, names: list[str]) -> Move:
+        def move() -> None:
+            self._cluster.start_spare()
+            with plait.blocking.connect(self._cluster.members[0].address("native")) as client:
+                _wait_for_move(lambda: self._is_balanced(client, names), self.poll_s)
+
+        return move
+
+    def _is_balanced(self, client: plait.blocking.Client, names: list[str]) -> bool:
+        first, *_, spare = client.cluster_status()["nodes"]
+        if "replicas" not in first or spare.get("replicas", 0) < first["replicas"] - 1:
+            return False
+        partitions = [each for name in names for each in client.describe(name).details["partitions_detail"]]
+        if any(len(each["replicas"]) != REPLICAS for each in partitions):
+            return False
+        return any(spare["node"] in each["replicas"] for each in partitions)
+
+
+class KafkaOperator:
+    poll_s = 0.5
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._admin = kafka_admin(cluster)
+
+    def leaderships(self, node: int, names: list[str]) -> int:
+        return sum(each.leader == node for name in names for each in self._partitions(name))
+
+    def prepare_move(self, names: list[str]) -> Move:
+        (name,) = names
+        spare = self._cluster.nodes
+        self._cluster.start_spare()
+        targets = []
+        for partition in self._partitions(name)[::2]:
+            replicas = [spare if node == 0 else node for node in partition.replicas]
+            targets.append({"topic": name, "partition": partition.id, "replicas": replicas})
+        file = self._cluster.processes.folder / "reassignment.json"
+        file.write_text(json.dumps({"version": 1, "partitions": targets}))
+
+        def has_moved() -> bool:
+            return sum(spare in each.isrs for each in self._partitions(name)) == len(targets)
+
+        def move() -> None:
+            tool = "org.apache.kafka.tools.reassign.ReassignPartitionsCommand"
+            server = "--bootstrap-server", self._cluster.members[0].address("kafka")
+            install.run(*LOW_PRIORITY, *kafka_java(), tool, *server, "--reassignment-json-file", file, "--execute")
+            _wait_for_move(has_moved, self.poll_s)
+
+        return move
+
+    def _partitions(self, name: str) -> list:
+        return list(self._admin.list_topics(name, TIMEOUT_S).topics[name].partitions.values())
+
+
+class RabbitOperator:
+    poll_s = 5.0
+    """Each question starts an Erlang VM."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+
+    def leaderships(self, node: int, names: list[str]) -> int:
+        listed = self._run(
+            self._cluster.members[0], "rabbitmqctl", "list_queues", "name", "leader", "--formatter=json"
+        )
+        own = self._cluster.members[node].variables["RABBITMQ_NODENAME"]
+        return sum(each["leader"] == own for each in json.loads(listed) if each["name"] in names)
+
+    def prepare_move(self, names: list[str]) -> Move:
+        spare = self._cluster.start_spare()
+        moved = names[::2]
+
+        def has_moved() -> bool:
+            # A new member is promoted to voter when it has caught up.
+            voters = (
+                'length([N || {N, _, voter} <- ets:tab2list(ra_state), lists:prefix("%2F_", atom_to_list(N))]).'
+            )
+            return int(self._run(spare, "rabbitmqctl", "eval", voters)) == len(moved)
+
+        def move() -> None:
+            pattern = f"^({'|'.join(moved)})$"
+            node = spare.variables["RABBITMQ_NODENAME"]
+            self._run(spare, "rabbitmq-queues", "grow", node, "all", "--queue-pattern", pattern)
+            _wait_for_move(has_moved, self.poll_s)
+
+        return move
+
+    def _run(self, member: Member, tool: str, *arguments: str) -> str:
+        variables = [f"{name}={value}" for name, value in member.variables.items()]
+        program = install.rabbitmq() / "lib/rabbitmq/sbin" / tool
+        return install.run(*LOW_PRIORITY, *self._cluster.hosts.on(0), "env", *variables, program, *arguments)
+
+
+Operator = PlaitOperator | KafkaOperator | RabbitOperator
+
+
+def _wait_for_move(has_moved: Callable[[], bool], poll_s: float) -> None:
+    deadline_s = time.monotonic() + MOVE_S
+    while not has_moved():
+        if time.monotonic() > deadline_s:
+            raise CompareFailed(f"the fourth node did not get its replicas within {MOVE_S:g} s")
+        time.sleep(poll_s)
+
+
+def _metric(member: Member, name: str) -> int:
+    with closing(HTTPConnection(member.address("http"), timeout=TIMEOUT_S)) as connection:
+        connection.request("GET", "/metrics")
+        lines = connection.getresponse().read().decode().splitlines()
+    (value,) = (line.split()[1] for line in lines if line.startswith(f"{name} "))
+    return round(float(value))
