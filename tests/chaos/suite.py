@@ -41,6 +41,9 @@ ROUND_FAULTS = 25
 """Faults between two checks."""
 ROUND_S = 120.0
 """A longer round starts no more faults. Its consumers fall behind on purpose, and the check must drain that."""
+DISTANT_ROUND_S = 60.0
+"""The same for round trips above DISTANT_MS, where draining takes almost as long as the round."""
+DISTANT_MS = 10
 SERVICE_S = 45.0
 """Timeout for every partition to accept a publish after a fault is healed."""
 POLL_S = 0.02
@@ -87,6 +90,7 @@ class Chaos:
         self._minutes = minutes
         self._archive = archive
         self._profile = profile
+        self._round_s = DISTANT_ROUND_S if profile.round_trip_ms > DISTANT_MS else ROUND_S
         self._budget = trio.CancelScope()
         self._random = Random(seed)
         self._struck = 0
@@ -151,7 +155,7 @@ class Chaos:
             await self._served(trio.current_time(), "the beginning of a round")
             await self._measure(QUIET, partial(trio.sleep, QUIET_S))
             until = min(self._faults, self._struck + self._round_faults)
-            until_s = trio.current_time() + ROUND_S
+            until_s = trio.current_time() + self._round_s
             while self._struck < until and trio.current_time() < until_s:
                 await trio.sleep(self._random.uniform(0, CALM_S_MAX))
                 await self._strike(until)
