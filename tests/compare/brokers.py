@@ -186,11 +186,11 @@ def kafka(processes: Processes, nodes: int, hosts: Hosts = LOOPBACK) -> Cluster:
             settings["replica.selector.class"] = "org.apache.kafka.common.replica.RackAwareReplicaSelector"
         file = processes.folder / f"node-{n}.properties"
         file.write_text("".join(f"{key}={value}\n" for key, value in settings.items()))
-        install.run(*kafka_java(), "kafka.tools.StorageTool", "format", "-t", KAFKA_CLUSTER_ID, "-c", file)
+        install.run(*_kafka_java(), "kafka.tools.StorageTool", "format", "-t", KAFKA_CLUSTER_ID, "-c", file)
         return file
 
     def start(n: int, file: Path) -> Member:
-        process = processes.spawn(*hosts.on(n), *kafka_java(), "kafka.Kafka", file)
+        process = processes.spawn(*hosts.on(n), *_kafka_java(), "kafka.Kafka", file)
         return Member(process.pid, hosts.ip(n), ports[n])
 
     def start_spare() -> Member:
@@ -204,7 +204,7 @@ def kafka(processes: Processes, nodes: int, hosts: Hosts = LOOPBACK) -> Cluster:
     return Cluster(processes, nodes, ports[0], hosts=hosts, members=members, start_spare=start_spare)
 
 
-def kafka_java() -> list[str]:
+def _kafka_java() -> list[str]:
     return ["java", "-Xmx1g", "-cp", f"{install.kafka()}/*"]
 
 

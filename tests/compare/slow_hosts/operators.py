@@ -1,7 +1,6 @@
 """What needs each broker's own tools: counting a node's leaderships, and moving replicas to a fourth node.
 
-The fourth node is in the first one's zone, so it gets half as many replicas as that one has. Command line tools
-run at a low priority, since they share the cores with the brokers.
+The fourth node is in the first one's zone, so it gets half as many replicas as that one has.
 """
 
 from __future__ import annotations
@@ -12,14 +11,15 @@ from collections.abc import Callable
 from contextlib import closing
 from http.client import HTTPConnection
 
+from kafka import KafkaAdminClient, TopicPartition
+
 import plait.blocking
 from tests.compare import install
-from tests.compare.brokers import Cluster, Member, kafka_java
+from tests.compare.brokers import Cluster, Member
 from tests.compare.processes import TIMEOUT_S, CompareFailed
 from tests.compare.slow_hosts.destinations import REPLICAS, kafka_admin
 
 MOVE_S = 300.0
-LOW_PRIORITY = ("nice", "-n", "10")
 
 Move = Callable[[], None]
 """Moves the replicas, and returns when they have caught up."""
@@ -73,20 +73,20 @@ class KafkaOperator:
         (name,) = names
         spare = self._cluster.nodes
         self._cluster.start_spare()
-        targets = []
+        targets = {}
         for partition in self._partitions(name)[::2]:
             replicas = [spare if node == 0 else node for node in partition.replicas]
-            targets.append({"topic": name, "partition": partition.id, "replicas": replicas})
-        file = self._cluster.processes.folder / "reassignment.json"
-        file.write_text(json.dumps({"version": 1, "partitions": targets}))
+            targets[TopicPartition(name, partition.id)] = replicas
 
         def has_moved() -> bool:
             return sum(spare in each.isrs for each in self._partitions(name)) == len(targets)
 
         def move() -> None:
-            tool = "org.apache.kafka.tools.reassign.ReassignPartitionsCommand"
-            server = "--bootstrap-server", self._cluster.members[0].address("kafka")
-            install.run(*LOW_PRIORITY, *kafka_java(), tool, *server, "--reassignment-json-file", file, "--execute")
+            address = self._cluster.members[0].address("kafka")
+            with closing(KafkaAdminClient(bootstrap_servers=address)) as admin:  # librdkafka cannot reassign
+                errors = admin.alter_partition_reassignments(targets)
+            if any(errors.values()):
+                raise CompareFailed(f"Kafka refused the reassignment: {errors}")
             _wait_for_move(has_moved, self.poll_s)
 
         return move
@@ -131,7 +131,7 @@ class RabbitOperator:
     def _run(self, member: Member, tool: str, *arguments: str) -> str:
         variables = [f"{name}={value}" for name, value in member.variables.items()]
         program = install.rabbitmq() / "lib/rabbitmq/sbin" / tool
-        return install.run(*LOW_PRIORITY, *self._cluster.hosts.on(0), "env", *variables, program, *arguments)
+        return install.run(*self._cluster.hosts.network.on(0), "env", *variables, program, *arguments)
 
 
 Operator = PlaitOperator | KafkaOperator | RabbitOperator

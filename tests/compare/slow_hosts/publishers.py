@@ -78,9 +78,12 @@ class AmqpPublisher:
     def close(self) -> None:
         for sender in self._senders:
             if sender.connection.is_open:
-                # close() would first send the whole backlog.
-                sender.connection._adapter_disconnect_stream()
-        self._loop.run_until_complete(asyncio.sleep(0.1))
+                sender.connection.close()
+        deadline_s = self._loop.time() + TIMEOUT_S
+        while not all(sender.connection.is_closed for sender in self._senders):
+            if self._loop.time() > deadline_s:
+                raise CompareFailed(f"an AMQP connection did not close within {TIMEOUT_S:g} s")
+            self._loop.run_until_complete(asyncio.sleep(0.01))
         self._loop.close()
 
 

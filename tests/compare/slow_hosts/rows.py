@@ -15,7 +15,7 @@ from tests.compare.processes import CompareFailed, Processes
 from tests.compare.slow_hosts import metadata_clients
 from tests.compare.slow_hosts.destinations import Queues, Topics
 from tests.compare.slow_hosts.loads import P99, PacedLoad, Rate, flood
-from tests.compare.slow_hosts.operators import LOW_PRIORITY, Operator, PlaitOperator
+from tests.compare.slow_hosts.operators import Operator, PlaitOperator
 
 VICTIM = 2
 """The slow node. The clients are in another zone."""
@@ -54,13 +54,17 @@ class Bench:
         return load.p99_for(WINDOW_S * self.scale)
 
     @contextmanager
-    def under_load(self, name: str, rate: Rate, **client_options: int) -> Iterator[PacedLoad]:
+    def created(self, name: str) -> Iterator[None]:
         self.destinations.create(name)
+        yield
+        self.destinations.delete(name)
+
+    @contextmanager
+    def under_load(self, name: str, rate: Rate, **client_options: int) -> Iterator[PacedLoad]:
         with closing(PacedLoad(self.destinations.connector(name, **client_options), rate)) as load:
             load.wait_until_flowing()
             self.sleep(SETTLE_S)
             yield load
-        self.destinations.delete(name)
 
 
 def capped_disk(bench: Bench) -> str:
@@ -82,7 +86,7 @@ def _beside_slow_host(bench: Bench, name: str, rate: Rate, fault: AbstractContex
     def leaderships() -> int:
         return bench.operator.leaderships(VICTIM, bench.destinations.names(name))
 
-    with bench.under_load(name, rate) as load:
+    with bench.created(name), bench.under_load(name, rate) as load:
         led_before = leaderships()
         if not led_before:
             raise CompareFailed("the node to be slowed leads nothing, so the row would prove nothing")
@@ -111,16 +115,19 @@ def _time_until_zero(count: Callable[[], int], duration_s: float, poll_s: float)
 
 
 def heavy_load(bench: Bench) -> str:
-    with bench.under_load("light", LIGHT) as load:
+    with bench.created("light"), bench.under_load("light", LIGHT) as load:
         light = bench.p99(load)
-    with bench.under_load("heavy", HEAVY) as load:
+    with bench.created("heavy"), bench.under_load("heavy", HEAVY) as load:
         heavy = load.p99_for(2 * WINDOW_S * bench.scale)
     return _ratio(heavy, light)
 
 
 def bytes_written(bench: Bench) -> str:
     processes = bench.cluster.processes
-    with bench.under_load("written", SMALL_BATCHES, batch_bytes=JAVA_BATCH_BYTES) as load:
+    with (
+        bench.created("written"),
+        bench.under_load("written", SMALL_BATCHES, batch_bytes=JAVA_BATCH_BYTES) as load,
+    ):
         bench.sleep(SETTLE_S)  # a broker copies nothing before its first log file is full
         written_before = processes.written_bytes()
         confirmed_before = load.confirmed_bytes
@@ -131,12 +138,12 @@ def bytes_written(bench: Bench) -> str:
 
 
 def fourth_host(bench: Bench) -> str:
-    with ExitStack() as stack:
+    with bench.created("join"), ExitStack() as stack:
+        # Before the load, so that a peer does not store more while its fourth node starts.
+        move = bench.operator.prepare_move(bench.destinations.names("join"))
         for disk in bench.cluster.hosts.disks:
             stack.enter_context(disk.capped(2 * HEAVY.mb_per_s))
         load = stack.enter_context(bench.under_load("join", HEAVY))
-        move = bench.operator.prepare_move(bench.destinations.names("join"))
-        bench.sleep(SETTLE_S)
         quiet = bench.p99(load)
         stored_mb = load.confirmed_bytes / 1e6
         began_s = time.monotonic()
@@ -166,8 +173,8 @@ def _beside_metadata_requests(bench: Bench) -> str:
 
     command = sys.executable, metadata_clients.__file__, bench.cluster.members[0].address("kafka")
     with Processes(bench.cluster.processes.folder / "metadata-clients") as processes:
-        clients = processes.spawn(*LOW_PRIORITY, *command, stdin=subprocess.PIPE)
-        with bench.under_load("metadata", LIGHT) as load:
+        clients = processes.spawn(*command, stdin=subprocess.PIPE)
+        with bench.created("metadata"), bench.under_load("metadata", LIGHT) as load:
             before = bench.p99(load)
             return _ratio(load.p99_during(ask), before)
 
