@@ -27,17 +27,23 @@ import trio
 
 from tests.chaos.archive_load import ArchiveLoad
 from tests.chaos.boxes import BoxFailed
+from tests.chaos.cloud import profiles
+from tests.chaos.cloud.c_programs import can_compile
 from tests.chaos.events import Events
-from tests.chaos.faults import Kind, NotNow, possible
+from tests.chaos.faults import Kind, possible
 from tests.chaos.fleet import Fleet
 from tests.chaos.judging import Judge, remove, replicas_are_equal
 from tests.chaos.load import Round
 from tests.chaos.report import QUIET, Report
+from tests.chaos.reservations import NotNow
 
 ROUND_FAULTS = 25
 """Faults between two checks."""
 ROUND_S = 120.0
 """A longer round starts no more faults. Its consumers fall behind on purpose, and the check must drain that."""
+DISTANT_ROUND_S = 60.0
+"""The same for round trips above DISTANT_MS, where draining takes almost as long as the round."""
+DISTANT_MS = 10
 SERVICE_S = 45.0
 """Timeout for every partition to accept a publish after a fault is healed."""
 POLL_S = 0.02
@@ -69,6 +75,7 @@ class Chaos:
         round_faults: int = ROUND_FAULTS,
         minutes: float = math.inf,
         archive: bool = False,
+        profile: profiles.Profile = profiles.NO_DELAYS,
     ) -> None:
         """`kinds`: only these, in this order, one after the other; else at random. After so many minutes no more
         round is begun."""
@@ -82,6 +89,9 @@ class Chaos:
         self._round_faults = round_faults
         self._minutes = minutes
         self._archive = archive
+        self._profile = profile
+        self._round_s = DISTANT_ROUND_S if profile.round_trip_ms > DISTANT_MS else ROUND_S
+        self._budget = trio.CancelScope()
         self._random = Random(seed)
         self._struck = 0
 
@@ -89,7 +99,7 @@ class Chaos:
         """Run all rounds and report any violations."""
         events = Events(self._folder / "events.txt", self._quiet)
         self.report = Report(self._seed, self._nodes, events)
-        fleet = self._fleet = Fleet(self._folder, self._nodes, self._random, events, self._shards)
+        fleet = self._fleet = Fleet(self._folder, self._nodes, self._random, events, self._shards, self._profile)
         self._possible, self.report.skipped = possible(fleet)
         archive, servers = ArchiveLoad(self._folder, fleet) if self._archive else None, ExitStack()
         try:
@@ -122,7 +132,8 @@ class Chaos:
         return self.report
 
     async def _end_early(self, scope: trio.CancelScope) -> None:
-        with trio.move_on_after(120 + FAULT_S * self._faults):
+        self._budget.deadline = trio.current_time() + 120 + FAULT_S * self._faults
+        with self._budget:
             await self.report.events.ended.wait()
         if not self.report.events.broken:
             self.report.events.violation("the run takes too long")
@@ -144,7 +155,7 @@ class Chaos:
             await self._served(trio.current_time(), "the beginning of a round")
             await self._measure(QUIET, partial(trio.sleep, QUIET_S))
             until = min(self._faults, self._struck + self._round_faults)
-            until_s = trio.current_time() + ROUND_S
+            until_s = trio.current_time() + self._round_s
             while self._struck < until and trio.current_time() < until_s:
                 await trio.sleep(self._random.uniform(0, CALM_S_MAX))
                 await self._strike(until)
@@ -200,6 +211,7 @@ class Chaos:
 
     async def _done(self, kind: Kind) -> None:
         events = self.report.events
+        self._budget.deadline += kind.extra_s
         try:
             events.note("fault", kind.name)
             await kind.strike(self._fleet, Random(self._random.getrandbits(64)))
@@ -287,7 +299,13 @@ def main() -> int:
     )
     parser.add_argument("--archive", action="store_true", help="archive and tier to MinIO; restore 20 checkpoints")
     parser.add_argument("--keep", action="store_true", help="keep the logs and events of a successful run too")
+    profiles.add_options(parser)
     given = parser.parse_args()
+    profile = profiles.chosen(given)
+    if profile != profiles.NO_DELAYS:
+        if not can_compile():
+            parser.error("--profile and --disk-mb-per-s need Linux and a C compiler")
+        print(profile)
     seed = random.randrange(1 << 32) if given.seed is None else given.seed
     folder = Path(tempfile.mkdtemp(prefix="plait-chaos-"))
     print(f"seed {seed}, {given.faults} faults, {given.nodes} nodes; logs and events: {folder}", flush=True)
@@ -300,6 +318,7 @@ def main() -> int:
         kinds=given.kind,
         minutes=given.minutes,
         archive=given.archive,
+        profile=profile,
     )
     good = False
     try:
