@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterable
 from itertools import islice
 
 from node.delivery.lease_owners import is_anonymous
-from node.structures.ranges import Range, normalize, subtract
+from node.structures.ranges import Range, extend, normalize, subtract
 from replication.machine.interface import STEP_ITEMS, Steps
 from replication.machine.snapshot_rows import sorted_in_steps
 
@@ -104,7 +104,11 @@ class LeaseIndex:
             for higher in _higher(reversed(consumer_leases)):
                 consumer_leases[higher] = consumer_leases.pop(higher)
         else:
-            lease.ranges = normalize([*lease.ranges, *ranges])
+            if lease.ranges[-1][1] < ranges[0][0]:  # the chunks of a large lease come in order
+                for first, last in ranges:
+                    extend(lease.ranges, first, last)
+            else:
+                lease.ranges = normalize([*lease.ranges, *ranges])
             lease.records += records
             self._records[consumer] += records
 

@@ -15,7 +15,7 @@ leader committed, so no other leader reuses them and a late settlement is report
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import chain
 from typing import Any
@@ -27,15 +27,18 @@ from node.dispatch.command_chunks import QueuedCommand, Waiter, combine_results,
 from node.dispatch.consumer import Grant
 from node.records.entries import LEASE_POSITIONS
 from node.state.commands import leases as lease_commands
-from node.state.commands.declaration import ENTRY_RANGES_MAX
+from node.state.commands.declaration import ENTRY_RANGES_MAX, Costs
 from node.state.commands.table import declaration_of
 from node.structures.ranges import Range
+from node.structures.run_map import HIGHEST_OFFSET
 from plait.wire.errors import PlaitError
 
 SOFT_MS = 1_000
 """Maximum time before a soft lease is written to the log."""
 SOFT_RANGES_MAX = 1_000
 """Maximum offset ranges in a partition's in-memory leases, since all may have to be written to the log at once."""
+PIECE_RECORDS = 1_000
+"""Records per log entry while the cost of a range is unknown, because many acks are in flight."""
 
 DeliverLease = Callable[[str, str, int, list[tuple[int, int, int]]], None]
 """Delivers leased records, given (consumer id, subscription, lease id, [(first, last, delivery count)])."""
@@ -71,6 +74,7 @@ class SoftLeases:
         "_ranges",
         "_unconfirmed",
         "_writing",
+        "acking",
         "due_ms",
         "entry",
     )
@@ -81,6 +85,8 @@ class SoftLeases:
         self._writing: dict[int, SoftLease] = {}  # by lease id; MAKE_DURABLE is in flight
         self._unconfirmed: dict[int, list[SoftLease]] = {}  # by the id of the leadership check they wait for
         self._last_check_id = 0
+        self.acking = 0
+        """The ranges in acks of soft leases that are not applied yet. Each may split a stored range."""
         self.clear()
 
     def clear(self) -> None:
@@ -154,6 +160,7 @@ class SoftLeases:
             (soft_items if self._covers(subscription, *item) else others).append(item)
         if not soft_items:
             return ((command, waiter),)
+        self.acking += len(soft_items)
         on_result = combine_results(2, waiter) if others else waiter
         acked = lease_commands.ack_soft(subscription, soft_items), partial(self._on_acked, soft_items, on_result)
         return (acked, ([kind, subscription, others], on_result)) if others else (acked,)
@@ -177,6 +184,33 @@ class SoftLeases:
         acks = [each for each in commands if each[0][0] == lease_commands.ack_soft.number]
         others = [each for each in commands if each[0][0] != lease_commands.ack_soft.number]
         return [*acks, *chain.from_iterable(map(self._make_durable, leases)), *others]
+
+    def split_item(self, item: LeaseItem) -> Sequence[LeaseItem]:
+        """Split an item of a soft lease, which the replicated state cannot do. Return nothing for other leases."""
+        lease_id, first, last = item
+        lease = self._held.get(lease_id) or self._writing.get(lease_id)
+        if lease is None:
+            return ()
+        parts = []
+        for chunk in self._chunks(lease, first, last):
+            parts.append((lease_id, first, chunk[-1][1]))
+            first = chunk[-1][1] + 1
+        if first <= last:
+            parts.append((lease_id, first, last))
+        return parts
+
+    def _chunks(self, lease: SoftLease, first: int = 0, last: int = HIGHEST_OFFSET) -> Iterable[list[Range]]:
+        """Split the part of a lease within first..last into chunks that fit one log entry."""
+        ranges = [
+            (max(low, first), min(high, last)) for low, high in lease.grant.ranges if low <= last and first <= high
+        ]
+        if self.acking <= SOFT_RANGES_MAX:
+            return _split_ranges(lease.shared, ranges) if ranges else ()
+        return [
+            [(at, min(at + PIECE_RECORDS - 1, high))]
+            for low, high in ranges
+            for at in range(low, high + 1, PIECE_RECORDS)
+        ]
 
     def _due(self, log_time_ms: int) -> int:
         """Return the id up to which in-memory leases are old enough to be written to the log, or 0 for none."""
@@ -207,7 +241,8 @@ class SoftLeases:
             self.due_ms = None
         return lease
 
-    def _on_acked(self, items: Iterable[LeaseItem], waiter: Waiter, result: Settled | PlaitError) -> None:
+    def _on_acked(self, items: Sequence[LeaseItem], waiter: Waiter, result: Settled | PlaitError) -> None:
+        self.acking -= len(items)
         for lease_id, first, last in items if isinstance(result, Settled) else ():
             lease = self._held.get(lease_id)
             if lease is not None:  # otherwise MAKE_DURABLE is in flight and will release the reservation
@@ -224,7 +259,7 @@ class SoftLeases:
         owner = consumer.subscription, consumer.consumer_id
         commands = [
             lease_commands.make_durable(*owner, lease.lease_ms, ranges, lease_id, lease.leased_ms)
-            for ranges in _split_ranges(lease)
+            for ranges in self._chunks(lease)
         ]
         last = commands.pop()  # the chunks are proposed together, so one result covers all
         return [*((command, ignore_result) for command in commands), (last, partial(self._on_durable, lease))]
@@ -246,11 +281,16 @@ class SoftLeases:
         waiter(result)
 
 
-def _split_ranges(lease: SoftLease) -> Iterator[list[Range]]:
+def worst_cost(costs: Costs, subscription: str, first: int, last: int) -> int:
+    """Like `costs`, for a range that acks in flight may split anywhere."""
+    return max(costs(subscription, first, last), (last - first + 1) * ENTRY_RANGES_MAX // PIECE_RECORDS)
+
+
+def _split_ranges(shared: SharedSubscription, ranges: list[Range]) -> Iterator[list[Range]]:
     """Split a lease's ranges, which acknowledgements may have fragmented, into chunks that fit one log entry."""
-    shared, left = lease.shared, ENTRY_RANGES_MAX
+    left = ENTRY_RANGES_MAX
     chunk: list[Range] = []
-    for first, last in lease.grant.ranges:
+    for first, last in ranges:
         while (cost := shared.cost(first, last)) > left:
             if chunk:
                 yield chunk

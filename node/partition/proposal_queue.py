@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from functools import partial
 from itertools import chain
 from typing import Any
@@ -11,10 +11,11 @@ import structlog
 
 from cluster.model.features import FEATURES, LEVEL_5
 from node.dispatch.command_chunks import QueuedCommand, Waiter, enqueue, enqueue_all, ignore_result, pack_entries
-from node.dispatch.soft_leases import SoftLeases
+from node.dispatch.soft_leases import SOFT_RANGES_MAX, SoftLeases, worst_cost
 from node.partition.context import PartitionContext
 from node.partition.publish import Publish, PublishHandler
 from node.records.entries import KIND_COMMANDS, encode_commands
+from node.state.commands.declaration import Costs
 from node.state.commands.table import declaration_of
 from node.state.machine import PartitionState
 from plait.wire.errors import OutcomeUnknown, PlaitError
@@ -84,7 +85,10 @@ class ProposalQueue:
             proposals.append(proposal)
             waiters.append([partial(self._on_published, publish)])
         ordered = self._soft.order_commands(self.commands, publishes.log_time_ms)
-        for chunk in pack_entries(ordered, self._state.cost, self._state.split_item) if ordered else ():
+        costs: Costs = self._state.cost
+        if self._soft.acking > SOFT_RANGES_MAX:
+            costs = partial(worst_cost, costs)
+        for chunk in pack_entries(ordered, costs, self._split_item) if ordered else ():
             commands = [command for command, _ in chunk]
             features = max(self._context.features(), LEVEL_5)  # a stale catalogue may show less
             is_known = features >= FEATURES or all(declaration_of(each).since <= features for each in commands)
@@ -104,6 +108,9 @@ class ProposalQueue:
         self.in_flight.extend(enumerate(waiters, first))
         publishes.proposals.clear()
         return True
+
+    def _split_item(self, subscription: str, item: Sequence[int], budget: int) -> Iterable[Sequence[int]]:
+        return self._soft.split_item(item) or self._state.split_item(subscription, item, budget)
 
     def propose_import(self, group: Group, proposals: list[Proposal]) -> Promise[Any]:
         """Propose an import's entries now, and refuse publishes from here on. Raises NotLeader or Overloaded.
