@@ -22,6 +22,25 @@ class TimeShift(NamedTuple):
     def of(self, time_ms: int) -> int:
         return time_ms if time_ms < self.since_ms else max(self.since_ms, time_ms + self.by_ms)
 
+    @property
+    def whole_from_ms(self) -> int:
+        """The times from this one on move by exactly `by_ms`."""
+        return max(self.since_ms, self.since_ms - self.by_ms)
+
+    def of_each(self, times_ms: list[int | None]) -> list[int | None]:
+        """Like `of` for each time, but several times faster."""
+        since_ms, by_ms = self
+        whole_from_ms = self.whole_from_ms
+        shifted: list[int | None] = []
+        for time_ms in times_ms:
+            if time_ms is None or time_ms < since_ms:
+                shifted.append(time_ms)
+            elif time_ms < whole_from_ms:
+                shifted.append(since_ms)
+            else:
+                shifted.append(time_ms + by_ms)
+        return shifted
+
     def of_key_deadline(self, deadline_ms: int) -> int:
         """A key does not record when its deadline was set, so a distant one may be right, and stays."""
         is_near = abs(deadline_ms + self.by_ms - self.since_ms) <= KEY_WINDOW_MS

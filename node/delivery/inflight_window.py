@@ -10,6 +10,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
+from cluster.model.time_shift import TimeShift
 from node.delivery.attributes import NO_ATTRIBUTES, AttributeIndex
 from node.delivery.lease_index import Lease, LeaseIndex
 from node.delivery.lease_owners import is_sqs_owner
@@ -26,7 +27,7 @@ from node.delivery.record_state import (
     RecordState,
     with_deadline,
 )
-from node.structures.deadline_index import OFFSET_BITS, OFFSET_MASK
+from node.structures.deadline_index import OFFSET_BITS, OFFSET_MASK, shifted_queue
 from node.structures.incremental_free import Garbage
 from node.structures.ranges import Range, RangeSet, extend, subtract
 from node.structures.run_map import HIGHEST_OFFSET, RunMap
@@ -524,6 +525,17 @@ class InflightWindow:
         self._remove_deadline(first, last, state.until_ms)
         self.states.assign(first, last, with_deadline(state, until_ms))
         self._add_deadline(first, until_ms)
+
+    def shift_times(self, shift: TimeShift) -> None:
+        """Move the times in all record states."""
+
+        def convert(states: list[RecordState | None]) -> list[RecordState | None]:
+            shifted = {state: state and state.shifted(shift) for state in dict.fromkeys(states)}
+            return [shifted[state] for state in states]
+
+        self.states.convert_from(0, convert)
+        self._deadlines = shifted_queue(self._deadlines, shift)
+        self._deadlines.remove(NEVER_MS << OFFSET_BITS, self._deadlines.last or 0)
 
     def _add_deadline(self, first: int, until_ms: int) -> None:
         if until_ms < NEVER_MS:

@@ -6,6 +6,8 @@ from enum import IntEnum
 from functools import lru_cache
 from typing import NamedTuple
 
+from cluster.model.time_shift import TimeShift
+
 NEVER_MS = 1 << 62
 """A deadline that is never reached. Such a lease lasts until it is settled or its consumer disconnects."""
 
@@ -48,6 +50,20 @@ class RecordState(NamedTuple):
         """Return a state with the given kind and lease fields, keeping delivery counts and first delivery time."""
         history = self.deliveries, self.first_delivery_ms
         return RecordState(kind, *history, until_ms, lease_id, consumer, leased_ms, self.excused, self.suspicion)
+
+    def shifted(self, shift: TimeShift) -> RecordState:
+        until_ms = NEVER_MS if self.until_ms == NEVER_MS else min(shift.of(self.until_ms), NEVER_MS)
+        return RecordState(
+            self.kind,
+            self.deliveries,
+            shift.of(self.first_delivery_ms),
+            until_ms,
+            self.lease_id,
+            self.consumer,
+            shift.of(self.leased_ms),
+            self.excused,
+            self.suspicion,
+        )
 
     def to_snapshot(self) -> list[int | str]:
         """Return the fields as a list, omitting `excused` and `suspicion` if both are 0, as older nodes expect."""

@@ -16,20 +16,22 @@ DEDUP_IDS_LARGE_MAX = 20_000_000
 EXPIRE_IDS_MAX = 10
 """Maximum ids expired per new id. This bounds the work after a pause in which all ids have expired."""
 
-DedupEntry = tuple[str, int, int, str]
-"""(deduplication id, offset, expiry in log time, message id or "")."""
+DedupEntry = tuple[str, int, int, str, int]
+"""(deduplication id, offset, expiry in log time, message id or "", number of time shifts before it was stored)."""
+Shifts = tuple[Callable[[int], int], ...]
 
 
 class DedupTable:
     """The replicated deduplication ids of one partition."""
 
-    __slots__ = ("_entries", "_order")
+    __slots__ = ("_entries", "_order", "_shifts")
 
     def __init__(self) -> None:
         self._entries: dict[str, DedupEntry] = {}  # in insertion order
         # The same order, including superseded entries. The dict cannot serve as the FIFO, because finding its
         # first item gets slower as items are deleted from the front.
         self._order: deque[DedupEntry] = EMPTY_DEQUE
+        self._shifts: Shifts = ()
 
     def __len__(self) -> int:
         return len(self._entries)
@@ -37,7 +39,7 @@ class DedupTable:
     def is_full(self, log_time_ms: int, large: bool = False) -> bool:
         """Return whether the table is at its limit and its oldest id has not expired."""
         limit = DEDUP_IDS_LARGE_MAX if large else DEDUP_IDS_MAX
-        return len(self._entries) >= limit and self._order[0][2] > log_time_ms
+        return len(self._entries) >= limit and _expiry_ms(self._order[0], self._shifts) > log_time_ms
 
     def record(
         self, dedup_id: str, offset: int, log_time_ms: int, until_ms: int, message_id: str = ""
@@ -45,10 +47,10 @@ class DedupTable:
         """Remember a stored record's id. Return the original's offset for a duplicate, otherwise None."""
         self.expire(log_time_ms)
         entry = self._entries.get(dedup_id)
-        if entry is not None and entry[2] > log_time_ms:
+        if entry is not None and _expiry_ms(entry, self._shifts) > log_time_ms:
             return entry[1]
         self._entries.pop(dedup_id, None)
-        self._entries[dedup_id] = entry = dedup_id, offset, until_ms, message_id
+        self._entries[dedup_id] = entry = dedup_id, offset, until_ms, message_id, len(self._shifts)
         if self._order is EMPTY_DEQUE:
             self._order = deque()
         self._order.append(entry)
@@ -59,10 +61,8 @@ class DedupTable:
         self._order.clear()
 
     def shift_times(self, shift: Callable[[int], int]) -> None:
-        self._order = deque(
-            (name, offset, shift(at_ms), each) for name, offset, at_ms, each in self._entries.values()
-        )
-        self._entries = {entry[0]: entry for entry in self._order}
+        """Move all expiry times, in constant time: each is shifted when it is read."""
+        self._shifts = (*self._shifts, shift) if self._order else ()
 
     def original(self, dedup_id: str) -> tuple[int, str] | None:
         """Return the (offset, message id) of the record that holds an id, or None if it has been forgotten."""
@@ -72,7 +72,7 @@ class DedupTable:
     def expire(self, log_time_ms: int) -> None:
         """Remove a few expired ids, oldest first, stopping at the first unexpired one."""
         remaining, order = EXPIRE_IDS_MAX, self._order
-        while remaining and order and order[0][2] <= log_time_ms:
+        while remaining and order and _expiry_ms(order[0], self._shifts) <= log_time_ms:
             entry = order.popleft()
             if self._entries.get(entry[0]) is entry:  # otherwise the id has been reused
                 del self._entries[entry[0]]
@@ -80,16 +80,30 @@ class DedupTable:
 
     def snapshot(self) -> Steps[list[bytes]]:
         """Encode the entries, oldest first, yielding between chunks. An empty message id is omitted."""
-        return pack_rows(entry if entry[3] else entry[:3] for entry in list(self._entries.values()))
+        shifts = self._shifts
+        return pack_rows(_row(entry, shifts) for entry in list(self._entries.values()))
 
     @classmethod
     def restored(cls, snapshot: Iterable[bytes]) -> Steps[DedupTable]:
         table = cls()
         for number, (dedup_id, offset, until_ms, *message_id) in enumerate(unpack_rows(snapshot)):
-            table._entries[dedup_id] = entry = dedup_id, offset, until_ms, "".join(message_id)
+            table._entries[dedup_id] = entry = dedup_id, offset, until_ms, "".join(message_id), 0
             if table._order is EMPTY_DEQUE:
                 table._order = deque()
             table._order.append(entry)
             if number % STEP_ITEMS == 0:
                 yield
         return table
+
+
+def _expiry_ms(entry: DedupEntry, shifts: Shifts) -> int:
+    _, _, until_ms, _, earlier_shifts = entry
+    for shift in shifts[earlier_shifts:]:
+        until_ms = shift(until_ms)
+    return until_ms
+
+
+def _row(entry: DedupEntry, shifts: Shifts) -> tuple[str | int, ...]:
+    dedup_id, offset, _, message_id, _ = entry
+    row = dedup_id, offset, _expiry_ms(entry, shifts)
+    return (*row, message_id) if message_id else row

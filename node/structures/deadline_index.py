@@ -7,8 +7,9 @@ keep their deadline but are not queued.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 
+from cluster.model.time_shift import TimeShift
 from node.structures.incremental_free import Garbage
 from node.structures.run_map import HIGHEST_OFFSET, RunMap, unpack_runs
 from node.structures.sorted_ints import SortedInts
@@ -70,15 +71,11 @@ class DeadlineIndex:
             self._times.assign(first, last, None)
             self.records -= sum(high - low + 1 for low, high, _ in removed)
 
-    def shift_times(self, first: int, shift: Callable[[int], int]) -> None:
+    def shift_times(self, first: int, shift: TimeShift) -> None:
         """Change the deadlines of the runs that begin at or after `first`. Suspended records stay suspended."""
-        for low, high, deadline_ms in [run for run in self._times if run[0] >= first]:
-            when, shifted_ms = deadline_ms << OFFSET_BITS, shift(deadline_ms)
-            queued = list(self._queue.between(when | low, when | high))
-            self._queue.remove(when | low, when | high)
-            self._times.assign(low, high, shifted_ms)
-            for entry in queued:
-                self._enqueue(entry & OFFSET_MASK, shifted_ms)
+        start = self._times.convert_from(first, shift.of_each)
+        if start != HIGHEST_OFFSET:
+            self._queue = shifted_queue(self._queue, shift, start)
 
     def take_garbage(self) -> list[Garbage]:
         """Hand over the internal containers for incremental freeing. The index is unusable afterwards."""
@@ -159,6 +156,22 @@ class DeadlineIndex:
 
     def _enqueue(self, offset: int, deadline_ms: int) -> None:
         self._queue.add(deadline_ms << OFFSET_BITS | offset)
+
+
+def shifted_queue(queue: SortedInts, shift: TimeShift, first: int = 0) -> SortedInts:
+    """Return a queue of packed (deadline, offset) with other deadlines for the offsets from `first` on."""
+    since = shift.since_ms << OFFSET_BITS
+    whole_from = shift.whole_from_ms << OFFSET_BITS
+    by = shift.by_ms << OFFSET_BITS
+    kept, moved = [], []  # apart, so that each stays mostly sorted
+    for entry in queue:
+        if entry < since or entry & OFFSET_MASK < first:
+            kept.append(entry)
+        elif entry < whole_from:
+            moved.append(since | entry & OFFSET_MASK)
+        else:
+            moved.append(entry + by)
+    return SortedInts.of(kept + moved)
 
 
 assert HIGHEST_OFFSET <= OFFSET_MASK

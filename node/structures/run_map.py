@@ -15,7 +15,7 @@ from __future__ import annotations
 from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator
-from itertools import compress, repeat
+from itertools import chain, compress, repeat
 from operator import is_, ne, sub
 from typing import Any, Generic, TypeVar, cast
 
@@ -156,6 +156,37 @@ class RunMap(Generic[V]):
                 values.append(None)
         if self._keys is not _NO_KEYS:
             self._count_last()
+
+    def convert_from(self, first: int, convert: Callable[[list[V | None]], list[V | None]]) -> int:
+        """Replace the values of the runs that begin at or after `first`, much faster than `assign` for each.
+
+        `convert` must keep each None. Returns the offset from which values were replaced.
+        """
+        if self._keys[-1][-1] <= first:
+            return HIGHEST_OFFSET
+        block = bisect_left(self._starts, first) - 1
+        keys = list(chain.from_iterable(self._keys[block:]))
+        values = list(chain.from_iterable(self._values[block:]))
+        at = bisect_left(keys, first)
+        start = keys[at]
+        values[at:] = convert(values[at:])
+        differs = [True, *map(ne, values, values[1:])]
+        if not all(differs):
+            keys = list(compress(keys, differs))
+            values = list(compress(values, differs))
+        self._replace_blocks(block, keys, values)
+        return start
+
+    def _replace_blocks(self, block: int, keys: list[int], values: list[V | None]) -> None:
+        """Replace all boundaries from the start of `block` on."""
+        half = BLOCK_BOUNDARIES_MAX // 2
+        cuts = range(0, len(keys), half)
+        self._starts[block:] = keys[::half]
+        self._keys[block:] = [keys[at : at + half] for at in cuts]
+        self._values[block:] = [values[at : at + half] for at in cuts]
+        self._gaps[block:] = [each.count(None) for each in self._values[block:]]
+        self._owned[block:] = [True] * len(cuts)
+        self._count = sum(map(len, self._keys)) - sum(self._gaps)
 
     def _count_last(self) -> None:
         """Add the last block's assigned and unassigned ranges to the counts, once it has been filled."""

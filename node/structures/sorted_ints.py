@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
-from itertools import islice
+from itertools import chain, islice
 from typing import Any
 
 from node.structures.incremental_free import Garbage
@@ -40,6 +40,19 @@ class SortedInts:
         if blocks:
             found._blocks, found._starts = blocks, [block[0] for block in blocks]
         return found
+
+    @classmethod
+    def of(cls, numbers: list[int]) -> SortedInts:
+        """Like `build`, in one step, which is quick if they are mostly sorted. Sorts `numbers` in place."""
+        numbers.sort()
+        half = BLOCK_NUMBERS_MAX // 2
+        found = cls()
+        found._blocks = [numbers[at : at + half] for at in range(0, len(numbers), half)]
+        found._starts = numbers[::half]
+        return found
+
+    def __iter__(self) -> Iterator[int]:
+        return chain.from_iterable(self._blocks)
 
     @property
     def first(self) -> int | None:

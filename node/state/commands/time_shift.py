@@ -11,7 +11,6 @@ from typing import Protocol
 
 from cluster.model.time_shift import TimeShift
 from node.delivery.history import History
-from node.delivery.record_state import NEVER_MS
 from node.delivery.subscription import SharedSubscription
 from node.state.commands.declaration import command
 from node.state.commands.interface import State
@@ -67,21 +66,13 @@ def _shift(state: Shiftable, shift: TimeShift) -> None:
 
 def _shift_subscription(shared: SharedSubscription, shift: TimeShift, first_offset: int) -> None:
     window = shared.window
-    window.attributes.schedule.shift_times(first_offset, shift.of)
-    window.attributes.expiry.shift_times(first_offset, shift.of)
-    for first, last, record in list(window.states):
-        times = shift.of(record.first_delivery_ms), shift.of(record.leased_ms)
-        until_ms = record.until_ms if record.until_ms == NEVER_MS else min(shift.of(record.until_ms), NEVER_MS)
-        if (*times, until_ms) != (record.first_delivery_ms, record.leased_ms, record.until_ms):
-            window.set_deadline(
-                first, last, record._replace(first_delivery_ms=times[0], leased_ms=times[1]), until_ms
-            )
+    window.attributes.schedule.shift_times(first_offset, shift)
+    window.attributes.expiry.shift_times(first_offset, shift)
+    window.shift_times(shift)
 
 
 def _shift_stream_group(group: StreamGroup, shift: TimeShift) -> None:
     for consumer in group.consumers.values():
         consumer.seen_ms, consumer.active_ms = shift.of(consumer.seen_ms), shift.of(consumer.active_ms)
         consumer.polled_ms = 0
-    for entry_id in list(group.pending.ids()):
-        entry = group.pending[entry_id]
-        group.pending.put(entry_id, entry._replace(delivered_ms=shift.of(entry.delivered_ms)))
+    group.pending.shift_times(shift.of)

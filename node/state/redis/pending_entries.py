@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
 from node.records.redis.stream_ids import ID_MAX
@@ -60,9 +60,7 @@ class PendingEntries:
     def longest_idle(self) -> Iterator[int]:
         """Iterate over the IDs by delivery time. The list must not change during iteration."""
         if self._by_time is None:
-            self._by_time = SortedInts()
-            for entry_id, entry in self._entries.items():
-                self._by_time.add(_time_key(entry_id, entry))
+            self._by_time = SortedInts.of([_time_key(*each) for each in self._entries.items()])
         return (key & ID_MAX for key in self._by_time.up_to(self._by_time.last or 0))
 
     def put(self, entry_id: int, entry: PendingEntry) -> None:
@@ -78,6 +76,12 @@ class PendingEntries:
         self.counts[entry.consumer] += 1
         if self._by_time is not None:
             self._by_time.add(_time_key(entry_id, entry))
+
+    def shift_times(self, shift: Callable[[int], int]) -> None:
+        for entry_id, (offset, consumer, delivered_ms, deliveries, sequence) in self._entries.items():
+            if (shifted_ms := shift(delivered_ms)) != delivered_ms:
+                self._entries[entry_id] = PendingEntry(offset, consumer, shifted_ms, deliveries, sequence)
+                self._by_time = None
 
     def remove(self, entry_id: int) -> bool:
         """Return whether the entry was pending."""
