@@ -5,7 +5,6 @@ This module enforces referential integrity: a binding needs an existing destinat
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Any
 
 from cluster.auth.users import Users
@@ -159,8 +158,3 @@ class Definitions:
 
     def to_snapshot(self) -> list[list[Any]]:
         return [self.hosts.to_snapshot(), self.exchanges.to_snapshot(), self.users.to_snapshot()]
-
-    def restore(self, hosts: Sequence[Any], exchanges: Sequence[Any], users: Sequence[Any]) -> None:
-        self.hosts.restore(hosts)
-        self.exchanges.restore(*exchanges)
-        self.users.restore(*users)

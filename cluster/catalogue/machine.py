@@ -7,6 +7,7 @@ it new ids.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import repeat
 
 import cbor2
 from msgspec import Struct
@@ -15,8 +16,16 @@ from cluster.auth.accounts import Accounts
 from cluster.catalogue.archives import Archives
 from cluster.catalogue.cluster_settings import ClusterSettings, SharedSettings
 from cluster.catalogue.command_features import feature_to_apply
-from cluster.catalogue.definitions import EMPTY_DEFINITIONS, Definitions
+from cluster.catalogue.definitions import Definitions
 from cluster.catalogue.redis_keys import STRINGS_TOPIC, Keys
+from cluster.catalogue.snapshot import (
+    FIRST_SNAPSHOT_FORMAT,
+    SECTIONS_SNAPSHOT_FORMAT,
+    SNAPSHOT_FORMAT,
+    Snapshot,
+    StagedSnapshot,
+    decode_snapshot,
+)
 from cluster.catalogue.subscriptions import Subscriptions
 from cluster.catalogue.topics import Restore, Topic, Topics
 from cluster.model.account_commands import AccountCommand
@@ -65,6 +74,7 @@ from cluster.model.move_commands import RequestMove
 from cluster.model.nodes import Node, Nodes
 from cluster.model.redis_key_commands import ChangeKeys, ExpireKeys, KeyCommand, MoveStrings, RewindTime
 from cluster.model.subscription_commands import SubscriptionCommand
+from cluster.model.table_loading import swap_contents
 from cluster.model.time_shift import TimeShift
 from cluster.model.topic_settings import Kind, Settings, pinned_node, settings_from
 from cluster.placement.assignment import Assignment, Placement, initial_assignment, initial_metadata_assignment
@@ -73,15 +83,9 @@ from cluster.placement.placer import metadata_voters, place
 from cluster.placement.shards import Hosts
 from plait.wire.errors import AlreadyExists, BadRequest, InUse, NotFound, PlaitError, Unavailable
 from plait.wire.plural import plural
-from replication.machine.interface import NewerVersion
+from replication.machine.interface import Steps, run_steps
 from replication.runtime.environment import Buffer
 
-SNAPSHOT_FORMAT = 3
-"""Snapshot format that adds the feature level, cluster settings, virtual hosts, exchanges and users."""
-SECTIONS_SNAPSHOT_FORMAT = 4
-"""Snapshot format that adds named sections for subscriptions, authentication, keys, policies and quotas."""
-FIRST_SNAPSHOT_FORMAT = 2
-"""Snapshot format used until a newer feature is in use, so that older nodes can read it."""
 METADATA_GROUP = 0
 """The Raft group that replicates the catalogue. Partition groups start at 1."""
 COORDINATOR_TOPIC = "plait.subscriptions"
@@ -119,7 +123,7 @@ class Result(Struct, frozen=True):
 
 
 class Catalogue:
-    """The cluster metadata. Only `apply_command`, `restore` and `fork` modify it."""
+    """The cluster metadata. Only `apply_command`, `restore`, `install` and `fork` modify it."""
 
     def __init__(self) -> None:
         self.cluster_id = ""
@@ -547,17 +551,19 @@ class Catalogue:
             loads[node.node_id].down = not node.incarnation or node.node_id in avoid
         count = sum(not node.shard for node in active)
         wanted, default = self.replication_factor(settings, count), self.settings.default_replicas
-        hosts = (
-            Hosts(active, {node for node, load in loads.items() if not load.down}) if count < len(active) else None
-        )
         pinned = pinned_node(settings) if self.features_used >= LEVEL_6 else 0
-        for partition, group in enumerate(groups, len(existing)):
-            nodes: Iterable[int] = loads
-            if pinned in loads:
-                nodes = [pinned]
-            elif hosts is not None:
-                nodes = hosts.choose((existing or groups)[0], partition).values()
-            self._assignments.put(group, initial_assignment(place(wanted, [loads[n] for n in nodes], default)))
+        candidates: Iterable[Iterable[int]] = repeat(loads)
+        if pinned in loads:
+            candidates = repeat([pinned])
+        elif groups and count < len(active):
+            hosts = Hosts(active, {node for node, load in loads.items() if not load.down})
+            candidates = hosts.choose_new((existing or groups)[0], range(len(existing), settings.partitions))
+        assignments: dict[tuple[Placement, ...], Assignment] = {}
+        for group, nodes in zip(groups, candidates, strict=False):
+            placements = tuple(place(wanted, [loads[node] for node in nodes], default))
+            if placements not in assignments:
+                assignments[placements] = initial_assignment(placements)
+            self._assignments.put(group, assignments[placements])
         return groups
 
     # Subscriptions, definitions and cluster settings
@@ -746,41 +752,57 @@ class Catalogue:
 
         Raises NewerVersion for an unknown format.
         """
-        format_version, *rest = cbor2.loads(state)
-        if format_version not in (FIRST_SNAPSHOT_FORMAT, SNAPSHOT_FORMAT, SECTIONS_SNAPSHOT_FORMAT):
-            raise NewerVersion(
-                f"a catalogue snapshot of format {format_version}; this version reads {FIRST_SNAPSHOT_FORMAT} to "
-                f"{SECTIONS_SNAPSHOT_FORMAT}"
-            )
-        cluster_id, version, index, log_time_ms, *rest = rest
-        if index < min_index:
-            return False
-        self.cluster_id, self.version, self.applied_index, self.log_time_ms = (
-            cluster_id,
-            version,
-            index,
-            log_time_ms,
+        return self.install(run_steps(self.stage(state)), min_index)
+
+    @staticmethod
+    def stage(state: bytes) -> Steps[StagedSnapshot]:
+        """Do most of the work of `restore`, for `install`."""
+        parts = decode_snapshot(state)
+        yield
+        staged = Catalogue()
+        staged._restore_small_tables(parts)
+        yield
+        staged._topics.inherit(parts.settings)
+        next_topic_id, next_group, _ = parts.counters
+        yield from staged._topics.load(next_topic_id, next_group, parts.topics)
+        yield from staged._assignments.load(parts.assignments)
+        yield from staged.definitions.exchanges.load(*parts.definitions[1])
+        yield from staged.subscriptions.load(parts.sections.get("subscriptions", []))
+        return StagedSnapshot(
+            parts, staged._topics, staged._assignments, staged.definitions.exchanges, staged.subscriptions
         )
-        counters, nodes, topics, assignments, *later = rest
-        next_topic_id, next_group, self._next_producer = counters
-        self._members.restore(*nodes)
-        self._topics.restore(next_topic_id, next_group, topics)
-        self._assignments.restore(assignments)
-        self.features_used, settings, definitions, *sections = later or (FIRST_FEATURE, {}, EMPTY_DEFINITIONS)
-        self.shared_settings.restore(settings)
-        self.definitions.restore(*definitions)
-        self.accounts.restore(sections[0] if sections else {})
-        self.definitions.group_configs.restore(sections[0].get("group_configs", []) if sections else [])
-        self.subscriptions.restore(sections[0].get("subscriptions", []) if sections else [])
-        self.keys.restore(sections[0].get("keys", b"") if sections else b"")
-        self.definitions.policies.restore(sections[0].get("policies", []) if sections else [])
-        self.definitions.quotas.restore(sections[0].get("quotas", []) if sections else [])
-        self.definitions.owners.items = sections[0].get("owners", {}) if sections else {}
-        self.archives = Archives.from_sections(sections[0] if sections else {})
-        if self.definitions.policies:
-            self._topics.apply_policies()
-        self._topics.inherit(settings)
+
+    def install(self, staged: StagedSnapshot, min_index: int) -> bool:
+        """Complete `restore` in one short step. `staged` then holds the former contents."""
+        if staged.parts.applied_index < min_index:
+            return False
+        self._restore_small_tables(staged.parts)
+        self._topics.swap(staged.topics)
+        swap_contents(self._assignments, staged.assignments)
+        self.definitions.exchanges.swap(staged.exchanges)
+        self.subscriptions.swap(staged.subscriptions)
         return True
+
+    def _restore_small_tables(self, parts: Snapshot) -> None:
+        self.cluster_id = parts.cluster_id
+        self.version = parts.version
+        self.applied_index = parts.applied_index
+        self.log_time_ms = parts.log_time_ms
+        self.features_used = parts.features_used
+        _, _, self._next_producer = parts.counters
+        self._members.restore(*parts.nodes)
+        self.shared_settings.restore(parts.settings)
+        hosts, _, users = parts.definitions
+        self.definitions.hosts.restore(hosts)
+        self.definitions.users.restore(*users)
+        sections = parts.sections
+        self.accounts.restore(sections)
+        self.definitions.group_configs.restore(sections.get("group_configs", []))
+        self.keys.restore(sections.get("keys", b""))
+        self.definitions.policies.restore(sections.get("policies", []))
+        self.definitions.quotas.restore(sections.get("quotas", []))
+        self.definitions.owners.items = sections.get("owners", {})
+        self.archives = Archives.from_sections(sections)
 
 
 def initial_voters(initial_members: Mapping[int, int]) -> dict[int, bool]:

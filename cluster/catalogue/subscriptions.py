@@ -32,7 +32,9 @@ from cluster.model.subscription_settings import (
     subscription_settings_changed,
     subscription_settings_from,
 )
+from cluster.model.table_loading import for_each, swap_contents
 from plait.wire.errors import LimitReached, NotFound, SettingInvalid, WrongKind
+from replication.machine.interface import Steps
 
 SUBSCRIPTIONS_TOPIC_MAX = 2_000
 """Maximum shared subscriptions per topic. A partition visits all of them in each turn."""
@@ -240,13 +242,12 @@ class Subscriptions:
     def to_snapshot(self) -> list[list[Any]]:
         return [each.to_snapshot() for each in self._by_id.values()]
 
-    def restore(self, rows: Sequence[Sequence[Any]]) -> None:
-        self._by_id.clear()
-        self._by_topic.clear()
-        self._ephemeral.clear()
-        self._dead_letters.clear()
-        for row in rows:
-            self._store(subscription_from(row))
+    def swap(self, other: Subscriptions) -> None:
+        swap_contents(self, other, "_topics")
+
+    def load(self, rows: Sequence[Sequence[Any]]) -> Steps[None]:
+        """Fill an empty table from the result of `to_snapshot`."""
+        return for_each(map(subscription_from, rows), self._store)
 
 
 def _check_dead_letter(topic: str, settings: SubscriptionSettings) -> None:

@@ -16,6 +16,7 @@ from cluster.catalogue.dead_letter_index import DeadLetterIndex
 from cluster.catalogue.kafka_defaults import INHERITED, with_defaults
 from cluster.model.commands import ChangeTopic, ChangeTopicIf, CreateTopic, DeleteTopic, ResizeTopic, RestoreTopic
 from cluster.model.names import check_queue_name, check_topic_name, is_internal
+from cluster.model.table_loading import swap_contents
 from cluster.model.topic_settings import (
     Kind,
     QueueSettings,
@@ -29,6 +30,7 @@ from cluster.model.topic_settings import (
 from cluster.policies.settings import Overlay
 from plait.wire.errors import AlreadyExists, InUse, LimitReached, NameInvalid, NotFound, SettingInvalid
 from plait.wire.native.requests.backup import is_restore_marker
+from replication.machine.interface import Steps
 
 TOPICS_MAX = 100_000
 """Maximum topics and queues per cluster."""
@@ -291,14 +293,12 @@ class Topics:
         """Return each topic encoded as CBOR, for the catalogue snapshot."""
         return list(self._encoded.values())
 
-    def restore(self, next_topic_id: int, next_group: int, encoded: Sequence[bytes]) -> None:
-        """Restore the table from the results of `counters` and `encoded`."""
+    def swap(self, other: Topics) -> None:
+        swap_contents(self, other, "overlay_of")
+
+    def load(self, next_topic_id: int, next_group: int, encoded: Sequence[bytes]) -> Steps[None]:
+        """Fill an empty table from the results of `counters` and `encoded`, and apply the policies."""
         self._next_topic_id, self._next_group = next_topic_id, next_group
-        self.restore_markers.clear()
-        self._kafka_defaults = {}
-        for index in (self._topics, self._by_name, self._by_group, self._encoded, self.exclusive):
-            index.clear()
-        self._dead_letters.clear()
         previous = None
         for each in encoded:
             topic_id, kind, name, stored, groups, created_ms, *restore = cbor2.loads(each)
@@ -307,7 +307,8 @@ class Topics:
                 is_current = settings_to_store(settings) == stored  # or an older version wrote it
             topic = Topic(topic_id, kind, name, settings, tuple(groups), created_ms)
             topic = replace(topic, restore=Restore(*restore)) if restore else topic
-            self._store(topic, each if is_current else b"")
+            self._store(self._with_policies(topic), each if is_current else b"")
+            yield
 
 
 def _encode(topic: Topic) -> bytes:

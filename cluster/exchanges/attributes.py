@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 import cbor2
 
 from plait.wire.errors import LimitReached
+from replication.machine.interface import Steps
 
 OWNER_BYTES_MAX = 64 << 10
 """Maximum encoded size of the attributes of one exchange or binding."""
@@ -68,10 +69,11 @@ class RoutingAttributes:
         """Return each owner's attributes encoded as CBOR, for the catalogue snapshot."""
         return list(self._encoded.values())
 
-    def restore(self, encoded: Sequence[bytes]) -> None:
-        self._values, self._encoded, self._total_bytes = {}, {}, 0
+    def load(self, encoded: Sequence[bytes]) -> Steps[None]:
+        """Fill an empty table from the result of `encoded`."""
         for host, exchange, queue, values in map(cbor2.loads, encoded):
             self.put((host, exchange, queue), values)
+            yield
 
 
 def _encode(owner: Owner, values: dict[str, str]) -> bytes:

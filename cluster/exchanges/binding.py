@@ -8,7 +8,7 @@ from msgspec import Struct, field
 from cluster.model.field_tables import Arguments
 
 
-class Binding(Struct, frozen=True):
+class Binding(Struct, frozen=True, gc=False):
     """A route from an exchange to a queue, topic or exchange."""
 
     host: str

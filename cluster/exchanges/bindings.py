@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 
 import cbor2
 
 from cluster.exchanges.binding import Binding
 from cluster.exchanges.matchers import MATCHERS, Matcher
+from cluster.model.table_loading import for_each
 from plait.wire.errors import LimitReached
+from replication.machine.interface import Steps
 
 BINDINGS_MAX = 50_000
 """Maximum bindings per cluster, across all virtual hosts."""
@@ -21,7 +23,7 @@ class Bindings:
         self._by_key: dict[bytes, Binding] = {}
         self._by_source: dict[tuple[str, str], dict[bytes, Binding]] = {}
         self._by_destination: dict[tuple[str, ...], dict[bytes, Binding]] = {}
-        self._matchers: dict[tuple[str, str], Matcher] = {}  # built on first use; dropped with the last binding
+        self._matchers: dict[tuple[str, str], Matcher] = {}  # dropped with the last binding
 
     def __len__(self) -> int:
         return len(self._by_key)
@@ -96,12 +98,33 @@ class Bindings:
             del self._by_destination[destination]
         return True
 
+    def sources(self, host: str) -> list[str]:
+        return [exchange for each, exchange in self._by_source if each == host]
+
+    def remove_source(self, host: str, exchange: str) -> Iterable[Binding]:
+        """Remove and return all bindings of an exchange. Much faster than `remove` for each."""
+        self._matchers.pop((host, exchange), None)
+        removed = self._by_source.pop((host, exchange), {})
+        for key, binding in removed.items():
+            destination = binding.destination_key
+            to_destination = self._by_destination[destination]
+            del self._by_key[key], to_destination[key]
+            if not to_destination:
+                del self._by_destination[destination]
+        return removed.values()
+
     def encoded(self) -> list[bytes]:
         """Return each binding encoded as CBOR, for the catalogue snapshot."""
         return list(self._by_key)
 
-    def restore(self, encoded: Sequence[bytes]) -> None:
-        for index in (self._by_key, self._by_source, self._by_destination, self._matchers):
-            index.clear()
-        for each in encoded:
-            self._store(each, Binding(*cbor2.loads(each)))
+    def load(self, encoded: Sequence[bytes], matching_of: Callable[[str, str], str]) -> Steps[None]:
+        """Fill an empty table from `encoded`. `matching_of` returns the matching type of (host, exchange)."""
+
+        def load_row(key: bytes) -> None:
+            binding = Binding(*cbor2.loads(key))
+            self._store(key, binding)
+            source = binding.host, binding.source
+            if source not in self._matchers:
+                self.matcher(*source, matching_of(*source))
+
+        return for_each(encoded, load_row)

@@ -20,8 +20,10 @@ from cluster.exchanges.consistent_hash import CONSISTENT_HASH, check_hash_argume
 from cluster.exchanges.matchers import MATCH, MATCHERS, MATCHES
 from cluster.model.definition_commands import Bind, ConfigureFanout, DeclareExchange, DeleteExchange, Unbind
 from cluster.model.field_tables import Arguments, check_short_text, encode_arguments
+from cluster.model.table_loading import for_each, swap_contents
 from plait.wire.errors import AlreadyExists, BadRequest, InUse, LimitReached, NameInvalid, NotFound
 from plait.wire.native.requests.exchanges import ALTERNATE_EXCHANGE, POLICY_ALTERNATE_EXCHANGE, PREDECLARED
+from replication.machine.interface import Steps
 
 LEVEL_7_SCALE = 4
 """The factor on the cluster's limits of exchanges, bindings and their attributes from LEVEL_7 on."""
@@ -162,7 +164,9 @@ class Exchanges:
             )
         if source.matching == CONSISTENT_HASH:
             check_weight(command.routing_key)
-        return self.bindings.add(_binding(command), self.scale)
+        is_new = self.bindings.add(_binding(command), self.scale)
+        self.bindings.matcher(source.host, source.name, source.matching)  # or a publish would index all at once
+        return is_new
 
     def unbind(self, command: Unbind) -> bool:
         """Remove a binding. Raises NotFound, NameInvalid or BadRequest."""
@@ -210,7 +214,8 @@ class Exchanges:
         """Remove the exchanges and bindings of a deleted virtual host."""
         for each in [each for each in self._declared.values() if each.host == host]:
             self._remove_exchange(each)
-        self._remove_bindings(self.bindings.all(host))
+        for name in self.bindings.sources(host):  # the built-in exchanges
+            self._remove_source(host, name)
 
     def _check_endpoints(self, command: Bind | Unbind) -> Exchange:
         """Check that a binding's exchanges exist and may be bound, and return the source."""
@@ -229,11 +234,17 @@ class Exchanges:
         self._encoded[key] = cbor2.dumps(row, canonical=True)
 
     def _remove_exchange(self, exchange: Exchange) -> list[Binding]:
-        """Remove an exchange and return its bindings, which the caller must remove."""
+        """Remove an exchange with its bindings. Return those that lead to it, which the caller must remove."""
         key = exchange.host, exchange.name
         del self._declared[key], self._encoded[key]
         self.attributes.drop((*key, ""))
-        return [*self.bindings.from_exchange(*key), *self.bindings.to_exchange(*key)]
+        self._remove_source(*key)
+        return self.bindings.to_exchange(*key)
+
+    def _remove_source(self, host: str, exchange: str) -> None:
+        for binding in self.bindings.remove_source(host, exchange):
+            if binding.is_plain:
+                self.attributes.drop((host, exchange, binding.destination))
 
     def _remove_bindings(self, bindings: Iterable[Binding]) -> None:
         """Remove bindings, and any auto-delete exchange that loses its last binding."""
@@ -257,15 +268,16 @@ class Exchanges:
         parts = [list(self._encoded.values()), self.bindings.encoded()]
         return [*parts, attributes] if (attributes := self.attributes.encoded()) else parts
 
-    def restore(
+    def swap(self, other: Exchanges) -> None:
+        swap_contents(self, other, "policy_of")
+
+    def load(
         self, exchanges: Sequence[bytes], bindings: Sequence[bytes], attributes: Sequence[bytes] = ()
-    ) -> None:
-        self._declared.clear()
-        self._encoded.clear()
-        for each in exchanges:
-            self._store(Exchange(*cbor2.loads(each)))
-        self.bindings.restore(bindings)
-        self.attributes.restore(attributes)
+    ) -> Steps[None]:
+        """Fill an empty table from the result of `to_snapshot`."""
+        yield from for_each(exchanges, lambda row: self._store(Exchange(*cbor2.loads(row))))
+        yield from self.bindings.load(bindings, lambda host, name: self.find(host, name).matching)
+        yield from self.attributes.load(attributes)
 
 
 def is_consistent_hash(command: DeclareExchange) -> bool:

@@ -3,14 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
+from functools import lru_cache
 from typing import Any
 
 import cbor2
 from msgspec.structs import replace
 
 from cluster.model.nodes import Node
+from cluster.model.table_loading import for_each
 from cluster.placement.assignment import Assignment, Origin, Placement, Replica
 from cluster.placement.placer import NodeLoad
+from replication.machine.interface import Steps
+
+SHARED_MAX = 1_024
+"""Most groups have one of a few placements, so this many share their objects and their encoding."""
 
 
 class Assignments:
@@ -77,26 +83,31 @@ class Assignments:
         target = assignment.nodes
         for node in target:
             self._replicas[node] = self._replicas.get(node, 0) + delta
-        for node in {*target, *(each.node for each in assignment.leaving)}:
+        held = {*target, *(each.node for each in assignment.leaving)} if assignment.leaving else target
+        for node in held:
             self._held[node] = self._held.get(node, 0) + delta
         if group:  # the metadata group has no preferred leader
-            self._preferred[assignment.preferred] = self._preferred.get(assignment.preferred, 0) + delta
+            preferred = assignment.preferred
+            self._preferred[preferred] = self._preferred.get(preferred, 0) + delta
 
     def encoded(self) -> list[bytes]:
         """Return each assignment encoded as CBOR, for the catalogue snapshot."""
         return list(self._encoded.values())
 
-    def restore(self, encoded: Sequence[bytes]) -> None:
-        counts = (self._replicas, self._held, self._preferred)
-        for index in (self._by_group, self._encoded, *counts, self._unsettled):
-            index.clear()
-        for each in encoded:
-            self.put(*_decode(each))
+    def load(self, encoded: Sequence[bytes]) -> Steps[None]:
+        """Fill an empty table from the result of `encoded`."""
+        return for_each(encoded, lambda row: self.put(*_decode(row)))
 
 
 def _encode(group: int, assignment: Assignment) -> bytes:
+    row = _encode_for_group_0(assignment)  # one byte for the array's length, and one for the group
+    return row[:1] + cbor2.dumps(group) + row[2:]
+
+
+@lru_cache(maxsize=SHARED_MAX)
+def _encode_for_group_0(assignment: Assignment) -> bytes:
     lists = (assignment.initial, assignment.target, assignment.leaving)
-    row: list[Any] = [group, *([list(replica) for replica in each] for each in lists)]
+    row: list[Any] = [0, *([list(replica) for replica in each] for each in lists)]
     row += [assignment.next_replica, assignment.epoch, assignment.settled]
     if assignment.requested:  # only from feature level 7 on
         row += [assignment.requested, assignment.origin]
@@ -105,8 +116,13 @@ def _encode(group: int, assignment: Assignment) -> bytes:
 
 def _decode(encoded: bytes) -> tuple[int, Assignment]:
     group, *row = cbor2.loads(encoded)
-    initial, target, leaving = (tuple(Replica(*replica) for replica in each) for each in row[:3])
+    initial, target, leaving = (_replicas(tuple(map(tuple, each))) for each in row[:3])
     next_replica, epoch, settled = row[3:6]
     requested, stored = row[6:] or (0, None)
     origin = Origin(tuple(Placement(*each) for each in stored[0]), stored[1]) if stored else None
     return group, Assignment(initial, target, leaving, next_replica, epoch, settled, requested, origin)
+
+
+@lru_cache(maxsize=SHARED_MAX)
+def _replicas(rows: tuple[tuple[int, int, bool], ...]) -> tuple[Replica, ...]:
+    return tuple(Replica(*row) for row in rows)

@@ -5,8 +5,8 @@ Placement prefers nodes that are up, so that a new group can start, then distinc
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
-from functools import partial
+from collections.abc import Iterable, Sequence
+from operator import attrgetter
 
 from msgspec import Struct
 
@@ -16,6 +16,8 @@ REPLICAS_DEFAULT = 3
 """Replication factor when neither the topic nor the cluster sets one."""
 METADATA_VOTERS_MAX = 5
 """Maximum voters in the metadata group. All other nodes are learners."""
+_BY_LEADERSHIPS = attrgetter("down", "preferred", "replicas", "node")
+_BY_LOAD = attrgetter("replicas", "preferred", "node")
 
 
 class NodeLoad(Struct):
@@ -54,7 +56,7 @@ def place(replicas: int | None, loads: Sequence[NodeLoad], default: int = REPLIC
     """Place a new group's replicas, preferred leader first, and add them to the nodes' loads."""
     voters, learners = replica_counts(replicas, len(loads), default)
     chosen = pick(voters + learners, loads, ())
-    leader = min(chosen[:voters], key=lambda load: (load.down, load.preferred, load.replicas, load.node))
+    leader = min(chosen[:voters], key=_BY_LEADERSHIPS)
     chosen.remove(leader)
     chosen.insert(0, leader)
     leader.preferred += 1
@@ -65,18 +67,31 @@ def place(replicas: int | None, loads: Sequence[NodeLoad], default: int = REPLIC
 
 def pick(count: int, loads: Iterable[NodeLoad], existing: Iterable[NodeLoad]) -> list[NodeLoad]:
     """Pick up to `count` nodes, spread across racks together with the `existing` replicas."""
-    remaining = list(loads)
+    ranked = sorted(loads, key=_BY_LOAD)
     rack_counts: dict[str, int] = {}
     for load in existing:
-        rack_counts[load.rack] = rack_counts.get(load.rack, 0) + bool(load.rack)
-    chosen: list[NodeLoad] = []
-    while remaining and len(chosen) < count:
-        best = min(remaining, key=partial(_rank, rack_counts))
-        rack_counts[best.rack] = rack_counts.get(best.rack, 0) + bool(best.rack)
-        remaining.remove(best)
-        chosen.append(best)
+        rack_counts[load.rack] = rack_counts.get(load.rack, 0) + 1
+    chosen = _spread(count, [load for load in ranked if not load.down], rack_counts)
+    if len(chosen) < count:
+        chosen += _spread(count - len(chosen), [load for load in ranked if load.down], rack_counts)
     return chosen
 
 
-def _rank(rack_counts: Mapping[str, int], load: NodeLoad) -> tuple[bool, int, int, int, int]:
-    return load.down, rack_counts.get(load.rack, 0), load.replicas, load.preferred, load.node
+def _spread(count: int, ranked: list[NodeLoad], rack_counts: dict[str, int]) -> list[NodeLoad]:
+    """Take nodes in order from racks without a replica, then from racks with one, and so on."""
+    chosen: list[NodeLoad] = []
+    allowed = 0
+    while ranked and len(chosen) < count:
+        skipped = []
+        for load in ranked:
+            in_rack = rack_counts.get(load.rack, 0)
+            if load.rack and in_rack > allowed:
+                skipped.append(load)
+                continue
+            rack_counts[load.rack] = in_rack + 1
+            chosen.append(load)
+            if len(chosen) == count:
+                return chosen
+        ranked = skipped
+        allowed += 1
+    return chosen

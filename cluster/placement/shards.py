@@ -7,6 +7,8 @@ equally many shards therefore agree, and each shard replicates with few peers, w
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
+from itertools import cycle, islice
+from math import lcm
 
 from cluster.model.nodes import Node
 
@@ -42,19 +44,40 @@ class Hosts:
         """Return the node for a partition's replica on each host, by host. `current` lists its replicas' nodes."""
         return dict(self._choose(first_group, partition, set(current)))
 
+    def choose_new(self, first_group: int, partitions: range) -> Iterator[tuple[int, ...]]:
+        """Yield the nodes that `choose` returns for each new partition, at a fraction of its cost."""
+        by_host = [cycle(self._period(host, first_group, partitions)) for host in self._staying]
+        return islice(zip(*by_host, strict=True), len(partitions))
+
     def host_of(self, node: int) -> int:
         return self._host_of.get(node, node)
 
     def _choose(self, first_group: int, partition: int, current: set[int]) -> Iterator[tuple[int, int]]:
         for host, staying in self._staying.items():
-            number, usable = shard_number(first_group, partition, staying[0].shards), self._usable.get(host, [])
-            held = [node for node in staying if node.node_id in current]
-            choices = (
-                [node for node in usable if node.shard == number]
-                or [node for node in held if not node.dead]  # a shard that restarts keeps its replicas
-                or usable
-                or held
-                or [node for node in staying if node.shard == number]
-                or staying
-            )
+            choices = self._choices(host, shard_number(first_group, partition, staying[0].shards), current)
             yield host, choices[shard_number(first_group, partition, len(choices))].node_id
+
+    def _period(self, host: int, first_group: int, partitions: range) -> list[int]:
+        """Return a host's nodes for the first of `partitions`, up to where they repeat."""
+        shards = self._staying[host][0].shards
+        in_turn = [
+            self._choices(host, shard_number(first_group, each, shards), ()) for each in partitions[:shards]
+        ]
+        length = lcm(shards, *map(len, in_turn))
+        return [
+            choices[shard_number(first_group, partition, len(choices))].node_id
+            for partition, choices in zip(partitions[:length], cycle(in_turn))
+        ]
+
+    def _choices(self, host: int, number: int, current: Collection[int]) -> list[Node]:
+        staying = self._staying[host]
+        usable = self._usable.get(host, [])
+        held = [node for node in staying if node.node_id in current]
+        return (
+            [node for node in usable if node.shard == number]
+            or [node for node in held if not node.dead]  # a shard that restarts keeps its replicas
+            or usable
+            or held
+            or [node for node in staying if node.shard == number]
+            or staying
+        )

@@ -14,6 +14,8 @@ import cbor2
 
 from cluster.catalogue.machine import Catalogue
 from plait.wire.errors import PlaitError
+from replication.machine.interface import RestoreCallback, Steps
+from replication.machine.time_slice import TimeSlice
 from replication.peers.channels import Response
 from replication.peers.peers import Peers
 from replication.runtime.environment import Environment
@@ -37,7 +39,7 @@ class CatalogueCopier:
         catalogue: Catalogue,
         raft_leader: Callable[[], int],
         apply: Callable[[int, bytes], object],
-        install: Callable[[bytes], None],
+        restore: Callable[[bytes], Steps[RestoreCallback]],
     ) -> None:
         self.copied_index = 0
         """The catalogue has the commands up to this log index, even if the local Raft replica does not."""
@@ -46,7 +48,7 @@ class CatalogueCopier:
         self._catalogue = catalogue
         self._raft_leader = raft_leader
         self._apply = apply
-        self._install = install
+        self._restore = restore
         self._polling = self._is_stalled = False
         self._reported_leader = 0
         self._recent: deque[tuple[int, bytes]] = deque()  # (log index, command)
@@ -100,13 +102,16 @@ class CatalogueCopier:
         except PlaitError:  # includes older nodes, which do not serve the channel
             self._reported_leader = 0
             return
+        install: RestoreCallback | None = None
+        if is_snapshot:
+            install = await TimeSlice(self._environment.clock).finish(self._restore(bytes(payload)))
         own = self._peers.identity.node_id
         self._reported_leader = leader if leader != own else 0
         if self._raft_leader() == own:
             return  # a leader returns each command's result to its submitter, so it must apply them itself
         self.copied_index = catalogue.applied_index  # Raft may have applied more during the poll
-        if is_snapshot:
-            self._install(bytes(payload))
+        if install is not None:
+            install()
         else:
             for index, command in cbor2.loads(payload):
                 self._apply(index, command)

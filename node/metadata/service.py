@@ -19,6 +19,7 @@ from msgspec.structs import replace
 from cluster.catalogue.cluster_settings import validate_change
 from cluster.catalogue.command_features import feature_to_propose
 from cluster.catalogue.machine import Catalogue, ProducerBlock, Result, Value
+from cluster.catalogue.snapshot import StagedSnapshot
 from cluster.catalogue.topics import Expected, Topic
 from cluster.model.commands import (
     AddNode,
@@ -50,7 +51,8 @@ from plait.wire.errors import NameInvalid, OutcomeUnknown, PlaitError, StorageDa
 from plait.wire.native.pinning import parse_pinned
 from plait.wire.native.requests.backup import is_restore_marker
 from plait.wire.queue_arguments import without_policy
-from replication.machine.interface import RestoreCallback
+from replication.machine.interface import RestoreCallback, Steps
+from replication.machine.time_slice import TimeSlice
 from replication.peers.join import Join
 from replication.peers.peers import Peers
 from replication.runtime.actor import Host
@@ -98,7 +100,7 @@ class Metadata:
         self._peers = peers
         self._rpc = CatalogueRpc(peers, self.replica.submit, self._confirmed_version, self._confirmed_quorum)
         self.copier = CatalogueCopier(
-            environment, peers, self.catalogue, self._raft_leader, self.apply_command, self._install_snapshot
+            environment, peers, self.catalogue, self._raft_leader, self.apply_command, self.restore
         )
         self._version_waiters: list[tuple[int, int, trio.Event]] = []  # heap of (version, tie-breaker, event)
         self._waits = 0
@@ -309,12 +311,15 @@ class Metadata:
         is_ahead_of_log = group is not None and group.applied_index < self.copier.copied_index
         return None if is_ahead_of_log else self.catalogue.snapshot()
 
-    def restore(self, state: bytes) -> RestoreCallback:
-        return partial(self._install_snapshot, state)
+    def restore(self, state: bytes) -> Steps[RestoreCallback]:
+        staged = yield from Catalogue.stage(state)
+        return partial(self._install_snapshot, staged)
 
-    def _install_snapshot(self, state: bytes) -> None:
+    def _install_snapshot(self, staged: StagedSnapshot) -> None:
         copier = self.copier
-        if not self.catalogue.restore(state, min_index=copier.copied_index):
+        is_installed = self.catalogue.install(staged, copier.copied_index)
+        self._tasks.spawn("catalogue/free", TimeSlice(self._clock).finish, staged.free())
+        if not is_installed:
             copier.copied_index = self.catalogue.applied_index  # Raft applies the log again from the snapshot
             return
         copier.on_installed()

@@ -6,6 +6,7 @@ from cluster.exchanges import matchers
 from cluster.exchanges.routing import route
 from cluster.exchanges.table import Exchanges
 from cluster.model.definition_commands import Bind, DeclareExchange, DeleteExchange, Unbind
+from replication.machine.interface import run_steps
 
 
 class Topology:
@@ -117,7 +118,7 @@ def test_consistent_hash_picks_the_queues_that_rabbitmq_picked():
     topology = hashing("1213")
     topology.bind("x", "a", "50")  # not its first binding
     restored = Topology()
-    restored.table.restore(*topology.table.to_snapshot())
+    run_steps(restored.table.load(*topology.table.to_snapshot()))
     for each in (topology, restored):
         picked = "".join(queue for size in range(40) for queue in each.route("x", "k" * size, "cc"))
         assert picked == "ddbdcdddcbddaddccdcddddaabbabdbbacddddbc"
