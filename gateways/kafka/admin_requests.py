@@ -19,6 +19,8 @@ T = TypeVar("T")
 ITEMS_MAX = 10_000
 """Maximum topics or resources in one request."""
 CONCURRENT_ITEMS = 16
+ITEM_COST = 16
+"""The work for one topic or resource, as `Pacer` counts it."""
 RETRY_MS = 100
 RETRY_WINDOW_MS = 15_000
 """How long a request retries transient errors. Kafka's admin clients report them instead of retrying."""
@@ -70,6 +72,7 @@ class AdminRequest:
         async def work() -> None:
             for item, result in pending:
                 await trio.lowlevel.checkpoint()
+                await request.pacer.admit(ITEM_COST)
                 try:
                     if counts[tuple(result.values())] > 1:
                         raise KafkaError(Code.INVALID_REQUEST, "the request names this more than once")

@@ -44,6 +44,31 @@ class Struct:
         return repr(vars(self))
 
 
+class EncodedArray:
+    """Items that are already encoded. A response may have it in place of a list."""
+
+    __slots__ = ("count", "parts")
+
+    def __init__(self) -> None:
+        self.count = 0
+        self.parts: list[Any] = [bytearray()]
+        """The first and the last buffer are bytearrays. Records stay in buffers of their own."""
+
+    def append(self, item: Mapping[str, Any], encode: Encoder) -> None:
+        self.count += 1
+        self.parts += encode(item, self.parts.pop())
+
+    def extend(self, other: EncodedArray) -> None:
+        self.count += other.count
+        other.write_to(self.parts)
+
+    def write_to(self, parts: list[Any]) -> None:
+        first, *others = self.parts
+        parts[-1] += first
+        if others:
+            parts += (*others, bytearray())
+
+
 def compile_decoder(fields: list[Field], version: int, flexible: bool) -> Decoder:
     read = _Readers(version, flexible).struct(fields)
 
@@ -288,6 +313,10 @@ class _Writers:
         def write(items: Any, parts: list[Any]) -> None:
             if items is None:
                 parts[-1] += null
+                return
+            if items.__class__ is EncodedArray:
+                parts[-1] += length(items.count)
+                items.write_to(parts)
                 return
             parts[-1] += length(len(items))
             for item in items:

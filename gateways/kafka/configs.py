@@ -43,7 +43,7 @@ async def list_config_resources(request: Request) -> Response:
     topology.check_cluster("describe_configs", by_default=True)
     await AdminRequest(request).call(topology.refresh)
     names = {
-        TOPIC: [topic.name for topic in topology.topics(right="describe")],
+        TOPIC: [topic.name for topic in await topology.topics(right="describe")],
         GROUP: request.broker.share_groups.configured(),
         BROKER: [str(each.node_id) for each in topology.endpoints(request.session.options.listener)],
     }

@@ -21,11 +21,11 @@ async def elect_leaders(request: Request) -> Response:
     wanted = [(each.topic, each.partitions) for each in body.topic_partitions or ()]
     refused = request.refusal("alter").get("error_code", Code.NONE)
     if everything and not refused:
-        wanted = [(topic.name, range(topic.partitions)) for topic in topology.topics(right="move")]
+        wanted = [(topic.name, range(topic.partitions)) for topic in await topology.topics(right="move")]
     results = []
     for name, numbers in wanted:
         partitions = []
-        for number in numbers:
+        async for number in request.pacer.each(numbers):
             try:
                 _check_elected(request, name, number)
             except (KafkaError, PlaitError) as error:

@@ -7,6 +7,7 @@ from typing import Any
 from gateways.kafka.errors import Code, KafkaError
 from gateways.kafka.fetch_positions import FetchPositions
 from gateways.kafka.leader_hints import HINTED, add_hint
+from gateways.kafka.limits import PACED_REQUEST_BYTES
 from gateways.kafka.schemas.fetch import FETCH
 from gateways.kafka.session import Handlers, Request, Response
 from gateways.kafka.topics import Topics, check_partition
@@ -33,16 +34,21 @@ async def fetch(request: Request) -> Response:
     any_replica = body.replica_id == DEBUGGING_REPLICA or (
         body.replica_state is not None and body.replica_state.replica_id == DEBUGGING_REPLICA
     )
-    by_topic = [
-        _resolve(topics, positions, each.topic_id if by_id else each.topic, each, seen, any_replica)
-        for each in body.topics
-    ]
+    is_wide = request.size_bytes >= PACED_REQUEST_BYTES
+    by_topic = []
+    for topic in body.topics:
+        if is_wide:
+            await request.pacer.admit(len(topic.partitions))
+        key = topic.topic_id if by_id else topic.topic
+        by_topic.append(_resolve(topics, positions, key, topic, seen, any_replica))
     await request.broker.logs.fetch_many([each for fetches in by_topic for each in fetches], options)
     for (topic_id, _), each in seen.items():
         positions.record(topic_id, each)
     aborted = None if options.uncommitted else ()  # the broker has already left out aborted batches
     response: Response = {"responses": []}
     for topic, fetches in zip(body.topics, by_topic, strict=True):
+        if is_wide:
+            await request.pacer.admit(len(fetches))
         results = [_response(request, each, aborted) for each in fetches]
         response["responses"].append({"topic": topic.topic, "topic_id": topic.topic_id, "partitions": results})
         for result in results:

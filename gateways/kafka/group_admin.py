@@ -26,7 +26,7 @@ def authorized_operations(request: Request, group: str) -> Response:
 
 async def describe_groups(request: Request) -> Response:
     groups = []
-    for name in dict.fromkeys(request.body.groups):
+    async for name in request.pacer.each(dict.fromkeys(request.body.groups)):
         try:
             found = _describe(request, name, await request.broker.classic_groups.describe(name).wait())
         except (KafkaError, PlaitError) as error:
@@ -65,19 +65,19 @@ async def list_groups(request: Request) -> Response:
     states = {each.strip().lower() for each in request.body.states_filter}
     types = {each.lower() for each in request.body.types_filter}
     try:
-        reports = await request.broker.classic_groups.coordinated_here().wait()
+        reports = await request.broker.classic_groups.coordinated_here()
         shares = await request.broker.share_groups.coordinated_here() if not types or SHARE in types else []
     except PlaitError as error:
         if error.retriable or error.unknown:  # there is no coordinator to look up again
             return {"error_code": Code.COORDINATOR_LOAD_IN_PROGRESS}
         raise
     groups = []
-    for each in reports:
+    async for each in request.pacer.each(reports):
         kind = "classic" if each.is_classic else "consumer"
         if (not states or each.state.lower() in states) and (not types or kind in types):
             row = {"protocol_type": each.protocol_type, "group_state": each.state, "group_type": kind}
             groups.append({"group_id": each.name, **row})
-    for share in shares:
+    async for share in request.pacer.each(shares):
         if not states or share.state.lower() in states:
             row = {"protocol_type": SHARE, "group_state": share.state, "group_type": SHARE}
             groups.append({"group_id": share.name, **row})

@@ -1,5 +1,7 @@
 """Every API that the gateway serves."""
 
+from functools import partial
+
 from gateways.kafka import (
     acls,
     api_versions,
@@ -28,9 +30,20 @@ from gateways.kafka import (
     transaction_admin,
     transactions,
 )
-from gateways.kafka.session import Handlers
+from gateways.kafka.session import Handlers, answer_paced
 
-HANDLERS: Handlers = {
+LISTING_PREFIXES = (
+    "Metadata",
+    "List",
+    "Describe",
+    "ConsumerGroupDescribe",
+    "ShareGroupDescribe",
+    "OffsetFetch",
+    "ElectLeaders",
+)
+"""Begin the names of the APIs in which a small request can have a large response."""
+
+_DECLARED: Handlers = {
     **api_versions.HANDLERS,
     **client_quotas.HANDLERS,
     **scram_credentials.HANDLERS,
@@ -57,4 +70,9 @@ HANDLERS: Handlers = {
     **topic_admin.HANDLERS,
     **transaction_admin.HANDLERS,
     **transactions.HANDLERS,
+}
+
+HANDLERS: Handlers = {
+    api: partial(answer_paced, handler) if api.name.startswith(LISTING_PREFIXES) else handler
+    for api, handler in _DECLARED.items()
 }

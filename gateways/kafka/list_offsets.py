@@ -13,6 +13,7 @@ from gateways.kafka.fetch import reads_uncommitted
 from gateways.kafka.schemas.list_offsets import DELETE_RECORDS, LIST_OFFSETS, OFFSET_FOR_LEADER_EPOCH
 from gateways.kafka.session import Handlers, Request, Response
 from gateways.kafka.topics import Topics
+from node.structures.pacing import ITEMS_PER_CHECK
 from plait.wire.errors import PlaitError, SettingInvalid
 
 _SPECIAL_TIMESTAMPS = {
@@ -87,6 +88,7 @@ async def _each_partition(request: Request, name_field: str, number_field: str, 
     topics = request.session.state(Topics)
     responses, work, seen = [], [], set()
     for wanted in request.body.topics:
+        await request.pacer.admit(1 + len(wanted.partitions))
         name = getattr(wanted, name_field)
         results = [{number_field: getattr(each, number_field)} for each in wanted.partitions]
         responses.append({name_field: name, "partitions": results})
@@ -103,9 +105,13 @@ async def _each_partition(request: Request, name_field: str, number_field: str, 
                 seen.add(identity)
                 work.append((topic, each, result))
 
+    # Every worker of a wide request waits for the slice, or the others would go on without the one that does.
+    cost = ITEMS_PER_CHECK if len(work) > PARTITIONS_AT_ONCE else 0
+
     async def worker() -> None:
         while work:
             topic, each, result = work.pop()
+            await request.pacer.admit(cost)
             try:
                 epoch = topics.check_leader(topic, result[number_field], getattr(each, "current_leader_epoch", -1))
                 result.update(await serve(topic.name, result[number_field], each, epoch))

@@ -8,15 +8,16 @@ from gateways.kafka.session import Handlers, Request, Response
 from plait.wire.errors import PlaitError
 
 
-def describe_log_dirs(request: Request) -> Response:
+async def describe_log_dirs(request: Request) -> Response:
     topology, asked = request.broker.topology, request.body.topics
     wanted = {(each.topic, number) for each in asked or () for number in each.partitions}
     try:
-        sizes = topology.replica_bytes()
+        sizes = await topology.replica_bytes()
     except PlaitError as error:  # versions 1 and 2 have no error code, and answer with no directories
         return {"error_code": request.code(error)}
     topics = []
     for name, by_partition in sizes.items():
+        await request.pacer.admit(1 + len(by_partition))
         partitions = [
             {"partition_index": number, "partition_size": size_bytes}
             for number, size_bytes in by_partition.items()

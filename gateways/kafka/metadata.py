@@ -3,19 +3,24 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from functools import partial
 from typing import get_args
 
 import trio
 
 from gateways.kafka.acls import operation_bits
+from gateways.kafka.codec import EncodedArray
 from gateways.kafka.errors import Code, KafkaError, Scope
+from gateways.kafka.paced_encoding import response_encoder
 from gateways.kafka.schema import NO_UUID
 from gateways.kafka.schemas.metadata import DESCRIBE_CLUSTER, DESCRIBE_TOPIC_PARTITIONS, FIND_COORDINATOR, METADATA
 from gateways.kafka.session import Handlers, Request, Response
+from gateways.kafka.shared_partitions import ChunkKey
 from gateways.kafka.topic_configs import new_topic_settings
 from gateways.kafka.topics import NO_NODE, Topics, check_new_name, check_not_internal, unconfirmed_error
 from node.broker import TopicView
 from node.broker.auth.rights import TopicOperation
+from node.structures.pacing import ITEMS_PER_CHECK
 from plait.wire.errors import AlreadyExists, NotFound, PlaitError
 from plait.wire.quotas import quota_of
 
@@ -43,24 +48,41 @@ async def metadata(request: Request) -> Response:
     failures: dict[str | bytes, Exception] = {}
     if is_current and body.allow_auto_topic_creation and request.session.options.auto_create_topics:
         failures = await _create_missing(request, [key for key in keys if isinstance(key, str)])
-    with_rights = body.include_topic_authorized_operations
-    described = (
-        [_describe(request, topic, with_rights) for topic in topology.topics(right="describe")]
-        if everything
-        else []
-    )
-    for key in keys:
-        try:
-            if topics.get(key) is None:
-                if isinstance(key, str):
-                    check_new_name(key)
-                if key in failures or not is_current:
-                    raise failures.get(key) or unconfirmed_error()
-            described.append(_describe(request, topics.find(key), with_rights))
-        except (KafkaError, PlaitError) as error:
-            identity = {"name": key} if isinstance(key, str) else {"topic_id": key}
-            described.append({"error_code": request.code(error, Scope.ADMIN), **identity})
+    described: list[Response] = []
+    with request.session.shared_partitions.reading() as reader:
+        for topic in await topology.topics(right="describe") if everything else ():
+            row = await _describe_whole(request, topic, reader)
+            if topology.topic_by_id(topic.topic_id) is not None:  # it may have been deleted or denied meanwhile
+                described.append(row)
+        for key in keys:
+            await request.pacer.admit()
+            try:
+                if topics.get(key) is None:
+                    if isinstance(key, str):
+                        check_new_name(key)
+                    if key in failures or not is_current:
+                        raise failures.get(key) or unconfirmed_error()
+                described.append(await _describe_whole(request, topics.find(key), reader))
+            except (KafkaError, PlaitError) as error:
+                identity = {"name": key} if isinstance(key, str) else {"topic_id": key}
+                described.append({"error_code": request.code(error, Scope.ADMIN), **identity})
     return _describe_cluster(request, "node_id") | {"topics": described}
+
+
+async def _describe_whole(request: Request, topic: TopicView, reader: int) -> Response:
+    encoder = response_encoder(METADATA, request.version).arrays["topics"].arrays["partitions"]
+
+    def read(numbers: range) -> EncodedArray:
+        return encoder.encode([_describe_partition(request, topic, number) for number in numbers])
+
+    partitions = EncodedArray()
+    for first in range(0, topic.partitions, ITEMS_PER_CHECK):
+        numbers = range(first, min(first + ITEMS_PER_CHECK, topic.partitions))
+        await request.pacer.admit(len(numbers))
+        key = ChunkKey(request.version, topic.topic_id, numbers)
+        partitions.extend(request.session.shared_partitions.get(reader, key, partial(read, numbers)))
+    with_rights = request.body.include_topic_authorized_operations
+    return _describe_topic(request, topic, with_rights) | {"partitions": partitions}
 
 
 async def _create_missing(request: Request, names: list[str]) -> dict[str | bytes, Exception]:
@@ -80,15 +102,15 @@ async def _create_missing(request: Request, names: list[str]) -> dict[str | byte
             if is_final or quota_of(error):
                 failures[name] = error
 
+    async for name in request.pacer.each(names):
+        with suppress(KafkaError, PlaitError):  # the caller repeats these checks
+            if topics.get(name) is None:
+                check_new_name(name)
+                failures[name] = creating
     with trio.move_on_after(AUTO_CREATE_S):
         async with trio.open_nursery() as nursery:
-            for name in names:
-                with suppress(KafkaError, PlaitError):  # the caller repeats these checks
-                    if topics.get(name) is None:
-                        check_new_name(name)
-                        failures[name] = creating
-                        if len(failures) <= AUTO_CREATE_MAX:
-                            nursery.start_soon(create, name)
+            for name in [each for each in names if each in failures][:AUTO_CREATE_MAX]:
+                nursery.start_soon(create, name)
     return failures
 
 
@@ -96,13 +118,14 @@ async def describe_topic_partitions(request: Request) -> Response:
     """Describe one page of partitions, in order of topic name. A request without names asks for all topics."""
     body, topics = request.body, request.session.state(Topics)
     is_current = await topics.refresh()
-    names = {each.name for each in body.topics or request.broker.topology.topics(right="describe")}
+    names = {each.name for each in body.topics or await request.broker.topology.topics(right="describe")}
     first_name, first = (body.cursor.topic_name, body.cursor.partition_index) if body.cursor else ("", 0)
     if first < 0 or (body.cursor and body.topics and first_name not in names):
         return {"topics": [{"name": name, "error_code": Code.INVALID_REQUEST} for name in sorted(names)]}
     room = max(1, min(body.response_partition_limit, PAGE_PARTITIONS_MAX))
     described: list[Response] = []
     for name in sorted(name for name in names if name >= first_name):
+        await request.pacer.admit()
         start = first if name == first_name else 0
         if not room:
             return {"topics": described, "next_cursor": {"topic_name": name, "partition_index": start}}
@@ -113,13 +136,14 @@ async def describe_topic_partitions(request: Request) -> Response:
         except (KafkaError, PlaitError) as error:
             described.append({"name": name, "error_code": request.code(error)})
             continue
-        page = _describe(request, topic, True, slice(start, start + room))
-        for partition in page["partitions"]:  # Raft has no such replicas
+        numbers = range(topic.partitions)[start : start + room]
+        partitions = [_describe_partition(request, topic, number) async for number in request.pacer.each(numbers)]
+        for partition in partitions:  # Raft has no such replicas
             partition |= {"eligible_leader_replicas": [], "last_known_elr": []}
-        described.append(page)
+        described.append(_describe_topic(request, topic, with_rights=True) | {"partitions": partitions})
         if start + room < topic.partitions:
             return {"topics": described, "next_cursor": {"topic_name": name, "partition_index": start + room}}
-        room -= len(page["partitions"])
+        room -= len(partitions)
     return {"topics": described}
 
 
@@ -134,24 +158,24 @@ def _listed(replicas: dict[int, bool], factor: int, leader: int) -> dict[int, bo
     return {node: replicas[node] for node in (first, leader if leader in others else second)}
 
 
-def _describe(request: Request, topic: TopicView, with_rights: bool, page: slice | None = None) -> Response:
-    topology, topics = request.broker.topology, request.session.state(Topics)
-    partitions = []
-    for number in range(topic.partitions)[page or slice(None)]:
-        leader, epoch = topics.leader(topic, number)
-        replicas = _listed(topology.replicas(topic, number), topology.replication_factor(topic, number), leader)
-        partitions.append(
-            {
-                "error_code": Code.LEADER_NOT_AVAILABLE if leader == NO_NODE else Code.NONE,
-                "partition_index": number,
-                "leader_id": leader,
-                "leader_epoch": epoch,
-                "replica_nodes": list(replicas),
-                "isr_nodes": [node for node, is_up in replicas.items() if is_up],
-                "offline_replicas": [node for node, is_up in replicas.items() if not is_up],
-            }
-        )
-    described: Response = {"name": topic.name, "topic_id": topics.uuid(topic), "partitions": partitions}
+def _describe_partition(request: Request, topic: TopicView, number: int) -> Response:
+    topology = request.broker.topology
+    leader, epoch = request.session.state(Topics).leader(topic, number)
+    replicas = _listed(topology.replicas(topic, number), topology.replication_factor(topic, number), leader)
+    return {
+        "error_code": Code.LEADER_NOT_AVAILABLE if leader == NO_NODE else Code.NONE,
+        "partition_index": number,
+        "leader_id": leader,
+        "leader_epoch": epoch,
+        "replica_nodes": list(replicas),
+        "isr_nodes": [node for node, is_up in replicas.items() if is_up],
+        "offline_replicas": [node for node, is_up in replicas.items() if not is_up],
+    }
+
+
+def _describe_topic(request: Request, topic: TopicView, with_rights: bool) -> Response:
+    topology = request.broker.topology
+    described: Response = {"name": topic.name, "topic_id": request.session.state(Topics).uuid(topic)}
     if with_rights:
         rights = topology.rights(topic.name, get_args(TopicOperation))
         if topology.acl("cluster", "create") and not topology.acl("topic", "create", topic.name):

@@ -69,7 +69,9 @@ async def _fetch_group(request: Request, group: Any) -> Response:
             return {"topics": await _fetch_all(request, group.group_id)}
         views = await _find(request, group.topics)
         topic_ids = [view.topic_id for view in views if isinstance(view, TopicView)]
-        found = _Offsets(request, await request.broker.kafka_groups.fetch(group.group_id, topic_ids).wait())
+        fetched = await request.broker.kafka_groups.fetch(group.group_id, topic_ids).wait()
+        await request.pacer.admit(len(fetched.offsets))
+        found = _Offsets(request, fetched)
     except PlaitError as error:
         code = _fetch_error_code(request, error)
         failed = [  # version 1 has no error code for the group
@@ -103,6 +105,7 @@ async def _fetch_all(request: Request, group: str) -> list[Response]:
     topology, topics = request.broker.topology, request.session.state(Topics)
     await topology.refresh().wait()
     fetched = await request.broker.kafka_groups.fetch(group, None).wait()
+    await request.pacer.admit(len(fetched.offsets))
     found = _Offsets(request, fetched)
     return [
         {"name": view.name, "partitions": [found.row(view, each.partition) for each in offsets]}

@@ -59,7 +59,7 @@ async def list_partition_reassignments(request: Request) -> Response:
     await AdminRequest(request, body.timeout_ms).call(topology.refresh)
     wanted = {(each.name, number) for each in body.topics or () for number in each.partition_indexes}
     by_topic: dict[str, list[Response]] = {}
-    for topic, number in topology.moving():
+    async for topic, number in request.pacer.each(topology.moving()):
         if (body.topics is None or (topic.name, number) in wanted) and (move := topology.move(topic, number)):
             before, after = move
             adding = [node for node in after if node not in before]

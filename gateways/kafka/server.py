@@ -12,6 +12,7 @@ from gateways.kafka import metrics
 from gateways.kafka.handlers import HANDLERS
 from gateways.kafka.options import KafkaOptions
 from gateways.kafka.session import Session
+from gateways.kafka.shared_partitions import SharedPartitions
 from node.broker import Broker
 from node.monitoring.prometheus import Page
 from plait.wire.errors import PlaitError
@@ -36,6 +37,7 @@ class KafkaGateway(Listener):
         self._options = options
         self._requests = metrics.Counters()
         self._share_sessions: WeakValueDictionary[tuple[str, ...], object] = WeakValueDictionary()
+        self._shared_partitions = SharedPartitions()
         self._routes = {api.key: (api, handler) for api, handler in HANDLERS.items()}
 
     async def start(self) -> tuple[str, int]:
@@ -57,6 +59,7 @@ class KafkaGateway(Listener):
             self._routes,
             self._requests,
             self._share_sessions,
+            self._shared_partitions,
         )
 
     def put_metrics(self, page: Page) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, MutableMapping
+from functools import partial
 from types import SimpleNamespace
 from typing import Any
 
@@ -22,9 +23,12 @@ from gateways.kafka.frames import (
 )
 from gateways.kafka.metrics import Counters
 from gateways.kafka.options import KafkaOptions
+from gateways.kafka.paced_encoding import response_encoder
 from gateways.kafka.schema import Api
 from gateways.kafka.schemas.sasl import SASL_AUTHENTICATE, SASL_HANDSHAKE
+from gateways.kafka.shared_partitions import SharedPartitions
 from node.broker import Broker, BrokerSession
+from node.structures.pacing import ITEMS_PER_CHECK, Pacer
 from plait.wire import Buffer
 from plait.wire.errors import LimitReached, PlaitError
 from plait.wire.quotas import quota_of
@@ -52,6 +56,7 @@ class Request:
     """A request, from the start of its handler until its response is sent."""
 
     __slots__ = (
+        "_pacer",
         "api",
         "body",
         "cancel",
@@ -73,6 +78,13 @@ class Request:
         self.body: Any = None
         self.cancel: Callable[[], None] | None = None
         self.output: list[Buffer] | None = None
+        self._pacer: Pacer | None = None
+
+    @property
+    def pacer(self) -> Pacer:
+        if self._pacer is None:
+            self._pacer = Pacer(self.session.env.clock)
+        return self._pacer
 
     @property
     def broker(self) -> BrokerSession:
@@ -116,6 +128,17 @@ class Request:
         return encode_response(self.api, self.version, self.correlation_id, response)
 
 
+async def answer_paced(handler: Handler, request: Request) -> Response | None:
+    """Run a handler whose response may be large, and encode that in time slices."""
+    result = handler(request)
+    if isinstance(result, Promise):
+        result = result.wait()
+    response = await result if isinstance(result, Awaitable) else result
+    if response is None:
+        return None
+    return await response_encoder(request.api, request.version).with_encoded_arrays(response, request.pacer)
+
+
 class Session(PipelinedSession[memoryview, Request]):
     """Implements `gateways.common.session.Session`."""
 
@@ -135,10 +158,12 @@ class Session(PipelinedSession[memoryview, Request]):
         routes: Routes,
         counters: Counters,
         share_sessions: MutableMapping[tuple[str, ...], Any],
+        shared_partitions: SharedPartitions,
     ) -> None:
         super().__init__(env, node, listener_limits, client, driver)
         self.share_sessions = share_sessions
         """The newest share session of each member, on any connection of this listener."""
+        self.shared_partitions = shared_partitions
         self.options = options
         self.routes = routes
         self.client_id = ""
@@ -255,7 +280,10 @@ class Session(PipelinedSession[memoryview, Request]):
                 return False
         self._awaited_pause = None
         request = Request(self, api, version, correlation_id, len(frame))
-        if version in api.versions:
+        is_large = request.size_bytes >= limits.PACED_REQUEST_BYTES
+        if is_large and not api.pipelined and key not in LOGIN_KEYS and version in api.versions:
+            handler = partial(self._answer_large, handler, frame)
+        elif version in api.versions:
             request.client_id, request.body = decode_request(api, version, frame)
             self.client_id = request.client_id
         elif key == API_VERSIONS_KEY:
@@ -264,6 +292,19 @@ class Session(PipelinedSession[memoryview, Request]):
             raise Malformed(f"{api.name} version {version} is not supported; use a newer client")
         self._call(handler, request)
         return True
+
+    async def _answer_large(self, handler: Handler, frame: memoryview, request: Request) -> Response | None:
+        await request.pacer.admit(ITEMS_PER_CHECK)
+        try:
+            request.client_id, request.body = decode_request(request.api, request.version, frame)
+        except Malformed as error:
+            self._refuse(error)
+            return None
+        self.client_id = request.client_id
+        await request.pacer.admit(ITEMS_PER_CHECK)
+        if self.closing:
+            return None
+        return await answer_paced(handler, request)
 
     def _open_without_sasl(self, api: Api) -> None:
         """Admit an anonymous client or a certificate's user, whom a SASL login may replace. Raises Malformed."""

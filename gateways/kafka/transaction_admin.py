@@ -26,7 +26,7 @@ STATE_NAMES = {
 KNOWN_STATES = {*STATE_NAMES.values(), "Dead", "PrepareEpochFence"}
 
 
-def list_transactions(request: Request) -> Response:
+async def list_transactions(request: Request) -> Response:
     """List the ids that this node coordinates. Clients ask every node."""
     body, now_ms = request.body, request.session.env.clock.wall_ms()
     states, producer_ids = set(body.state_filters), set(body.producer_id_filters)
@@ -38,7 +38,7 @@ def list_transactions(request: Request) -> Response:
                 "producer_id": each.producer_id,
                 "transaction_state": STATE_NAMES[each.state],
             }
-            for each in request.broker.producers.led_here()
+            async for each in request.pacer.each(await request.broker.producers.led_here())
             if (not states or STATE_NAMES[each.state] in states)
             and (not producer_ids or each.producer_id in producer_ids)
             and (body.duration_filter < 0 or now_ms - each.began_ms > body.duration_filter)
@@ -46,11 +46,11 @@ def list_transactions(request: Request) -> Response:
     }
 
 
-def describe_transactions(request: Request) -> Response:
+async def describe_transactions(request: Request) -> Response:
     return {
         "transaction_states": [
             {"transactional_id": name, **_transaction(request, name)}
-            for name in dict.fromkeys(request.body.transactional_ids)
+            async for name in request.pacer.each(dict.fromkeys(request.body.transactional_ids))
         ]
     }
 
@@ -75,7 +75,7 @@ def _transaction(request: Request, name: str) -> Response:
     }
 
 
-def describe_producers(request: Request) -> Response:
+async def describe_producers(request: Request) -> Response:
     wanted: dict[str, set[int]] = {}  # without repeats, which would multiply a large response
     for topic in request.body.topics:
         wanted.setdefault(topic.name, set()).update(topic.partition_indexes)
@@ -84,7 +84,8 @@ def describe_producers(request: Request) -> Response:
             {
                 "name": name,
                 "partitions": [
-                    {"partition_index": number, **_producers(request, name, number)} for number in sorted(numbers)
+                    {"partition_index": number, **_producers(request, name, number)}
+                    async for number in request.pacer.each(sorted(numbers))
                 ],
             }
             for name, numbers in wanted.items()

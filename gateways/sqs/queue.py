@@ -126,9 +126,10 @@ def no_such_queue() -> AwsError:
     return AwsError("QueueDoesNotExist", "The specified queue does not exist.")
 
 
-def list_queues(session: BrokerSession) -> list[SqsQueue]:
+async def list_queues(session: BrokerSession) -> list[SqsQueue]:
     """List the queues in this node's catalogue by name, except those that belong to one connection."""
-    queues = (_queue(session, view) for view in session.topology.topics("queue"))
+    views = await session.topology.topics("queue")
+    queues = [_queue(session, view) async for view in session.topology.pacer().each(views)]
     return sorted((queue for queue in queues if not queue.settings.exclusive), key=lambda queue: queue.name)
 
 

@@ -54,7 +54,7 @@ class _Handle(msgspec.Struct, rename="camel"):
 async def list_sources(request: Request, params: ListSources) -> Result:
     name = request.queue_name(params.queue_url)
     await find_queue(request.broker, name, current=True)
-    sources = [each.name for each in list_queues(request.broker) if each.settings.dead_letter == name]
+    sources = [each.name for each in await list_queues(request.broker) if each.settings.dead_letter == name]
     sources = [each for each in sources if each > params.next_token]
     page = sources[: params.max_results or SOURCES_MAX]
     result: Result = {"queueUrls": [request.queue_url(each) for each in page]}
@@ -76,7 +76,7 @@ async def _start(request: Request, params: StartTask, token: str) -> None:
     target = params.destination_arn and await _existing_queue(request, "DestinationArn", params.destination_arn)
     if target and source.endswith(FIFO_SUFFIX) != target.endswith(FIFO_SUFFIX):
         raise invalid_parameter(SQS, "The source and the destination must both be FIFO or standard queues.")
-    if all(each.settings.dead_letter != source for each in list_queues(request.broker)):
+    if all(each.settings.dead_letter != source for each in await list_queues(request.broker)):
         raise invalid_parameter(SQS, "Source queue must be configured as a Dead Letter Queue.")
     rate_per_s = params.max_number_of_messages_per_second or 0
     spec = RedriveSpec(token, target, id_header=MESSAGE_ID, rate_per_s=rate_per_s)

@@ -14,6 +14,7 @@ from node.metadata.service import Metadata
 from node.replicas import Replicas
 from node.routing.rpc_client import RpcClient, is_transient
 from node.rpc.base import Rpc
+from node.structures.pacing import paced
 from plait.wire.batch import BatchLimits
 from replication.peers.peers import Peers
 from replication.runtime.environment import Clock, Download, ObjectStore, Tasks, no_download
@@ -67,7 +68,8 @@ class BrokerService:
     async def _ask_available(self, topic: Topic, request: Rpc[T], needed: int = 0) -> dict[int, T]:
         """Ask the first `needed` partitions, and those of the others that have a leader. One must answer."""
         skipped = {number for number in self._unavailable(topic) if number >= needed}
-        calls = {at: self._rpc.call(group, request) for at, group in enumerate(topic.groups) if at not in skipped}
+        groups = paced(self._clock, enumerate(topic.groups))
+        calls = {at: self._rpc.call(group, request) async for at, group in groups if at not in skipped}
         await all_of(calls.values()).wait()
         answered = {at: call for at, call in calls.items() if at < needed or not is_transient(call.error)}
         return {at: call.result() for at, call in (answered or calls).items()}

@@ -17,6 +17,7 @@ from node.metadata.quorum import Quorum
 from node.raft_groups.announcements import Address, Announcements
 from node.raft_groups.registry import GroupRegistry
 from node.routing.failover import through_failover
+from node.structures.pacing import Pacer
 from plait.wire.errors import NotFound, NotLeader, PlaitError
 from replication.runtime.promise import Promise
 
@@ -45,6 +46,9 @@ class Topology(BrokerService):
         self.skippable = context.metadata.outages.skippable
         self._groups = groups
         self._announcements = announcements
+
+    def pacer(self) -> Pacer:
+        return Pacer(self._clock)
 
     def refresh(self, name: str = "") -> Promise[None]:
         """Bring the local catalogue up to date."""

@@ -34,6 +34,7 @@ from node.rpc.transactions import (
     TransactionalCommandRpc,
 )
 from node.state.commands import transactions
+from node.structures.pacing import paced
 from plait.wire.errors import NotFound, ProducerFenced, SettingInvalid, TransactionAborted
 
 
@@ -153,7 +154,7 @@ class BrokerTransactions(BrokerService):
         """List the unfinished transactions."""
         groups = coordinator_groups(self._catalogue)
         pending = [self._rpc.call(group, DescribeTransactionsRpc("")) for group in groups]
-        rows = [self._with_names(row) for each in pending for row in await each.wait()]
+        rows = [self._with_names(row) for each in pending async for row in paced(self._clock, await each.wait())]
         return sorted(rows, key=lambda row: row.name)
 
     @spawned("transaction")

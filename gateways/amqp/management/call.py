@@ -196,7 +196,7 @@ class Call:
 
 
 def _is_in_use(session: BrokerSession) -> bool:
-    return bool(session.names.name and (session.topology.topics("queue") or session.topology.topics("topic")))
+    return bool(session.names.name and session.topology.has_topics())
 
 
 def _parse_fields(body: bytes, shape: Any) -> Json:

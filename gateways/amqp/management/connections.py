@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from gateways.amqp.management.call import Call, Json, one
 from gateways.amqp.management.listing import lazy_listing, listing, selector
 from node.broker.overview.results import ConnectionDetails
-from node.monitoring.totals import in_slices
+from node.structures.pacing import paced
 from plait.wire.addresses import join_address
 
 DEFAULT_REASON = "Closed via management plugin"
@@ -65,7 +65,7 @@ async def describe_channel(call: Call, name: str) -> Json:
 
 async def search_consumers(call: Call, vhost: str | None = None) -> object:
     await call.rates.figures()  # which name the single active consumers
-    found = [each async for each in in_slices(call.env.clock, _consumers(await find_all(call, vhost)))]
+    found = [each async for each in paced(call.env.clock, _consumers(await find_all(call, vhost)))]
     return await lazy_listing(
         call, found, lambda each: each[2]["consumer_tag"], lambda each: consumer_row(call, *each)
     )
@@ -74,7 +74,7 @@ async def search_consumers(call: Call, vhost: str | None = None) -> object:
 async def consumers_by_queue(call: Call, vhost: str | None) -> dict[str, list[Consumer]]:
     """Return the consumers by the key of their queue or stream."""
     found: dict[str, list[Consumer]] = {}
-    async for each in in_slices(call.env.clock, _consumers(await find_all(call, vhost))):
+    async for each in paced(call.env.clock, _consumers(await find_all(call, vhost))):
         found.setdefault(each[2]["key"], []).append(each)
     return found
 

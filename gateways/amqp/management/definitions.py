@@ -13,7 +13,7 @@ from gateways.amqp.management.call import Call, Json
 from gateways.common.rabbitmq import accounts
 from gateways.common.rabbitmq.importer import Importer
 from node.broker.auth.permissions import UserPermissions
-from node.monitoring.totals import in_slices
+from node.structures.pacing import paced
 from plait.rabbitmq_definitions import (
     parse_definitions,
 )
@@ -32,7 +32,7 @@ async def export(call: Call, vhost: str | None = None) -> Json:
     call.require_administrator()
     clock = call.env.clock
     declared = [
-        await _exported_queue(call, each) async for each in in_slices(clock, await queues.find_all(call, vhost))
+        await _exported_queue(call, each) async for each in paced(clock, await queues.find_all(call, vhost))
     ]
     exclusive = {(each["vhost"], each["name"]) for each in declared if each.pop("exclusive")}
     own = [each for each in await exchanges.find_all(call, vhost) if each[1].name not in PREDECLARED]
@@ -40,7 +40,7 @@ async def export(call: Call, vhost: str | None = None) -> Json:
         "parameters": await policies.parameters(call, vhost=vhost),
         "policies": await policies.find_all(call, vhost, operator=False),
         "queues": [each for each in declared if (each["vhost"], each["name"]) not in exclusive],
-        "exchanges": [exchanges.declaration(*each) async for each in in_slices(clock, own)],
+        "exchanges": [exchanges.declaration(*each) async for each in paced(clock, own)],
         "bindings": [
             exchanges.binding_declaration(host, each)
             async for host, each in exchanges.find_bindings(call, vhost)

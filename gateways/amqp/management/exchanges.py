@@ -17,7 +17,7 @@ from gateways.amqp.management.call import Call, Json, Status, not_found, one, st
 from gateways.amqp.management.listing import lazy_listing, selector
 from gateways.amqp.scope import Scope
 from node.broker import BindingInfo, ExchangeInfo
-from node.monitoring.totals import in_slices
+from node.structures.pacing import paced
 from plait.wire.errors import NotFound
 from plait.wire.native.requests.exchanges import POLICY_ALTERNATE_EXCHANGE
 
@@ -100,7 +100,7 @@ async def find_bindings(
 ) -> AsyncIterator[tuple[str, BindingInfo]]:
     """Yield declared bindings with their virtual host. None stands for any."""
     for scope in await call.scopes(vhost):
-        async for each in in_slices(call.env.clock, scope.broker.exchanges.find_bindings(source, to, destination)):
+        async for each in paced(call.env.clock, scope.broker.exchanges.find_bindings(source, to, destination)):
             yield scope.virtual_host, each
 
 
@@ -121,7 +121,7 @@ async def search_bindings(
             if destination is None
             else [(vhost or "", destination)]
         )
-        found = [(host, BindingInfo("", name, "queue", name)) for host, name in names]
+        found = [(host, BindingInfo("", name, "queue", name)) async for host, name in paced(call.env.clock, names)]
     found += [each async for each in find_bindings(call, vhost, source, to, destination)]
     return await lazy_listing(call, found, lambda each: each[1].destination, lambda each: _binding_row(*each))
 

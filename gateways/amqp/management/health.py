@@ -8,7 +8,7 @@ from functools import partial
 from cluster.catalogue.machine import METADATA_GROUP
 from gateways.amqp.management import cluster
 from gateways.amqp.management.call import ROOT, Call, Status
-from node.monitoring.totals import in_slices
+from node.structures.pacing import paced
 from plait.wire.errors import BadRequest
 
 _UNIT_DAYS = {"days": 1, "weeks": 7, "months": 30, "years": 365}
@@ -53,7 +53,7 @@ async def _quorum_critical(call: Call) -> Status:
         others = [node for node in nodes if hosts.get(node) != own]
         return 0 < len(others) < len(nodes) and 2 * sum(map(topology.is_up, others)) <= len(nodes)
 
-    topics = in_slices(call.env.clock, broker.access.catalogue.topics())
+    topics = paced(call.env.clock, list(broker.access.catalogue.topics()))
     critical = [each.name async for each in topics if any(map(is_critical, each.groups))]
     shown = [
         {"name": name, "virtual_host": namespace or ROOT}

@@ -9,7 +9,7 @@ import msgspec
 
 from cluster.policies.patterns import check_pattern
 from gateways.amqp.management.call import ApiError, Call, Json
-from node.monitoring.totals import in_slices
+from node.structures.pacing import ITEMS_PER_CHECK, paced
 from plait.wire.errors import BadRequest
 
 T = TypeVar("T")
@@ -29,9 +29,9 @@ async def lazy_listing(
     clock, page, total_count = call.env.clock, _page(call), len(items)
     if page and call.query.get("name"):
         matches = _matcher(call)
-        items = [each async for each in in_slices(clock, items, 1) if matches(name_of(each))]
+        items = [each async for each in paced(clock, items, ITEMS_PER_CHECK) if matches(name_of(each))]
     if column := call.query.get("sort"):
-        keys = [_sort_key(row_of(each), column) async for each in in_slices(clock, items)]
+        keys = [_sort_key(row_of(each), column) async for each in paced(clock, items)]
         items = [items[index] for index in sorted(range(len(keys)), key=keys.__getitem__)]
     if call.flag("sort_reverse"):
         items = items[::-1]
@@ -43,7 +43,7 @@ async def lazy_listing(
             reason = f"Page out of range, page: {number} page size: {size}, len: {filtered_count}"
             raise ApiError(400, "page_out_of_range", reason)
     select = selector(call)
-    rows = [msgspec.Raw(msgspec.json.encode(select(row_of(each)))) async for each in in_slices(clock, items)]
+    rows = [msgspec.Raw(msgspec.json.encode(select(row_of(each)))) async for each in paced(clock, items)]
     if not page:
         return rows
     return {

@@ -16,7 +16,7 @@ from gateways.amqp.management.listing import lazy_listing, selector
 from gateways.amqp.management.rates import Counts, Figures
 from gateways.amqp.queues import delete_queue, find_or_create, purge_queue
 from node.broker import TopicView
-from node.monitoring.totals import in_slices
+from node.structures.pacing import paced
 from plait.rabbitmq_definitions import Resource
 from plait.wire.errors import PlaitError
 from plait.wire.queue_arguments import given_arguments
@@ -43,7 +43,7 @@ async def find_all(call: Call, vhost: str | None) -> list[Queue]:
     session = call.cluster if vhost is None else (await call.scope(vhost)).broker
     found = []
     for kind in ("queue", "topic"):
-        async for view in in_slices(call.env.clock, session.topology.topics(kind)):
+        async for view in paced(call.env.clock, await session.topology.topics(kind)):
             key = session.names.qualify(view.name)
             namespace, name = session.names.owner(key) if vhost is None else (vhost, view.name)
             found.append(Queue(vhost or call.vhost_of(namespace), name, key, view))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
+from typing import NamedTuple
 
 import msgspec
 
@@ -31,6 +32,7 @@ from gateways.sqs.sns.resources import (
 )
 from node.broker.access.fanouts import DEAD_LETTER
 from node.broker.exchanges.admin import BindingInfo
+from node.structures.pacing import ITEMS_PER_CHECK
 from plait.wire.errors import LimitReached, NotFound
 
 RAW = "RawMessageDelivery"
@@ -109,12 +111,20 @@ async def unsubscribe(request: Request, params: SubscriptionParams) -> Result:
 
 async def list_subscriptions(request: Request, params: ListSubscriptions) -> Result:
     await request.broker.topology.refresh().wait()
-    return _listing(request, request.local_names(request.broker.fanouts.names(["read"])), params.next_token)
+    pacer = request.broker.topology.pacer()
+    found: list[_Subscription] = []
+    for topic in request.local_names(await request.broker.fanouts.names(["read"])):
+        with suppress(NotFound):  # it may have been deleted meanwhile
+            of_topic = _subscriptions_of(request, topic)
+            found += of_topic
+            await pacer.admit(1 + len(of_topic))
+    return _listing(request, found, params.next_token)
 
 
 async def list_subscriptions_by_topic(request: Request, params: ListSubscriptionsByTopic) -> Result:
     topic, _ = await find_topic(request, params.topic_arn)
-    return _listing(request, [topic], params.next_token)
+    await request.broker.topology.pacer().admit(ITEMS_PER_CHECK)
+    return _listing(request, _subscriptions_of(request, topic), params.next_token)
 
 
 async def get_subscription_attributes(request: Request, params: SubscriptionParams) -> Result:
@@ -201,9 +211,18 @@ async def _find(request: Request, params: SubscriptionParams) -> tuple[str, str,
     return found
 
 
-def _listing(request: Request, topics: list[str], token: str) -> Result:
-    bindings = request.broker.fanouts.bindings
-    found, more = page([(topic, *each) for topic in topics for each in bindings(topic).items()], token)
+class _Subscription(NamedTuple):
+    topic: str
+    queue: str
+    attributes: Mapping[str, str]
+
+
+def _subscriptions_of(request: Request, topic: str) -> list[_Subscription]:
+    return [_Subscription(topic, *each) for each in request.broker.fanouts.bindings(topic).items()]
+
+
+def _listing(request: Request, subscriptions: list[_Subscription], token: str) -> Result:
+    found, more = page(subscriptions, token)
     return {"Subscriptions": [_summary(request, *each) for each in found], **more}
 
 

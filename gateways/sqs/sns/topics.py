@@ -117,7 +117,7 @@ async def delete_topic(request: Request, params: TopicParams) -> Result:
 
 async def list_topics(request: Request, params: ListTopics) -> Result:
     await request.broker.topology.refresh().wait()
-    names, more = page(request.local_names(request.broker.fanouts.names()), params.next_token)
+    names, more = page(request.local_names(await request.broker.fanouts.names()), params.next_token)
     return {"Topics": [{"TopicArn": request.arn(SNS, name)} for name in names], **more}
 
 

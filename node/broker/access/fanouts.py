@@ -71,11 +71,17 @@ class SessionFanouts(MeteredService):
                 self._broker.exchanges.configure_fanout(self._namespace, name, key, create, attributes)
             )
 
-    def names(self, rights: Sequence[Right] = ("any",)) -> list[str]:
+    async def names(self, rights: Sequence[Right] = ("any",)) -> list[str]:
         """List the fanout exchanges on which the user has any of `rights`, sorted."""
         self._guard.require_login()
+        pacer = self._broker.topology.pacer()
+        await pacer.admit(len(self._definitions.exchanges))
         exchanges = self._definitions.exchanges.all(self._definitions.hosts.name_of(self._namespace))
-        return [each.name for each in exchanges if _is_fanout(each) and self._exchanges.may(each.name, *rights)]
+        return [
+            each.name
+            async for each in pacer.each(exchanges)
+            if _is_fanout(each) and self._exchanges.may(each.name, *rights)
+        ]
 
     def attributes(self, name: str) -> Mapping[str, str]:
         """Return the attributes of an exchange. Raises NotFound."""

@@ -8,7 +8,7 @@ from node.broker.access.guard import GuardedService
 from node.broker.audit import AuditEntry
 from node.broker.overview.results import ConnectionDetails, ConnectionInfo, Destination, Overview
 from node.broker.results import Stuck
-from node.monitoring.totals import in_slices
+from node.structures.pacing import paced
 from replication.runtime.promise import Promise, spawn
 
 
@@ -57,7 +57,7 @@ class SessionOverview(GuardedService):
         found = await self._broker.overview.get().wait()
         destinations = [
             self._localize(each)
-            async for each in in_slices(clock, found.destinations)
+            async for each in paced(clock, found.destinations)
             if names.has(each.name) and guard.is_granted(each.name, "any")
         ]
         groups = [
@@ -67,7 +67,7 @@ class SessionOverview(GuardedService):
                 topics=[*map(names.unqualify, each.topics)],
                 offsets=[replace(row, topic=names.unqualify(row.topic)) for row in each.offsets],
             )
-            async for each in in_slices(clock, found.groups)
+            async for each in paced(clock, found.groups)
             if names.has(each.name) and guard.may_view_group(each.name, each.topics)
         ]
         return replace(found, destinations=destinations, groups=groups, traffic={})

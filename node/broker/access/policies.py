@@ -19,7 +19,7 @@ from node.broker.access.guard import GRANT_ADVICE, Guard, GuardedService
 from node.broker.admin.previews import Change
 from node.broker.audit import AuditedRequest
 from node.broker.facade import Broker
-from node.monitoring.totals import in_slices
+from node.structures.pacing import paced
 from plait.wire.errors import SettingInvalid
 from replication.runtime.promise import Promise, resolved, spawn
 
@@ -89,7 +89,7 @@ class SessionPolicies(GuardedService):
         self._check(put, imported)
         found = await broker.previews.of_policies(await broker.policies.tried(guard.names.name, put, deleted))
         is_native = any(native_settings(each.definition) for each in put)
-        async for topic, old, new in in_slices(broker.overview.clock, found):
+        async for topic, old, new in paced(broker.overview.clock, found):
             needs_right = is_native or (not old.rules.by_amqp and may_discard(old, new or old))
             if needs_right and not guard.may(topic.name, "configure"):
                 name = repr(topic.name) if guard.may_list(topic.name) else f"a {topic.kind} that it cannot list"

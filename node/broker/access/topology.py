@@ -28,6 +28,7 @@ from node.broker.auth.access_control import RIGHTS
 from node.broker.auth.rights import Right
 from node.broker.topology import Endpoint
 from node.metadata.quorum import Quorum
+from node.structures.pacing import Pacer
 from plait.wire.errors import BadRequest
 from replication.runtime.promise import Promise
 
@@ -84,6 +85,9 @@ class SessionTopology(GuardedService):
     def through_election(self, attempt: Callable[[], Awaitable[T]]) -> Awaitable[T]:
         return self._broker.topology.through_election(attempt)
 
+    def pacer(self) -> Pacer:
+        return self._broker.topology.pacer()
+
     def refresh(self, name: str = "") -> Promise[None]:
         self._guard.require_login()
         return self._broker.topology.refresh(self._guard.names.qualify(name))
@@ -118,10 +122,19 @@ class SessionTopology(GuardedService):
             return False
         return queue.settings.rules.is_quorum or queue.settings.max_deliveries is not None
 
-    def topics(self, kind: Kind = "topic", right: Right = "any") -> list[TopicView]:
+    async def topics(self, kind: Kind = "topic", right: Right = "any") -> list[TopicView]:
         """List the topics, or the queues, on which the user has any right."""
         self._guard.require_login()
-        return [view for topic in self._guard.catalogue.topics(kind) if (view := self._if_visible(topic, right))]
+        catalogue = self._guard.catalogue
+        pacer = self.pacer()
+        await pacer.admit(catalogue.topic_count)
+        topics = list(catalogue.topics(kind))
+        return [view async for topic in pacer.each(topics) if (view := self._if_visible(topic, right))]
+
+    def has_topics(self) -> bool:
+        """Return whether the user has any right on some topic or queue."""
+        self._guard.require_login()
+        return any(self._if_visible(topic, "any") for topic in self._guard.catalogue.topics())
 
     def subscription(self, topic: TopicView, name: str) -> Subscription | None:
         """Look up a shared subscription. Its names have their namespace prefix."""
@@ -231,16 +244,18 @@ class SessionTopology(GuardedService):
         self._require_monitor()
         return {node.node_id: node.peer for node in self._guard.catalogue.nodes()}
 
-    def replica_bytes(self) -> dict[str, dict[int, int]]:
+    async def replica_bytes(self) -> dict[str, dict[int, int]]:
         """Return the log size of each replica on this node, by topic and partition. Only for administrators."""
         self._guard.require_administrator("describe a node's storage")
         size_of = self._broker.topology.replica_bytes
-        return {
-            topic.name: {
-                number: size for number, group in enumerate(topic.groups) if (size := size_of(group)) is not None
+        pacer = self.pacer()
+        sizes: dict[str, dict[int, int]] = {}
+        for topic in await self.topics(right="describe"):
+            groups = pacer.each(enumerate(topic.groups))
+            sizes[topic.name] = {
+                number: size async for number, group in groups if (size := size_of(group)) is not None
             }
-            for topic in self.topics(right="describe")
-        }
+        return sizes
 
     def coordinator(self, name: str, listener: str) -> int:
         self._guard.require_login()

@@ -22,7 +22,6 @@ from node.broker.quotas.admin import QuotaAdmin
 from node.broker.results import Stuck, SubscriptionInfo, TopicInfo
 from node.broker.service import BrokerContext, BrokerService, spawned
 from node.coordinator.registry import coordinator_groups
-from node.monitoring.totals import in_slices
 from node.partition.describe import (
     PartitionStats,
     describe_subscriptions,
@@ -38,6 +37,7 @@ from node.rpc.partition import DescribeRpc, IdempotentCommandRpc, SettingsBarrie
 from node.rpc.redis.stream_groups import GroupBacklogsRpc
 from node.state.commands import usage
 from node.state.machine import QUEUE_SUBSCRIPTION
+from node.structures.pacing import Pacer, paced
 from plait.wire.errors import AlreadyExists, NotFound, OutcomeUnknown, PlaitError, Unavailable
 
 LIST_WAIT_MS = 2_000
@@ -84,7 +84,7 @@ class TopicAdmin(BrokerService):
         if isinstance(queue, QueueSettings) and ((queue.auto_delete and not is_new) or queue.expires_ms):
             await self._touch(topic)
         warning = check_dead_letter(self._catalogue, settings.get("dead_letter"), name)
-        info = convert(describe_topic(topic, self._local_stats(topic)) | warning, TopicInfo)
+        info = convert(describe_topic(topic, await self._local_stats(topic)) | warning, TopicInfo)
         warnings = self._replica_warnings(topic) if settings.get("replicas") else []
         return replace(info, warnings=warnings or UNSET, unavailable=self._unavailable(topic) or UNSET)
 
@@ -97,11 +97,13 @@ class TopicAdmin(BrokerService):
         await self._metadata.read_barrier(name)
         topic = self._resolver.find(name)
         await self._replicas.open_idle([topic])
-        stats = self._local_stats(topic) if local else await self._leader_stats(topic, available)
+        stats = await self._local_stats(topic) if local else await self._leader_stats(topic, available)
+        await Pacer(self._clock).admit(len(stats))
         warning = missing_dead_letter(self._catalogue, topic.settings)
         shared = QUEUE_SUBSCRIPTION if topic.kind == "queue" else None
         stuck = [] if local else explain_stats(topic, stats, shared, await self._quotas.reached(topic.name))
         stuck = await self._with_purpose(topic, stuck)
+        await Pacer(self._clock).admit(len(stats))
         info = convert(describe_topic(topic, stats) | warning, TopicInfo)
         left_out = [number for number, each in enumerate(stats) if each.is_unavailable]
         unavailable = left_out if available else self._unavailable(topic)
@@ -120,7 +122,7 @@ class TopicAdmin(BrokerService):
         if partitions:  # new replicas may have to wait for a node that is down
             await self._replicas.wait_opened(topic)
         warnings = self._replica_warnings(topic) + self._deferral_warnings(topic) if replicas else []
-        info = convert(describe_topic(topic, self._local_stats(topic)), TopicInfo)
+        info = convert(describe_topic(topic, await self._local_stats(topic)), TopicInfo)
         return replace(info, warnings=warnings or UNSET)
 
     @spawned("change")
@@ -145,7 +147,7 @@ class TopicAdmin(BrokerService):
                     f"({error.code}) and may use the old ones for a while; repeat the request to be sure"
                 ) from error
         warning = check_dead_letter(self._catalogue, settings.get("dead_letter"), name)
-        info = convert(describe_topic(topic, self._local_stats(topic)) | warning, TopicInfo)
+        info = convert(describe_topic(topic, await self._local_stats(topic)) | warning, TopicInfo)
         warnings = [f"{len(late)} of its partitions apply the change only once they have a leader again"]
         return replace(info, warnings=warnings, unavailable=late) if late else info
 
@@ -178,8 +180,9 @@ class TopicAdmin(BrokerService):
         await self._metadata.read_barrier()
         found: list[TopicInfo] = []
         page, partitions = [], 0
+        await Pacer(self._clock).admit(self._catalogue.topic_count)
         later = [topic for topic in self._catalogue.topics() if topic.topic_id > after_id]
-        async for topic in in_slices(self._clock, later):
+        async for topic in paced(self._clock, later):
             if not topic.internal and kind in ("", topic.kind) and is_visible(topic.name):
                 page.append(topic)
                 partitions += len(topic.groups)
@@ -206,8 +209,10 @@ class TopicAdmin(BrokerService):
                     await each.wait()
         remote = {group: each.result() for group, each in pending.items() if each.done and each.error is None}
         described = []
-        async for topic in in_slices(self._clock, topics):
-            stats = [remote.get(*each) for each in zip(topic.groups, self._local_stats(topic), strict=True)]
+        pacer = Pacer(self._clock)
+        for topic in topics:
+            await pacer.admit(len(topic.groups))
+            stats = [remote.get(*each) for each in zip(topic.groups, await self._local_stats(topic), strict=True)]
             described.append(convert(describe_topic(topic, stats), TopicInfo))
         return described
 
@@ -313,10 +318,10 @@ class TopicAdmin(BrokerService):
         found = await self._ask_available(topic, DescribeRpc(), 0 if available else len(topic.groups))
         return [found.get(number) or unavailable_stats(number) for number in range(len(topic.groups))]
 
-    def _local_stats(self, topic: Topic) -> list[PartitionStats]:
+    async def _local_stats(self, topic: Topic) -> list[PartitionStats]:
         """Read each partition's stats from this node's replica, if there is one."""
         found = []
-        for number, group in enumerate(topic.groups):
+        async for number, group in paced(self._clock, enumerate(topic.groups)):
             partition = self._replicas.partition_of(group)
             if partition is not None:
                 found.append(partition_stats(partition))

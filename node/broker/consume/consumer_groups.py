@@ -16,6 +16,7 @@ from node.coordinator.offsets import ANY_SEEK, resolve_seek_epoch
 from node.coordinator.registry import coordinator_groups, coordinator_of
 from node.rpc.base import Rpc
 from node.rpc.consumer_groups import DescribeGroupsRpc, HeartbeatRpc, JoinGroupRpc, LeaveGroupRpc, MemberCommitRpc
+from node.structures.pacing import paced
 from plait.wire.errors import BadRequest, LimitReached, NotFound, PlaitError, SettingInvalid
 from replication.runtime.promise import Promise, rejected
 
@@ -100,7 +101,7 @@ class ConsumerGroups(BrokerService):
         """List the consumer groups that have members. Fails if any coordinator partition is unavailable."""
         pending = [self._rpc.call(each, DescribeGroupsRpc("")) for each in coordinator_groups(self._catalogue)]
         found = [row for each in pending for row in await each.wait()]
-        for row in found:
+        async for row in paced(self._clock, found):
             row["topics"] = sorted(name for topic in row["topics"] if (name := self._name_of(topic)))
         return convert(sorted(found, key=lambda row: str(row["name"])), list[GroupSummary])
 

@@ -23,6 +23,7 @@ from cluster.model.field_tables import check_short_text, encode_arguments
 from node.broker.auto_delete.exclusive_queues import ExclusiveQueues
 from node.broker.catalogue_visibility import CatalogueVisibility
 from node.broker.service import BrokerContext, BrokerService, spawned
+from node.structures.pacing import Pacer, paced
 from plait.wire.errors import InUse, NotFound
 from replication.runtime.promise import Promise
 
@@ -125,14 +126,16 @@ class ExchangeAdmin(BrokerService):
     async def names(self, namespace: str, local: bool = False) -> list[ExchangeInfo]:
         """List the exchanges, sorted by name."""
         host = await self._host(namespace, local)
-        return [_exchange_info(each) for each in self._definitions.exchanges.all(host)]
+        pacer = Pacer(self._clock)
+        await pacer.admit(len(self._definitions.exchanges))
+        return [_exchange_info(each) async for each in pacer.each(self._definitions.exchanges.all(host))]
 
     @spawned("list bindings")
     async def bindings(self, namespace: str, source: str, local: bool = False) -> list[BindingInfo]:
         """List the bindings of an exchange in creation order. Fails with NotFound."""
         host = await self._host(namespace, local)
         self._definitions.exchanges.find(host, source)
-        return list(self.find_bindings(namespace, source, "", None))
+        return [each async for each in paced(self._clock, self.find_bindings(namespace, source, "", None))]
 
     def find_bindings(
         self, namespace: str, source: str | None, to: str, destination: str | None

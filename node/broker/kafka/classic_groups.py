@@ -10,8 +10,9 @@ from cluster.consumer_groups.membership import SESSION_MS_MAX
 from cluster.model.features import LEVEL_6, check_features
 from cluster.model.names import check_subscription_name
 from node.broker.service import BrokerService, spawned
+from node.coordinator.group_coordinator import Coordinator
 from node.coordinator.kafka.classic_coordinator import Caller, Joined, Synced
-from node.coordinator.kafka.group_reports import GroupReport
+from node.coordinator.kafka.group_reports import GroupReport, group_names, report_group
 from node.coordinator.registry import coordinator_groups, coordinator_of
 from node.rpc.base import Rpc
 from node.rpc.kafka.classic_groups import (
@@ -23,6 +24,7 @@ from node.rpc.kafka.classic_groups import (
     ReportGroupsRpc,
     SyncClassicRpc,
 )
+from node.structures.pacing import ITEMS_PER_CHECK, Pacer
 from plait.wire.errors import BadRequest, LimitReached, PlaitError, SettingInvalid
 from replication.runtime.promise import Promise, rejected
 
@@ -95,14 +97,26 @@ class ClassicGroupService(BrokerService):
     async def coordinated_here(self) -> list[GroupReport]:
         """Report the groups whose coordinators this node leads. Fails if any coordinator is unavailable."""
         # Asking every coordinator waits for elections, during which no node would report the groups.
-        pending = {each: self._rpc.call(each, ReportGroupsRpc("")) for each in coordinator_groups(self._catalogue)}
+        probe = ReportGroupsRpc("probe")  # any name, because without one a coordinator reports all in one step
+        pending = {each: self._rpc.call(each, probe) for each in coordinator_groups(self._catalogue)}
         found: list[GroupReport] = []
         for raft_group, promise in pending.items():
-            reports = await promise.wait()
+            await promise.wait()
             local = self._replicas.coordinator(raft_group)
             if local is not None and local.replica.ready:
-                found += reports
+                found += await self._report_all(local)
         return found
+
+    async def _report_all(self, coordinator: Coordinator) -> list[GroupReport]:
+        pacer = Pacer(self._clock)
+        await pacer.admit(ITEMS_PER_CHECK)
+        state = coordinator.state
+        tables = state.classic, state.groups, state.positions
+        reports = []
+        async for name in pacer.each(group_names(*tables)):
+            if report := report_group(*tables, name, coordinator.wall_ms(), with_members=False):
+                reports.append(report)
+        return reports
 
     def _call(self, group: str, request: Rpc[T]) -> Promise[T]:
         try:

@@ -35,6 +35,7 @@ from node.coordinator.kafka.group_offsets import GroupOffset, encode_commits
 from node.coordinator.registry import coordinator_groups, coordinator_of
 from node.rpc.base import Rpc, no_replica_error
 from node.rpc.transactions import ExtendTransactionRpc, OpenOffsetsRpc
+from node.structures.pacing import Pacer
 from plait.wire.batch import BatchHeader
 from plait.wire.errors import NotLeader, SequenceOutOfOrder
 from replication.runtime.promise import Promise
@@ -200,11 +201,17 @@ class TransactionalProducers(BrokerService):
         found = self._coordinator(name).state.transactions.table.get(name)
         return None if found is None or (found.has_ended and not found.number) else found.user
 
-    def led_here(self) -> list[ProducerStatus]:
+    async def led_here(self) -> list[ProducerStatus]:
         """List the transactional ids of the coordinators that this node leads."""
         found = map(self._replicas.coordinator, coordinator_groups(self._catalogue))
         tables = [each.state.transactions.table for each in found if each is not None and each.replica.ready]
-        return [self._status(name, row) for table in tables for name in table.names() if (row := table.get(name))]
+        pacer = Pacer(self._clock)
+        statuses = []
+        for table in tables:
+            async for name in pacer.each(list(table.names())):
+                if row := table.get(name):
+                    statuses.append(self._status(name, row))
+        return statuses
 
     def of_partition(self, name: str, number: int) -> list[PartitionProducer]:
         """List the producers that this node's replica of a partition remembers. Raises NotLeader without one."""

@@ -14,7 +14,7 @@ from cluster.model.definition_commands import SetQuota
 from node.broker.catalogue_visibility import CatalogueVisibility
 from node.broker.quotas.usage import QuotaUsage
 from node.broker.service import BrokerContext, BrokerService, spawned
-from node.monitoring.totals import in_slices
+from node.structures.pacing import paced
 from plait.wire.errors import BadRequest, PlaitError
 from plait.wire.quotas import CONNECTIONS, QUEUES, QUOTAS, STORED_BYTES, USER
 from replication.peers.channels import Response
@@ -63,14 +63,14 @@ class QuotaAdmin(BrokerService):
         used: defaultdict[Holder, Counter[str]] = defaultdict(Counter)
         for kind, name, quota, value in await self._ask_all(["use"]):
             used[Holder(kind, name)] |= Counter({quota: value})
-        async for topic in in_slices(self._clock, list(self._catalogue.topics())):
+        async for topic in paced(self._clock, list(self._catalogue.topics())):
             for holder in () if topic.internal else table.holders_of(topic.name):
                 used[holder][QUEUES] += 1
         holders = set(table.limits)
         if DEFAULT_USER in holders:
             holders.update(Holder(USER, user.name) for user in self._catalogue.definitions.users.all())
         found = []
-        async for holder in in_slices(self._clock, sorted(holders)):
+        async for holder in paced(self._clock, sorted(holders)):
             used[holder][STORED_BYTES] = self._usage.stored_bytes[holder]
             limits = table.limits_of(holder)
             inherited = [quota for quota in limits if quota not in table.limits.get(holder, ())]

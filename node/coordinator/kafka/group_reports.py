@@ -45,23 +45,34 @@ def report_groups(
     classic: ClassicGroups, assigned: GroupMembership, offsets: OffsetStore, name: str, now_ms: int
 ) -> list[GroupReport]:
     """Report one group if it exists, or all groups if `name` is empty."""
-    reports = []
-    for each in [name] if name else sorted({*classic.names(), *assigned.names(), *offsets.names()}):
-        topic_ids = offsets.topic_ids(each)
-        if (found := assigned.group(each)) is not None:
-            topic_ids = sorted({*topic_ids, *found.partitions})
-            reports.append(GroupReport(each, False, found.state, "consumer", "", [], topic_ids, []))
-            continue
-        group = classic.group(each) or ClassicGroup()
-        if group.state != EMPTY or topic_ids or now_ms < group.emptied_ms + EMPTY_GROUP_MS:
-            members = _report_members(group) if name else []
-            protocol = group.protocol if group.state == STABLE else ""
-            reports.append(
-                GroupReport(
-                    each, True, group.state, group.protocol_type, protocol, group.topics, topic_ids, members
-                )
-            )
-    return reports
+    names = [name] if name else group_names(classic, assigned, offsets)
+    reports = (report_group(classic, assigned, offsets, each, now_ms, with_members=bool(name)) for each in names)
+    return [each for each in reports if each is not None]
+
+
+def group_names(classic: ClassicGroups, assigned: GroupMembership, offsets: OffsetStore) -> list[str]:
+    return sorted({*classic.names(), *assigned.names(), *offsets.names()})
+
+
+def report_group(
+    classic: ClassicGroups,
+    assigned: GroupMembership,
+    offsets: OffsetStore,
+    name: str,
+    now_ms: int,
+    *,
+    with_members: bool,
+) -> GroupReport | None:
+    topic_ids = offsets.topic_ids(name)
+    if (found := assigned.group(name)) is not None:
+        topic_ids = sorted({*topic_ids, *found.partitions})
+        return GroupReport(name, False, found.state, "consumer", "", [], topic_ids, [])
+    group = classic.group(name) or ClassicGroup()
+    if group.state == EMPTY and not topic_ids and now_ms >= group.emptied_ms + EMPTY_GROUP_MS:
+        return None
+    members = _report_members(group) if with_members else []
+    protocol = group.protocol if group.state == STABLE else ""
+    return GroupReport(name, True, group.state, group.protocol_type, protocol, group.topics, topic_ids, members)
 
 
 def _report_members(group: ClassicGroup) -> list[MemberReport]:

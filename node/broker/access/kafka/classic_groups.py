@@ -65,18 +65,15 @@ class SessionClassicGroups(GuardedService):
 
         return self._broker.classic_groups.describe(self._guard.viewed_group_key(group)).map(check)
 
-    def coordinated_here(self) -> Promise[list[GroupReport]]:
+    async def coordinated_here(self) -> list[GroupReport]:
         guard = self._guard
         guard.require_login()
-
-        def visible(reports: list[GroupReport]) -> list[GroupReport]:
-            return [
-                self._localize(each)
-                for each in reports
-                if guard.names.has(each.name) and (guard.acl("cluster", "describe") or self._may_view(each))
-            ]
-
-        return self._broker.classic_groups.coordinated_here().map(visible)
+        reports = await self._broker.classic_groups.coordinated_here().wait()
+        return [
+            self._localize(each)
+            async for each in self._broker.topology.pacer().each(reports)
+            if guard.names.has(each.name) and (guard.acl("cluster", "describe") or self._may_view(each))
+        ]
 
     def _key(self, group: str) -> str:
         return self._guard.used_group_key(group)

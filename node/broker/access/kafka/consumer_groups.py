@@ -13,8 +13,8 @@ from node.broker.access.guard import Guard, GuardedService
 from node.broker.auth.rights import Right
 from node.broker.facade import Broker
 from node.coordinator.kafka.group_offsets import FetchedOffsets, GroupOffset
-from node.monitoring.totals import in_slices
 from node.rpc.kafka.consumer_groups import GroupDescription
+from node.structures.pacing import ITEMS_PER_CHECK, paced
 from plait.wire.errors import BadRequest, NotFound, PermissionDenied
 from replication.runtime.promise import Promise
 
@@ -101,7 +101,9 @@ class SessionKafkaGroups(GuardedService):
                 matches = _compile(regex)
                 topics += [
                     topic
-                    async for topic in in_slices(self._broker.overview.clock, list(catalogue.topics("topic")), 1)
+                    async for topic in paced(
+                        self._broker.overview.clock, list(catalogue.topics("topic")), ITEMS_PER_CHECK
+                    )
                     if guard.names.has(topic.name)
                     and matches(guard.names.unqualify(topic.name))
                     and guard.may(topic.name, "read")

@@ -70,11 +70,11 @@ class SessionProducers(GuardedService):
         self._require(found.name, found.user, "describe")
         return self._localize(found)
 
-    def led_here(self) -> list[ProducerStatus]:
+    async def led_here(self) -> list[ProducerStatus]:
         self._guard.require_login()
         return [
             self._localize(each)
-            for each in self._broker.producers.led_here()
+            async for each in self._broker.topology.pacer().each(await self._broker.producers.led_here())
             if self._guard.names.has(each.name)
             and self._guard.may_use_transaction(each.name, each.user, "describe")
         ]

@@ -35,7 +35,7 @@ async def test_id_belongs_to_its_user_even_between_transactions(site):
         with denied():
             await attempt()
     await alice.producers.end(key, True)
-    assert [len(each.producers.led_here()) for each in (alice, bob, admin)] == [1, 0, 1]
+    assert [len(await each.producers.led_here()) for each in (alice, bob, admin)] == [1, 0, 1]
     for attempt in (partial(bob.producers.describe, "tx"), partial(bob.producers.of_partition, "a", 0)):
         with denied():
             attempt()

@@ -23,7 +23,7 @@ class Scripted:
         node.access.listeners = {}
         routes = {api.key: (api, self._handle) for api in apis}
         self.session = Session(
-            Mock(), node, ListenerLimits(), KafkaOptions(), "test", self.driver, routes, Counters(), {}
+            Mock(), node, ListenerLimits(), KafkaOptions(), "test", self.driver, routes, Counters(), {}, Mock()
         )
 
     def _handle(self, request):

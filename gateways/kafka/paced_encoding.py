@@ -1,0 +1,51 @@
+"""Encodes the arrays of a response in time slices, so that the frame's encoder only has to copy them."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from functools import cache
+from typing import Any
+
+from gateways.kafka.codec import EncodedArray, compile_encoder
+from gateways.kafka.schema import STRUCT, Api, Field
+from node.structures.pacing import Pacer
+
+
+class PacedEncoder:
+    """Encodes one kind of struct in one version."""
+
+    def __init__(self, fields: list[Field], version: int, flexible: bool) -> None:
+        self._encode = compile_encoder(fields, version, flexible)
+        self.arrays = {
+            each.name: PacedEncoder(each.fields, version, flexible)
+            for each in fields
+            if each.array and each.kind == STRUCT and version in each.versions and each.tag is None
+        }
+        """The encoder for the items of each array of structs, by field name."""
+
+    def encode(self, items: Sequence[Mapping[str, Any]]) -> EncodedArray:
+        """Encode a few items without yielding."""
+        array = EncodedArray()
+        for item in items:
+            array.append(item, self._encode)
+        return array
+
+    async def with_encoded_arrays(self, message: Mapping[str, Any], pacer: Pacer) -> dict[str, Any]:
+        result = dict(message)
+        for name, encoder in self.arrays.items():
+            if isinstance(items := message.get(name), list):
+                result[name] = await encoder._encode_paced(items, pacer)
+        return result
+
+    async def _encode_paced(self, items: Sequence[Mapping[str, Any]], pacer: Pacer) -> EncodedArray:
+        array = EncodedArray()
+        for item in items:
+            await pacer.admit()
+            flat = await self.with_encoded_arrays(item, pacer) if self.arrays else item
+            array.append(flat, self._encode)
+        return array
+
+
+@cache
+def response_encoder(api: Api, version: int) -> PacedEncoder:
+    return PacedEncoder(api.response, version, version in api.flexible)

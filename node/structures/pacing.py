@@ -1,0 +1,97 @@
+"""Lets all large requests of a node share one time slice per round of the event loop.
+
+With a slice for each request, a round would grow with the number of clients, until peers miss the heartbeats.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Iterable
+from typing import TypeVar
+
+import trio
+
+from replication.runtime.environment import Clock
+
+T = TypeVar("T")
+
+SLICE_NS = 2_000_000
+BUSY_SLICE_NS = 20_000_000
+"""Longest slice on a busy node, where a slice lasts as long as the other work that ran before it."""
+ITEMS_PER_CHECK = 64
+"""Items between two looks at the clock. A request with fewer never waits."""
+AWAKE_MAX = 32
+"""Waiting requests that look for unused time in each round. The others sleep."""
+
+
+class _SharedSlice:
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._until_ns = 0
+        self._places = trio.Semaphore(AWAKE_MAX)
+        self._awake: list[trio.lowlevel.Task] = []  # oldest first
+
+    async def enter(self) -> None:
+        """Wait until a slice is open. Only the request that has waited longest opens the next one."""
+        if self._is_open():
+            return
+        task = trio.lowlevel.current_task()
+        async with self._places:
+            self._awake.append(task)
+            try:
+                while not self._is_open():
+                    if self._awake[0] is task:
+                        await self._open_in_next_round()
+                        return
+                    await trio.lowlevel.checkpoint()
+            finally:
+                self._awake.remove(task)
+
+    def _is_open(self) -> bool:
+        return self._clock.monotonic_ns() < self._until_ns
+
+    async def _open_in_next_round(self) -> None:
+        paused_ns = self._clock.monotonic_ns()
+        await trio.lowlevel.checkpoint()
+        now_ns = self._clock.monotonic_ns()
+        others_ns = now_ns - paused_ns
+        self._until_ns = now_ns + min(max(SLICE_NS, others_ns), BUSY_SLICE_NS)
+
+
+_SLICES = trio.lowlevel.RunVar[dict[Clock, _SharedSlice]]("slices")
+"""By the node's clock, because tests run several nodes in one event loop."""
+
+
+def _slice_of(clock: Clock) -> _SharedSlice:
+    slices = _SLICES.get({})
+    if clock not in slices:
+        slices[clock] = _SharedSlice(clock)
+        _SLICES.set(slices)
+    return slices[clock]
+
+
+class Pacer:
+    """Counts the work of one request, in items of some microseconds each."""
+
+    __slots__ = ("_clock", "_items")
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._items = 0
+
+    async def admit(self, items: int = 1) -> None:
+        """Wait until the request may work on `items` more."""
+        self._items += items
+        if self._items >= ITEMS_PER_CHECK:
+            self._items = 0
+            await _slice_of(self._clock).enter()
+
+    async def each(self, items: Iterable[T], cost: int = 1) -> AsyncIterator[T]:
+        """Iterate over `items`, which no other task may change. Each counts as `cost` items."""
+        for item in items:
+            yield item
+            await self.admit(cost)
+
+
+def paced(clock: Clock, items: Iterable[T], cost: int = 1) -> AsyncIterator[T]:
+    """`Pacer.each`, for a loop that is not nested in another."""
+    return Pacer(clock).each(items, cost)
