@@ -20,7 +20,7 @@ from gateways.kafka.topic_configs import new_topic_settings
 from gateways.kafka.topics import NO_NODE, Topics, check_new_name, check_not_internal, unconfirmed_error
 from node.broker import TopicView
 from node.broker.auth.rights import TopicOperation
-from node.structures.pacing import ITEMS_PER_CHECK
+from node.broker.pacing import ITEMS_PER_CHECK
 from plait.wire.errors import AlreadyExists, NotFound, PlaitError
 from plait.wire.quotas import quota_of
 

@@ -28,7 +28,7 @@ from gateways.kafka.schema import Api
 from gateways.kafka.schemas.sasl import SASL_AUTHENTICATE, SASL_HANDSHAKE
 from gateways.kafka.shared_partitions import SharedPartitions
 from node.broker import Broker, BrokerSession
-from node.structures.pacing import ITEMS_PER_CHECK, Pacer
+from node.broker.pacing import ITEMS_PER_CHECK, Pacer
 from plait.wire import Buffer
 from plait.wire.errors import LimitReached, PlaitError
 from plait.wire.quotas import quota_of

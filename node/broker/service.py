@@ -9,12 +9,12 @@ from typing import Any, Concatenate, ParamSpec, TypeVar
 from msgspec import Struct
 
 from cluster.catalogue.topics import Topic
+from node.broker.pacing import paced
 from node.broker.resolver import NameResolver
 from node.metadata.service import Metadata
 from node.replicas import Replicas
 from node.routing.rpc_client import RpcClient, is_transient
 from node.rpc.base import Rpc
-from node.structures.pacing import paced
 from plait.wire.batch import BatchLimits
 from replication.peers.peers import Peers
 from replication.runtime.environment import Clock, Download, ObjectStore, Tasks, no_download

@@ -18,6 +18,7 @@ from cluster.model.names import check_subscription_name, check_transaction_name
 from cluster.transactions.fences import LATE_MS
 from cluster.transactions.table import FENCED, TRANSACTION_MS_MIN, Decision, ProducerEpoch
 from node.broker.consume.offsets import check_positions
+from node.broker.pacing import paced
 from node.broker.results import TransactionInfo
 from node.broker.service import BrokerService, spawned
 from node.coordinator.offsets import ANY_SEEK, resolve_seek_epoch
@@ -34,7 +35,6 @@ from node.rpc.transactions import (
     TransactionalCommandRpc,
 )
 from node.state.commands import transactions
-from node.structures.pacing import paced
 from plait.wire.errors import NotFound, ProducerFenced, SettingInvalid, TransactionAborted
 
 

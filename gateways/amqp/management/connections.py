@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from gateways.amqp.management.call import Call, Json, one
 from gateways.amqp.management.listing import lazy_listing, listing, selector
 from node.broker.overview.results import ConnectionDetails
-from node.structures.pacing import paced
+from node.broker.pacing import paced
 from plait.wire.addresses import join_address
 
 DEFAULT_REASON = "Closed via management plugin"

@@ -13,7 +13,7 @@ from gateways.amqp.management.call import Call, Json
 from gateways.common.rabbitmq import accounts
 from gateways.common.rabbitmq.importer import Importer
 from node.broker.auth.permissions import UserPermissions
-from node.structures.pacing import paced
+from node.broker.pacing import paced
 from plait.rabbitmq_definitions import (
     parse_definitions,
 )

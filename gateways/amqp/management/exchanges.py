@@ -17,7 +17,7 @@ from gateways.amqp.management.call import Call, Json, Status, not_found, one, st
 from gateways.amqp.management.listing import lazy_listing, selector
 from gateways.amqp.scope import Scope
 from node.broker import BindingInfo, ExchangeInfo
-from node.structures.pacing import paced
+from node.broker.pacing import paced
 from plait.wire.errors import NotFound
 from plait.wire.native.requests.exchanges import POLICY_ALTERNATE_EXCHANGE
 

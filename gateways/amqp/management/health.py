@@ -8,7 +8,7 @@ from functools import partial
 from cluster.catalogue.machine import METADATA_GROUP
 from gateways.amqp.management import cluster
 from gateways.amqp.management.call import ROOT, Call, Status
-from node.structures.pacing import paced
+from node.broker.pacing import paced
 from plait.wire.errors import BadRequest
 
 _UNIT_DAYS = {"days": 1, "weeks": 7, "months": 30, "years": 365}

@@ -9,7 +9,7 @@ import msgspec
 
 from cluster.policies.patterns import check_pattern
 from gateways.amqp.management.call import ApiError, Call, Json
-from node.structures.pacing import ITEMS_PER_CHECK, paced
+from node.broker.pacing import ITEMS_PER_CHECK, paced
 from plait.wire.errors import BadRequest
 
 T = TypeVar("T")

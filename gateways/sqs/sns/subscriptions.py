@@ -32,7 +32,7 @@ from gateways.sqs.sns.resources import (
 )
 from node.broker.access.fanouts import DEAD_LETTER
 from node.broker.exchanges.admin import BindingInfo
-from node.structures.pacing import ITEMS_PER_CHECK
+from node.broker.pacing import ITEMS_PER_CHECK
 from plait.wire.errors import LimitReached, NotFound
 
 RAW = "RawMessageDelivery"

@@ -19,7 +19,7 @@ from node.broker.access.guard import GRANT_ADVICE, Guard, GuardedService
 from node.broker.admin.previews import Change
 from node.broker.audit import AuditedRequest
 from node.broker.facade import Broker
-from node.structures.pacing import paced
+from node.broker.pacing import paced
 from plait.wire.errors import SettingInvalid
 from replication.runtime.promise import Promise, resolved, spawn
 

@@ -18,6 +18,7 @@ from node.broker.catalogue_visibility import CatalogueVisibility
 from node.broker.consume.subscriptions import TopicSubscriptions
 from node.broker.overview.collector import ClusterOverview
 from node.broker.overview.stuck import MAY_DELAY, explain, explain_stats, with_purpose
+from node.broker.pacing import Pacer, paced
 from node.broker.quotas.admin import QuotaAdmin
 from node.broker.results import Stuck, SubscriptionInfo, TopicInfo
 from node.broker.service import BrokerContext, BrokerService, spawned
@@ -37,7 +38,6 @@ from node.rpc.partition import DescribeRpc, IdempotentCommandRpc, SettingsBarrie
 from node.rpc.redis.stream_groups import GroupBacklogsRpc
 from node.state.commands import usage
 from node.state.machine import QUEUE_SUBSCRIPTION
-from node.structures.pacing import Pacer, paced
 from plait.wire.errors import AlreadyExists, NotFound, OutcomeUnknown, PlaitError, Unavailable
 
 LIST_WAIT_MS = 2_000

@@ -9,6 +9,7 @@ from cluster.consumer_groups.limits import LIMITS
 from cluster.consumer_groups.membership import SESSION_MS_MAX
 from cluster.model.features import LEVEL_6, check_features
 from cluster.model.names import check_subscription_name
+from node.broker.pacing import ITEMS_PER_CHECK, Pacer
 from node.broker.service import BrokerService, spawned
 from node.coordinator.group_coordinator import Coordinator
 from node.coordinator.kafka.classic_coordinator import Caller, Joined, Synced
@@ -24,7 +25,6 @@ from node.rpc.kafka.classic_groups import (
     ReportGroupsRpc,
     SyncClassicRpc,
 )
-from node.structures.pacing import ITEMS_PER_CHECK, Pacer
 from plait.wire.errors import BadRequest, LimitReached, PlaitError, SettingInvalid
 from replication.runtime.promise import Promise, rejected
 

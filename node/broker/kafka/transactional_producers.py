@@ -28,6 +28,7 @@ from cluster.transactions.commands import (
 )
 from cluster.transactions.serials import epoch_of
 from cluster.transactions.table import EPOCH_MAX, STATES, ProducerEpoch, Transaction
+from node.broker.pacing import Pacer
 from node.broker.service import BrokerContext, BrokerService
 from node.broker.transactions import BrokerTransactions, TransactionKey
 from node.coordinator.group_coordinator import Coordinator
@@ -35,7 +36,6 @@ from node.coordinator.kafka.group_offsets import GroupOffset, encode_commits
 from node.coordinator.registry import coordinator_groups, coordinator_of
 from node.rpc.base import Rpc, no_replica_error
 from node.rpc.transactions import ExtendTransactionRpc, OpenOffsetsRpc
-from node.structures.pacing import Pacer
 from plait.wire.batch import BatchHeader
 from plait.wire.errors import NotLeader, SequenceOutOfOrder
 from replication.runtime.promise import Promise
