@@ -11,6 +11,7 @@ from cluster.catalogue.machine import METADATA_GROUP
 from cluster.catalogue.replica_plans import ReplicaPlans
 from cluster.model.move_commands import RequestMove
 from cluster.placement.leader_lookup import Leader
+from node.broker.pacing import Pacer
 from node.broker.service import BrokerContext, BrokerService, spawned
 from node.coordinator.registry import coordinator_of
 from node.metadata.quorum import Quorum
@@ -45,6 +46,9 @@ class Topology(BrokerService):
         self.skippable = context.metadata.outages.skippable
         self._groups = groups
         self._announcements = announcements
+
+    def pacer(self) -> Pacer:
+        return Pacer(self._clock)
 
     def refresh(self, name: str = "") -> Promise[None]:
         """Bring the local catalogue up to date."""

@@ -18,6 +18,7 @@ from cluster.model.names import check_subscription_name, check_transaction_name
 from cluster.transactions.fences import LATE_MS
 from cluster.transactions.table import FENCED, TRANSACTION_MS_MIN, Decision, ProducerEpoch
 from node.broker.consume.offsets import check_positions
+from node.broker.pacing import paced
 from node.broker.results import TransactionInfo
 from node.broker.service import BrokerService, spawned
 from node.coordinator.offsets import ANY_SEEK, resolve_seek_epoch
@@ -153,7 +154,7 @@ class BrokerTransactions(BrokerService):
         """List the unfinished transactions."""
         groups = coordinator_groups(self._catalogue)
         pending = [self._rpc.call(group, DescribeTransactionsRpc("")) for group in groups]
-        rows = [self._with_names(row) for each in pending for row in await each.wait()]
+        rows = [self._with_names(row) for each in pending async for row in paced(self._clock, await each.wait())]
         return sorted(rows, key=lambda row: row.name)
 
     @spawned("transaction")

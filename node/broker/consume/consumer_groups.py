@@ -10,6 +10,7 @@ from msgspec import Struct, convert
 from cluster.consumer_groups.membership import MEMBER_TOPICS_MAX, SESSION_MS_MAX, SESSION_MS_MIN, MemberAssignment
 from cluster.model.names import check_subscription_name
 from node.broker.consume.offsets import check_positions
+from node.broker.pacing import paced
 from node.broker.results import GroupInfo, GroupSummary
 from node.broker.service import BrokerService, spawned
 from node.coordinator.offsets import ANY_SEEK, resolve_seek_epoch
@@ -100,7 +101,7 @@ class ConsumerGroups(BrokerService):
         """List the consumer groups that have members. Fails if any coordinator partition is unavailable."""
         pending = [self._rpc.call(each, DescribeGroupsRpc("")) for each in coordinator_groups(self._catalogue)]
         found = [row for each in pending for row in await each.wait()]
-        for row in found:
+        async for row in paced(self._clock, found):
             row["topics"] = sorted(name for topic in row["topics"] if (name := self._name_of(topic)))
         return convert(sorted(found, key=lambda row: str(row["name"])), list[GroupSummary])
 
