@@ -42,6 +42,8 @@ CHUNK_BYTES = 1 << 20
 """Maximum payload bytes encoded per thread call."""
 CHUNK_ENTRIES = 1024
 """Maximum entries encoded per thread call. Kept small because encoding holds the GIL."""
+KEEP_PERCENT_MIN = 10
+"""Share of a WAL file's usual size below which large payloads are copied, because that costs little."""
 RETRY_MS = 1_000
 """Delay before retrying a flush on a full disk."""
 THREAD_QUEUE = "flush"
@@ -268,7 +270,7 @@ class Flusher:
             for entry in item.entries
             if len(entry.payload) >= settings.keep_wal_entry_bytes and is_needed(entry, item.keep_above, item.live)
         }
-        if sum(sizes.values()) * 100 < settings.wal_file_bytes * settings.keep_wal_percent:
+        if sum(sizes.values()) * 100 < settings.wal_file_bytes * KEEP_PERCENT_MIN:
             return set()
         new = self._new_segment()
         kept = await offload(

@@ -9,7 +9,7 @@ and uses the second copy of the WAL header.
 
 from __future__ import annotations
 
-from collections.abc import Container
+from collections.abc import Container, Mapping
 from contextlib import closing
 
 from msgspec import Struct
@@ -37,19 +37,26 @@ class KeptWal(Struct):
 
     name: str
     end: int
-    """The position of the first sector after the file's contents."""
+    """The position of the first sector after the file's blocks."""
     positions: Positions
 
 
-def find_payloads(disk: Disk, number: int, wanted: Container[tuple[int, int]], percent: int) -> KeptWal | None:
-    """Locate the payloads of the `wanted` (group, index) pairs in a full WAL file (blocking).
+def find_payloads(disk: Disk, number: int, wanted: Mapping[tuple[int, int], int], percent: int) -> KeptWal | None:
+    """Locate payloads in a closed WAL file (blocking). `wanted` has their sizes by (group, index).
 
-    Returns None if they fill less than `percent` of the file, or if it cannot be read.
+    Returns None if they fill less than `percent` of the file's blocks, or if it cannot be read.
     """
     name = wal.file_name(number)
     try:
+        with closing(disk.open(wal.file_name(number + 1))) as file:
+            successor = decode_file_header(file.pread(SECTOR_BYTES, 0))
+        if successor is None or successor.previous_number != number:
+            return None
+        size_bytes = successor.previous_end
+        if sum(wanted.values()) * 100 < size_bytes * percent:
+            return None
         with closing(disk.open(name)) as file:
-            positions, size_bytes = _scan(file, wanted), file.size()
+            positions = _scan(file, wanted)
     except OSError:
         return None
     if sum(length for _, _, length, _ in positions) * 100 < size_bytes * percent:

@@ -192,7 +192,7 @@ class SegmentFiles:
             points = self._index(handle, file, part)
         except OSError as error:
             raise CorruptEntries(part.position, f"the disk refuses: {error}", part.first_index, part.last_index)
-        entries: list[Entry] = read(PartReader(handle.pread, file.salt_seed, part, points))
+        entries: list[Entry] = read(PartReader(handle.pread, file.salt_seed, part, points, handle.pread_cached))
         return entries
 
     def _handle(self, number: int) -> File:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Callable
+from contextlib import suppress
 
 from replication.machine.interface import Entry
 from replication.runtime.crc import crc32c
@@ -13,6 +14,9 @@ from replication.storage.wal_format import POINTER, RECORD_BYTES, SECTOR_BYTES, 
 READ_BYTES_MIN = 64 * 1024
 READ_BYTES_MAX = 1 << 20
 """Maximum read-ahead size. A larger entry is still read in one call."""
+
+Read = Callable[[int, int], bytes]
+"""Takes a size and a position."""
 
 
 class CorruptEntries(Exception):
@@ -29,7 +33,11 @@ class CorruptEntries(Exception):
 class PartReader:
     """Reads one Raft group's section of an open segment file."""
 
-    def __init__(self, pread: Callable[[int, int], bytes], seed: int, part: Part, points: SparseIndex) -> None:
+    def __init__(
+        self, pread: Read, seed: int, part: Part, points: SparseIndex, pread_cached: Read | None = None
+    ) -> None:
+        self._pread_cached = pread_cached
+        self._requested_end = 0  # the payloads of the entries before this position were requested from the disk
         self._pread = pread
         self._seed = seed
         self._part = part
@@ -73,7 +81,10 @@ class PartReader:
                     at = position
                     if record_type == POINTER:  # only the payload's checksum verifies its position
                         at = min(UINT64.unpack(payload)[0], self._part.position)
-                        payload = self._wal_payload(at, length, index)
+                        cached = self._cached_payload(at, length)
+                        if cached is None:
+                            self._request_payloads(position, min(max_bytes, READ_BYTES_MAX))
+                        payload = cached or self._wal_payload(at, length, index)
                     if crc32c(payload) != payload_crc:
                         raise CorruptEntries(at, f"the payload of entry {index} is corrupt", index, index)
                     entries.append(Entry(index, term, kind, base_offset, record_count, payload))
@@ -91,6 +102,33 @@ class PartReader:
         if row is None or row[3] != self._part.group or row[4] <= previous_index:
             raise self._corruption(position, "an entry is damaged", previous_index)
         return row
+
+    def _cached_payload(self, position: int, size_bytes: int) -> memoryview | None:
+        if self._pread_cached is not None and size_bytes < READ_BYTES_MIN:
+            with suppress(OSError):
+                return memoryview(self._pread_cached(size_bytes, position))
+        return None
+
+    def _request_payloads(self, position: int, max_bytes: int) -> None:
+        """Make the disk fetch the payloads of the entries from `position` in parallel.
+
+        They lie between those of other groups, so each would otherwise cost a round trip to the disk. On Linux, a
+        read that must not wait still starts to fill the page cache.
+        """
+        if self._pread_cached is None or position < self._requested_end:
+            return
+        with suppress(CorruptEntries):  # reported when the read gets there
+            while position < self._part.end and max_bytes > 0:
+                record_type, *_, length, _ = self._row(position, 0)
+                position += RECORD_BYTES
+                if record_type == POINTER:
+                    (at,) = UINT64.unpack(self._bytes(position, UINT64.size, 0))
+                    self._cached_payload(min(at, self._part.position), length)
+                    position += UINT64.size
+                else:
+                    position += length
+                max_bytes -= length
+        self._requested_end = position
 
     def _wal_payload(self, position: int, size_bytes: int, index: int) -> memoryview:
         """Read a payload from the file's WAL blocks, which lie before all parts."""

@@ -43,6 +43,7 @@ class NewSegment:
         except OSError:
             return False
         self._file = disk.open(self._name)
+        self._file.truncate(kept.end)  # a file that was closed early has unused space
         self._writer = SegmentWriter(self._file, self.number, self.salt, self._settings.segment_index_bytes, kept)
         return True
 

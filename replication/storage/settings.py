@@ -27,10 +27,13 @@ class StorageSettings:
     """Idle time before the WAL writes an empty block that tells recovery all earlier blocks were synced."""
     segment_own_bytes: int = 4 * MEBIBYTE
     """A group with at least this many bytes in a flush gets its own segment file."""
-    keep_wal_entry_bytes: int = 64 * 1024
+    keep_wal_entry_bytes: int = 12 * 1024
     """Size from which a payload may stay in its WAL file. Reading smaller ones from there takes too many seeks."""
-    keep_wal_percent: int = 80
-    """Share of a WAL file that such payloads must fill, and still be needed, for the file to become a segment."""
+    keep_wal_percent: int = 70
+    """Share of a WAL file's blocks that such payloads must fill, and still be needed, for it to become a segment.
+
+    Padding takes up to a quarter of a block that has one such payload.
+    """
     split_after_ms: int = 60_000
     """Time for which the groups in such a file may outlive each other before the remaining ones are copied."""
     segment_index_bytes: int = 64 * 1024

@@ -51,6 +51,8 @@ SMALL_BLOCK_BYTES = 32 * 1024
 the file system has no metadata to update.
 """
 _ZEROS_AHEAD = memoryview(bytes(256 * 1024))
+NO_ZEROS_BYTES = 64 * 1024
+"""Distance after a block of large payloads within which no zeros are written. They would double its cost."""
 DEFERRED_BYTES_MAX = 16 * 1024
 """Size of the deferred appends at which they are written without waiting for another append."""
 SMALL_FILE_BYTES = 1 << 20
@@ -143,7 +145,7 @@ class Wal:
         self._idle = False  # whether `run` is waiting, so that a turn may start a write
         self._writing = False  # whether a write is in flight or deferred to the end of the turn
         self._written_ns = 0
-        self._written_end = 0  # the file was written, with blocks or zeros, up to this position
+        self._zeros_from = 0  # only a block that ends after this position is followed by zeros
         self._sealed = True  # no block needs a seal yet
         self._file: File | None = None
         self._header = next_header
@@ -432,9 +434,11 @@ class Wal:
         )
         parts = encode_block(header, self._seed, table, echo, payloads)
         end = header.end
-        if self._written_end < end < self._position + SMALL_BLOCK_BYTES:
-            self._written_end = max(end, min(end + len(_ZEROS_AHEAD), self._size_bytes))
-            parts.append(_ZEROS_AHEAD[: self._written_end - end])
+        if payload_bytes >= max(records, 1) * self._settings.keep_wal_entry_bytes:
+            self._zeros_from = max(self._zeros_from, end + NO_ZEROS_BYTES)
+        if self._zeros_from < end < self._position + SMALL_BLOCK_BYTES:
+            self._zeros_from = max(end, min(end + len(_ZEROS_AHEAD), self._size_bytes))
+            parts.append(_ZEROS_AHEAD[: self._zeros_from - end])
         assert self._file is not None, "no WAL file is open"
         self.sync_began_ns = self._environment.clock.monotonic_ns()
         return header, partial(_write_and_sync, self._file, parts, self._position)
@@ -500,7 +504,7 @@ class Wal:
             self._spare = None
             self._spare_taken.set()
         self._seed = header.seed
-        self._position, self._entries, self._written_end = FIRST_BLOCK, 0, 0
+        self._position, self._entries, self._zeros_from = FIRST_BLOCK, 0, 0
         parts = self._first_parts(first) if first is not None else []
         start = partial(self._start_file, header, min_bytes, spare, parts)
         self._file, self._size_bytes = await self._environment.tasks.offload("wal", start)

@@ -10,6 +10,7 @@ import pytest
 import trio
 
 from plait.wire.errors import StorageDamaged
+from tests.sim.disk import SimFile
 from tests.sim.faults import Fault, FaultKind, OperationKind, PlannedFaults
 from tests.unit.replication.storage.damage_helpers import place_of, rot
 from tests.unit.replication.storage.world import (
@@ -85,7 +86,7 @@ async def test_large_payloads_are_written_once(autojump_clock):
     assert "000000000001.wal" not in disk.list("wal")
     async with opened(killed(disk), SETTINGS) as store:
         await assert_whole(store)
-        assert store.statistics().segment_bytes >= FILE_BYTES
+        assert store.statistics().segment_bytes >= FILE_BYTES - LARGE_BYTES
         assert all(store.log(group).statistics().segment_bytes > 4 * LARGE_BYTES for group in GROUPS)
 
 
@@ -94,7 +95,7 @@ async def test_payloads_are_copied(reason, monkeypatch, autojump_clock):
     def refuse(source, target):
         raise OSError(errno.EPERM, "operation not permitted")
 
-    disk, size_bytes = new_disk(), 60_000 if reason == "small payloads" else LARGE_BYTES
+    disk, size_bytes = new_disk(), 12_000 if reason == "small payloads" else LARGE_BYTES
     if reason == "no hard links":
         monkeypatch.setattr(disk, "link", refuse)
     async with (opened if reason == "an older feature level" else keeping)(disk, SETTINGS) as store:
@@ -163,3 +164,47 @@ async def test_groups_that_outlive_another_get_their_own_files(low_space_bytes, 
         await delete(store, 2)
         await store.clean()
         assert (store.statistics().segment_files, written) == (1, [])
+
+
+@pytest.mark.parametrize("size_bytes", [15_000, 16_000, 16_383])
+async def test_java_batches_reach_the_disk_once(size_bytes, autojump_clock):
+    disk, operations = new_disk(), []
+    async with keeping(disk) as store:
+        log = store.create(1)
+        disk.before = operations.append
+        while store.statistics().flushes < 4:
+            await append(log, [batch(log.last_index + 1, size_bytes)])
+    written_bytes = sum(each.size_bytes for each in operations if each.kind is OperationKind.WRITE)
+    assert written_bytes <= 1.4 * log.last_index * size_bytes
+
+
+async def test_file_that_is_closed_early_is_kept_without_its_unused_space(autojump_clock):
+    disk = new_disk()
+    written = count_segment_writes(disk)
+    async with keeping(disk) as store:
+        log = store.create(1)
+        await append(log, [entry_of(1, index) for index in range(1, 6)])
+        await log.snapshot_now()
+    assert sum(written) < FILE_BYTES // 100
+    (name,) = disk.list("segments")
+    assert len(disk.content(f"segments/{name}")) < 5 * LARGE_BYTES
+    async with opened(killed(disk), SETTINGS) as store:
+        await assert_whole(store, (1,))
+
+
+async def test_read_requests_all_payloads_before_it_waits_for_one(monkeypatch, autojump_clock):
+    def miss(file, size_bytes, position):
+        requested.add(position)
+        raise BlockingIOError
+
+    def before(operation):
+        if operation.size_bytes == 16_000:
+            requested_at_read.append(len(requested))
+
+    disk, requested, requested_at_read = new_disk(), set(), []
+    async with keeping(disk) as store:
+        await fill(store, 16_000)
+        monkeypatch.setattr(SimFile, "pread_cached", miss)
+        disk.before = before
+        await store.log(1).read(1, 8 * 16_000)
+    assert requested_at_read == [8] * 8
