@@ -33,7 +33,7 @@ from cluster.model.commands import (
     ResizeTopic,
 )
 from cluster.model.definition_commands import ChangeClusterSettings, Definition
-from cluster.model.features import FEATURES, LEVEL_7
+from cluster.model.features import FEATURES, LEVEL_7, LEVEL_9
 from cluster.model.nodes import Node as ClusterNode
 from cluster.model.redis_key_commands import KeyCommand, RewindTime
 from cluster.model.subscription_commands import SubscriptionCommand
@@ -404,6 +404,11 @@ class Node:
 
     # assembly
 
+    def _background_delay_ms(self) -> int | None:
+        """Older leaders do not say when a commit waits for their snapshot, so the budget needs LEVEL_9."""
+        catalogue = self.metadata.catalogue
+        return catalogue.settings.background_delay_ms if catalogue.features >= LEVEL_9 else None
+
     async def _open_catalogue(self) -> None:
         settings, environment, identity = self._settings, self._environment, self._identity.identity
         founders = dict(identity.founders)
@@ -412,6 +417,8 @@ class Node:
         self.health.metadata = metadata
         self.clock_monitor.voters = self._other_hosts
         self.store.keep_wal_files(lambda: metadata.catalogue.features_used >= LEVEL_7)
+        self.store.throttle.share_disk(settings.shard.count)
+        self.store.throttle.delay_ms = self._background_delay_ms
         self.groups = GroupRegistry(
             environment,
             self.host,
@@ -602,6 +609,7 @@ class Node:
             self.metadata.leader_hints,
             topic=lambda name: catalogue.topic(name),
             is_deleted=catalogue.group_is_deleted,
+            throttle=self.store.throttle,
             cluster_settings=lambda: catalogue.settings,
             features=lambda: catalogue.features,
             catalogue_version=lambda: catalogue.version,

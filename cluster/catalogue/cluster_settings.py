@@ -12,7 +12,7 @@ from difflib import get_close_matches
 from typing import Any
 
 from cluster.admission.limits import IN_FLIGHT_BYTES, IN_FLIGHT_PUBLISHES, NODE_IN_FLIGHT_BYTES, PartitionLimits
-from cluster.model.features import LEVEL_3, LEVEL_7
+from cluster.model.features import LEVEL_3, LEVEL_7, LEVEL_9
 from cluster.model.topic_settings import (
     LEASE_MS_MAX,
     LEASE_MS_MIN,
@@ -38,6 +38,8 @@ MOVES_MAX = 1_024
 MOVE_BYTES_PER_S_DEFAULT = 64 * 1_048_576
 """Default rate at which each node sends data to new replicas."""
 MOVE_BYTES_PER_S_MIN = 65_536
+BACKGROUND_DELAY_MS_DEFAULT = 10
+BACKGROUND_DELAY_MS_MAX = 1_000
 MEMORY_PERCENT_DEFAULT = 60
 """Default percentage of machine memory at which a node refuses publishes."""
 MEMORY_PERCENT_MIN = 5
@@ -123,7 +125,14 @@ class ClusterSettings:
         MOVE_BYTES_PER_S_DEFAULT,
         IntegerCheck(MOVE_BYTES_PER_S_MIN, QUANTITY_MAX, "bytes per second", optional=True),
         "bytes per second",
-        "Rate limit per node for copying data to new replicas; existing replicas are not throttled",
+        "Rate limit per node for copying data to new replicas",
+    )
+    background_delay_ms: int | None = _setting(
+        BACKGROUND_DELAY_MS_DEFAULT,
+        IntegerCheck(1, BACKGROUND_DELAY_MS_MAX, "milliseconds", optional=True),
+        "milliseconds",
+        "Delay that a host's flushes, compaction, scrubbing, moves and catch-up may add to a disk write",
+        since=LEVEL_9,
     )
     memory_percent: int = _number(
         MEMORY_PERCENT_DEFAULT,

@@ -31,6 +31,7 @@ from replication.machine.interface import Entry
 from replication.runtime.actor import Actor, ActorTasks, Host
 from replication.runtime.environment import Clock, ObjectStore, Tasks
 from replication.runtime.promise import Promise, rejected
+from replication.storage.throttle import Throttle
 
 
 async def _no_dead_letters(_: Topic) -> bool:
@@ -113,6 +114,8 @@ class PartitionContext:
     """Requests a partition's end offset, as a `Located`, from the leader of its Raft group."""
     on_leadership: Callable[[Group, bool], None] = lambda group, leads: None
     """Called after each role change with whether this node serves the Raft group as leader."""
+    throttle: Throttle | None = None
+    """The disk budget of compaction."""
     compaction_lock: trio.Lock = field(default_factory=trio.Lock)
     """Limits compaction to one partition per node at a time."""
     delete: Callable[[Topic], Promise[Any]] = lambda topic: rejected(Unavailable("there is no catalogue"))

@@ -232,7 +232,7 @@ class LearnerTracker:
         for replica, target in list(self._targets.items()):
             follower = known[replica]
             self._targets[replica] = target = _next_target(follower, target)
-            if follower.index >= target:
+            if follower.index >= target and follower.caught_up:
                 del self._targets[replica]
                 self._caught_up[replica] = None
 

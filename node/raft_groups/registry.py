@@ -27,9 +27,9 @@ from replication.raft.settings import RaftSettings
 from replication.runtime.actor import Host
 from replication.runtime.environment import Environment
 from replication.snapshots.receiver import SnapshotTransfers
-from replication.snapshots.throttle import Throttle
 from replication.storage.log import GroupLog
 from replication.storage.store import Store
+from replication.storage.throttle import RateLimiter
 
 INITIAL_REPLICA = 0
 """Placeholder id for the replica that this node was assigned when the group was created."""
@@ -65,8 +65,10 @@ class GroupRegistry:
         self._host = host
         self._store = store
         self._settings = settings
+        self._partition_settings = replace(settings, paces_catch_up=True)
         self._peers = peers
-        self.throttle = Throttle(environment.clock, move_bytes_per_s)
+        self.throttle = store.throttle
+        self.throttle.rate = RateLimiter(move_bytes_per_s)
         self.snapshots = SnapshotTransfers(
             environment,
             peers,
@@ -122,6 +124,7 @@ class GroupRegistry:
         the leader if there is none.
         """
         environment = self._environment
+        settings = self._settings if isinstance(machine, CommandReplica) else self._partition_settings
         opened = Group(
             self._host,
             group,
@@ -133,7 +136,7 @@ class GroupRegistry:
             self._peers,
             self.snapshots,
             # Clients of every node wait until their own node has applied a change of the catalogue.
-            replace(self._settings, pushes_commit=True) if group == METADATA_GROUP else self._settings,
+            replace(settings, pushes_commit=True) if group == METADATA_GROUP else settings,
             self.leadership_log.on_role_change,
             self.throttle,
             essential=isinstance(machine, CommandReplica),

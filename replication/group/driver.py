@@ -14,6 +14,7 @@ import structlog
 
 from plait.wire.errors import NotLeader, PlaitError, StorageDamaged, StorageFull, Unavailable
 from replication.group.apply_gate import ApplyGate
+from replication.group.catch_up import CatchUp
 from replication.group.pending_requests import PendingRequests
 from replication.group.replica_log import ReplicaLog
 from replication.group.transport import GroupTransport, Links
@@ -35,6 +36,7 @@ from replication.machine.time_slice import TimeSlice
 from replication.raft.core import RaftCore
 from replication.raft.envelope import unwrap, wrap, wrap_incrementally
 from replication.raft.follower_lag import FollowerStatus, followers, lagging
+from replication.raft.leader import is_needed
 from replication.raft.log import Vote
 from replication.raft.membership import Membership, decode_membership
 from replication.raft.messages import Append, Message, SnapshotOffer, TimeoutNow
@@ -45,10 +47,9 @@ from replication.raft.settings import RaftSettings
 from replication.runtime.actor import Actor, ActorTasks, Host
 from replication.runtime.environment import Tasks
 from replication.runtime.promise import Promise, rejected
-from replication.snapshots.throttle import Throttle
 from replication.storage.damage import WAL_CLOSED, Damage, StorageFailed
-from replication.storage.entry_batch import payload_bytes_of
 from replication.storage.log import GroupLog, HardState
+from replication.storage.throttle import Throttle
 
 _logger = structlog.get_logger("plait.replication")
 
@@ -84,6 +85,9 @@ class SnapshotFetcher(Protocol):
         PlaitError and leaves the log unchanged.
         """
 
+    def hurry(self, node_id: int) -> None:
+        """Exempt the transfers to a node from the disk budget for a while."""
+
 
 _NEVER_NS = 1 << 63
 _TICK = object()
@@ -114,7 +118,7 @@ class Group(Actor):
     ) -> None:
         """Create a replica. `links` and `snapshots` may be None if the group will never have other members.
 
-        `observer` is notified of role changes. `throttle` limits catch-up traffic to replicas being added. The
+        `observer` is notified of role changes. `throttle` limits the traffic to followers that catch up. The
         elections of an `essential` group, such as the catalogue, never wait for those of other groups.
         """
         super().__init__(host, f"group/{group}")
@@ -134,7 +138,8 @@ class Group(Actor):
         self._snapshots = snapshots
         self._settings = settings or RaftSettings()
         self._observer = observer
-        self._throttle = throttle
+        self._throttle = throttle or Throttle(host.clock)
+        self._loader: CatchUp | None = None
         self._gate = gate or ApplyGate()
         self._retired = False  # the node is shutting down, so the replica must not become leader
         self._raft_log = ReplicaLog(log, self._on_synced)
@@ -434,7 +439,10 @@ class Group(Actor):
         has_tick = False
         for message in messages:
             if type(message) is Append:
-                core.step(now_ns, message)
+                # A slow disk must not fill the memory. The leader sends dropped entries again.
+                is_behind = message.commit > core.stable_index and not self._transport.essential
+                if not (is_behind and self._throttle.is_backlogged()):
+                    core.step(now_ns, message)
                 continue
             self._apply_deferred = False
             if message is _TICK:
@@ -456,6 +464,8 @@ class Group(Actor):
                 self._dispatch_output(core)
                 self._report_role(core)
         self._pending.poll(core, self.applied_index)
+        if self._loader is not None and self._loader.steps:
+            self._loader.poll()
         self._set_alarm()
 
     def _on_node_down(self, core: RaftCore, now_ns: int, node_id: int) -> None:
@@ -539,6 +549,8 @@ class Group(Actor):
             self._transport.update_members(output.membership)
         for message in output.messages:
             self._transport.send(message)
+            if type(message) is SnapshotOffer:
+                self._hurry_if_needed(core, message)
         for replica, first_index in output.to_load:
             self._tasks.spawn(f"{self.name}/load", self._load_entries, replica, first_index)
         if output.install is not None:
@@ -665,18 +677,18 @@ class Group(Actor):
             self.fence(_write_failure(error))
 
     async def _load_entries(self, replica: int, first_index: int) -> None:
-        """Read entries from disk for a follower, throttled if the follower is being added."""
-        throttle = self._throttle if self.is_throttled(replica) else None
-        chunk_bytes = self._settings.append_bytes
-        if throttle is not None:
-            chunk_bytes = throttle.rate.chunk_bytes(chunk_bytes)
-        try:
-            entries = await self._log.read(first_index, chunk_bytes)
-        except StorageDamaged:
-            entries = []  # the log has already reported the damage
-        if throttle is not None and not await throttle.acquire((self.group, replica), payload_bytes_of(entries)):
-            return  # a duplicate request is already waiting
-        self._call_core(RaftCore.loaded, replica, first_index, entries)
+        assert self.core is not None, "the group is not open"
+        self._loader = self._loader or CatchUp(self.group, self.core, self._log, self._throttle)
+        await self._loader.load(
+            replica, first_index, partial(self._call_core, RaftCore.loaded, replica, first_index)
+        )
+
+    def _hurry_if_needed(self, core: RaftCore, offer: SnapshotOffer) -> None:
+        progress = core.progress.get(offer.target)
+        if self._snapshots is None or progress is None or self._throttle.delay_ms() is None:
+            return
+        if self._transport.essential or is_needed(core, progress):
+            self._snapshots.hurry(progress.node)
 
     async def _catch_up(self) -> None:
         """Apply committed entries that are not in memory."""

@@ -1,6 +1,7 @@
 """Follower lag as seen by the leader, for reporting under-replicated partitions.
 
-A healthy follower is caught up if it has all committed entries or recently acknowledged new ones.
+A healthy follower is caught up if it has all committed entries or recently acknowledged new ones, unless
+it is still far behind.
 """
 
 from __future__ import annotations
@@ -59,4 +60,6 @@ def _caught_up(core: RaftCore, progress: Progress, now_ns: int) -> bool:
         or progress.mode in (ReplicationMode.LOST, ReplicationMode.SNAPSHOT)
     ):
         return False
+    if progress.is_far_behind:
+        return progress.match >= core.commit
     return progress.match >= core.commit or now_ns - progress.acked_ns <= CAUGHT_UP_MS * NS_PER_MS

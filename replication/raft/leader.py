@@ -32,6 +32,10 @@ if TYPE_CHECKING:
 
 THROTTLE_LAG_ENTRIES = 64
 """Catch-up throttling stops when a new replica is fewer than this many entries behind."""
+FAR_BEHIND_BYTES = 128 * 1024
+"""A follower that has missed less gets it at once."""
+SILENT_BEATS = 2
+"""Heartbeat intervals without a response after which the leader no longer counts on a follower for commits."""
 QUORUM_SLOW_PERIODS = 6
 """Multiple of `slow_ms` after which a silent follower on a live node has failed, and leaves the quorum."""
 RESEND_BYTES = 2 << 20
@@ -340,6 +344,10 @@ def _send_log(
         batch: Sequence[Entry] | None = ()
         if progress.next <= last_index:
             batch = _cached_batch(core, progress.next, batches) if not _is_throttled(core, progress) else None
+            if progress.was_paused and settings.paces_catch_up:
+                _update_lag(core, progress, batch)
+                if progress.is_far_behind and not is_needed(core, progress):
+                    batch = None
         elif not progress.needs_probe:
             return
         if batch is None:
@@ -350,6 +358,32 @@ def _send_log(
         _append_to(core, now_ns, progress, batch)
         if progress.next > last_index:
             return
+
+
+def _update_lag(core: RaftCore, progress: Progress, batch: Sequence[Entry] | None) -> None:
+    """Note whether a follower is far behind. `batch` has its next entries, if they are in memory."""
+    if not progress.is_far_behind:
+        progress.behind_since_ns = core.now_ns
+    is_large = batch is None or payload_bytes_of(batch) >= FAR_BEHIND_BYTES
+    progress.is_far_behind = is_large and progress.next <= core.commit
+    progress.was_paused = progress.is_far_behind or progress.mode is ReplicationMode.PROBE
+
+
+def is_needed(core: RaftCore, follower: Progress) -> bool:
+    """Return whether commits or a leadership transfer wait for this follower to catch up."""
+
+    def keeps_up(voter: int) -> bool:
+        progress = core.progress.get(voter)
+        if progress is None:
+            return voter == core.replica
+        if progress is follower or progress.node in core.down or progress.silent_beats >= SILENT_BEATS:
+            return False
+        is_behind = progress.is_far_behind and progress.match < core.commit
+        return progress.mode is ReplicationMode.REPLICATE and not is_behind
+
+    if core.transferring_to == follower.replica:
+        return True
+    return core.membership.is_voter(follower.replica) and not has_quorum(core.membership.voter_sets(), keeps_up)
 
 
 def _is_throttled(core: RaftCore, progress: Progress) -> bool:

@@ -24,10 +24,12 @@ class Progress:
     __slots__ = (
         "acked_ns",
         "asleep",
+        "behind_since_ns",
         "confirmed_sequence",
         "damaged",
         "damaged_until",
         "heard_ns",
+        "is_far_behind",
         "loading",
         "match",
         "mode",
@@ -43,6 +45,7 @@ class Progress:
         "sent_commit",
         "sequence",
         "silent_beats",
+        "was_paused",
         "window",
         "window_bytes",
     )
@@ -74,6 +77,11 @@ class Progress:
         """Whether to send an Append even without new entries, to check where the follower's log matches."""
         self.loading = False
         """Whether entries for this follower are being read from disk."""
+        self.was_paused = True
+        """Whether the follower has yet to reach the end of the log since it was in PROBE or SNAPSHOT."""
+        self.is_far_behind = False
+        """Whether it has missed so much that its catch-up is background work."""
+        self.behind_since_ns = 0
         self.heard_ns = now_ns
         self.silent_beats = 0
         """Heartbeat intervals without a response. Unlike time, these do not pass while the leader stalls."""
@@ -144,6 +152,7 @@ class Progress:
 
     def _pause(self) -> None:
         self._empty_window()
+        self.was_paused = True
         self.paused_sequence = self.sequence
         self.probed_ns = None
         self.probe_bytes = 0

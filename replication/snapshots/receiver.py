@@ -11,9 +11,11 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
+from itertools import takewhile
 from typing import Any, Protocol
 
 import trio
+from msgspec import Struct
 
 from plait.wire.errors import OutcomeUnknown, Overloaded, PlaitError, Unavailable
 from replication.machine.interface import Entry, PrepareRestore
@@ -31,10 +33,11 @@ from replication.snapshots.protocol import (
     parse_state_header,
 )
 from replication.snapshots.sender import SnapshotSender
-from replication.snapshots.throttle import Throttle
 from replication.storage.damage import InstallRefused, StorageFailed
 from replication.storage.log import GroupLog
 from replication.storage.snapshot_install import SnapshotInstall
+from replication.storage.step_size import next_boost
+from replication.storage.throttle import HURRY_NS, Throttle
 
 FIRST_OFFSET = -(1 << 63)
 SKIPS_MAX = 64
@@ -43,6 +46,16 @@ RESTARTS_MAX = 8
 """Maximum restarts of a transfer because the sender took a newer snapshot."""
 PARTIALS_MAX = 16
 """Maximum partial downloads kept in memory for resuming."""
+ROUND_MEMORY_NS = 60_000_000_000
+"""A transfer that begins this soon after the replica's last one belongs to the same catch-up."""
+
+
+class _Round(Struct, frozen=True):
+    """A completed transfer."""
+
+    entries: int
+    boost: int
+    ended_ns: int
 
 
 class Peers(Protocol):
@@ -78,7 +91,10 @@ class SnapshotTransfers:
         throttle = throttle or Throttle(environment.clock)
         settings = settings or TransferSettings()
         self.counters = TransferCounters()
-        self._sender = SnapshotSender(environment, log_of, settings, self.counters, throttle.rate, is_throttled)
+        self._sender = SnapshotSender(environment, log_of, settings, self.counters, throttle, is_throttled)
+        self._throttle = throttle
+        self._hurried_ns: dict[int, int] = {}  # by node
+        self._rounds: dict[int, _Round] = {}  # by log, oldest first
         self._peers = peers
         self._clock = environment.clock
         self._group_of = group_of
@@ -88,6 +104,15 @@ class SnapshotTransfers:
         self._new_replica_slots = trio.CapacityLimiter(settings.transfers_max)
         self._partials: dict[GroupLog, PartialState] = {}  # from failed and running transfers
         peers.serve(CHANNEL, self._sender.serve)
+
+    def hurry(self, node_id: int) -> None:
+        """Exempt the transfers of this node and another from the disk budget for a while."""
+        self._throttle.hurry()
+        now_ns = self._clock.monotonic_ns()
+        last_ns = self._hurried_ns.get(node_id)
+        if last_ns is None or now_ns - last_ns >= HURRY_NS // 4:
+            self._hurried_ns[node_id] = now_ns
+            self._peers.call(node_id, CHANNEL, ["hurry"], (), self._settings.timeout_ms)
 
     async def fetch(
         self,
@@ -108,8 +133,10 @@ class SnapshotTransfers:
         slots = self._slots if log.last_index else self._new_replica_slots
         if slots.statistics().tasks_waiting >= self._settings.waiting_max:
             raise Overloaded("too many snapshots are being fetched; nothing was done; try again")
+        missing_entries = offer.index - agreed_index
+        boost = self._boost(log, missing_entries)
         async with slots:
-            transfer = _Download(self, log, node_id, self._group_of(log), agreed_index, prepare)
+            transfer = _Download(self, log, node_id, self._group_of(log), agreed_index, prepare, boost)
             try:
                 result = await transfer.run(offer.index)
             except (InstallRefused, StorageFailed) as error:  # after StorageFailed, the store stops the node
@@ -119,7 +146,17 @@ class SnapshotTransfers:
                 self.counters.failed += 1
                 raise
             self.counters.received += 1
+            self._rounds.pop(log.group, None)
+            self._rounds[log.group] = _Round(missing_entries, boost, self._clock.monotonic_ns())
             return result
+
+    def _boost(self, log: GroupLog, missing_entries: int) -> int:
+        """Return the factor for a transfer's steps. It grows if the last one left the replica as far behind."""
+        expired_ns = self._clock.monotonic_ns() - ROUND_MEMORY_NS
+        for number in list(takewhile(lambda each: self._rounds[each].ended_ns < expired_ns, self._rounds)):
+            del self._rounds[number]
+        last = self._rounds.get(log.group)
+        return 1 if last is None else next_boost(last.boost, last.entries, missing_entries)
 
 
 class _Download:
@@ -133,7 +170,9 @@ class _Download:
         group: int,
         agreed_index: int,
         prepare: PrepareRestore | None,
+        boost: int,
     ) -> None:
+        self._boost = boost
         self._peers = transfers._peers
         self._clock = transfers._clock
         self._settings = transfers._settings
@@ -152,6 +191,7 @@ class _Download:
             if state.index < index:
                 raise Unavailable(f"node {self._node_id} has no snapshot at or after index {index}; try again")
             install = self._log.begin_install(state.index, state.term, self._agreed_index)
+            install.job.boost = self._boost
             moved_to = await self._fetch_entries(install)
             if moved_to is None:
                 return await self._commit(install, state)

@@ -11,7 +11,7 @@ from msgspec import Struct
 from plait.wire.errors import BadRequest, NotFound, PlaitError, Unavailable
 from replication.machine.interface import Entry, Range
 from replication.runtime.environment import NS_PER_MS, Environment
-from replication.runtime.promise import Promise, rejected
+from replication.runtime.promise import Promise, rejected, resolved
 from replication.snapshots.protocol import (
     Response,
     TransferCounters,
@@ -20,9 +20,10 @@ from replication.snapshots.protocol import (
     encode_entries,
     parse_ranges,
 )
-from replication.snapshots.throttle import RateLimiter
 from replication.storage.damage import StorageFailed
+from replication.storage.entry_batch import payload_bytes_of
 from replication.storage.log import GroupLog
+from replication.storage.throttle import TRANSFER_LOAD_PERCENT, Job, Throttle
 
 
 class _Upload(Struct):
@@ -52,11 +53,12 @@ class SnapshotSender:
         log_of: Callable[[int], GroupLog | None],
         settings: TransferSettings,
         counters: TransferCounters,
-        rate: RateLimiter,
+        throttle: Throttle,
         is_throttled: Callable[[int, int], bool],
     ) -> None:
-        """`rate` limits the traffic to replicas for which `is_throttled(group, node)` is true."""
-        self._rate = rate
+        """`throttle.rate` limits the traffic to replicas for which `is_throttled(group, node)` is true."""
+        self._throttle = throttle
+        self._rate = throttle.rate
         self._is_throttled = is_throttled
         self._clock = environment.clock
         self._tasks = environment.tasks
@@ -70,7 +72,7 @@ class SnapshotSender:
         self._uploads: dict[tuple[int, int], _Upload] = {}
 
     def serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
-        """Handle a "state" or "entries" request from another node."""
+        """Handle a "state", "entries" or "hurry" request from another node."""
         match head:
             case ["state", int(group), int(index), int(position), int(size)] if min(position, size) >= 0:
                 size = min(size, self._settings.chunk_bytes)
@@ -80,6 +82,9 @@ class SnapshotSender:
                 if self._is_throttled(group, node):
                     size = self._rate.chunk_bytes(size)
                 work = partial(self._read_entries, index, offset, size, parse_ranges(skip))
+            case ["hurry"]:
+                self._throttle.hurry()
+                return resolved(([], ()))
             case _:
                 return rejected(BadRequest("malformed snapshot request"))
         promise: Promise[Response] = Promise()
@@ -192,8 +197,17 @@ class SnapshotSender:
         entries: list[Entry] = []
         since_ns = self._clock.monotonic_ns()
         budget_ns = self._settings.timeout_ms * NS_PER_MS // 4
-        while not entries and next_offset is not None:
-            entries, next_offset = await log.read_live_chunk(next_offset, size_bytes, skip)
+        job = Job(self._throttle, TRANSFER_LOAD_PERCENT, self._throttle.is_hurried)
+        while next_offset is not None:
+            step_bytes = min(size_bytes, job.read_bytes)
+            began_ns = self._clock.monotonic_ns()
+            found, next_offset = await log.read_live_chunk(next_offset, step_bytes, skip)
+            job.record_read(found, began_ns)
+            entries += found
+            is_last_step = step_bytes == size_bytes
+            size_bytes -= payload_bytes_of(found)
+            if entries and (is_last_step or size_bytes <= 0):
+                break
             if self._clock.monotonic_ns() - since_ns > budget_ns:
                 break
         if next_offset is None:

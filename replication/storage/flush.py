@@ -33,6 +33,7 @@ from replication.storage.settings import StorageSettings
 from replication.storage.snapshot_install import InstallCoordinator, SnapshotInstall
 from replication.storage.snapshot_schedule import SnapshotSchedule
 from replication.storage.snapshots import SnapshotFiles, SnapshotRow, TruncatedRange
+from replication.storage.throttle import FLUSH_LOAD_PERCENT, Job, Throttle
 from replication.storage.wal import FOLDER as WAL_FOLDER
 from replication.storage.wal import Wal
 
@@ -93,7 +94,9 @@ class Flusher:
         touched: dict[int, dict[int, GroupLog]],
         free_space: Callable[[], bool],
         save_manifest: Callable[[], Awaitable[None]],
+        throttle: Throttle,
     ) -> None:
+        self._throttle = throttle
         self._environment = environment
         self._settings = settings
         self._wal = wal
@@ -283,7 +286,12 @@ class Flusher:
         return groups
 
     def _new_segment(self) -> NewSegment:
-        return NewSegment(self._environment, self._settings, self._segment_files, THREAD_QUEUE)
+        job = Job(self._throttle, FLUSH_LOAD_PERCENT, self._is_urgent)
+        return NewSegment(self._environment, self._settings, self._segment_files, THREAD_QUEUE, job)
+
+    def _is_urgent(self) -> bool:
+        is_behind = len(self.full) >= self._settings.wal_files_waiting_max
+        return is_behind or self._throttle.is_low_on_space() or self._throttle.is_hurried()
 
     async def _write_file(
         self, new: NewSegment, items: list[GroupCapture], through: int, written: list[int]
@@ -292,6 +300,7 @@ class Flusher:
         try:
             for chunk in _chunks(items):
                 await self._environment.tasks.offload(THREAD_QUEUE, partial(_write_chunk, new, chunk, through))
+                await new.drain()
             number = await new.commit(written)
         except OSError:
             await new.abandon()

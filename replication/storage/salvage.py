@@ -20,6 +20,7 @@ from replication.storage.segment_reader import READ_BYTES_MAX, CorruptEntries
 from replication.storage.settings import StorageSettings
 from replication.storage.snapshot_install import InstallCoordinator
 from replication.storage.snapshots import SnapshotFiles
+from replication.storage.throttle import Throttle
 from replication.storage.wal import Wal
 
 
@@ -69,7 +70,7 @@ class SalvagedStore:
         recovered = self._read(environment)
         # GroupLog needs a WAL writer. This one is never started.
         writer = Wal(environment, settings, recovered.next_header, lambda _: None, lambda: False, self.close)
-        installs = InstallCoordinator(environment, settings, self._segments, writer)
+        installs = InstallCoordinator(environment, settings, self._segments, writer, Throttle(environment.clock))
         new_log = partial(
             GroupLog,
             wal=writer,

@@ -30,6 +30,7 @@ from replication.storage.segment_reader import CorruptEntries
 from replication.storage.segment_writer import NewSegment
 from replication.storage.segments import Part
 from replication.storage.settings import StorageSettings
+from replication.storage.throttle import COMPACTION_LOAD_PERCENT, Job, Throttle
 
 THREAD_QUEUE = "compaction"
 READ_BYTES = 512 * 1024
@@ -81,7 +82,9 @@ class SegmentCleaner:
         logs: Callable[[], list[GroupLog]],
         fail: Callable[[OSError], Exception],
         save_manifest: Callable[[], Awaitable[None]],
+        throttle: Throttle,
     ) -> None:
+        self._new_job = partial(Job, throttle, COMPACTION_LOAD_PERCENT, throttle.is_low_on_space)
         self._environment = environment
         self._settings = settings
         self._files = segment_files
@@ -239,11 +242,12 @@ class SegmentCleaner:
 
     async def _write(self, parts: Mapping[GroupLog, Sequence[Part]], numbers: Sequence[int]) -> bool:
         """Move parts of the files `numbers` to a new file. Return False if one is corrupt or space runs out."""
-        new = NewSegment(self._environment, self._settings, self._files, THREAD_QUEUE)
+        job = self._new_job()
+        new = NewSegment(self._environment, self._settings, self._files, THREAD_QUEUE, job)
         try:
             for log, of_log in parts.items():
                 for part in of_log:
-                    await self._copy(log, part, new)
+                    await self._copy(log, part, new, job)
             number = await new.commit([])
         except CorruptEntries:
             await new.abandon()
@@ -261,7 +265,7 @@ class SegmentCleaner:
         self.compaction.written_bytes += new.size_bytes
         return True
 
-    async def _copy(self, log: GroupLog, part: Part, new: NewSegment) -> None:
+    async def _copy(self, log: GroupLog, part: Part, new: NewSegment, job: Job) -> None:
         """Copy a part's needed entries at the configured rate.
 
         Raises OutOfSpace, or CorruptEntries, which excludes the file from further compaction.
@@ -270,7 +274,7 @@ class SegmentCleaner:
             index = first
             while index <= last:
                 try:
-                    entries = await self._files.read_index(part, index, READ_BYTES)
+                    entries = await job.read(partial(self._files.read_index, part, index), READ_BYTES)
                 except CorruptEntries as error:
                     if error.first_index > last:
                         break  # another part has replaced the corrupt entries
@@ -286,13 +290,15 @@ class SegmentCleaner:
                 await self._environment.tasks.offload(THREAD_QUEUE, add)
                 if new.size_bytes > self._space_budget():
                     raise OutOfSpace
+                await new.drain()
 
     async def _throttle(self, size_bytes: int) -> None:
         """Sleep to enforce the compaction rate limit, and periodically refresh the free disk space."""
         self.compaction.read_bytes += size_bytes
         clock, settings = self._environment.clock, self._settings
         now_ns = clock.monotonic_ns()
-        await clock.sleep_until(now_ns + size_bytes * 1_000_000_000 // settings.compact_bytes_per_s)
+        if self._space.pressure == "none":
+            await clock.sleep_until(now_ns + size_bytes * 1_000_000_000 // settings.compact_bytes_per_s)
         if now_ns - self._polled_ns > settings.janitor_interval_ms * 1_000_000:
             self._polled_ns = now_ns
             await self._environment.tasks.offload("wal-files", self._space.poll)
@@ -362,7 +368,10 @@ class Scrubber:
         settings: StorageSettings,
         segment_files: SegmentFiles,
         logs: Mapping[int, GroupLog],
+        throttle: Throttle,
     ) -> None:
+        self._throttle = throttle
+        self._job = Job(throttle)
         self._clock = environment.clock
         self._bytes_per_s = settings.scrub_bytes_per_s
         self._files = segment_files
@@ -388,7 +397,9 @@ class Scrubber:
                 return
             index = max(index + 1, extent.first)
             try:
-                entries = await self._files.read_index(extent.part, index, SCRUB_READ_BYTES)
+                entries = await self._job.read(
+                    partial(self._files.read_index, extent.part, index), SCRUB_READ_BYTES
+                )
                 index = min(entries[-1].index if entries else extent.last, extent.last)
             except CorruptEntries as error:
                 if error.first_index <= extent.last:
@@ -396,7 +407,7 @@ class Scrubber:
                 entries, index = [], min(error.last_index, extent.last)
             entries_bytes = sum(len(entry.payload) for entry in entries)
             self.bytes_read += entries_bytes
-            pause_ns = max(entries_bytes, 1) * 1_000_000_000 // self._bytes_per_s
+            pause_ns = max(entries_bytes, 1) * self._throttle.shards * 1_000_000_000 // self._bytes_per_s
             await self._clock.sleep_until(self._clock.monotonic_ns() + pause_ns)
             log = self._logs.get(group)
 

@@ -12,15 +12,26 @@ from replication.storage.kept_wal import KeptWal
 from replication.storage.segment_files import SegmentFiles
 from replication.storage.segments import Part, SegmentWriter
 from replication.storage.settings import StorageSettings
+from replication.storage.throttle import Job
 
 
 class NewSegment:
     """A segment being written. Its temporary file is created with the first entry."""
 
     def __init__(
-        self, environment: Environment, settings: StorageSettings, segment_files: SegmentFiles, thread_queue: str
+        self,
+        environment: Environment,
+        settings: StorageSettings,
+        segment_files: SegmentFiles,
+        thread_queue: str,
+        job: Job | None = None,
     ) -> None:
-        """Allocate a file number on the event loop. Blocking work later runs on `thread_queue`."""
+        """Allocate a file number on the event loop. Blocking work later runs on `thread_queue`.
+
+        With a `job`, the caller must `drain` after each `add`.
+        """
+        self._job = job
+        self._is_paced = job is not None and job.is_paced
         self.salt = environment.random.getrandbits(64)
         self.number = segment_files.new_number()
         self.parts: list[Part] = []
@@ -62,7 +73,23 @@ class NewSegment:
         if self._part != (group, origin, sequence):
             self._part = group, origin, sequence
             self._writer.begin(group, origin, sequence)
+        self._writer.holds_writes = self._is_paced
         self._writer.add(entries, dead_records)
+
+    async def drain(self) -> None:
+        """Write the added entries in synced steps, because one large sync would stall the WAL. Raises OSError."""
+        job, writer = self._job, self._writer
+        while job is not None and writer is not None and self._file is not None:
+            self._is_paced = job.is_paced
+            size_bytes = job.write_bytes
+            if not self._is_paced or writer.buffered_bytes < size_bytes:
+                return
+            work = partial(self._sync_some, writer, size_bytes)
+            await job.write(partial(self._environment.tasks.offload, self._thread_queue, work), size_bytes)
+
+    def _sync_some(self, writer: SegmentWriter, size_bytes: int) -> None:
+        if self._file is not None:  # not abandoned while the step waited
+            writer.sync_some(size_bytes)
 
     def sync(self) -> None:
         """Sync the temporary file (blocking). Raises OSError."""

@@ -147,6 +147,8 @@ class SegmentWriter:
         self._index_bytes = index_bytes
         self._position = self._written = CONTENT_START if kept is None else kept.end
         self._buffers: list[Buffer] = []
+        self.holds_writes = False
+        """Whether `add` only buffers, and leaves the writing to `sync_some`."""
         self._parts: list[Part] = []
         self._points: list[SparseIndex] = []
         self._unindexed_entries = 0
@@ -189,7 +191,7 @@ class SegmentWriter:
             self._buffers.append(encode_entry(record_type, part.group, entry, crc, seed))
             self._buffers.append(body)
             self._position += RECORD_BYTES + len(body)
-            if self._position - self._written >= WRITE_BYTES:
+            if self._position - self._written >= WRITE_BYTES and not self.holds_writes:
                 self._flush()
         if entries:
             part.first_index = part.first_index or entries[0].index
@@ -200,6 +202,19 @@ class SegmentWriter:
     @property
     def size_bytes(self) -> int:
         return self._position
+
+    @property
+    def buffered_bytes(self) -> int:
+        return self._position - self._written
+
+    def sync_some(self, size_bytes: int) -> None:
+        """Write and sync the first `size_bytes` of the buffer."""
+        buffers = self._buffers
+        data = memoryview(buffers[0] if len(buffers) == 1 else b"".join(buffers))
+        self._file.pwrite([data[:size_bytes]], self._written)
+        self._buffers = [data[size_bytes:]]
+        self._written += size_bytes
+        self._file.sync()
 
     def sync(self) -> None:
         """Write and sync the entries added so far."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 MEBIBYTE = 1 << 20
+STEP_BYTES_MIN = 64 * 1024
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,6 +49,8 @@ class StorageSettings:
     """A segment file with less than this share of live bytes is rewritten."""
     compact_bytes_per_s: int = 32 * MEBIBYTE
     """Read rate limit for segment compaction."""
+    step_bytes: int = STEP_BYTES_MIN
+    """Size of the smallest step of background work."""
     low_space_bytes: int = 256 * MEBIBYTE
     """Free disk space below which `Store.pressure` is "low"."""
     critical_space_bytes: int = 96 * MEBIBYTE
@@ -57,4 +60,4 @@ class StorageSettings:
     janitor_interval_ms: int = 1_000
     """Interval between segment cleaner passes and free space checks."""
     scrub_bytes_per_s: int = 4 * MEBIBYTE
-    """Read rate limit for background checksum verification. 0 disables scrubbing."""
+    """A host's read rate limit for background checksum verification. 0 disables scrubbing."""

@@ -27,6 +27,7 @@ from replication.storage.segment_writer import NewSegment
 from replication.storage.segments import Part
 from replication.storage.settings import StorageSettings
 from replication.storage.snapshots import SnapshotRow, TruncatedRange
+from replication.storage.throttle import TRANSFER_LOAD_PERCENT, Job, Throttle
 from replication.storage.wal import Append, Wal
 from replication.storage.wal_format import TOUCH, encode_control_record
 
@@ -62,6 +63,7 @@ class SnapshotInstall:
         """Whether the staged files are unusable, for example after a disk error."""
         self.in_flush = False
         """Whether a flush is writing this install. If so, only that flush may reject it."""
+        self.job = Job(coordinator.throttle, TRANSFER_LOAD_PERCENT, coordinator.throttle.is_hurried)
         self._coordinator = coordinator
         self._log = log
         self._agreed_index = agreed_index
@@ -129,7 +131,7 @@ class SnapshotInstall:
         if self.files and self.files[-1].size_bytes >= STAGE_FILE_BYTES:
             full = self.files[-1]
         if not self.files or full is not None:
-            self.files.append(self._coordinator.new_file())
+            self.files.append(self._coordinator.new_file(self.job))
         runs = self._runs(entries, begin=full is not None)
         await self._offload(partial(_write, full, self.files[-1], self._log.group, runs))
         self.last_staged = entries[-1].index
@@ -155,6 +157,8 @@ class SnapshotInstall:
         try:
             with trio.CancelScope(shield=True):  # cancellation would leave the staged contents unknown
                 await self._coordinator.offload(work)
+                if self.files:
+                    await self.files[-1].drain()
         except OSError as error:
             self.broken = True
             if error.errno not in DISK_FULL:
@@ -311,6 +315,7 @@ class SnapshotInstall:
     def resume(self, previous: SnapshotInstall) -> None:
         """Take over the files staged by an earlier attempt."""
         self.files, previous.files = previous.files, []
+        self.job = previous.job
         self.staged_bytes = previous.staged_bytes
         self.last_staged = previous.last_staged
         self.next_offset = previous.next_offset
@@ -322,8 +327,14 @@ class InstallCoordinator:
     """Coordinates a node's snapshot installs and forced snapshots with WAL flushes."""
 
     def __init__(
-        self, environment: Environment, settings: StorageSettings, segment_files: SegmentFiles, wal: Wal
+        self,
+        environment: Environment,
+        settings: StorageSettings,
+        segment_files: SegmentFiles,
+        wal: Wal,
+        throttle: Throttle,
     ) -> None:
+        self.throttle = throttle
         self._environment = environment
         self._settings = settings
         self._segment_files = segment_files
@@ -435,8 +446,8 @@ class InstallCoordinator:
         for _, synced in flushes:
             synced.set()
 
-    def new_file(self) -> NewSegment:
-        return NewSegment(self._environment, self._settings, self._segment_files, THREAD_QUEUE)
+    def new_file(self, job: Job) -> NewSegment:
+        return NewSegment(self._environment, self._settings, self._segment_files, THREAD_QUEUE, job)
 
     async def offload(self, work: Callable[[], None]) -> None:
         await self._environment.tasks.offload(THREAD_QUEUE, work)

@@ -34,6 +34,7 @@ from replication.storage.segment_files import SegmentFiles
 from replication.storage.settings import StorageSettings
 from replication.storage.snapshot_install import InstallCoordinator
 from replication.storage.snapshots import SnapshotFiles
+from replication.storage.throttle import Throttle
 from replication.storage.wal import Append, Done, Wal
 from replication.storage.wal_format import CREATE, DELETE, encode_control_record
 from replication.storage.watchdog import DiskWatchdog
@@ -91,6 +92,7 @@ class Store:
     def __init__(self, environment: Environment, settings: StorageSettings) -> None:
         self._environment = environment
         self.settings = settings
+        self.throttle = Throttle(environment.clock, step_bytes=settings.step_bytes)
         self._segment_files = SegmentFiles(environment)
         self._snapshot_files = SnapshotFiles(environment)
         self._quarantine = Quarantine(self._snapshot_files)
@@ -164,7 +166,10 @@ class Store:
             self._manifest.save,
         )
         self.watchdog = DiskWatchdog(self._wal, settings)
-        self._installs = InstallCoordinator(environment, settings, self._segment_files, self._wal)
+        self.throttle.wal_bytes = lambda: self._wal.bytes_written
+        self.throttle.is_low_on_space = lambda: self.pressure in ("low", "critical")
+        self.throttle.is_backlogged = self._is_backlogged
+        self._installs = InstallCoordinator(environment, settings, self._segment_files, self._wal, self.throttle)
         self._flusher = Flusher(
             environment,
             settings,
@@ -175,12 +180,20 @@ class Store:
             self._touched,
             self._space.release_ballast,
             self._manifest.save,
+            self.throttle,
         )
         files = self._segment_files
         self._cleaner = SegmentCleaner(
-            environment, settings, files, self._space, self._with_data, self._wal.fail, self._manifest.save
+            environment,
+            settings,
+            files,
+            self._space,
+            self._with_data,
+            self._wal.fail,
+            self._manifest.save,
+            self.throttle,
         )
-        self._scrubber = Scrubber(environment, settings, self._segment_files, self._logs)
+        self._scrubber = Scrubber(environment, settings, self._segment_files, self._logs, self.throttle)
 
     def _finish(self, recovered: RecoveredFiles) -> None:
         truncate_wal_tail(self._environment.disk, recovered)
@@ -267,6 +280,11 @@ class Store:
             return self._space.pressure
         waiting = sum(number not in self._recovered for number in self._flusher.full)
         return "busy" if waiting > self.settings.wal_files_waiting_max or self.watchdog.backlogged else "none"
+
+    def _is_backlogged(self) -> bool:
+        if self._wal.queued_bytes >= self.settings.wal_backlog_bytes:
+            return True
+        return len(self._flusher.full) > 2 * self.settings.wal_files_waiting_max and self.pressure == "busy"
 
     @property
     def low_space_bytes(self) -> int:

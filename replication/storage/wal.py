@@ -167,6 +167,8 @@ class Wal:
         """Initial size of the current file."""
         self.synced_seq = 0
         """Sequence number of the last non-empty block that this process has synced."""
+        self.queued_bytes = 0
+        """Payload bytes that wait to be synced."""
         self.bytes_written = 0
         self.blocks_written = 0
         self.sync_ns = 0
@@ -203,6 +205,7 @@ class Wal:
             self._pending += self._deferred
             self._deferred.clear()
         self._pending.append(item)
+        self.queued_bytes += item.payload_bytes
         if not self._writing:
             self._write_soon()
 
@@ -217,6 +220,7 @@ class Wal:
             return False
         item.done = None
         self._deferred.append(item)
+        self.queued_bytes += item.payload_bytes
         return True
 
     def clip(self, log: Log, index: int) -> None:
@@ -446,6 +450,7 @@ class Wal:
     def _record_sync(self, header: BlockHeader) -> None:
         self._written_ns = self._environment.clock.monotonic_ns()
         took_ns, size_bytes = self._written_ns - self.sync_began_ns, header.end - self._position
+        self.queued_bytes -= header.payload_bytes
         self.bytes_written += size_bytes
         self.blocks_written += 1
         self.sync_ns += took_ns

@@ -57,6 +57,7 @@ def settings_of(shape: Shape) -> StorageSettings:
         segment_own_bytes=shape.segment_own_bytes,
         keep_wal_entry_bytes=500,
         keep_wal_percent=10,
+        step_bytes=3_000,
         split_after_ms=300,
         segment_index_bytes=2_048,
         wal_write_bytes=16_384,
@@ -121,6 +122,7 @@ async def opened(disk: SimDisk, shape: Shape, seed: int) -> AsyncIterator[Store]
             environment = sim_environment(nursery, seed, disk).environment
             store = await Store.open(environment, settings_of(shape))
             store.keep_wal_files(lambda: shape.keeps_wal_files)
+            store.throttle.delay_ms = lambda: 1 if shape.keeps_wal_files else None
             environment.tasks.spawn("store", store.run)
             yield store
             disk.dead = ended = True

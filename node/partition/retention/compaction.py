@@ -37,6 +37,7 @@ from plait.wire.batch import BatchHeader, Record, checked_records, read_header, 
 from plait.wire.errors import BatchInvalid, NotLeader, PlaitError, Unavailable
 from replication.machine.interface import Entry
 from replication.runtime.promise import Promise
+from replication.storage.throttle import COMPACTION_LOAD_PERCENT, Job, Throttle
 
 _logger = structlog.get_logger("plait.compaction")
 
@@ -182,6 +183,8 @@ class LogCleaner:
         self._tasks = context.tasks
         self._clock = context.clock
         self._lock = context.compaction_lock
+        self._throttle = context.throttle or Throttle(context.clock)
+        self._job: Job | None = None
         self._features = context.features
         self._limits = limits
         self._post = post
@@ -366,7 +369,8 @@ class LogCleaner:
         """Read the next chunk from `offset`. Return None at `until` or if the term has ended."""
         if offset >= until or self._term != term:
             return None
-        entries = await self._log.read_from_offset(offset, CHUNK_BYTES)
+        self._job = self._job or Job(self._throttle, COMPACTION_LOAD_PERCENT, self._throttle.is_low_on_space)
+        entries = await self._job.read(partial(self._log.read_from_offset, offset), CHUNK_BYTES)
         if not entries or entries[0].base_offset >= until:
             return None
         end = entries[-1].base_offset + entries[-1].record_count

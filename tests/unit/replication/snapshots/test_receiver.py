@@ -28,9 +28,9 @@ from replication.snapshots.protocol import (
     encode_entries,
 )
 from replication.snapshots.receiver import SnapshotTransfers
-from replication.snapshots.throttle import Throttle
 from replication.storage.log import GroupLog
 from replication.storage.store import Store
+from replication.storage.throttle import Throttle
 from tests.sim.disk import SimDisk
 from tests.sim.environment import sim_environment
 from tests.unit.replication.storage.damage_helpers import rot

@@ -36,6 +36,7 @@ class Context:
     clock: Clock
     compaction_lock: trio.Lock = field(default_factory=trio.Lock)
     level: int = LEVEL_7
+    throttle: None = None
 
     def features(self) -> int:
         return self.level

@@ -1,0 +1,134 @@
+"""Reads a leader's log for followers that are behind, and sends it within the disk budget.
+
+A follower writes these entries to its write-ahead log, ahead of the new entries of its other groups. The time to
+its acknowledgement therefore shows how much the catch-up delays them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import trio
+from msgspec import Struct, field
+
+from plait.wire.errors import StorageDamaged
+from replication.machine.interface import Entry
+from replication.raft.core import RaftCore
+from replication.raft.leader import is_needed
+from replication.raft.progress import Progress, ReplicationMode
+from replication.storage.entry_batch import payload_bytes_of
+from replication.storage.log import GroupLog
+from replication.storage.step_size import BOOST_MAX, next_boost
+from replication.storage.throttle import NS_PER_S, Job, Throttle
+
+Send = Callable[[list[Entry]], None]
+
+
+class _Gain(Struct):
+    """The ends of a follower's log and the leader's at one time, and the factor for the steps since then."""
+
+    at_ns: int
+    match: int
+    last_index: int
+    boost: int = 1
+
+
+class _Step(Struct, eq=False):
+    """Entries that wait for their turn, or for the follower's acknowledgement."""
+
+    progress: Progress
+    last_index: int
+    acknowledged: trio.Event = field(default_factory=trio.Event)
+    waiting: trio.CancelScope = field(default_factory=trio.CancelScope)
+
+
+class CatchUp:
+    """Serves one Raft core's requests to load entries."""
+
+    def __init__(self, group: int, core: RaftCore, log: GroupLog, throttle: Throttle) -> None:
+        self._group = group
+        self._core = core
+        self._log = log
+        self._throttle = throttle
+        self._reads = Job(throttle)
+        self._gains: dict[int, _Gain] = {}  # by replica
+        self.steps: list[_Step] = []
+
+    async def load(self, replica: int, first_index: int, send: Send) -> None:
+        """Read entries from `first_index` and `send` them, or an empty list if they cannot be read."""
+        core, throttle = self._core, self._throttle
+        progress = core.progress.get(replica)
+        is_new = replica in core.throttled
+        max_bytes = core.settings.append_bytes
+        if is_new:
+            max_bytes = throttle.rate.chunk_bytes(max_bytes)
+        step_bytes = self._step_bytes(progress) if progress is not None else None
+        entries = await self._read(first_index, min(max_bytes, step_bytes or max_bytes))
+        if is_new and not await throttle.acquire((self._group, replica), payload_bytes_of(entries)):
+            return  # a duplicate request is already waiting
+        if entries and step_bytes and progress is not None and self._may_wait(progress):
+            await self._send_in_turn(progress, entries, send)
+        else:
+            send(entries)
+
+    def poll(self) -> None:
+        """End the waits that are over. Call after the Raft core has handled messages."""
+        for step in self.steps:
+            if step.progress.match >= step.last_index:
+                step.acknowledged.set()
+            elif not self._may_wait(step.progress):
+                step.waiting.cancel()
+
+    def _may_wait(self, progress: Progress) -> bool:
+        is_current = self._core.progress.get(progress.replica) is progress
+        return is_current and progress.mode is ReplicationMode.REPLICATE and not is_needed(self._core, progress)
+
+    def _step_bytes(self, progress: Progress) -> int | None:
+        """Return the size of the follower's next step, or None if the budget does not apply."""
+        if not (progress.is_far_behind and self._reads.is_paced) or is_needed(self._core, progress):
+            return None
+        if progress.mode is ReplicationMode.PROBE:
+            return 1  # a slow follower gets the same probe again and again
+        boost = self._boost(progress)
+        if boost == BOOST_MAX:
+            return None
+        return boost * min(self._throttle.window(progress.node).size_bytes, self._reads.read_bytes)
+
+    def _boost(self, progress: Progress) -> int:
+        now = _Gain(self._throttle.clock.monotonic_ns(), progress.match, self._log.last_index)
+        before = self._gains.setdefault(progress.replica, now)
+        if now.at_ns - before.at_ns < NS_PER_S:
+            return before.boost
+        if before.at_ns >= progress.behind_since_ns:
+            now.boost = next_boost(before.boost, now.match - before.match, now.last_index - before.last_index)
+        self._gains[progress.replica] = now
+        return now.boost
+
+    async def _read(self, first_index: int, max_bytes: int) -> list[Entry]:
+        began_ns = self._throttle.clock.monotonic_ns()
+        try:
+            entries = await self._log.read(first_index, max_bytes)
+        except StorageDamaged:
+            return []  # the log has already reported the damage
+        self._reads.record_read(entries, began_ns)
+        return entries
+
+    async def _send_in_turn(self, progress: Progress, entries: list[Entry], send: Send) -> None:
+        step = _Step(progress, entries[-1].index)
+        is_sent = False
+        # A snapshot would remove the entries that the follower is made to wait for.
+        pins = 0 if self._throttle.is_low_on_space() else 1
+        self._log.pins += pins
+        self.steps.append(step)
+        try:
+            with step.waiting:
+                async with self._throttle.window(progress.node).turn(payload_bytes_of(entries)):
+                    is_sent = True
+                    send(entries)
+                    with trio.move_on_after(self._core.settings.resend_ms / 1e3):
+                        await step.acknowledged.wait()
+        finally:
+            self.steps.remove(step)
+            self._log.pins -= pins
+        if not is_sent:
+            send(entries)
