@@ -21,6 +21,11 @@ from replication.storage.log import GroupLog
 from replication.storage.step_size import BOOST_MAX, next_boost
 from replication.storage.throttle import NS_PER_S, Job, Throttle
 
+BOOSTED_STEPS = 4
+"""Steps in flight to a follower that must gain faster, so that its disk does not idle during round trips."""
+STALLED_S_MAX = 5
+"""After this long without gaining at the largest steps, the leader no longer keeps its log for the follower."""
+
 Send = Callable[[list[Entry]], None]
 
 
@@ -30,7 +35,11 @@ class _Gain(Struct):
     at_ns: int
     match: int
     last_index: int
+    least_lag: int
+    """The fewest entries that the follower has lacked since it got the largest steps."""
     boost: int = 1
+    stalled_s: int = 0
+    """Seconds since then."""
 
 
 class _Step(Struct, eq=False):
@@ -89,20 +98,24 @@ class CatchUp:
             return None
         if progress.mode is ReplicationMode.PROBE:
             return 1  # a slow follower gets the same probe again and again
-        boost = self._boost(progress)
-        if boost == BOOST_MAX:
-            return None
-        return boost * min(self._throttle.window(progress.node).size_bytes, self._reads.read_bytes)
+        size_bytes = min(self._throttle.window(progress.node).size_bytes, self._reads.read_bytes)
+        return size_bytes * max(self._gain(progress).boost // BOOSTED_STEPS, 1)
 
-    def _boost(self, progress: Progress) -> int:
-        now = _Gain(self._throttle.clock.monotonic_ns(), progress.match, self._log.last_index)
+    def _gain(self, progress: Progress) -> _Gain:
+        last_index = self._log.last_index
+        now = _Gain(self._throttle.clock.monotonic_ns(), progress.match, last_index, last_index - progress.match)
         before = self._gains.setdefault(progress.replica, now)
         if now.at_ns - before.at_ns < NS_PER_S:
-            return before.boost
+            return before
         if before.at_ns >= progress.behind_since_ns:
-            now.boost = next_boost(before.boost, now.match - before.match, now.last_index - before.last_index)
+            copied = now.match - before.match
+            appended = now.last_index - before.last_index
+            now.boost = next_boost(before.boost, copied, appended)
+            if before.boost == BOOST_MAX and now.least_lag >= before.least_lag:
+                now.least_lag = before.least_lag
+                now.stalled_s = before.stalled_s + 1
         self._gains[progress.replica] = now
-        return now.boost
+        return now
 
     async def _read(self, first_index: int, max_bytes: int) -> list[Entry]:
         began_ns = self._throttle.clock.monotonic_ns()
@@ -115,14 +128,15 @@ class CatchUp:
 
     async def _send_in_turn(self, progress: Progress, entries: list[Entry], send: Send) -> None:
         step = _Step(progress, entries[-1].index)
+        gain = self._gain(progress)
         is_sent = False
         # A snapshot would remove the entries that the follower is made to wait for.
-        pins = 0 if self._throttle.is_low_on_space() else 1
+        pins = 0 if self._throttle.is_low_on_space() or gain.stalled_s >= STALLED_S_MAX else 1
         self._log.pins += pins
         self.steps.append(step)
         try:
             with step.waiting:
-                async with self._throttle.window(progress.node).turn(payload_bytes_of(entries)):
+                async with self._throttle.window(progress.node).turn(payload_bytes_of(entries) // gain.boost):
                     is_sent = True
                     send(entries)
                     with trio.move_on_after(self._core.settings.resend_ms / 1e3):

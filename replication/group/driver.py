@@ -66,6 +66,8 @@ REPLAY_BYTES = 256 * 1024
 """Payload bytes per disk read when replaying committed entries."""
 REPLAY_SLICE_ENTRIES = 8
 """Entries replayed between checks of whether to yield to the event loop."""
+ESSENTIAL_OFFERS = 4
+"""Repeated offers after which an essential group's snapshot is urgent: it probably waits behind partitions."""
 BOOTSTRAP_TERM = 1
 """Term of the entry that holds a new group's initial membership."""
 
@@ -687,7 +689,8 @@ class Group(Actor):
         progress = core.progress.get(offer.target)
         if self._snapshots is None or progress is None or self._throttle.delay_ms() is None:
             return
-        if self._transport.essential or is_needed(core, progress):
+        is_late = self._transport.essential and offer.sequence - progress.paused_sequence > ESSENTIAL_OFFERS
+        if is_late or is_needed(core, progress):
             self._snapshots.hurry(progress.node)
 
     async def _catch_up(self) -> None:

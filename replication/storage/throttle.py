@@ -150,6 +150,7 @@ class Window:
     @asynccontextmanager
     async def turn(self, size_bytes: int) -> AsyncIterator[None]:
         """Wait for room. The block must last until the bytes are synced."""
+        planned_bytes = self.size_bytes
         async with self._queue:
             while self._in_flight_bytes and self._in_flight_bytes + size_bytes > self.size_bytes:
                 self._freed = trio.Event()
@@ -158,7 +159,8 @@ class Window:
         began_ns = self._throttle.clock.monotonic_ns()
         try:
             yield
-            self._throttle.record(self._size, self._in_flight_bytes, began_ns)
+            if self.size_bytes == planned_bytes:  # otherwise the step says nothing about the current size
+                self._throttle.record(self._size, self._in_flight_bytes, began_ns)
         finally:
             self._in_flight_bytes -= size_bytes
             self._freed.set()
