@@ -33,6 +33,7 @@ from replication.storage.settings import StorageSettings
 from replication.storage.snapshot_install import InstallCoordinator, SnapshotInstall
 from replication.storage.snapshot_schedule import SnapshotSchedule
 from replication.storage.snapshots import SnapshotFiles, SnapshotRow, TruncatedRange
+from replication.storage.throttle import FLUSH_LOAD_PERCENT, Job, Throttle
 from replication.storage.wal import FOLDER as WAL_FOLDER
 from replication.storage.wal import Wal
 
@@ -42,6 +43,8 @@ CHUNK_BYTES = 1 << 20
 """Maximum payload bytes encoded per thread call."""
 CHUNK_ENTRIES = 1024
 """Maximum entries encoded per thread call. Kept small because encoding holds the GIL."""
+KEEP_PERCENT_MIN = 10
+"""Share of a WAL file's usual size below which large payloads are copied, because that costs little."""
 RETRY_MS = 1_000
 """Delay before retrying a flush on a full disk."""
 THREAD_QUEUE = "flush"
@@ -91,7 +94,9 @@ class Flusher:
         touched: dict[int, dict[int, GroupLog]],
         free_space: Callable[[], bool],
         save_manifest: Callable[[], Awaitable[None]],
+        throttle: Throttle,
     ) -> None:
+        self._throttle = throttle
         self._environment = environment
         self._settings = settings
         self._wal = wal
@@ -268,7 +273,7 @@ class Flusher:
             for entry in item.entries
             if len(entry.payload) >= settings.keep_wal_entry_bytes and is_needed(entry, item.keep_above, item.live)
         }
-        if sum(sizes.values()) * 100 < settings.wal_file_bytes * settings.keep_wal_percent:
+        if sum(sizes.values()) * 100 < settings.wal_file_bytes * KEEP_PERCENT_MIN:
             return set()
         new = self._new_segment()
         kept = await offload(
@@ -281,7 +286,12 @@ class Flusher:
         return groups
 
     def _new_segment(self) -> NewSegment:
-        return NewSegment(self._environment, self._settings, self._segment_files, THREAD_QUEUE)
+        job = Job(self._throttle, FLUSH_LOAD_PERCENT, self._is_urgent)
+        return NewSegment(self._environment, self._settings, self._segment_files, THREAD_QUEUE, job)
+
+    def _is_urgent(self) -> bool:
+        is_behind = len(self.full) >= self._settings.wal_files_waiting_max
+        return is_behind or self._throttle.is_low_on_space() or self._throttle.is_hurried()
 
     async def _write_file(
         self, new: NewSegment, items: list[GroupCapture], through: int, written: list[int]
@@ -290,6 +300,7 @@ class Flusher:
         try:
             for chunk in _chunks(items):
                 await self._environment.tasks.offload(THREAD_QUEUE, partial(_write_chunk, new, chunk, through))
+                await new.drain()
             number = await new.commit(written)
         except OSError:
             await new.abandon()

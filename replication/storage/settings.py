@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 MEBIBYTE = 1 << 20
+STEP_BYTES_MIN = 64 * 1024
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,10 +28,13 @@ class StorageSettings:
     """Idle time before the WAL writes an empty block that tells recovery all earlier blocks were synced."""
     segment_own_bytes: int = 4 * MEBIBYTE
     """A group with at least this many bytes in a flush gets its own segment file."""
-    keep_wal_entry_bytes: int = 64 * 1024
+    keep_wal_entry_bytes: int = 12 * 1024
     """Size from which a payload may stay in its WAL file. Reading smaller ones from there takes too many seeks."""
-    keep_wal_percent: int = 80
-    """Share of a WAL file that such payloads must fill, and still be needed, for the file to become a segment."""
+    keep_wal_percent: int = 70
+    """Share of a WAL file's blocks that such payloads must fill, and still be needed, for it to become a segment.
+
+    Padding takes up to a quarter of a block that has one such payload.
+    """
     split_after_ms: int = 60_000
     """Time for which the groups in such a file may outlive each other before the remaining ones are copied."""
     segment_index_bytes: int = 64 * 1024
@@ -45,6 +49,8 @@ class StorageSettings:
     """A segment file with less than this share of live bytes is rewritten."""
     compact_bytes_per_s: int = 32 * MEBIBYTE
     """Read rate limit for segment compaction."""
+    step_bytes: int = STEP_BYTES_MIN
+    """Size of the smallest step of background work."""
     low_space_bytes: int = 256 * MEBIBYTE
     """Free disk space below which `Store.pressure` is "low"."""
     critical_space_bytes: int = 96 * MEBIBYTE
@@ -54,4 +60,4 @@ class StorageSettings:
     janitor_interval_ms: int = 1_000
     """Interval between segment cleaner passes and free space checks."""
     scrub_bytes_per_s: int = 4 * MEBIBYTE
-    """Read rate limit for background checksum verification. 0 disables scrubbing."""
+    """A host's read rate limit for background checksum verification. 0 disables scrubbing."""
