@@ -84,7 +84,7 @@ async def slow_cpu(world, *node_ids):
 FAULTS = {"disk": slow_disk, "network": slow_network, "cpu": slow_cpu}
 
 
-@pytest.mark.parametrize("cause", FAULTS)
+@pytest.mark.parametrize("cause", sampled(list(FAULTS), ["network"]))
 def test_leaderships_leave_a_slow_host_until_it_has_been_well_for_a_while(cause, monkeypatch):
     monkeypatch.setattr("node.slow_hosts.judgement.WELL_MS", 5_000)
 
@@ -123,6 +123,7 @@ def test_a_cluster_that_is_slow_everywhere_moves_nothing(cause):
     simulate(0, scenario)
 
 
+@pytest.mark.verify
 def test_a_link_that_is_slower_than_an_election_is_left_unless_that_is_turned_off():
     async def scenario(world):
         await start_load(world.nodes[1])
@@ -134,6 +135,7 @@ def test_a_link_that_is_slower_than_an_election_is_left_unless_that_is_turned_of
     simulate(0, scenario)
 
 
+@pytest.mark.verify
 def test_a_host_that_is_set_aside_still_counts_for_the_majority():
     async def scenario(world):
         await start_load(world.nodes[1])
