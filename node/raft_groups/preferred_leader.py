@@ -12,7 +12,7 @@ cannot serve, because a slow leader is better than none.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
-from functools import partial
+from functools import cache, partial
 from itertools import islice
 from typing import Any
 
@@ -65,7 +65,6 @@ class LeaderBalancer(Actor):
         self._offer = offer
         self._is_slow = is_slow
         self._wait_ms = wait_ms
-        self._transferring: set[int] = set()
         self._low_disk = False
         self._bridges: Collection[int] = ()
         self._offers: dict[int, int] = {}  # transfers offered, by node
@@ -124,14 +123,13 @@ class LeaderBalancer(Actor):
         """Run one round of leadership transfers."""
         self._update_leaving()
         groups = self._led if self._gained is None else self._gained
-        misplaced = [(group, replica) for group in groups.values() if (replica := self._successor(group))]
+        wait_ms = cache(self._wait_ms)
+        misplaced = [(group, replica) for group in groups.values() if (replica := self._successor(group, wait_ms))]
         self._gained = None if misplaced or self._is_urgent else {}
-        by_node: dict[int, list[tuple[Group, int]]] = {}
-        for group, replica in misplaced[:TRANSFERS] if self._low_disk else misplaced:
-            by_node.setdefault(group.membership.members()[replica], []).append((group, replica))
-        for node, transfers in by_node.items():
-            accepted = resolved(True) if self._low_disk else self._offer(node)
-            accepted.then(partial(self._transfer, transfers))
+        if self._low_disk:
+            self._transfer(misplaced)
+        else:
+            self._offer_all(misplaced)
         has_progressed = len(misplaced) < self._misplaced
         if misplaced or self._leaving or (self._is_urgent and self._led):
             if has_progressed:
@@ -140,26 +138,31 @@ class LeaderBalancer(Actor):
             self._pause_ms = min(2 * self._pause_ms, BACKOFF_MAX_MS)
         self._misplaced = len(misplaced)
 
-    def _transfer(self, transfers: list[tuple[Group, int]], accepted: Promise[bool]) -> None:
+    def _offer_all(self, misplaced: list[tuple[Group, int]]) -> None:
+        by_node: dict[int, list[tuple[Group, int]]] = {}
+        for group, replica in misplaced:
+            by_node.setdefault(group.membership.members()[replica], []).append((group, replica))
+        for node, transfers in by_node.items():
+            self._offer(node).then(partial(self._on_answer, transfers))
+
+    def _on_answer(self, transfers: list[tuple[Group, int]], accepted: Promise[bool]) -> None:
+        if accepted.value and not self.stopped:
+            self._transfer(transfers)
+
+    def _transfer(self, transfers: list[tuple[Group, int]]) -> None:
         """Start some transfers. Over a slow link, those of earlier rounds are still running."""
-        if not accepted.value or self.stopped:
-            return
         is_slow = self._is_slow(self._node_id)
         ready = (each for each in transfers if self._can_transfer(*each))
         for group, replica in islice(ready, TRANSFERS):
-            self._transferring.add(group.group)
-            group.transfer(replica, is_slow=is_slow).then(partial(self._on_transfer_ended, group.group))
+            group.transfer(replica, is_slow=is_slow)  # a later round retries a failure
             if is_slow:
                 self._schedule_in(URGENT_INTERVAL_MS)
 
     def _can_transfer(self, group: Group, replica: int) -> bool:
-        if group.group in self._transferring:
+        if group.is_transferring:
             return False
         target = next((each for each in group.followers() if each.replica == replica), None)
         return target is not None and target.caught_up and (self._is_urgent or not target.has_backlog)
-
-    def _on_transfer_ended(self, group: int, outcome: Promise[None]) -> None:
-        self._transferring.discard(group)  # the next round retries a failure
 
     def _update_leaving(self) -> None:
         """While disk space is low, list the groups that another node could lead, possibly after catching up."""
@@ -173,10 +176,10 @@ class LeaderBalancer(Actor):
         voters = group.membership.voters
         return any(node != self._node_id and self._may_lead(node) for node in voters.values())
 
-    def _successor(self, group: Group) -> int:
+    def _successor(self, group: Group, wait_ms: Callable[[int], int]) -> int:
         """Return the replica to transfer leadership to, or 0 to keep it."""
         if self._is_urgent:
-            successor = choose_successor(group, self._serves_better, self._offers, self._wait_ms)
+            successor = choose_successor(group, self._serves_better, self._offers, wait_ms)
             if successor is None or not successor.caught_up:
                 return 0  # keep leading until a follower has caught up
             self._offers[successor.node] = self._offers.get(successor.node, 0) + 1

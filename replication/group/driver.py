@@ -319,6 +319,11 @@ class Group(Actor):
         self._process_output()
         return promise
 
+    @property
+    def is_transferring(self) -> bool:
+        """Whether a leadership transfer is running."""
+        return self.core is not None and self.core.transferring_to != 0
+
     def set_throttled(self, replicas: Collection[int]) -> None:
         """Set the replicas that are being added, whose catch-up traffic is throttled."""
         if self.core is not None:

@@ -30,6 +30,7 @@ class Led:
         self.membership = Membership({node: node for node in (ME, OTHER, THIRD)})
         self.caught_up = caught_up
         self.has_backlog = False
+        self.is_transferring = False
         self.asked: list[int] = []
 
     def followers(self) -> list[FollowerStatus]:
@@ -222,6 +223,7 @@ async def test_a_slow_host_hands_over_thousands_of_leaderships_in_seconds(harnes
 
     class Distant(Led):
         def transfer(self, replica, is_slow):
+            self.is_transferring = True
             nursery.start_soon(self.finish, done := Promise())
             return done
 
@@ -235,3 +237,13 @@ async def test_a_slow_host_hands_over_thousands_of_leaderships_in_seconds(harnes
     harness.leads(*map(Distant, left))
     await trio.sleep(3)
     assert not left
+
+
+async def test_running_transfers_do_not_hold_up_the_others_on_a_low_disk(harness, autojump_clock):
+    groups = [Led(number) for number in range(1, TRANSFERS + 2)]
+    for group in groups[:TRANSFERS]:
+        group.is_transferring = True
+    harness.leads(*groups)
+    harness.balancer.on_disk_alarm(True)
+    await trio.sleep(1)
+    assert [group for group in groups if group.asked] == groups[TRANSFERS:]
