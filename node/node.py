@@ -213,7 +213,8 @@ class Node:
         health = self.health
         read = partial(environment.tasks.offload, "identity", partial(read_identity, environment.disk))
         await read()  # refuses a newer format before the store writes anything
-        self.store = health.store = await Store.open(environment, settings.storage)
+        storage = dataclasses.replace(settings.storage, shards=settings.shard.count)
+        self.store = health.store = await Store.open(environment, storage)
         found = await read()  # again, now that the directory is locked
         self._check_storage(found)
         environment.tasks.spawn("storage", self.store.run)
@@ -420,7 +421,6 @@ class Node:
         self.health.metadata = metadata
         self.clock_monitor.voters = self._other_hosts
         self.store.keep_wal_files(lambda: metadata.catalogue.features_used >= LEVEL_7)
-        self.store.throttle.share_disk(settings.shard.count)
         self.store.throttle.delay_ms = self._background_delay_ms
         self.groups = GroupRegistry(
             environment,

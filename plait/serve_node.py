@@ -22,7 +22,7 @@ from gateways.native.waiting import explain_wait
 from node.broker.overview.backlog_metrics import put_backlogs
 from node.clock.cluster_clock import ClusterClock
 from node.metadata.controller import ControllerSettings
-from node.monitoring.catch_up import CatchUp
+from node.monitoring.catch_up import CatchUpCheck
 from node.monitoring.collector import MetricsCollector
 from node.monitoring.health import STOPPING, Health
 from node.monitoring.metrics import put_login_failures
@@ -92,7 +92,7 @@ async def serve_node(
                 return
             if testing is not None:
                 await testing.controls.start(node, testing.is_restart)
-            nursery.start_soon(CatchUp(environment.clock, health, node.peers, node.groups).run)
+            nursery.start_soon(CatchUpCheck(environment.clock, health, node.peers, node.groups).run)
             logging.set_node(node.node_id)
             check_authentication(settings, plan, node.broker.auth.required)
             gateways = Gateways(settings, plan, tls, node.broker, metrics)

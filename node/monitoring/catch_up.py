@@ -34,7 +34,7 @@ TARGETS_MAX = 1_000
 """Maximum groups in one response. A node that lags in more of them asks for the rest."""
 
 
-class CatchUp:
+class CatchUpCheck:
     def __init__(self, clock: Clock, health: Health, peers: Peers, groups: GroupRegistry) -> None:
         self._clock = clock
         self._health = health

@@ -29,7 +29,6 @@ from replication.runtime.environment import Environment
 from replication.snapshots.receiver import SnapshotTransfers
 from replication.storage.log import GroupLog
 from replication.storage.store import Store
-from replication.storage.throttle import RateLimiter
 
 INITIAL_REPLICA = 0
 """Placeholder id for the replica that this node was assigned when the group was created."""
@@ -68,7 +67,7 @@ class GroupRegistry:
         self._partition_settings = replace(settings, paces_catch_up=True)
         self._peers = peers
         self.throttle = store.throttle
-        self.throttle.rate = RateLimiter(move_bytes_per_s)
+        self.throttle.move_bytes_per_s = move_bytes_per_s
         self.snapshots = SnapshotTransfers(
             environment,
             peers,

@@ -51,6 +51,8 @@ class StorageSettings:
     """Read rate limit for segment compaction."""
     step_bytes: int = STEP_BYTES_MIN
     """Size of the smallest step of background work."""
+    shards: int = 1
+    """The number of nodes that share the disk."""
     low_space_bytes: int = 256 * MEBIBYTE
     """Free disk space below which `Store.pressure` is "low"."""
     critical_space_bytes: int = 96 * MEBIBYTE

@@ -92,7 +92,7 @@ class Store:
     def __init__(self, environment: Environment, settings: StorageSettings) -> None:
         self._environment = environment
         self.settings = settings
-        self.throttle = Throttle(environment.clock, step_bytes=settings.step_bytes)
+        self.throttle = Throttle(environment.clock, settings.step_bytes, settings.shards)
         self._segment_files = SegmentFiles(environment)
         self._snapshot_files = SnapshotFiles(environment)
         self._quarantine = Quarantine(self._snapshot_files)

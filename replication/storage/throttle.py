@@ -71,11 +71,11 @@ class RateLimiter:
 class Throttle:
     """Paces a node's background work."""
 
-    def __init__(
-        self, clock: Clock, bytes_per_s: Callable[[], int | None] = lambda: None, step_bytes: int = STEP_BYTES_MIN
-    ) -> None:
-        """`bytes_per_s` returns the rate limit for new replicas. `step_bytes` is the size of the smallest step."""
-        self.rate = RateLimiter(bytes_per_s)
+    def __init__(self, clock: Clock, step_bytes: int = STEP_BYTES_MIN, shards: int = 1) -> None:
+        """`step_bytes` is the size of a host's smallest step. The `shards` that share its disk divide it."""
+        self.move_bytes_per_s: Callable[[], int | None] = lambda: None
+        """Returns the rate limit for new replicas, or None for no limit."""
+        self.rate = RateLimiter(lambda: self.move_bytes_per_s())
         self.delay_ms: Callable[[], int | None] = lambda: None
         """Returns the budget: the delay that background work may add to a write, or None for no limit."""
         self.wal_bytes: Callable[[], int] = lambda: 0
@@ -83,11 +83,10 @@ class Throttle:
         self.is_low_on_space: Callable[[], bool] = lambda: False
         self.is_backlogged: Callable[[], bool] = lambda: False
         """Returns whether too many entries wait in memory for the WAL or for a flush."""
-        self.shards = 1
-        """The number of nodes that share the disk."""
-        self.reads = StepSize(step_bytes)
-        self.writes = Window(self, StepSize(step_bytes))
-        self._step_bytes = step_bytes
+        self.shards = shards
+        self._step_bytes = step_bytes // min(shards, STEP_SHARES_MAX)
+        self.reads = StepSize(self._step_bytes)
+        self.writes = Window(self, StepSize(self._step_bytes))
         self._windows: dict[int, Window] = {}
         self._hurry_until_ns = clock.monotonic_ns()
         self.clock = clock
@@ -106,13 +105,6 @@ class Throttle:
             del self._waiting[key]
         self.sent_bytes += size_bytes
         return True
-
-    def share_disk(self, shards: int) -> None:
-        """Divide the smallest step among the host's shards. Call before the budget is set."""
-        self.shards = shards
-        self._step_bytes //= min(shards, STEP_SHARES_MAX)
-        self.reads = StepSize(self._step_bytes)
-        self.writes = Window(self, StepSize(self._step_bytes))
 
     def window(self, node: int) -> Window:
         """Return the window for catch-up traffic to a node's disk."""

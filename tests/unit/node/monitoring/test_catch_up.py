@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from node.monitoring.catch_up import TARGETS_MAX, CatchUp
+from node.monitoring.catch_up import TARGETS_MAX, CatchUpCheck
 from replication.machine.interface import Role
 from replication.runtime.promise import resolved
 
@@ -43,6 +43,6 @@ async def test_node_becomes_ready_although_its_replicas_always_lag(autojump_cloc
     registry = SimpleNamespace(node_id=2, opened={group: Follower(lag_ms) for group in range(groups)})
     health, began_ms = SimpleNamespace(catching_up=""), now_ms()
     with trio.fail_after(20):
-        await CatchUp(clock, health, peers, registry).run()
+        await CatchUpCheck(clock, health, peers, registry).run()
     assert not health.catching_up
     assert now_ms() - began_ms >= lag_ms

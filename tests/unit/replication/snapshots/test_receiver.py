@@ -129,13 +129,15 @@ async def cluster(
             environment = sim_environment(nursery, number, disk).environment
             store = await Store.open(environment, TINY)
             nursery.start_soon(store.run)
+            throttle = Throttle(environment.clock)
+            throttle.move_bytes_per_s = lambda: rate
             transfers = SnapshotTransfers(
                 environment,
                 net.link(number),
                 store._logs.get,
                 group_of,
                 settings,
-                throttle=Throttle(environment.clock, lambda: rate),
+                throttle=throttle,
                 is_throttled=is_paced,
             )
             nodes.append(Node(number, store, transfers))

@@ -29,8 +29,7 @@ SETTINGS = replace(TINY, wal_file_bytes=4 * MB, segment_own_bytes=MB)
 
 
 def budget(shards=1):
-    throttle = Throttle(SimClock())
-    throttle.share_disk(shards)
+    throttle = Throttle(SimClock(), shards=shards)
     throttle.delay_ms = lambda: 10
     return throttle
 
@@ -144,8 +143,7 @@ async def test_nothing_delays_compaction_on_a_nearly_full_disk(autojump_clock):
 
 
 async def test_shards_divide_the_scrub_rate(autojump_clock):
-    async with opened(new_disk(), replace(TINY, scrub_bytes_per_s=10_000)) as store:
-        store.throttle.share_disk(4)
+    async with opened(new_disk(), replace(TINY, scrub_bytes_per_s=10_000, shards=4)) as store:
         await append(store.create(1), batches(1, 10, 1_000))
         await store.log(1).snapshot_now()
         began_s = trio.current_time()

@@ -67,7 +67,8 @@ def test_rate_change_applies_immediately() -> None:
 
 async def test_chunks_are_sent_in_order_and_deduplicated(autojump_clock: MockClock) -> None:
     clock = TrioClock()
-    pacing = Throttle(clock, lambda: 1_000)
+    pacing = Throttle(clock)
+    pacing.move_bytes_per_s = lambda: 1_000
     ends: list[tuple[int, int]] = []
     begin_ns = clock.monotonic_ns()
 
