@@ -9,7 +9,7 @@ file can become a segment (`kept_wal.py`).
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Generator, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Collection, Generator, Iterator, Sequence
 from functools import partial
 from itertools import groupby
 
@@ -22,7 +22,7 @@ from replication.machine.time_slice import TimeSlice
 from replication.runtime.environment import DISK_FULL, Environment
 from replication.storage import segments
 from replication.storage.damage import Damage
-from replication.storage.kept_wal import find_payloads
+from replication.storage.kept_wal import EntryId, find_payloads
 from replication.storage.log import GroupLog
 from replication.storage.ranges import overlaps
 from replication.storage.recovery import remove_wal_file
@@ -264,10 +264,11 @@ class Flusher:
     async def _keep_wal_file(self, captured: list[GroupCapture], through: int, written: list[int]) -> set[int]:
         """Make WAL file `through` a segment if large, needed payloads fill it. Return the groups stored in it."""
         settings, offload = self._settings, partial(self._environment.tasks.offload, THREAD_QUEUE)
-        if not self.may_keep_wal_files() or through in self.damaged:
+        layout = self._wal.layouts.get(through)
+        if layout is None or not self.may_keep_wal_files():
             return set()
         sizes = {
-            (item.log.group, entry.index): len(entry.payload)
+            (item.log.group, entry.index, entry.term): len(entry.payload)
             for item in captured
             if item.install is None
             for entry in item.entries
@@ -277,11 +278,11 @@ class Flusher:
             return set()
         new = self._new_segment()
         kept = await offload(
-            partial(find_payloads, self._environment.disk, through, sizes, settings.keep_wal_percent)
+            partial(find_payloads, self._environment.disk, layout, sizes, settings.keep_wal_percent)
         )
         if kept is None or not await offload(partial(new.keep, kept)):
             return set()
-        groups = {group for group, _, _, _ in kept.positions}
+        groups = {group for group, _, _ in kept.payloads}
         await self._write_file(new, [item for item in captured if item.log.group in groups], through, written)
         return groups
 
@@ -298,7 +299,7 @@ class Flusher:
     ) -> None:
         """Write the groups' needed entries, if there are any, to one segment file."""
         try:
-            for chunk in _chunks(items):
+            for chunk in _chunks(items, new.kept_payloads):
                 await self._environment.tasks.offload(THREAD_QUEUE, partial(_write_chunk, new, chunk, through))
                 await new.drain()
             number = await new.commit(written)
@@ -431,6 +432,8 @@ class Flusher:
         removed = [number for number in self.full if number <= through]
         await self._environment.tasks.offload("wal-files", partial(self._unlink, removed))
         self.full = [number for number in self.full if number > through]
+        for number in removed:
+            self._wal.layouts.pop(number, None)
 
     def _unlink(self, numbers: list[int]) -> None:
         disk = self._environment.disk
@@ -450,15 +453,16 @@ WriteChunk = list[tuple[GroupCapture, int, int]]
 """The (capture, start, end) slices of entries written by one thread call."""
 
 
-def _chunks(items: list[GroupCapture]) -> Iterator[WriteChunk]:
-    """Split the captured entries into chunks limited by CHUNK_BYTES and CHUNK_ENTRIES."""
+def _chunks(items: list[GroupCapture], kept: Collection[EntryId]) -> Iterator[WriteChunk]:
+    """Split the captured entries into chunks of up to CHUNK_ENTRIES, and CHUNK_BYTES to copy."""
     chunk: WriteChunk = []
     entries = size_bytes = 0
     for item in items:
         start = 0
         for at, entry in enumerate(item.entries):
             entries += 1
-            size_bytes += len(entry.payload)
+            if not kept or (item.log.group, entry.index, entry.term) not in kept:
+                size_bytes += len(entry.payload)
             if entries >= CHUNK_ENTRIES or size_bytes >= CHUNK_BYTES:
                 chunk.append((item, start, at + 1))
                 yield chunk

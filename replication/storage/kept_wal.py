@@ -4,32 +4,48 @@
 
 The flush gives the file a second name in `segments/`, and appends parts whose entries point to their payloads in
 the blocks. Until the flush commits, the file is still a valid WAL file: recovery ignores what follows the blocks,
-and uses the second copy of the WAL header.
+and uses the second copy of the WAL header. The files that an earlier process left are copied instead.
 """
 
 from __future__ import annotations
 
-from collections.abc import Container, Mapping
+from collections.abc import Container
 from contextlib import closing
 
 from msgspec import Struct
 
-from replication.runtime.environment import Disk, File
-from replication.storage import wal
+from replication.runtime.environment import Disk
 from replication.storage.wal_format import (
     BLOCK_HEADER_BYTES,
     ENTRY,
-    FIRST_BLOCK,
     SECTOR_BYTES,
-    align,
-    decode_block_header,
+    BlockHeader,
     decode_file_header,
     decode_rows,
-    table_of,
 )
 
-Positions = dict[tuple[int, int, int, int], int]
-"""The file position of each payload, by (group, index, payload length, payload checksum)."""
+EntryId = tuple[int, int, int]
+"""Group, index and term."""
+
+
+class Payload(Struct, gc=False):
+    position: int
+    size_bytes: int
+    crc: int
+
+
+class Block(Struct, gc=False):
+    header: BlockHeader
+    table: bytes
+
+
+class WalLayout(Struct):
+    """What this process wrote to a WAL file. The file bypassed the page cache, so reading it back is slow."""
+
+    name: str
+    end: int
+    """The position of the first sector after the file's blocks."""
+    large_blocks: list[Block]
 
 
 class KeptWal(Struct):
@@ -37,50 +53,32 @@ class KeptWal(Struct):
 
     name: str
     end: int
-    """The position of the first sector after the file's blocks."""
-    positions: Positions
+    payloads: dict[EntryId, Payload]
 
 
-def find_payloads(disk: Disk, number: int, wanted: Mapping[tuple[int, int], int], percent: int) -> KeptWal | None:
-    """Locate payloads in a closed WAL file (blocking). `wanted` has their sizes by (group, index).
+def find_payloads(disk: Disk, layout: WalLayout, wanted: Container[EntryId], percent: int) -> KeptWal | None:
+    """Locate payloads in a closed WAL file (blocking).
 
-    Returns None if they fill less than `percent` of the file's blocks, or if it cannot be read.
+    Returns None if they fill less than `percent` of the file's blocks, or if the file cannot be used.
     """
-    name = wal.file_name(number)
+    payloads: dict[EntryId, Payload] = {}
+    for block in layout.large_blocks:
+        position = block.header.position + BLOCK_HEADER_BYTES + block.header.table_bytes
+        for row in decode_rows(memoryview(block.table), block.header.records):
+            record_type, _, _, _, group, index, term, _, size_bytes, crc, _ = row
+            if record_type == ENTRY and (group, index, term) in wanted:
+                payloads[group, index, term] = Payload(position, size_bytes, crc)
+            position += size_bytes
+    kept_bytes = sum(payload.size_bytes for payload in payloads.values())
+    if kept_bytes * 100 < layout.end * percent or not _has_wal_header(disk, layout.name):
+        return None
+    return KeptWal(layout.name, layout.end, payloads)
+
+
+def _has_wal_header(disk: Disk, name: str) -> bool:
+    """An interrupted flush has replaced the first header. Its segment may still exist, and must not change."""
     try:
-        with closing(disk.open(wal.file_name(number + 1))) as file:
-            successor = decode_file_header(file.pread(SECTOR_BYTES, 0))
-        if successor is None or successor.previous_number != number:
-            return None
-        size_bytes = successor.previous_end
-        if sum(wanted.values()) * 100 < size_bytes * percent:
-            return None
         with closing(disk.open(name)) as file:
-            positions = _scan(file, wanted)
+            return decode_file_header(file.pread(SECTOR_BYTES, 0)) is not None
     except OSError:
-        return None
-    if sum(length for _, _, length, _ in positions) * 100 < size_bytes * percent:
-        return None
-    return KeptWal(name, align(size_bytes), positions)
-
-
-def _scan(file: File, wanted: Container[tuple[int, int]]) -> Positions:
-    positions: Positions = {}
-    # An interrupted flush has replaced the first header. Its segment may still exist, and must not change.
-    header = decode_file_header(file.pread(SECTOR_BYTES, 0))
-    position = FIRST_BLOCK
-    while header is not None:
-        block = decode_block_header(file.pread(BLOCK_HEADER_BYTES, position), position, header.seed, position)
-        if block is None:
-            break
-        front_bytes = BLOCK_HEADER_BYTES + block.table_bytes
-        table = table_of(memoryview(file.pread(front_bytes, position)), block, header.seed, position)
-        if table is None:
-            break
-        position += front_bytes
-        for record_type, _, _, _, group, index, _, _, length, crc, _ in decode_rows(table, block.records):
-            if record_type == ENTRY and (group, index) in wanted:
-                positions[group, index, length, crc] = position
-            position += length
-        position = block.end
-    return positions
+        return False

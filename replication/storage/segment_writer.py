@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from functools import partial
 
 from replication.machine.interface import Entry
 from replication.runtime.environment import Environment, File
 from replication.storage import segments
-from replication.storage.kept_wal import KeptWal
+from replication.storage.kept_wal import EntryId, KeptWal
 from replication.storage.segment_files import SegmentFiles
 from replication.storage.segments import Part, SegmentWriter
 from replication.storage.settings import StorageSettings
@@ -35,6 +35,7 @@ class NewSegment:
         self.salt = environment.random.getrandbits(64)
         self.number = segment_files.new_number()
         self.parts: list[Part] = []
+        self.kept_payloads: Collection[EntryId] = ()
         self._environment = environment
         self._settings = settings
         self._thread_queue = thread_queue
@@ -56,6 +57,7 @@ class NewSegment:
         self._file = disk.open(self._name)
         self._file.truncate(kept.end)  # a file that was closed early has unused space
         self._writer = SegmentWriter(self._file, self.number, self.salt, self._settings.segment_index_bytes, kept)
+        self.kept_payloads = kept.payloads
         return True
 
     def add(

@@ -164,7 +164,7 @@ class SegmentWriter:
     def add(self, entries: Sequence[Entry], dead_records: int = 0) -> None:
         """Append entries in order. `dead_records` counts their unneeded messages, never all those of one entry."""
         part, points, seed = self._parts[-1], self._points[-1], self._seed
-        positions = {} if self._kept is None else self._kept.positions
+        payloads = {} if self._kept is None else self._kept.payloads
         for entry in entries:
             if (
                 not points
@@ -184,10 +184,13 @@ class SegmentWriter:
                 part.record_count += entry.record_count
             if not part.terms or part.terms[-1][1] != entry.term:
                 part.terms.append((entry.index, entry.term))
-            record_type, body, crc = ENTRY, entry.payload, crc32c(entry.payload)
-            if positions and (position := positions.get((part.group, entry.index, len(body), crc))):
-                part.wal_bytes += len(body)
-                record_type, body = POINTER, UINT64.pack(position)
+            kept = payloads.get((part.group, entry.index, entry.term)) if payloads else None
+            if kept is None:
+                record_type, body, crc = ENTRY, entry.payload, crc32c(entry.payload)
+            else:
+                assert kept.size_bytes == len(entry.payload), "an index and a term identify one entry"
+                part.wal_bytes += kept.size_bytes
+                record_type, body, crc = POINTER, UINT64.pack(kept.position), kept.crc
             self._buffers.append(encode_entry(record_type, part.group, entry, crc, seed))
             self._buffers.append(body)
             self._position += RECORD_BYTES + len(body)

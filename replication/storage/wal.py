@@ -21,6 +21,7 @@ from msgspec import Struct, field
 from replication.runtime.environment import DISK_FULL, Buffer, Environment, File
 from replication.runtime.turn import Stage
 from replication.storage.damage import WAL_CLOSED, StorageFailed
+from replication.storage.kept_wal import Block, WalLayout
 from replication.storage.settings import StorageSettings
 from replication.storage.wal_format import (
     BLOCK_HEADER_BYTES,
@@ -158,6 +159,9 @@ class Wal:
         self._spares = 0
         self._spare_taken = trio.Event()
         self._rotate_from = 0
+        self._large_blocks: list[Block] = []  # of the current file
+        self.layouts: dict[int, WalLayout] = {}
+        """The closed files by number, until their flush removes them."""
         self.on_disk_full: Callable[[], None] = lambda: None
         """Called when the disk is too full to preallocate the next file."""
         self.failed: StorageFailed | None = None
@@ -438,6 +442,8 @@ class Wal:
         )
         parts = encode_block(header, self._seed, table, echo, payloads)
         end = header.end
+        if payload_bytes >= self._settings.keep_wal_entry_bytes:
+            self._large_blocks.append(Block(header, b"".join(table)))
         if payload_bytes >= max(records, 1) * self._settings.keep_wal_entry_bytes:
             self._zeros_from = max(self._zeros_from, end + NO_ZEROS_BYTES)
         if self._zeros_from < end < self._position + SMALL_BLOCK_BYTES:
@@ -490,6 +496,8 @@ class Wal:
         """Switch to the next WAL file and return the number of the closed one."""
         full, old = self._header.number, self._file
         self._next = FileHeader(full + 1, 0, full, self._seq, self._position)
+        self.layouts[full] = WalLayout(file_name(full), self._position, self._large_blocks)
+        self._large_blocks = []
         size_bytes = BLOCK_HEADER_BYTES
         if not self._rotation_due():
             size_bytes += self._echo_bytes() + self._pending[0].size_bytes

@@ -208,3 +208,13 @@ async def test_read_requests_all_payloads_before_it_waits_for_one(monkeypatch, a
         disk.before = before
         await store.log(1).read(1, 8 * 16_000)
     assert requested_at_read == [8] * 8
+
+
+async def test_flush_does_not_read_the_blocks_back(autojump_clock):
+    disk, operations = new_disk(), []
+    async with keeping(disk) as store:
+        disk.before = operations.append
+        await fill(store)
+        assert store.log(1).parts[0].wal_bytes
+    reads = [each for each in operations if each.kind is OperationKind.READ and each.name.startswith("wal/")]
+    assert len(reads) == 1
