@@ -1,8 +1,11 @@
 """Decides whether a peer should be given leaderships now. Moving them to the wrong node stalls their clients.
 
-A peer has to wait if it went down repeatedly, since each loss costs an election. It declines while it lacks a link
-that another node has, and while its catalogue is behind, since it could not serve (settings_barrier.py). It also
-declines for a while after a restart, if clients may still be connecting to an IP address that it had before.
+A peer has to wait if it went down repeatedly, since each loss costs an election. It also waits if it was slow when
+it went down, since it needs some seconds to find out whether it still is.
+
+A peer declines while it lacks a link that another node has, and while its catalogue is behind, since it could not
+serve (settings_barrier.py). It also declines for a while after a restart, if clients may still be connecting to an
+IP address that it had before.
 """
 
 from __future__ import annotations
@@ -58,6 +61,8 @@ class LeadershipOffers:
         self._reach_version = reach_version
         self._hold_ns = hold_ms * NS_PER_MS
         self._losses_ns: dict[int, list[int]] = defaultdict(list)  # by node
+        self._lost_while_slow: set[int] = set()
+        self._suspect_until_ns: dict[int, int] = {}  # by node
         peers.serve(CHANNEL, self._on_offer)
         peers.on_node.append(self._node_changed)
 
@@ -65,6 +70,8 @@ class LeadershipOffers:
         """Resolve to whether leaderships may move to a peer. A peer that does not answer rejects the promise."""
         losses_ns = self._losses_ns.get(node)
         if losses_ns and self._clock.monotonic_ns() < losses_ns[-1] + (len(losses_ns) - 1) * self._hold_ns:
+            return resolved(False)
+        if self._may_still_be_slow(node) and not self._outages.bridges:
             return resolved(False)
         if self._catalogue.features < LEVEL_8:
             return resolved(True)
@@ -74,13 +81,16 @@ class LeadershipOffers:
 
     def wait_ms(self, node: int) -> int:
         """Estimate how long a peer should still lead nothing, for a node that cannot keep its leaderships."""
-        if self._is_slow(node):
+        if self._is_slow(node) or self._may_still_be_slow(node):
             return WELL_MS
         known = self._catalogue.node(node)
         if known is None or not self._may_have_moved(node):
             return 0
         uptime_ms = max(0, self._clock.wall_ms() - known.registered_ms)
         return max(0, STALE_ADDRESS_MS - uptime_ms)
+
+    def _may_still_be_slow(self, node: int) -> bool:
+        return node in self._suspect_until_ns and self._clock.monotonic_ns() < self._suspect_until_ns[node]
 
     def _may_have_moved(self, node: int) -> bool:
         known = self._catalogue.node(node)
@@ -100,7 +110,12 @@ class LeadershipOffers:
         return self._reach_version(head[0]).map(lambda _: (answer, ()))
 
     def _node_changed(self, node: int, up: bool) -> None:
+        now_ns = self._clock.monotonic_ns()
         if not up:
-            now_ns = self._clock.monotonic_ns()
             recent = [each for each in self._losses_ns[node] if each > now_ns - RECENT_HOLDS * self._hold_ns]
             self._losses_ns[node] = [*recent[-RECENT_HOLDS:], now_ns]
+            if self._is_slow(node):
+                self._lost_while_slow.add(node)
+        elif node in self._lost_while_slow:
+            self._lost_while_slow.remove(node)
+            self._suspect_until_ns[node] = now_ns + self._hold_ns

@@ -21,6 +21,7 @@ SLOW_SECONDS = 6
 PEER_SECONDS = 3
 """Its peers report those of fewer seconds. When all slow down together, it knows that before it judges itself."""
 FACTOR = 3
+STILL_SLOW_FACTOR = 1.5
 WELL_MS = 60_000
 """How long a host must be well to lead again."""
 WELL_MS_MAX = 16 * WELL_MS
@@ -56,18 +57,31 @@ def delays_for_peers(recent: RecentDelays) -> Delays:
     return recent.lowest() | recent.reached_in(PEER_SECONDS)
 
 
-def find_slowness(recent: RecentDelays, peers: Sequence[Delays], tolerance_ms: int) -> Slowness | None:
+def find_slowness(
+    recent: RecentDelays, peers: Sequence[Delays], tolerance_ms: int, known: Slowness | None = None
+) -> Slowness | None:
+    """`known` is the host's earlier slowness. It does not end merely because a peer is down, or a little busy."""
     own = recent.reached_in(SLOW_SECONDS)
     for cause in CAUSES:
-        others_ms = sorted(each[cause] for each in peers if cause in each)
-        majority = (len(others_ms) + 1) // 2 + 1
-        if cause not in own or len(others_ms) < majority:
+        peers_ms = _majority_delay_ms(peers, cause)
+        factor: float = FACTOR
+        if known is not None and known.cause == cause:
+            factor = STILL_SLOW_FACTOR
+            if peers_ms is None:
+                peers_ms = known.peers_ms
+        if cause not in own or peers_ms is None:
             continue
-        peers_ms = others_ms[majority - 1]
         expected_ms = peers_ms if cause == "cpu" else max(peers_ms, own.get("loop", 0))
-        if own[cause] > FACTOR * expected_ms + tolerance_ms:
+        if own[cause] > factor * expected_ms + tolerance_ms:
             return Slowness(cause, own[cause], peers_ms)
     return None
+
+
+def _majority_delay_ms(peers: Sequence[Delays], cause: Cause) -> int | None:
+    """Return the delay within which a majority of the hosts stays, or None if too few peers report one."""
+    delays_ms = sorted(each[cause] for each in peers if cause in each)
+    majority = (len(delays_ms) + 1) // 2 + 1
+    return delays_ms[majority - 1] if len(delays_ms) >= majority else None
 
 
 def majority_round_trip_ms(round_trips_ms: Sequence[int]) -> int:

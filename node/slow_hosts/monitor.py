@@ -106,9 +106,11 @@ class SlowHosts:
         tolerance_ms = self._catalogue.settings.slow_host_ms
         if tolerance_ms is None:
             self._recovery = Recovery()
-        else:
-            found = find_slowness(self._recent, [each.delays for each in reports.values()], tolerance_ms)
-            self._recovery.update(self._now_ms(), found)
+            self._adopt({})
+            return
+        peer_delays = [each.delays for each in reports.values()]
+        found = find_slowness(self._recent, peer_delays, tolerance_ms, self._recovery.slowness)
+        self._recovery.update(self._now_ms(), found)
         slow = {host: report.slowness for host, report in reports.items() if report.slowness is not None}
         if self._recovery.slowness is not None:
             slow[self._node_id] = self._recovery.slowness

@@ -213,6 +213,23 @@ def test_all_shards_of_a_host_are_set_aside_together_until_it_restarts():
     on_hosts([1, 1, 2], scenario)
 
 
+def test_a_host_that_is_still_slow_after_a_restart_gets_no_leadership():
+    async def scenario(world):
+        await start_load(world.shards[1][0].node)
+        sick = world.shards[3][0]
+        sick.disk.latency_ns = lambda _: 300_000_000
+        await within(15, lambda: not leads(sick.node))
+        await trio.sleep(2)
+        world.crash(3)
+        world.start(3)
+        await within(5, lambda: sick.node)
+        sick.disk.latency_ns = lambda _: 300_000_000
+        await trio.sleep(20)
+        assert gained([sick.node]) == [0]
+
+    on_hosts([1, 1, 1], scenario)
+
+
 @pytest.mark.parametrize(("host", "waits"), [("plait-2.nodes.svc", True), ("10.0.0.3", False)])
 def test_a_restarted_node_leads_once_clients_have_left_its_old_address(host, waits, monkeypatch):
     """cockroachdb/cockroach#96519"""

@@ -104,3 +104,16 @@ def test_each_relapse_doubles_the_time_to_return():
             recovery.update(now_ms, None)
         minutes.append((now_ms - began_ms) // WELL_MS)
     assert minutes == [1, 2, 4, 8, 16, 16, 1]
+
+
+@pytest.mark.parametrize(
+    ("own_ms", "peers_ms", "is_slow"),
+    [(900, [5], True), (900, [300, 300], True), (900, [800, 800], False), (5, [5], False)],
+)
+def test_a_slow_host_recovers_only_by_being_about_as_fast_as_its_peers(own_ms, peers_ms, is_slow):
+    recent = RecentDelays()
+    for _ in range(12):
+        recent.add(WELL | {"disk": own_ms})
+    peers = [WELL | {"disk": each} for each in peers_ms]
+    assert not find_slowness(recent, peers, 100)
+    assert bool(find_slowness(recent, peers, 100, known=SLOW)) == is_slow
