@@ -255,9 +255,7 @@ def _parse_value(name: str, text: str, unit: str) -> int | None:
         return int(text)
     except (ValueError, OverflowError):
         expected = f"a number of {unit}" if unit else "a number"
-        raise SettingInvalid(
-            f"setting {name}: expected {expected} or {NONE}, got {text!r}; nothing was changed"
-        ) from None
+        raise SettingInvalid(f"setting {name}: expected {expected}, got {text!r}; nothing was changed") from None
 
 
 def _format_value(value: int | None, unit: str) -> str:

@@ -245,7 +245,10 @@ class Connection:
             return
         assert self._core is not None, "posted without a connection"
         assert self._transport is not None, "set together with the core"
-        self._core.request(request, callback, payload)
+        try:
+            self._core.request(request, callback, payload)
+        except BadRequest as error:
+            self.timers.call_later(0, partial(callback, error))
         self._transport.write_soon()
 
     def end_poll(self, request: Request | None) -> None:

@@ -13,7 +13,7 @@ from plait.wire import Buffer
 from plait.wire.errors import BadRequest, PlaitError
 from plait.wire.native.declaration import Request
 from plait.wire.native.features import OPTION_HEARTBEAT, OPTION_LEADERS, OPTION_PENDING, VERSION_MAX, VERSION_MIN
-from plait.wire.native.frames import FrameReader, encode_frame
+from plait.wire.native.frames import FrameReader, check_integers, encode_frame
 from plait.wire.native.requests.core import Hello
 from plait.wire.native.requests.users import OPTION_SCRAM, OPTION_TOKEN, Authenticate
 from plait.wire.native.responses import SLOW_HOST, ConsumerGone, Deliver, Failed, Ok, Welcome, parse_response
@@ -130,7 +130,10 @@ class ConnectionCore(Generic[T]):
         return tokens
 
     def _send(self, request: Request, payload: Sequence[Buffer]) -> None:
-        self._outgoing += encode_frame(request.head(), payload)
+        head = request.head()
+        frame = encode_frame(head, payload)
+        check_integers(head, frame[0])
+        self._outgoing += frame
 
     def _on_welcome(self, response: Welcome) -> Welcome:
         if self.welcome is not None or not VERSION_MIN <= response.version <= VERSION_MAX:

@@ -8,6 +8,7 @@ Lengths are big-endian, and the total excludes its own four bytes. The head hold
 
 from __future__ import annotations
 
+import re
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import chain
@@ -31,6 +32,8 @@ _LENGTH = Struct(">I")
 _SCALARS = frozenset((int, str, bytes, bool, type(None), float))
 _LISTS = frozenset((list, tuple))
 _SHORT_LIST = 10
+_BIGNUM = re.compile(rb"[\xc2\xc3][\x49-\x5b]")
+"""The start of an integer beyond 64 bits. Other values can contain these bytes too."""
 _END = b"\x48 the end"
 
 
@@ -55,6 +58,20 @@ def encode_plain(value: Any) -> bytes:
             "cannot encode an argument: use only numbers, strings, bytes, lists and dicts with string keys"
         )
     return cbor2.dumps(value)
+
+
+def check_integers(head: Sequence[Any], encoded: Buffer) -> None:
+    """Raise BadRequest for an integer that needs a CBOR tag, because the receiver would end the connection."""
+    if _BIGNUM.search(encoded) and _has_bignum(head):
+        raise BadRequest("a number is too large: it must fit in 64 bits; nothing was done")
+
+
+def _has_bignum(value: Any) -> bool:
+    if isinstance(value, dict):
+        value = list(value.values())
+    if isinstance(value, list | tuple):
+        return any(map(_has_bignum, value))
+    return isinstance(value, int) and not -(2**64) <= value < 2**64
 
 
 def decode_plain(data: bytes) -> Any:

@@ -244,3 +244,14 @@ async def test_namespaces_do_not_see_each_other(plait_broker: PlaitBroker) -> No
         assert (await queue.backlog()).records == 0
         assert [each.name for each in await client.list()] == ["orders"]
         await other.delete("orders")
+
+
+async def test_number_beyond_64_bits_fails_only_its_request(plait_broker: PlaitBroker) -> None:
+    async with plait_broker.connect() as client:
+        queue = await client.queue("orders")
+        await queue.publish(b"one")
+        async with queue.consume() as consumer:
+            message = await anext(consumer)
+            with pytest.raises(plait.BadRequest, match="64 bits"):
+                await client.change_cluster_settings({"slow_host_ms": 10**20})
+            await message.ack()
