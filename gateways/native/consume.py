@@ -214,6 +214,9 @@ class SessionConsumers:
             if not consumer.probe or (isinstance(request, core.Settle | Claim) and request.tag == consumer.tag):
                 self._stalled.pop(consumer).alive()
 
+    def may_reattach(self) -> bool:
+        return all(each.attachment is not None and each.attachment.may_reattach for each in self._by_tag.values())
+
     def forget(self, consumer: _Consumer) -> None:
         self._stalled.pop(consumer, None)
         if self._by_tag.get(consumer.tag) is consumer:

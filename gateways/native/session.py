@@ -178,8 +178,10 @@ class Session:
         self.write_buffer.append(responses.ok(0))
 
     def suggest_other_host(self) -> None:
-        """Tell the client that this host is slow, unless a reconnect would delete its exclusive queues."""
-        if self.heartbeat_timeout_s and not self._has_queues:  # only then does the client expect a pushed OK
+        """Tell the client that this host is slow, unless a reconnect could delete one of its queues."""
+        if self._has_queues or not self.consumers.may_reattach():
+            return
+        if self.heartbeat_timeout_s:  # only then does the client expect a pushed OK
             self.write_buffer.append(responses.ok(0, responses.SLOW_HOST))
 
     def take_throttle_ms(self) -> int:

@@ -148,6 +148,7 @@ class Transaction:
             if message.lease.incarnation != message.lease.tracker.incarnation:
                 self._failure = lease_lost(message.partition, message.offset, "ack")
                 raise self._failure
+            message.lease.tracker.has_transactions = True
             self._acks.append(message)
             self._acked.append(message)
             self._to_join[message.lease.tracker.source, message.partition] = None

@@ -65,6 +65,7 @@ class World:
         self.internet.whole_share = 0.95  # reading every frame in pieces would take a third of the time
         self.nodes: dict[int, Node] = {}
         self.disks: dict[int, SimDisk] = {}
+        self.gateways: dict[int, NativeGateway] = {}
         self._nursery = nursery
 
     async def start(self) -> None:
@@ -87,6 +88,7 @@ class World:
         )
         node = self.nodes[node_id] = await Node.open(world.environment, settings)
         gateway = NativeGateway(world.environment, node.broker, HOSTS[node_id], NATIVE_PORT)
+        self.gateways[node_id] = gateway
         await gateway.start()
         self._nursery.start_soon(gateway.run)
 

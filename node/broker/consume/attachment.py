@@ -13,7 +13,7 @@ import structlog
 
 from cluster.catalogue.machine import Catalogue
 from cluster.model.features import LEVEL_6
-from cluster.model.topic_settings import LEASE_MS_MAX
+from cluster.model.topic_settings import LEASE_MS_MAX, QueueSettings
 from cluster.placement.leader_lookup import SEARCH_MS
 from node.delivery.record_state import Blame, Loss
 from node.delivery.subscription import Settled
@@ -110,6 +110,18 @@ class Attachment:
     def changed_prefetch(self) -> int:
         """The limit given to `set_prefetch`, or 0."""
         return self._prefetch
+
+    @property
+    def may_reattach(self) -> bool:
+        """Whether the consumer can cancel and return without losing its source, or its turn as the active one."""
+        catalogue = self._attachments.catalogue
+        if self.subscription_id:
+            subscription = catalogue.subscriptions.by_id(self.subscription_id)
+            return subscription is not None and subscription.settings.durable
+        topic = catalogue.topic_by_id(self.topic_id)
+        if topic is None or not isinstance(settings := topic.settings, QueueSettings):
+            return False
+        return not (settings.auto_delete or settings.expires_ms or settings.single_active_consumer)
 
     def close(self, error: PlaitError) -> None:
         """Detach from all partitions because of `error`, and notify the gateway once."""

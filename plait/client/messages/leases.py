@@ -158,11 +158,17 @@ class LeaseTracker:
         self.namespace = ""
         self.lost_records = 0
         """The number of records whose `ack_soon`, `nack_soon` or `reject_soon` failed on a lost lease."""
+        self.has_transactions = False
+        """Whether a transaction has ever taken over a record, which then no longer counts as open."""
         self.check_usable: Callable[[], None] = lambda: None
         """Raises if the client is closed, or belongs to another event loop or process."""
         self._dirty = dirty
         self._leases: dict[Lease, None] = {}
         self._settlements: dict[tuple[int, str, int, str], Settlement] = {}
+
+    @property
+    def has_unsent(self) -> bool:
+        return bool(self._settlements)
 
     def grant(self, partition: int, lease_id: int, first: int, count: int, deliveries: int, now_s: float) -> Lease:
         lease = Lease(self, partition, lease_id, first, count, deliveries, now_s)

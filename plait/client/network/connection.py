@@ -22,6 +22,7 @@ from plait.client.network.declarations import Declarations
 from plait.client.network.environment import ClientEnvironment, Stream
 from plait.client.network.failover import Address, Failover
 from plait.client.network.login import Exchange, Login
+from plait.client.network.moving import Movable, detach_consumers
 from plait.client.network.protocol import ConnectionCore, ConnectionEnded, HostIsSlow, ResponseReceived
 from plait.client.network.sockets import RECEIVE_BYTES_MAX
 from plait.client.network.tokens import TokenLogin
@@ -93,7 +94,7 @@ class Listener(Protocol):
     def on_disconnect(self) -> None: ...
 
 
-class Receiver(Protocol):
+class Receiver(Movable, Protocol):
     """The recipient of deliveries for one consumer tag."""
 
     failed: bool
@@ -154,6 +155,7 @@ class Connection:
         self._core: ConnectionCore[Callback] | None = None
         self._draining = new_event()
         self._drain_s = DRAIN_S
+        self._host_is_slow = new_event()
         self._response_received: Event | None = None
         self._up: Future[None] = Future()
         self._down_since_s = anyio.current_time()
@@ -486,6 +488,7 @@ class Connection:
                 if isinstance(self.login, TokenLogin) and self.login.is_renewable:
                     tasks.start_soon(self._renew_token, self.login, name="plait client token")
                 tasks.start_soon(self._drain, core, tasks.cancel_scope, name="plait client move")
+                tasks.start_soon(self._leave_slow_host, name="plait client slow host")
                 try:
                     await transport.run(partial(self._on_data, core), partial(self._outgoing, core))
                 except ENDED as error:
@@ -523,7 +526,7 @@ class Connection:
             elif isinstance(event, ConnectionEnded):
                 raise event.error
             elif isinstance(event, HostIsSlow):
-                self._leave_slow_host()
+                self._on_slow_host()
         if self._response_received is not None:
             self._response_received.set()
 
@@ -548,11 +551,20 @@ class Connection:
             self._record_error(reply)
             self._draining.set()
 
-    def _leave_slow_host(self) -> None:
-        """A client with consumers stays, because the messages that they are working on would be requeued."""
-        if self.ready and not self.receivers and self._failover.on_slow_host(self.loop.time()):
-            self._drain_s = SLOW_DRAIN_S
-            self._draining.set()
+    def _on_slow_host(self) -> None:
+        """The broker sends this only if the consumers that it has confirmed can safely attach again."""
+        may_move = all(each.may_move for each in self.receivers.values())
+        if self.ready and may_move and self._failover.on_slow_host(self.loop.time()):
+            self._host_is_slow.set()
+
+    async def _leave_slow_host(self) -> None:
+        while True:
+            await self._host_is_slow.wait()
+            if await detach_consumers(self.receivers):
+                break
+            self._host_is_slow = new_event()
+        self._drain_s = SLOW_DRAIN_S
+        self._draining.set()
 
     async def _drain(self, core: ConnectionCore[Callback], scope: anyio.CancelScope) -> None:
         """Wait for a redirect, then disconnect once in-flight requests finish or DRAIN_S passes."""
@@ -598,6 +610,7 @@ class Connection:
         self._core = core
         self._draining = new_event()
         self._drain_s = DRAIN_S
+        self._host_is_slow = new_event()
         self._failover.on_connect(core.welcome.node_id, anyio.current_time())
         self.welcome = core.welcome
         self.incarnation += 1

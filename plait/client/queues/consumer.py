@@ -105,6 +105,7 @@ class Attachment:
         self._in_flight: dict[Settlement, None] = {}
         self._abandoned = False
         self._stopped = False
+        self._suspended = False
         self._attached = False
         self._reclaim_until_s = -math.inf  # until then, InUse may be due to this consumer's own lost attachment
         self.confirmed = False
@@ -121,6 +122,10 @@ class Attachment:
         self._tick(self._awake_s)
 
     # Interface for Consumer
+
+    @property
+    def is_receiving(self) -> bool:
+        return self.confirmed and not self._suspended
 
     def take(self, now_s: float) -> Leased | None:
         """Return the next decoded message if its lease is valid. May be called from another thread."""
@@ -164,7 +169,7 @@ class Attachment:
         error = self.error or self.connection.outage_error
         if error is not None or self.closed:
             raise error or closed_error()
-        if not self._runs:
+        if not self._runs and not self._suspended:
             self._flow.clear()
         if self._attached and self._ready:
             self._verify()
@@ -212,6 +217,9 @@ class Attachment:
     def stop(self) -> None:
         """Pause delivery and requeue the prefetched messages. Those already yielded keep their leases."""
         self._stopped = True
+        self._release_prefetched()
+
+    def _release_prefetched(self) -> None:
         if self._attached and not self.closed and self.connection.supports(FEATURE_SEEN):
             self._flow.pause()
             for message in self._take_current():
@@ -230,6 +238,32 @@ class Attachment:
             self.drop_runs()
             self._end_if_abandoned()
             self.connection.timers.call_later(self.lease_ms / 1000, self.cancel_soon)
+
+    # Leaving a slow host
+
+    @property
+    def may_move(self) -> bool:
+        """Another consumer could take an exclusive one's place, and a transaction needs leases until it ends."""
+        return self.confirmed and not self.options.get("exclusive") and not self.tracker.has_transactions
+
+    @property
+    def is_settled(self) -> bool:
+        return not (self.tracker.open_records or self.tracker.has_unsent or self._in_flight or self.closed)
+
+    def suspend(self) -> None:
+        self._suspended = True
+        self._release_prefetched()
+
+    def resume(self) -> None:
+        self._suspended = False
+        if not self._stopped:
+            self._flow.clear()
+        self._notify()
+
+    def detach(self) -> None:
+        """Cancel the registration, so that the deliveries on their way here do not count as failed."""
+        self.connection.post(self._cancel_request(), ignore_reply)
+        self._detached()
 
     # Connection events
 
@@ -260,7 +294,7 @@ class Attachment:
         self._forget_leases()
 
     def on_deliver(self, deliver: Deliver) -> None:
-        if self._abandoned or self.error is not None:
+        if self._abandoned or self.error is not None or not self._attached:
             return  # CANCEL will requeue them
         now_s = self.connection.loop.time()
         if not deliver.runs:  # a lease has timed out, and the broker is probing the consumer
@@ -274,8 +308,8 @@ class Attachment:
             lease.valid_until_s = self._awake_s + self.lease_ms / 1000
             self._runs.append((lease, run))
             self._flow.add(len(run.body))
-        if self._stopped:
-            self.stop()  # these were sent before the broker paused delivery
+        if self._stopped or self._suspended:
+            self._release_prefetched()  # these were sent before the broker paused delivery
         self._notify()
 
     def on_gone(self, error: PlaitError) -> None:
@@ -662,13 +696,13 @@ class Consumer:
         while not self._closed and not self._stopped:
             if attachment.has_message():
                 return True
-            if self._idle_timeout_s == math.inf or not attachment.confirmed:
+            if self._idle_timeout_s == math.inf or not attachment.is_receiving:
                 await attachment.wait()
                 idle_at_s = now_s() + self._idle_timeout_s  # an outage is not an empty queue
                 continue
             with anyio.CancelScope(deadline=idle_at_s) as idle:
                 await attachment.wait()
-            if idle.cancelled_caught and attachment.confirmed and not attachment.has_message():
+            if idle.cancelled_caught and attachment.is_receiving and not attachment.has_message():
                 self._stopped = True
         if self._stopped:
             attachment.stop()

@@ -1,0 +1,54 @@
+"""Detaches a connection's consumers before it leaves a slow host.
+
+No message that the program is working on may be requeued. So the consumers first stop taking new messages, and
+stay where they are unless the program soon settles the rest.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Protocol
+
+import anyio
+
+SETTLE_S = 5.0
+POLL_S = 0.05
+
+
+class Movable(Protocol):
+    @property
+    def may_move(self) -> bool: ...
+
+    @property
+    def is_settled(self) -> bool: ...
+
+    def suspend(self) -> None: ...
+
+    def resume(self) -> None: ...
+
+    def detach(self) -> None: ...
+
+
+async def detach_consumers(by_tag: Mapping[int, Movable]) -> bool:
+    """Return whether all consumers have detached. They attach again on the next connection."""
+    consumers = list(by_tag.values())
+
+    def may_move() -> bool:
+        return all(each.may_move and each in consumers for each in by_tag.values())
+
+    if not may_move():
+        return False
+    for each in consumers:
+        each.suspend()
+    deadline_s = anyio.current_time() + SETTLE_S
+    try:
+        while may_move() and anyio.current_time() < deadline_s:
+            if all(each.is_settled for each in by_tag.values()):
+                for each in by_tag.values():
+                    each.detach()
+                return True
+            await anyio.sleep(POLL_S)
+        return False
+    finally:
+        for each in consumers:
+            each.resume()
