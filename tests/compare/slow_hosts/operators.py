@@ -19,10 +19,15 @@ from tests.compare.brokers import Cluster, Member
 from tests.compare.processes import TIMEOUT_S, CompareFailed
 from tests.compare.slow_hosts.destinations import REPLICAS, kafka_admin
 
-MOVE_S = 300.0
+MOVE_S = 120.0
+
+
+class MoveUnfinished(Exception):
+    pass
+
 
 Move = Callable[[], None]
-"""Moves the replicas, and returns when they have caught up."""
+"""Moves the replicas, and returns when they have caught up. Raises MoveUnfinished."""
 
 
 class PlaitOperator:
@@ -120,10 +125,19 @@ class RabbitOperator:
             )
             return int(self._run(spare, "rabbitmqctl", "eval", voters)) == len(moved)
 
-        def move() -> None:
+        def has_grown() -> bool:
             pattern = f"^({'|'.join(moved)})$"
             node = spare.variables["RABBITMQ_NODENAME"]
-            self._run(spare, "rabbitmq-queues", "grow", node, "all", "--queue-pattern", pattern)
+            try:
+                self._run(spare, "rabbitmq-queues", "grow", node, "all", "--queue-pattern", pattern)
+            except CompareFailed as error:
+                if "timeout" not in str(error):
+                    raise
+                return False  # busy queues time out, and an operator would repeat the command
+            return True
+
+        def move() -> None:
+            _wait_for_move(has_grown, self.poll_s)
             _wait_for_move(has_moved, self.poll_s)
 
         return move
@@ -141,7 +155,7 @@ def _wait_for_move(has_moved: Callable[[], bool], poll_s: float) -> None:
     deadline_s = time.monotonic() + MOVE_S
     while not has_moved():
         if time.monotonic() > deadline_s:
-            raise CompareFailed(f"the fourth node did not get its replicas within {MOVE_S:g} s")
+            raise MoveUnfinished
         time.sleep(poll_s)
 
 

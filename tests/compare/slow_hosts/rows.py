@@ -15,7 +15,7 @@ from tests.compare.processes import CompareFailed, Processes
 from tests.compare.slow_hosts import metadata_clients
 from tests.compare.slow_hosts.destinations import Queues, Topics
 from tests.compare.slow_hosts.loads import P99, PacedLoad, Rate, flood
-from tests.compare.slow_hosts.operators import Operator, PlaitOperator
+from tests.compare.slow_hosts.operators import MoveUnfinished, Operator, PlaitOperator
 
 VICTIM = 2
 """The slow node. The clients are in another zone."""
@@ -147,7 +147,10 @@ def fourth_host(bench: Bench) -> str:
         quiet = bench.p99(load)
         stored_mb = load.confirmed_bytes / 1e6
         began_s = time.monotonic()
-        moving = load.p99_during(move)
+        try:
+            moving = load.p99_during(move)
+        except MoveUnfinished:
+            return f"unfinished after {time.monotonic() - began_s:.0f} s; p99 before: {quiet}"
         elapsed_s = time.monotonic() - began_s
     return f"{_ratio(moving, quiet)}; {elapsed_s:.0f} s with {stored_mb:,.0f} MB stored"
 
