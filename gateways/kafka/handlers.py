@@ -30,7 +30,8 @@ from gateways.kafka import (
     transaction_admin,
     transactions,
 )
-from gateways.kafka.session import Handlers, answer_paced
+from gateways.kafka.coordinator_redirect import REDIRECTED, redirect_or_answer
+from gateways.kafka.session import Handler, Handlers, answer_paced
 
 LISTING_PREFIXES = (
     "Metadata",
@@ -72,7 +73,13 @@ _DECLARED: Handlers = {
     **transactions.HANDLERS,
 }
 
-HANDLERS: Handlers = {
-    api: partial(answer_paced, handler) if api.name.startswith(LISTING_PREFIXES) else handler
-    for api, handler in _DECLARED.items()
-}
+
+def _wrap(name: str, handler: Handler) -> Handler:
+    if name.startswith(LISTING_PREFIXES):
+        return partial(answer_paced, handler)
+    if name in REDIRECTED:
+        return partial(redirect_or_answer, handler)
+    return handler
+
+
+HANDLERS: Handlers = {api: _wrap(api.name, handler) for api, handler in _DECLARED.items()}

@@ -62,6 +62,9 @@ class KafkaGateway(Listener):
             self._shared_partitions,
         )
 
+    def suggest_other_host(self, session: Session) -> None:
+        session.should_move = True
+
     def put_metrics(self, page: Page) -> None:
         metrics.put(page, self.protocol, self._requests)
 

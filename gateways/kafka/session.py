@@ -168,6 +168,8 @@ class Session(PipelinedSession[memoryview, Request]):
         self.routes = routes
         self.client_id = ""
         """From the latest request."""
+        self.should_move = False
+        """Whether this host was found slow since the client was last sent to its coordinator."""
         self.bare_tokens = False
         """Whether frames are SASL tokens without a header, as they are after version 0 of SaslHandshake."""
         self.on_close: Callable[[], None] | None = None

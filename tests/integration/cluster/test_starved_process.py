@@ -64,10 +64,11 @@ def test_the_host_is_reported_and_the_clients_that_lose_nothing_move(tmp_path):
 
             with starved(sick.process):
                 wait_until(has_moved)
+                wait_until(lambda: worker.cluster_status()["asked_node"] == other.node_id)
                 assert get(sqs, "/").will_close
                 assert 'plait_slow{cause="cpu"} 1' in get(http, "/metrics").text
                 assert (get(http, "/readyz").status, get(http, "/readyz?fast").status) == (200, 503)
             assert sent == list(range(len(sent)))
-            assert {each.cluster_status()["asked_node"] for each in (owner, worker)} == {sick.node_id}
+            assert owner.cluster_status()["asked_node"] == sick.node_id
             command = [sys.executable, "-m", "plait", "cluster", "status", "--server", addresses]
             assert "is set aside as slow: it waited" in subprocess.check_output(command, text=True)
