@@ -421,6 +421,7 @@ class Node:
         self.health.metadata = metadata
         self.clock_monitor.voters = self._other_hosts
         self.store.keep_wal_files(lambda: metadata.catalogue.features_used >= LEVEL_7)
+        self.store.stagger_rotation(identity.node_id)
         self.store.throttle.delay_ms = self._background_delay_ms
         self.groups = GroupRegistry(
             environment,

@@ -294,6 +294,9 @@ class Store:
         """Set the free space thresholds for "low" and "critical" pressure, effective from the next check."""
         self._space.low_bytes, self._space.critical_bytes = low_bytes, critical_bytes
 
+    def stagger_rotation(self, node_id: int) -> None:
+        self._wal.stagger(node_id)
+
     def keep_wal_files(self, allowed: Callable[[], bool]) -> None:
         """Let full WAL files become segments while `allowed`. Releases before feature level 7 cannot read them."""
         self._flusher.may_keep_wal_files = allowed

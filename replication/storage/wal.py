@@ -246,6 +246,14 @@ class Wal:
         self._rotate_from = max(self._rotate_from, number)
         self._wake.set()
 
+    def stagger(self, node_id: int) -> None:
+        """End the current file early, by an amount that differs between neighbouring nodes.
+
+        Replicas that start together write the same bytes. They would all rotate at once, which stops commits.
+        """
+        quarters = 4 - (node_id - 1) % 3
+        self._size_bytes = max(self._position, align(self._size_bytes * quarters // 4))
+
     async def close(self) -> None:
         """Write pending appends, mark them as synced on disk, then wait for `run` to finish."""
         self._closing = True

@@ -218,3 +218,14 @@ async def test_flush_does_not_read_the_blocks_back(autojump_clock):
         assert store.log(1).parts[0].wal_bytes
     reads = [each for each in operations if each.kind is OperationKind.READ and each.name.startswith("wal/")]
     assert len(reads) == 1
+
+
+async def test_replicas_that_write_the_same_bytes_rotate_at_different_times(autojump_clock):
+    rotated_at = set()
+    for node_id in (1, 2, 3):
+        async with keeping(new_disk()) as store:
+            store.stagger_rotation(node_id)
+            await fill(store)
+            rotated_at.add(store.log(1).last_index)
+            assert await replayed(store.log(1))
+    assert len(rotated_at) == 3
