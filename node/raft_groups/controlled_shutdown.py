@@ -90,23 +90,26 @@ class ControlledShutdown:
     async def _transfer_round(self) -> bool:
         """Run one round of transfers and return whether another round may help."""
         wait_ms = cache(self._wait_ms)
-        successors = [
-            (group, successor)
-            for group in self._led_groups()
-            if (successor := choose_successor(group, self.may_lead, self._offers, wait_ms)) is not None
-        ]
-        if not successors:
-            return False
-        successors.sort(key=lambda pair: self._attempts.get(pair[0].group, 0))
         transfers: list[Promise[None]] = []
-        for group, successor in successors[:TRANSFERS]:
+        for group in sorted(self._led_groups(), key=self._rank):
+            successor = choose_successor(group, self.may_lead, self._offers, wait_ms)
+            if successor is None:
+                continue
             self._attempts[group.group] = self._attempts.get(group.group, 0) + 1
             self._offers[successor.node] = self._offers.get(successor.node, 0) + 1
             transfers.append(group.transfer(successor.replica))
+            if len(transfers) == TRANSFERS:
+                break
+        if not transfers:
+            return False
         await _wait_all(transfers)
         if all(promise.error is not None for promise in transfers):
             await self._clock.sleep_ms(RETRY_MS)
         return True
+
+    def _rank(self, group: Group) -> tuple[int, bool]:
+        """Idle groups come last: if time runs out, no client waits for their elections."""
+        return self._attempts.get(group.group, 0), group.quiesced
 
     def _led_groups(self) -> list[Group]:
         """Return the groups that this node leads and that have another voter."""

@@ -125,6 +125,7 @@ class LeaderBalancer(Actor):
         groups = self._led if self._gained is None else self._gained
         wait_ms = cache(self._wait_ms)
         misplaced = [(group, replica) for group in groups.values() if (replica := self._successor(group, wait_ms))]
+        misplaced.sort(key=lambda each: each[0].quiesced)  # clients wait for the busy ones
         self._gained = None if misplaced or self._is_urgent else {}
         if self._low_disk:
             self._transfer(misplaced)

@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
+from replication.group.driver import Group
 from tests.integration.nodes import batch_of
 from tests.integration.simulated_cluster import HOSTS, simulate
 from tests.sampling import sampled
@@ -180,6 +181,25 @@ def test_the_silence_limit_applies_at_once_to_nodes_and_elections():
         await within(2, lambda: gained(world.nodes.values()) != before)
         assert not world.nodes[1].peers.is_up(3)
         gate.resume_all()
+
+    simulate(0, scenario)
+
+
+def test_a_node_that_stops_hands_over_its_busy_partitions_first(monkeypatch):
+    monkeypatch.setattr("node.raft_groups.controlled_shutdown.TRANSFERS", 1)
+
+    async def scenario(world):
+        node = world.nodes[1]
+        await start_load(node)
+        await trio.sleep(5)
+        busy = set(node.metadata.catalogue.topic("events").groups)
+        for partition in range(3):
+            await node.broker.publisher.publish("events", partition, batch_of(b"x"), "c").wait()
+        order, transfer = [], Group.transfer
+        monkeypatch.setattr(Group, "transfer", lambda group, to: order.append(group.group) or transfer(group, to))
+        await node.hand_over()
+        assert len(order) > 2
+        assert order[0] in busy
 
     simulate(0, scenario)
 

@@ -31,6 +31,7 @@ class Led:
         self.caught_up = caught_up
         self.has_backlog = False
         self.is_transferring = False
+        self.quiesced = False
         self.asked: list[int] = []
 
     def followers(self) -> list[FollowerStatus]:
