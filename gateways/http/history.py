@@ -8,8 +8,8 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
 from node.broker.overview.results import Overview, stable_kind
-from node.monitoring.totals import in_slices
 from replication.runtime.environment import Clock
+from replication.runtime.pacing import paced
 
 if TYPE_CHECKING:
     from node.broker import Broker
@@ -60,12 +60,12 @@ class History:
 
     async def add(self, overview: Overview) -> None:
         figures: dict[Key, Sequence[int | None]] = {}
-        async for row in in_slices(self._clock, overview.destinations):
+        async for row in paced(self._clock, overview.destinations):
             figures["destination", row.name] = row.published, row.acked, row.backlog, row.leased
             for each in row.subscriptions:
                 key = subscription_key(row.name, each.kind, each.name)
                 figures[key] = None, each.acked, each.backlog, each.leased
-        async for group in in_slices(self._clock, overview.groups):
+        async for group in paced(self._clock, overview.groups):
             figures["group", group.name] = None, None, group.lag, None
         self._partitions = sum(each.partitions for each in overview.destinations)
         samples, rows = self._samples, {key: index for index, key in enumerate(figures)}

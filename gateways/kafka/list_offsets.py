@@ -13,8 +13,8 @@ from gateways.kafka.fetch import reads_uncommitted
 from gateways.kafka.schemas.list_offsets import DELETE_RECORDS, LIST_OFFSETS, OFFSET_FOR_LEADER_EPOCH
 from gateways.kafka.session import Handlers, Request, Response
 from gateways.kafka.topics import Topics
-from node.broker.pacing import ITEMS_PER_CHECK
 from plait.wire.errors import PlaitError, SettingInvalid
+from replication.runtime.pacing import ITEMS_PER_CHECK
 
 _SPECIAL_TIMESTAMPS = {
     -1: ("end", 0),

@@ -20,9 +20,9 @@ from gateways.kafka.topic_configs import new_topic_settings
 from gateways.kafka.topics import NO_NODE, Topics, check_new_name, check_not_internal, unconfirmed_error
 from node.broker import TopicView
 from node.broker.auth.rights import TopicOperation
-from node.broker.pacing import ITEMS_PER_CHECK
 from plait.wire.errors import AlreadyExists, NotFound, PlaitError
 from plait.wire.quotas import quota_of
+from replication.runtime.pacing import ITEMS_PER_CHECK
 
 AUTO_CREATE_MAX = 32
 """Maximum topics that one request creates. The client asks again for the others."""

@@ -8,7 +8,7 @@ from typing import Any
 
 from gateways.kafka.codec import EncodedArray, compile_encoder
 from gateways.kafka.schema import STRUCT, Api, Field
-from node.broker.pacing import Pacer
+from replication.runtime.pacing import Pacer
 
 
 class PacedEncoder:

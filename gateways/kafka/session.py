@@ -28,11 +28,11 @@ from gateways.kafka.schema import Api
 from gateways.kafka.schemas.sasl import SASL_AUTHENTICATE, SASL_HANDSHAKE
 from gateways.kafka.shared_partitions import SharedPartitions
 from node.broker import Broker, BrokerSession
-from node.broker.pacing import ITEMS_PER_CHECK, Pacer
 from plait.wire import Buffer
 from plait.wire.errors import LimitReached, PlaitError
 from plait.wire.quotas import quota_of
 from replication.runtime.environment import NS_PER_MS, Environment
+from replication.runtime.pacing import ITEMS_PER_CHECK, Pacer
 from replication.runtime.promise import Promise
 
 Response = dict[str, Any]

@@ -9,7 +9,6 @@ from typing import Any, Concatenate, ParamSpec, TypeVar
 from msgspec import Struct
 
 from cluster.catalogue.topics import Topic
-from node.broker.pacing import paced
 from node.broker.resolver import NameResolver
 from node.metadata.service import Metadata
 from node.replicas import Replicas
@@ -18,6 +17,7 @@ from node.rpc.base import Rpc
 from plait.wire.batch import BatchLimits
 from replication.peers.peers import Peers
 from replication.runtime.environment import Clock, Download, ObjectStore, Tasks, no_download
+from replication.runtime.pacing import paced
 from replication.runtime.promise import Promise, all_of, spawn
 
 T = TypeVar("T")

@@ -11,7 +11,6 @@ from cluster.catalogue.machine import METADATA_GROUP
 from cluster.catalogue.replica_plans import ReplicaPlans
 from cluster.model.move_commands import RequestMove
 from cluster.placement.leader_lookup import Leader
-from node.broker.pacing import Pacer
 from node.broker.service import BrokerContext, BrokerService, spawned
 from node.coordinator.registry import coordinator_of
 from node.metadata.quorum import Quorum
@@ -19,6 +18,7 @@ from node.raft_groups.announcements import Address, Announcements
 from node.raft_groups.registry import GroupRegistry
 from node.routing.failover import through_failover
 from plait.wire.errors import NotFound, NotLeader, PlaitError
+from replication.runtime.pacing import Pacer
 from replication.runtime.promise import Promise
 
 T = TypeVar("T")

@@ -18,7 +18,6 @@ from cluster.model.names import check_subscription_name, check_transaction_name
 from cluster.transactions.fences import LATE_MS
 from cluster.transactions.table import FENCED, TRANSACTION_MS_MIN, Decision, ProducerEpoch
 from node.broker.consume.offsets import check_positions
-from node.broker.pacing import paced
 from node.broker.results import TransactionInfo
 from node.broker.service import BrokerService, spawned
 from node.coordinator.offsets import ANY_SEEK, resolve_seek_epoch
@@ -36,6 +35,7 @@ from node.rpc.transactions import (
 )
 from node.state.commands import transactions
 from plait.wire.errors import NotFound, ProducerFenced, SettingInvalid, TransactionAborted
+from replication.runtime.pacing import paced
 
 
 class TransactionKey(Struct, frozen=True):

@@ -12,7 +12,6 @@ from typing import Any
 from node.monitoring.health import Health
 from node.monitoring.status import CHANNEL as STATUS_CHANNEL
 from node.monitoring.status import STATUS_MS
-from node.monitoring.totals import in_slices
 from node.raft_groups.registry import GroupRegistry
 from plait.wire.errors import PlaitError
 from replication.group.driver import Group
@@ -21,6 +20,7 @@ from replication.peers.channels import Response
 from replication.peers.peers import Peers
 from replication.raft.follower_lag import CAUGHT_UP_MS
 from replication.runtime.environment import NS_PER_MS, Clock
+from replication.runtime.pacing import paced
 from replication.runtime.promise import Promise, resolved
 
 CHANNEL = "catch-up"
@@ -77,7 +77,7 @@ class CatchUp:
     async def _leaders(self) -> set[int]:
         """Return the nodes that lead the groups in which this node votes, with 0 for a pending election."""
         leaders = set()
-        async for group in in_slices(self._clock, list(self._groups.opened.values())):
+        async for group in paced(self._clock, list(self._groups.opened.values())):
             if self._is_awaited(group):
                 leader = group.leader_node
                 leaders.add(leader if self._peers.is_up(leader) else 0)

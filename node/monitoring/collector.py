@@ -19,7 +19,7 @@ from node.monitoring import metrics
 from node.monitoring.health import Health
 from node.monitoring.prometheus import Page, Source
 from node.monitoring.resource_monitor import ResourceMonitor
-from node.monitoring.totals import PartitionSum, ReplicaSum, in_slices
+from node.monitoring.totals import PartitionSum, ReplicaSum
 from node.raft_groups.registry import GroupRegistry
 from node.replicas import Replicas
 from node.slow_hosts.delays import CAUSES
@@ -27,6 +27,7 @@ from plait.version import __version__
 from replication.peers.peers import Peers
 from replication.runtime.actor import Host
 from replication.runtime.environment import Environment
+from replication.runtime.pacing import paced
 from replication.storage.store import Store
 
 METRICS_TOPICS_MAX = 200
@@ -178,7 +179,7 @@ class MetricsCollector:
 
     async def _count_groups(self, page: Page, node: MonitoredNode) -> ReplicaSum:
         found = ReplicaSum()
-        async for group in in_slices(self._clock, list(node.groups.opened.values())):
+        async for group in paced(self._clock, list(node.groups.opened.values())):
             found.count(group, self._clock.monotonic_ns())
         page.put(metrics.REPLICAS, found.replicas)
         page.put(metrics.LEADERS, found.leaders)
@@ -193,7 +194,7 @@ class MetricsCollector:
         total, other, kinds = PartitionSum(), PartitionSum(), {"queue": 0, "topic": 0}
         shown: dict[str, PartitionSum] = {}
         every = chain.from_iterable(node.replicas.by_topic())
-        async for partition in in_slices(self._clock, every):
+        async for partition in paced(self._clock, every):
             topic = partition.topic
             own = shown.get(topic.name)
             if own is None and len(shown) < METRICS_TOPICS_MAX and topic.name != OTHER:

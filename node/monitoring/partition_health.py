@@ -8,10 +8,10 @@ from typing import Any
 from cluster.catalogue.machine import METADATA_GROUP, Catalogue
 from cluster.catalogue.replica_plans import ReplicaPlans, describe_down
 from cluster.placement.assignment import Assignment
-from node.monitoring.totals import in_slices
 from node.raft_groups.outages import partition_name
 from replication.group.driver import Group
 from replication.runtime.environment import Clock
+from replication.runtime.pacing import paced
 
 LISTED_UNHEALTHY = 30
 """Maximum unhealthy partitions that the status names. The totals count all of them."""
@@ -59,7 +59,7 @@ class PartitionHealth:
         """Return the totals and the worst partitions, as fields of the cluster's status."""
         totals = dict.fromkeys(PROBLEMS, 0)
         rows: dict[str, list[dict[str, Any]]] = {problem: [] for problem in PROBLEMS}
-        async for group, assignment in in_slices(clock, list(self._catalogue.assignments.items())):
+        async for group, assignment in paced(clock, list(self._catalogue.assignments.items())):
             if self._catalogue.group_is_deleted(group):
                 continue
             nodes = {each.node for each in (*assignment.target, *assignment.leaving)}

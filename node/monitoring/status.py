@@ -19,7 +19,7 @@ from node.metadata.host import other_hosts
 from node.monitoring.health import HUNG_DISK, Health
 from node.monitoring.hosts import host_status
 from node.monitoring.partition_health import CaughtUp, Leaderships, PartitionHealth, caught_up
-from node.monitoring.totals import PartitionSum, ReplicaSum, in_slices
+from node.monitoring.totals import PartitionSum, ReplicaSum
 from node.raft_groups.outages import partition_name
 from node.raft_groups.registry import GroupRegistry
 from node.replicas import Replicas
@@ -29,6 +29,7 @@ from replication.group.driver import Group
 from replication.peers.channels import Response
 from replication.peers.peers import Peers
 from replication.runtime.environment import NS_PER_MS, Environment
+from replication.runtime.pacing import paced
 from replication.runtime.promise import Promise
 from replication.storage.store import Store
 
@@ -130,7 +131,7 @@ class StatusService:
         replicas, partitions, lagging = ReplicaSum(), PartitionSum(), list[Group]()
         now_ns = self._clock.monotonic_ns()
         led: dict[int, CaughtUp] = {}
-        async for group in in_slices(self._clock, list(self._groups.opened.values())):
+        async for group in paced(self._clock, list(self._groups.opened.values())):
             lags = replicas.count(group, now_ns)
             if lags and len(lagging) < LAGGING_PARTITIONS:
                 lagging.append(group)
@@ -138,7 +139,7 @@ class StatusService:
                 led[group.group] = caught_up(group, ())
             elif group.ready and group.has_quorum(self._peers.is_up):
                 led[group.group] = caught_up(group, [f.replica for f in group.followers() if not f.caught_up])
-        async for partition in in_slices(self._clock, list(self._replicas.all_partitions())):
+        async for partition in paced(self._clock, list(self._replicas.all_partitions())):
             partitions.count(partition)
         self._led = led
         slowness = self._health.slowness()

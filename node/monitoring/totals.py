@@ -2,25 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterable
-from typing import TypeVar
-
-import trio
 from msgspec import Struct, field
 
 from node.partition.actor import Partition
 from node.partition.counters import TrafficCounters
 from replication.group.driver import Group
 from replication.machine.interface import Role
-from replication.runtime.environment import Clock
-
-T = TypeVar("T")
-SLICE_NS = 2_000_000
-"""Time after which counting yields to the event loop."""
-BUSY_SLICE_NS = 20_000_000
-"""Longest slice on a busy node, where a slice lasts as long as the other work that ran before it."""
-SLICE_PARTITIONS = 32
-"""Number of items that `in_slices` processes between checks of the elapsed time."""
 
 
 class PartitionSum(Struct):
@@ -88,17 +75,3 @@ class ReplicaSum(Struct):
         self.waiting += group.mailbox_size
         self.waiting_max = max(self.waiting_max, group.mailbox_size)
         return lagging
-
-
-async def in_slices(clock: Clock, items: Iterable[T], step: int = SLICE_PARTITIONS) -> AsyncIterator[T]:
-    """Iterate over `items`, yielding to the event loop about every SLICE_NS, checked every `step` items.
-
-    With fixed slices, a node that is busy for 100 ms between them would need fifty times as long.
-    """
-    until_ns = clock.monotonic_ns() + SLICE_NS
-    for number, item in enumerate(items):
-        yield item
-        if number % step == 0 and (paused_ns := clock.monotonic_ns()) > until_ns:
-            await trio.lowlevel.checkpoint()
-            now_ns = clock.monotonic_ns()
-            until_ns = now_ns + min(max(SLICE_NS, now_ns - paused_ns), BUSY_SLICE_NS)

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 from gateways.amqp.management.call import Call, Json, one
 from gateways.amqp.management.listing import lazy_listing, listing, selector
 from node.broker.overview.results import ConnectionDetails
-from node.broker.pacing import paced
 from plait.wire.addresses import join_address
+from replication.runtime.pacing import paced
 
 DEFAULT_REASON = "Closed via management plugin"
 Consumer = tuple[ConnectionDetails, Json, Json]

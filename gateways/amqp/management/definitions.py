@@ -13,13 +13,13 @@ from gateways.amqp.management.call import Call, Json
 from gateways.common.rabbitmq import accounts
 from gateways.common.rabbitmq.importer import Importer
 from node.broker.auth.permissions import UserPermissions
-from node.broker.pacing import paced
 from plait.rabbitmq_definitions import (
     parse_definitions,
 )
 from plait.wire.errors import BadRequest, PlaitError
 from plait.wire.native.requests.exchanges import PREDECLARED
 from plait.wire.queue_arguments import parse_declaration
+from replication.runtime.pacing import paced
 
 NOT_SILENT = ("login", "topic permission", "parameter")
 """What Plait lacks that changes who may do what, or where messages go. Only an error reaches the caller."""

@@ -17,9 +17,9 @@ from gateways.amqp.management.call import Call, Json, Status, not_found, one, st
 from gateways.amqp.management.listing import lazy_listing, selector
 from gateways.amqp.scope import Scope
 from node.broker import BindingInfo, ExchangeInfo
-from node.broker.pacing import paced
 from plait.wire.errors import NotFound
 from plait.wire.native.requests.exchanges import POLICY_ALTERNATE_EXCHANGE
+from replication.runtime.pacing import paced
 
 DEFAULT_ALIAS = "amq.default"
 """The default exchange's name in a URL."""

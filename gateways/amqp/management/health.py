@@ -8,8 +8,8 @@ from functools import partial
 from cluster.catalogue.machine import METADATA_GROUP
 from gateways.amqp.management import cluster
 from gateways.amqp.management.call import ROOT, Call, Status
-from node.broker.pacing import paced
 from plait.wire.errors import BadRequest
+from replication.runtime.pacing import paced
 
 _UNIT_DAYS = {"days": 1, "weeks": 7, "months": 30, "years": 365}
 _PROTOCOL_ALIASES = {"amqp091": "amqp", "amqp0.9.1": "amqp", "amqps": "amqp/ssl", "amqp091+tls": "amqp/ssl"}

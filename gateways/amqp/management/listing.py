@@ -9,8 +9,8 @@ import msgspec
 
 from cluster.policies.patterns import check_pattern
 from gateways.amqp.management.call import ApiError, Call, Json
-from node.broker.pacing import ITEMS_PER_CHECK, paced
 from plait.wire.errors import BadRequest
+from replication.runtime.pacing import ITEMS_PER_CHECK, paced
 
 T = TypeVar("T")
 PAGE_SIZE_DEFAULT = 100

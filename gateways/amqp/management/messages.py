@@ -18,11 +18,11 @@ from gateways.amqp.publish import check_user
 from gateways.amqp.redelivery import mark_redelivery
 from gateways.amqp.scope import Scope
 from node.broker import RECEIVE_RECORDS_MAX, ReceivedRecords, ReceiveOptions, is_queue_full
-from node.monitoring.totals import in_slices
 from plait.wire.amqp.properties import PROPERTY_NAMES, decode_properties, encode_properties
 from plait.wire.amqp.tables import decode_table, encode_table, short
 from plait.wire.batch.records import Record, iterate_run
 from plait.wire.errors import BadRequest, PermissionDenied, PlaitError
+from replication.runtime.pacing import paced
 from replication.runtime.promise import all_of
 
 GET_MESSAGES_MAX = 10_000
@@ -106,7 +106,7 @@ async def get(call: Call, vhost: str, queue: str) -> list[Json]:
             leased = [each for runs in received.runs.values() for each in runs]
             left = received.ready + sum(each.run.count for each in leased)
             records = ((each.deliveries, record) for each in leased for record in iterate_run(each.run))
-            async for deliveries, record in in_slices(call.env.clock, records):
+            async for deliveries, record in paced(call.env.clock, records):
                 left -= 1
                 size_bytes += len(record.value or b"") + len(record.packed_headers)
                 rows.append(_row(scope, record, queue, deliveries, request) | {"message_count": left})

@@ -16,10 +16,10 @@ from gateways.amqp.management.listing import lazy_listing, selector
 from gateways.amqp.management.rates import Counts, Figures
 from gateways.amqp.queues import delete_queue, find_or_create, purge_queue
 from node.broker import TopicView
-from node.broker.pacing import paced
 from plait.rabbitmq_definitions import Resource
 from plait.wire.errors import PlaitError
 from plait.wire.queue_arguments import given_arguments
+from replication.runtime.pacing import paced
 
 CURRENT_S = 1.0
 """How long the page of one queue waits for current counts, before it uses those of the overview."""

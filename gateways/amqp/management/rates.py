@@ -10,8 +10,8 @@ import trio
 
 from node.broker import Broker
 from node.broker.overview.results import Destination, Overview, Traffic
-from node.monitoring.totals import in_slices
 from plait.wire.errors import PlaitError
+from replication.runtime.pacing import paced
 
 SAMPLE_MS = 5_000
 """RabbitMQ's default interval of statistics."""
@@ -80,7 +80,7 @@ class Rates:
         old_enough = [each for each in self._samples if sample.time_ns - each.time_ns >= SPAN_MS * 1_000_000]
         earlier = old_enough[-1] if old_enough else next(iter(self._samples), None)
         figures = {}
-        async for row in in_slices(self._clock, overview.destinations):
+        async for row in paced(self._clock, overview.destinations):
             traffic = overview.traffic.get(row.name)
             sample.counts[row.name] = None
             if traffic is not None and row.published is not None:

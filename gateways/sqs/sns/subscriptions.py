@@ -32,8 +32,8 @@ from gateways.sqs.sns.resources import (
 )
 from node.broker.access.fanouts import DEAD_LETTER
 from node.broker.exchanges.admin import BindingInfo
-from node.broker.pacing import ITEMS_PER_CHECK
 from plait.wire.errors import LimitReached, NotFound
+from replication.runtime.pacing import ITEMS_PER_CHECK
 
 RAW = "RawMessageDelivery"
 """Always stored by Subscribe. A binding that another protocol made lacks it, and gets raw messages."""

@@ -7,8 +7,8 @@ from msgspec.structs import replace
 from node.broker.access.guard import GuardedService
 from node.broker.audit import AuditEntry
 from node.broker.overview.results import ConnectionDetails, ConnectionInfo, Destination, Overview
-from node.broker.pacing import paced
 from node.broker.results import Stuck
+from replication.runtime.pacing import paced
 from replication.runtime.promise import Promise, spawn
 
 

@@ -19,8 +19,8 @@ from node.broker.access.guard import GRANT_ADVICE, Guard, GuardedService
 from node.broker.admin.previews import Change
 from node.broker.audit import AuditedRequest
 from node.broker.facade import Broker
-from node.broker.pacing import paced
 from plait.wire.errors import SettingInvalid
+from replication.runtime.pacing import paced
 from replication.runtime.promise import Promise, resolved, spawn
 
 POLICYMAKER = "policymaker"

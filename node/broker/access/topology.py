@@ -26,10 +26,10 @@ from cluster.placement.leader_lookup import Leader
 from node.broker.access.guard import GuardedService
 from node.broker.auth.access_control import RIGHTS
 from node.broker.auth.rights import Right
-from node.broker.pacing import Pacer
 from node.broker.topology import Endpoint
 from node.metadata.quorum import Quorum
 from plait.wire.errors import BadRequest
+from replication.runtime.pacing import Pacer
 from replication.runtime.promise import Promise
 
 T = TypeVar("T")

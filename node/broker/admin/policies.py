@@ -15,9 +15,9 @@ from cluster.policies.policy import Policy, feature_of_policy
 from cluster.policies.table import Policies
 from node.broker.catalogue_visibility import CatalogueVisibility
 from node.broker.service import BrokerContext, BrokerService, spawned
-from node.monitoring.totals import in_slices
 from node.rpc.partition import SettingsBarrierRpc
 from plait.wire.errors import NotFound, PlaitError, SettingInvalid
+from replication.runtime.pacing import ITEMS_PER_CHECK, paced
 
 CONFIRM_WAIT_MS = 3_000
 """How long a change waits for the partitions to confirm it. They apply it without being asked, too."""
@@ -59,7 +59,7 @@ class PolicyAdmin(BrokerService):
     async def check_speed(self, host: str, patterns: list[str]) -> None:
         """Every node will match all names in one step, so first try that here, in slices."""
         clock, compiled, left_ns = self._clock, PatternSet(patterns), MATCH_NS_MAX
-        async for topic in in_slices(clock, list(self._catalogue.topics()) if patterns else [], 1):
+        async for topic in paced(clock, list(self._catalogue.topics()) if patterns else [], ITEMS_PER_CHECK):
             (owner, name), began_ns = self._definitions.policies.owner(topic.name), clock.monotonic_ns()
             if owner == host:
                 compiled.matching(name)
@@ -96,7 +96,7 @@ class PolicyAdmin(BrokerService):
         await self._visibility.wait()
         barrier = SettingsBarrierRpc(self._catalogue.version)
         groups: list[int] = []
-        async for topic in in_slices(self._clock, list(self._catalogue.topics())):
+        async for topic in paced(self._clock, list(self._catalogue.topics())):
             if (old := before.get(topic.topic_id, topic.settings)) is not topic.settings and old != topic.settings:
                 groups += topic.groups
         with trio.move_on_after(CONFIRM_WAIT_MS / 1_000):

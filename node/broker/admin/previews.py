@@ -24,9 +24,9 @@ from cluster.model.topic_settings import (
 from cluster.policies.settings import may_discard
 from cluster.policies.table import Policies
 from node.broker.service import BrokerService
-from node.monitoring.totals import in_slices
 from node.rpc.queues import ForecastRpc
 from plait.wire.errors import PlaitError
+from replication.runtime.pacing import ITEMS_PER_CHECK, paced
 
 ROWS_MAX = 1_000
 ASKED_TOGETHER = 64
@@ -93,7 +93,9 @@ class Previews(BrokerService):
         return effects
 
     async def _changes(self, policies: Policies, shared: SharedSettings) -> list[Change]:
-        topics = in_slices(self._clock, [each for each in self._catalogue.topics() if not each.internal], 1)
+        topics = paced(
+            self._clock, [each for each in self._catalogue.topics() if not each.internal], ITEMS_PER_CHECK
+        )
         return [found async for each in topics for found in self._change(each, each.declared, policies, shared)]
 
     def _change(

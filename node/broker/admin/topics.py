@@ -18,7 +18,6 @@ from node.broker.catalogue_visibility import CatalogueVisibility
 from node.broker.consume.subscriptions import TopicSubscriptions
 from node.broker.overview.collector import ClusterOverview
 from node.broker.overview.stuck import MAY_DELAY, explain, explain_stats, with_purpose
-from node.broker.pacing import Pacer, paced
 from node.broker.quotas.admin import QuotaAdmin
 from node.broker.results import Stuck, SubscriptionInfo, TopicInfo
 from node.broker.service import BrokerContext, BrokerService, spawned
@@ -39,6 +38,7 @@ from node.rpc.redis.stream_groups import GroupBacklogsRpc
 from node.state.commands import usage
 from node.state.machine import QUEUE_SUBSCRIPTION
 from plait.wire.errors import AlreadyExists, NotFound, OutcomeUnknown, PlaitError, Unavailable
+from replication.runtime.pacing import Pacer, paced
 
 LIST_WAIT_MS = 2_000
 PAGE_PARTITIONS = 500

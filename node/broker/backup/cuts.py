@@ -22,7 +22,6 @@ from cluster.model.topic_settings import local_retention
 from node.broker.backup.entries import check_majority
 from node.broker.backup.local_cuts import LocalCuts, Paused, Report
 from node.broker.service import BrokerContext, BrokerService
-from node.monitoring.totals import in_slices
 from node.routing.rpc_client import is_transient
 from plait.backup_protocol.operations import (
     CountRecords,
@@ -41,6 +40,7 @@ from plait.wire.errors import BadRequest, InUse, PlaitError
 from plait.wire.native.requests.backup import MARKER_PREFIX
 from replication.peers.channels import ReceivedResponse, Response
 from replication.runtime.environment import NS_PER_MS
+from replication.runtime.pacing import paced
 from replication.runtime.promise import Promise, all_of, resolved
 
 CHANNEL = "cut"
@@ -183,7 +183,7 @@ class Cuts(BrokerService):
 
     async def _add_parts(self, cut: Cut, topics: list[Topic], reports: dict[int, Report]) -> None:
         missing = []
-        async for topic in in_slices(self._clock, topics):
+        async for topic in paced(self._clock, topics):
             for number, group in enumerate(() if is_exclusive(topic) or topic.is_loading else topic.groups):
                 if node := _leader_of(group, reports):
                     if version := reports[node].replicas[group].version:

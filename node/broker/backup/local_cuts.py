@@ -15,7 +15,6 @@ from cluster.catalogue.machine import METADATA_GROUP
 from cluster.transactions.table import COMMITTING
 from node.broker.backup.states import save_definitions, save_offsets, save_strings
 from node.broker.service import BrokerContext, BrokerService
-from node.monitoring.totals import in_slices
 from node.partition.backup.saved_state import SavedState, latest_of, with_pinned
 from plait.backup_protocol.operations import (
     CUT_IDLE_MS,
@@ -31,6 +30,7 @@ from plait.wire.errors import StorageDamaged, Unavailable
 from replication.group.driver import Group
 from replication.machine.interface import Range
 from replication.runtime.environment import NS_PER_MS
+from replication.runtime.pacing import paced
 
 CUTS_MAX = 8
 """A further cut replaces the one that has been idle for longest."""
@@ -127,7 +127,7 @@ class LocalCuts(BrokerService):
 
     async def report(self, cut: str, pause_ms: float) -> Report:
         share = self._find(cut)
-        async for group in in_slices(self._clock, list(share.unreported)):
+        async for group in paced(self._clock, list(share.unreported)):
             self._note(share, group)
         return Report(pause_ms, share.replicas)
 
@@ -149,9 +149,7 @@ class LocalCuts(BrokerService):
         part, saved = request.part, self._saved(request.cut, request.part.group)
         live = saved.live
         if isinstance(request, CountRecords):
-            return [
-                live.count_within(first, end - 1) async for first, end in in_slices(self._clock, request.spans)
-            ]
+            return [live.count_within(first, end - 1) async for first, end in paced(self._clock, request.spans)]
         if isinstance(request, ReadState):
             data, count = await saved.encoded(self._clock)
             chunk, start = (

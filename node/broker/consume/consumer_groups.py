@@ -10,7 +10,6 @@ from msgspec import Struct, convert
 from cluster.consumer_groups.membership import MEMBER_TOPICS_MAX, SESSION_MS_MAX, SESSION_MS_MIN, MemberAssignment
 from cluster.model.names import check_subscription_name
 from node.broker.consume.offsets import check_positions
-from node.broker.pacing import paced
 from node.broker.results import GroupInfo, GroupSummary
 from node.broker.service import BrokerService, spawned
 from node.coordinator.offsets import ANY_SEEK, resolve_seek_epoch
@@ -18,6 +17,7 @@ from node.coordinator.registry import coordinator_groups, coordinator_of
 from node.rpc.base import Rpc
 from node.rpc.consumer_groups import DescribeGroupsRpc, HeartbeatRpc, JoinGroupRpc, LeaveGroupRpc, MemberCommitRpc
 from plait.wire.errors import BadRequest, LimitReached, NotFound, PlaitError, SettingInvalid
+from replication.runtime.pacing import paced
 from replication.runtime.promise import Promise, rejected
 
 T = TypeVar("T")

@@ -22,9 +22,9 @@ from cluster.model.features import LEVEL_6, check_features
 from cluster.model.field_tables import check_short_text, encode_arguments
 from node.broker.auto_delete.exclusive_queues import ExclusiveQueues
 from node.broker.catalogue_visibility import CatalogueVisibility
-from node.broker.pacing import Pacer, paced
 from node.broker.service import BrokerContext, BrokerService, spawned
 from plait.wire.errors import InUse, NotFound
+from replication.runtime.pacing import Pacer, paced
 from replication.runtime.promise import Promise
 
 

@@ -9,7 +9,6 @@ from cluster.consumer_groups.limits import LIMITS
 from cluster.consumer_groups.membership import SESSION_MS_MAX
 from cluster.model.features import LEVEL_6, check_features
 from cluster.model.names import check_subscription_name
-from node.broker.pacing import ITEMS_PER_CHECK, Pacer
 from node.broker.service import BrokerService, spawned
 from node.coordinator.group_coordinator import Coordinator
 from node.coordinator.kafka.classic_coordinator import Caller, Joined, Synced
@@ -26,6 +25,7 @@ from node.rpc.kafka.classic_groups import (
     SyncClassicRpc,
 )
 from plait.wire.errors import BadRequest, LimitReached, PlaitError, SettingInvalid
+from replication.runtime.pacing import ITEMS_PER_CHECK, Pacer
 from replication.runtime.promise import Promise, rejected
 
 __all__ = ["Assignment", "Caller", "ClassicGroupService", "GroupReport", "Joined", "MemberProfile", "Synced"]

@@ -28,7 +28,6 @@ from cluster.transactions.commands import (
 )
 from cluster.transactions.serials import epoch_of
 from cluster.transactions.table import EPOCH_MAX, STATES, ProducerEpoch, Transaction
-from node.broker.pacing import Pacer
 from node.broker.service import BrokerContext, BrokerService
 from node.broker.transactions import BrokerTransactions, TransactionKey
 from node.coordinator.group_coordinator import Coordinator
@@ -38,6 +37,7 @@ from node.rpc.base import Rpc, no_replica_error
 from node.rpc.transactions import ExtendTransactionRpc, OpenOffsetsRpc
 from plait.wire.batch import BatchHeader
 from plait.wire.errors import NotLeader, SequenceOutOfOrder
+from replication.runtime.pacing import Pacer
 from replication.runtime.promise import Promise
 
 _Begin = Callable[[int, int], Rpc[Any]]

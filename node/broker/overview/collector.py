@@ -32,9 +32,9 @@ from node.broker.overview.rows import build_destination, group_offsets, sum_traf
 from node.broker.overview.stuck import NO_MAJORITY
 from node.broker.results import Stuck
 from node.broker.service import BrokerContext, BrokerService, spawned
-from node.monitoring.totals import in_slices
 from plait.wire.errors import BadRequest, NotFound, PlaitError, Unavailable
 from replication.peers.channels import Response
+from replication.runtime.pacing import paced
 from replication.runtime.promise import Promise, resolved
 
 T = TypeVar("T")
@@ -185,7 +185,7 @@ class ClusterOverview(BrokerService):
         groups = sorted((each for found in merged.values() for each in found), key=lambda each: each.name)
         readers: defaultdict[int, list[GroupReport]] = defaultdict(list)
         offsets: defaultdict[int, set[int]] = defaultdict(set)
-        async for group in in_slices(self.clock, groups):
+        async for group in paced(self.clock, groups):
             for topic in filter(None, map(catalogue.topic_by_id, group.offsets)):
                 if topic.kind == "topic":
                     readers[topic.topic_id].append(group)
@@ -201,7 +201,7 @@ class ClusterOverview(BrokerService):
         traffic, purposes = {}, await self.dead_letter_queues.codes()
         reasons = defaultdict[str, dict[str, Stuck]](dict)
         listed = sorted((each for each in catalogue.topics() if not each.internal), key=lambda each: each.name)
-        async for topic in in_slices(self.clock, listed):
+        async for topic in paced(self.clock, listed):
             outages = [self._outage(group, silent) for group in topic.groups if group not in partitions]
             if "no_quorum" in outages and self._metadata.lacks_quorum():
                 outages.append(NO_MAJORITY)
@@ -274,13 +274,13 @@ class ClusterOverview(BrokerService):
 
     async def _local_connections(self) -> list[ConnectionInfo]:
         listed = (each for gateway in self.gateways.values() for each in gateway.list_connections(self._node_id))
-        return [each async for each in in_slices(self.clock, listed)]
+        return [each async for each in paced(self.clock, listed)]
 
     async def _local_details(self, protocol: str) -> list[ConnectionDetails]:
         gateway = self.gateways.get(protocol)
         if gateway is None:
             return []
-        listed = in_slices(self.clock, gateway.list_connections(self._node_id))
+        listed = paced(self.clock, gateway.list_connections(self._node_id))
         return [ConnectionDetails(each, gateway.details_of(each.id)) async for each in listed]
 
     async def _close(self, node: int, protocol: str, number: int, connected_ms: int, reason: str) -> bool:

@@ -10,8 +10,8 @@ from cluster.model.topic_settings import QueueSettings
 from node.broker.exchanges.dead_letter_router import exchange_owner, reachable_bindings
 from node.broker.exchanges.routing import find_destinations
 from node.broker.overview.stuck import DEAD_LETTERS, MAY_DELAY, RETRY_DELAY
-from node.monitoring.totals import in_slices
 from replication.runtime.environment import Clock
+from replication.runtime.pacing import paced
 
 CACHE_NS_PER_QUEUE = 200_000
 """How long a result outlives a change of the catalogue, so that many creates do not repeat the search."""
@@ -51,19 +51,19 @@ class _Search:
     async def run(self, queues: list[Topic]) -> dict[str, str]:
         catalogue = self._catalogue
         sources: defaultdict[Route, list[str]] = defaultdict(list)
-        async for queue in in_slices(self._clock, queues):
+        async for queue in paced(self._clock, queues):
             if route := self._route(queue):
                 sources[route].append(queue.name)
-        targets = {route: await self._targets(route) async for route in in_slices(self._clock, sources)}
+        targets = {route: await self._targets(route) async for route in paced(self._clock, sources)}
         routed: set[str] = set()
         for found in {found for route, found in targets.items() if len(sources[route]) > 1}:
             routed |= found
-        async for route in in_slices(self._clock, sources):
+        async for route in paced(self._clock, sources):
             if len(sources[route]) == 1:  # a queue that requeues to itself is not a dead-letter queue
                 routed |= targets[route] - {*sources[route]}
         of_sns = set(self._exchanges.attributes.values_of("dead_letter"))
         codes = {}
-        async for queue in in_slices(self._clock, queues):
+        async for queue in paced(self._clock, queues):
             name, settings = queue.name, queue.settings
             assert isinstance(settings, QueueSettings)
             is_named = catalogue.dead_letter_sources(name) or catalogue.subscriptions.dead_letter_sources(name)
@@ -103,7 +103,7 @@ class _Search:
 
     async def _follow_bindings(self, namespace: str, start: str) -> frozenset[str]:
         queues = set[str]()
-        async for each in in_slices(self._clock, reachable_bindings(self._catalogue, namespace, start)):
+        async for each in paced(self._clock, reachable_bindings(self._catalogue, namespace, start)):
             self._on_a_route.add((each.host, each.source))
             if each.to == "queue":
                 queues.add(each.destination)

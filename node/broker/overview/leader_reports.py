@@ -12,7 +12,6 @@ from cluster.catalogue.machine import COORDINATOR_TOPIC, Catalogue
 from node.broker.overview.results import Traffic
 from node.coordinator.group_coordinator import CoordinatorState
 from node.delivery.lease_owners import is_connection
-from node.monitoring.totals import in_slices
 from node.partition.delivery_report import (
     DeliveryReport,
     age_ms,
@@ -26,6 +25,7 @@ from plait.wire.errors import PlaitError
 from replication.group.driver import Group
 from replication.peers.peers import Peers
 from replication.runtime.environment import Clock
+from replication.runtime.pacing import paced
 
 
 class GroupReport(NamedTuple):
@@ -93,7 +93,7 @@ class LeaderReports:
         """Report partitions by Raft group, with the ages of the records at `offsets`."""
         reports = {}
         await self._replicas.open_idle()
-        async for partition in in_slices(self._clock, self._replicas.all_partitions()):
+        async for partition in paced(self._clock, self._replicas.all_partitions()):
             if partition.failure is not None or not self._leads(partition.group):
                 continue
             state, group, now_ns = partition.state, partition.group, self._clock.monotonic_ns()
@@ -136,7 +136,7 @@ class LeaderReports:
 
     async def _report_groups(self, state: CoordinatorState) -> AsyncIterator[GroupReport]:
         names = sorted({*state.classic.names(), *state.groups.names(), *state.positions.names()})
-        async for name in in_slices(self._clock, names):
+        async for name in paced(self._clock, names):
             stored = state.positions
             offsets = {topic_id: dict(stored.positions(name, topic_id)) for topic_id in stored.topic_ids(name)}
             committed_ms = stored.committed_ms(name)

@@ -10,9 +10,9 @@ from cluster.catalogue.quotas import Holder
 from node.broker.overview.collector import ClusterOverview
 from node.broker.quotas.rates import Rate
 from node.broker.service import BrokerContext, BrokerService
-from node.monitoring.totals import in_slices
 from plait.wire.errors import LimitReached, PlaitError
 from plait.wire.quotas import STORED_BYTES
+from replication.runtime.pacing import paced
 
 MEASURE_MS = 1_000
 """Interval between measurements of stored bytes, while a quota limits them."""
@@ -100,7 +100,7 @@ class QuotaUsage(BrokerService):
         """Update `stored_bytes` and `full`. A queue or topic with an unavailable partition does not shrink."""
         sizes: dict[str, int] = {}
         stored, archived = Counter[Holder](), Counter[Holder]()
-        async for each in in_slices(self.clock, (await self._overview.get().wait()).destinations):
+        async for each in paced(self.clock, (await self._overview.get().wait()).destinations):
             if self._catalogue.topic(each.name) is not None:
                 known = self._sizes.get(each.name, 0) if each.unavailable_partitions else 0
                 sizes[each.name] = max(known, each.size_bytes or 0)

@@ -12,10 +12,10 @@ from cluster.patterns.pattern import Pattern
 from node.broker.access.guard import Guard, GuardedService
 from node.broker.auth.rights import Right
 from node.broker.facade import Broker
-from node.broker.pacing import ITEMS_PER_CHECK, paced
 from node.coordinator.kafka.group_offsets import FetchedOffsets, GroupOffset
 from node.rpc.kafka.consumer_groups import GroupDescription
 from plait.wire.errors import BadRequest, NotFound, PermissionDenied
+from replication.runtime.pacing import ITEMS_PER_CHECK, paced
 from replication.runtime.promise import Promise
 
 REGEX_CHARACTERS_MAX = 2_000

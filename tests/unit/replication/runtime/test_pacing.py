@@ -4,7 +4,7 @@ import pytest
 import trio
 import trio.testing
 
-from node.broker.pacing import ITEMS_PER_CHECK, SLICE_NS, Pacer, paced
+from replication.runtime.pacing import ITEMS_PER_CHECK, SLICE_NS, Pacer, paced
 
 ITEM_NS = 20_000
 
