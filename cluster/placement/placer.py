@@ -5,6 +5,7 @@ Placement prefers nodes that are up, so that a new group can start, then distinc
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from operator import attrgetter
 
@@ -79,19 +80,13 @@ def pick(count: int, loads: Iterable[NodeLoad], existing: Iterable[NodeLoad]) ->
 
 def _spread(count: int, ranked: list[NodeLoad], rack_counts: dict[str, int]) -> list[NodeLoad]:
     """Take nodes in order from racks without a replica, then from racks with one, and so on."""
-    chosen: list[NodeLoad] = []
-    allowed = 0
-    while ranked and len(chosen) < count:
-        skipped = []
-        for load in ranked:
-            in_rack = rack_counts.get(load.rack, 0)
-            if load.rack and in_rack > allowed:
-                skipped.append(load)
-                continue
-            rack_counts[load.rack] = in_rack + 1
-            chosen.append(load)
-            if len(chosen) == count:
-                return chosen
-        ranked = skipped
-        allowed += 1
-    return chosen
+    rounds: defaultdict[int, list[NodeLoad]] = defaultdict(
+        list
+    )  # by the replicas that a node's rack has before it
+    for load in ranked:
+        in_rack = rack_counts.get(load.rack, 0) if load.rack else 0
+        rack_counts[load.rack] = in_rack + 1
+        rounds[in_rack].append(load)
+        if in_rack == 0 and len(rounds[0]) == count:
+            return rounds[0]
+    return [load for in_rack in sorted(rounds)[:count] for load in rounds[in_rack]][:count]

@@ -125,7 +125,7 @@ MUTANTS = (
         (),
         "Replicas go to the nodes that have least, whatever rack those are in, and are moved for no other reason.",
         (
-            edit(placer._spread, ("if load.rack and in_rack > allowed:", "if False:")),
+            edit(placer._spread, ("rack_counts.get(load.rack, 0) if load.rack else 0", "0")),
             edit(
                 rebalance._rack_overlap_delta,
                 ("return rack_counts.get(recipient.rack, 0) - here if recipient.rack else 0", "return 0"),
