@@ -14,17 +14,23 @@ class DeadLetterIndex:
         """Return the ids in ascending order, which is the same on every replica."""
         return sorted(self._sources.get(target, ()))
 
-    def put(self, source: int, target: str | None) -> None:
-        self.remove(source)
+    def move(self, sources: list[int], target: str | None) -> None:
+        """Set or remove the target of sources that have had the same one, or none."""
+        if old := self._targets.get(sources[0]):
+            for source in sources:
+                del self._targets[source]
+            self._sources[old].difference_update(sources)
+            if not self._sources[old]:
+                del self._sources[old]
         if target:
-            self._targets[source] = target
-            self._sources.setdefault(target, set()).add(source)
+            self._targets.update(dict.fromkeys(sources, target))
+            self._sources.setdefault(target, set()).update(sources)
+
+    def put(self, source: int, target: str | None) -> None:
+        self.move([source], target)
 
     def remove(self, source: int) -> None:
-        if target := self._targets.pop(source, None):
-            self._sources[target].remove(source)
-            if not self._sources[target]:
-                del self._sources[target]
+        self.move([source], None)
 
     def clear(self) -> None:
         self._targets.clear()

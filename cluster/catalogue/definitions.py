@@ -38,6 +38,7 @@ from cluster.model.definition_commands import (
 )
 from cluster.model.features import LEVEL_7
 from cluster.model.names import unqualified
+from cluster.policies.patterns import PatternSet
 from cluster.policies.table import Policies
 from plait.wire.errors import InUse, NotFound
 
@@ -54,6 +55,9 @@ class Definitions:
         self.policies = policies = Policies(self.hosts)
         """Stored in a snapshot section of their own."""
         topics.overlay_of = policies.overlay
+        topics.alike = policies.alike
+        self._has_dropped_policies = False
+        """Whether a deleted host's topics may still have its policies, until the next change of any policy."""
         self.exchanges = Exchanges()
         self.exchanges.policy_of = lambda host, name: policies.of_exchange(host, name).definition
         self.users = Users()
@@ -115,10 +119,18 @@ class Definitions:
                 return self.users.replace_permissions(command)
             case ClearPermissions():
                 return self.users.clear_permissions(command)
-            case PutPolicy() | PutPolicies():
-                return self._apply_policies(self.policies.put(command))
-            case DeletePolicy():
-                return self._apply_policies(self.policies.delete(command))
+            case PutPolicy() | PutPolicies() | DeletePolicy():
+                return self._change_policies(command)
+
+    def _change_policies(self, command: PutPolicy | PutPolicies | DeletePolicy) -> bool:
+        patterns = self.policies.patterns_changed_by(command)
+        changed = (
+            self.policies.delete(command) if isinstance(command, DeletePolicy) else self.policies.put(command)
+        )
+        if changed:
+            self._topics.apply_policies(None if self._has_dropped_policies else PatternSet(patterns))
+            self._has_dropped_policies = False
+        return changed
 
     def _apply_policies(self, changed: bool, is_needed: bool = True) -> bool:
         if changed and is_needed:
@@ -143,6 +155,7 @@ class Definitions:
     def _empty_host(self, host: VirtualHost) -> None:
         self.exchanges.drop_host(host.name)
         self.users.drop_host(host.name)
+        self._has_dropped_policies |= bool(self.policies.all(host.name))
         self.policies.drop_host(host.name)
         self.quotas.drop_namespace(host.namespace)
 

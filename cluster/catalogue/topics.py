@@ -5,7 +5,8 @@ Topic ids and group ids are never reused, so a recreated topic is distinct from 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 import cbor2
@@ -15,7 +16,7 @@ from msgspec.structs import replace
 from cluster.catalogue.dead_letter_index import DeadLetterIndex
 from cluster.catalogue.kafka_defaults import INHERITED, with_defaults
 from cluster.model.commands import ChangeTopic, ChangeTopicIf, CreateTopic, DeleteTopic, ResizeTopic, RestoreTopic
-from cluster.model.names import check_queue_name, check_topic_name, is_internal
+from cluster.model.names import INTERNAL_PREFIX, check_queue_name, check_topic_name, is_internal
 from cluster.model.table_loading import swap_contents
 from cluster.model.topic_settings import (
     Kind,
@@ -27,15 +28,19 @@ from cluster.model.topic_settings import (
     settings_to_mapping,
     settings_to_store,
 )
+from cluster.policies.patterns import PatternSet
 from cluster.policies.settings import Overlay
 from plait.wire.errors import AlreadyExists, InUse, LimitReached, NameInvalid, NotFound, SettingInvalid
-from plait.wire.native.requests.backup import is_restore_marker
+from plait.wire.native.requests.backup import MARKER_PREFIX, is_restore_marker
 from replication.machine.interface import Steps
 
 TOPICS_MAX = 100_000
 """Maximum topics and queues per cluster."""
 PARTITIONS_TOTAL_MAX = 200_000
 """Maximum partitions per cluster."""
+SHARED_SETTINGS_MAX = 256
+"""Maximum distinct declarations that are remembered for new topics to share."""
+_EXEMPT_PREFIXES = (INTERNAL_PREFIX, MARKER_PREFIX)
 
 Expected = tuple[int, dict[str, str | int | bool]]
 """The id and the `attributes` that a topic or queue must have for a conditional change."""
@@ -48,7 +53,7 @@ class Restore(NamedTuple):
     """When it expires as a Redis key, once its expiry resumes, or 0."""
 
 
-class Topic(Struct, frozen=True):
+class Topic(Struct, frozen=True, gc=False):
     """The metadata of a topic or queue."""
 
     topic_id: int
@@ -90,15 +95,17 @@ class Topics:
         self._by_name: dict[str, Topic] = {}
         self.restore_markers: set[str] = set()
         """The names of the topics that mark an unfinished restore."""
-        self._by_group: dict[int, tuple[Topic, int]] = {}
+        self._by_group: dict[int, tuple[int, int]] = {}  # topic id and partition
         self._dead_letters = DeadLetterIndex()
         self.exclusive: dict[str, dict[int, Topic]] = {}
         """Exclusive queues, keyed by owning connection and then by id."""
         # Topics rarely change, so their snapshot rows are cached.
         self._encoded: dict[int, bytes] = {}
-        self._last_settings: Settings | None = None
+        self._shared_settings: dict[str, Settings] = {}
         self._kafka_defaults: dict[str, int | None] = {}
         self.overlay_of: Callable[[str, Settings], Overlay | None] = lambda name, declared: None
+        self.alike: Callable[[Iterable[str]], Iterable[list[str]]] = lambda names: [list(names)]
+        """Groups the names that `overlay_of` does not tell apart."""
 
     def get(self, name: str) -> Topic | None:
         return self._by_name.get(name)
@@ -112,7 +119,11 @@ class Topics:
 
     def partition_of(self, group: int) -> tuple[Topic, int] | None:
         """Return the topic and partition number of a Raft group."""
-        return self._by_group.get(group)
+        found = self._by_group.get(group)
+        if found is None:
+            return None
+        topic_id, partition = found
+        return self._topics[topic_id], partition
 
     def all(self, kind: Kind | None = None) -> Iterator[Topic]:
         """Iterate over topics and queues in creation order, including internal topics."""
@@ -216,18 +227,20 @@ class Topics:
         return groups
 
     def add(self, kind: Kind, name: str, settings: Settings, groups: Sequence[int], created_ms: int) -> Topic:
-        # Most queues are created alike and can share their settings. Equal attributes may differ, as 1 and True.
-        if settings == self._last_settings and not settings.attributes:
-            settings = self._last_settings
-        self._last_settings = settings
-        topic = Topic(self._next_topic_id, kind, name, settings, tuple(groups), created_ms)
+        topic = Topic(self._next_topic_id, kind, name, self._shared(settings), tuple(groups), created_ms)
         self._next_topic_id += 1
         return self._store(self._with_policies(topic))
 
     def update(self, topic: Topic, settings: Settings, groups: Sequence[int]) -> Topic:
         """Replace a topic's declared settings, and add one partition for each Raft group id in `groups`."""
-        changed = replace(topic, settings=settings, groups=(*topic.groups, *groups), overlay=None)
+        changed = replace(topic, settings=self._shared(settings), groups=(*topic.groups, *groups), overlay=None)
         return self._store(self._with_policies(changed))
+
+    def _shared(self, settings: Settings) -> Settings:
+        """Return one object for equal declarations, so that policies are applied to them only once."""
+        if len(self._shared_settings) >= SHARED_SETTINGS_MAX:
+            self._shared_settings.clear()
+        return self._shared_settings.setdefault(repr(settings), settings)  # in which 1 and True differ
 
     def mark(self, topic: Topic, restore: Restore | None) -> Topic:
         return self._store(replace(topic, restore=restore))
@@ -239,16 +252,37 @@ class Topics:
             self._kafka_defaults = defaults
             self.apply_policies()
 
-    def apply_policies(self) -> None:
-        """Derive the settings in effect again, after a change of policies or namespaces."""
-        for topic in list(self._topics.values()):
-            if (changed := self._with_policies(topic)) is not topic:
-                self._store(changed, self._encoded[topic.topic_id])
+    def apply_policies(self, changed: PatternSet | None = None) -> None:
+        """Derive the settings in effect again, for all topics or those that the `changed` patterns may match."""
+        names = self._by_name if changed is None else changed.candidates(self._by_name)
+        ordinary = [name for name in names if not _is_exempt(name)]
+        for alike in self.alike(ordinary):
+            by_settings: defaultdict[int, list[Topic]] = defaultdict(list)
+            for name in alike:
+                topic = self._by_name[name]
+                by_settings[id(topic.overlay or topic.settings)].append(topic)
+            for topics in by_settings.values():
+                self._apply_to_alike(topics)
+
+    def _apply_to_alike(self, topics: list[Topic]) -> None:
+        """Apply the policies to topics that have the same settings and match the same patterns."""
+        old = topics[0]
+        new = self._with_policies(old)
+        if new is old:
+            return
+        connection = _connection_of(new)
+        for topic in topics:
+            changed = replace(topic, settings=new.settings, overlay=new.overlay)
+            self._topics[topic.topic_id] = self._by_name[topic.name] = changed
+            if connection:
+                self.exclusive[connection][topic.topic_id] = changed
+        if new.settings.dead_letter != old.settings.dead_letter:
+            self._dead_letters.move([topic.topic_id for topic in topics], new.settings.dead_letter)
 
     def _with_policies(self, topic: Topic) -> Topic:
         old, declared = topic.overlay, topic.declared
         new = with_defaults(declared, self.overlay_of(topic.name, declared), self._kafka_defaults)
-        if new is None or topic.internal or is_restore_marker(topic.name):
+        if new is None or _is_exempt(topic.name):
             return topic if old is None else replace(topic, settings=declared, overlay=None)
         if old is not None and (old.policies, old.sources, old.effective) == (
             new.policies,
@@ -278,7 +312,7 @@ class Topics:
         if name := _connection_of(topic):
             self.exclusive.setdefault(name, {})[topic.topic_id] = topic
         for partition, group in enumerate(topic.groups):
-            self._by_group[group] = (topic, partition)
+            self._by_group[group] = (topic.topic_id, partition)
         self._encoded[topic.topic_id] = encoded or _encode(topic)
         return topic
 
@@ -294,7 +328,7 @@ class Topics:
         return list(self._encoded.values())
 
     def swap(self, other: Topics) -> None:
-        swap_contents(self, other, "overlay_of")
+        swap_contents(self, other, "overlay_of", "alike")
 
     def load(self, next_topic_id: int, next_group: int, encoded: Sequence[bytes]) -> Steps[None]:
         """Fill an empty table from the results of `counters` and `encoded`, and apply the policies."""
@@ -303,7 +337,7 @@ class Topics:
         for each in encoded:
             topic_id, kind, name, stored, groups, created_ms, *restore = cbor2.loads(each)
             if (kind, stored) != previous or "attributes" in stored:
-                previous, settings = (kind, stored), settings_from(kind, stored)
+                previous, settings = (kind, stored), self._shared(settings_from(kind, stored))
                 is_current = settings_to_store(settings) == stored  # or an older version wrote it
             topic = Topic(topic_id, kind, name, settings, tuple(groups), created_ms)
             topic = replace(topic, restore=Restore(*restore)) if restore else topic
@@ -323,6 +357,11 @@ def _encode(topic: Topic) -> bytes:
         *(topic.restore or ()),
     ]
     return cbor2.dumps(row, canonical=True)
+
+
+def _is_exempt(name: str) -> bool:
+    """Return whether policies and cluster defaults leave a topic alone."""
+    return name.startswith(_EXEMPT_PREFIXES) and (is_internal(name) or is_restore_marker(name))
 
 
 def _connection_of(topic: Topic) -> str | None:

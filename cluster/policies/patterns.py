@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 
 from cluster.patterns.pattern import Pattern, compile_pattern
@@ -47,6 +47,24 @@ class PatternSet:
         """Return the indexes of the patterns that are found in `name`."""
         possible = filter(name.__contains__, self._by_text)
         return frozenset(index for text in possible for index, each in self._by_text[text] if each.matches(name))
+
+    def matching_each(self, names: Sequence[str]) -> list[tuple[int, ...]]:
+        """Like `matching` for each name, but several times faster."""
+        found: list[tuple[int, ...]] = [()] * len(names)
+        for text, patterns in self._by_text.items():
+            possible = [at for at, name in enumerate(names) if text in name]
+            for index, pattern in patterns:
+                for at in possible:
+                    if pattern.matches(names[at]):
+                        found[at] += (index,)
+        return found
+
+    def candidates(self, keys: Iterable[str]) -> Iterable[str]:
+        """Leave out keys of which no part can match."""
+        if "" in self._by_text:
+            return keys
+        required = re.compile("|".join(map(re.escape, self._by_text)))
+        return filter(required.search, keys)
 
 
 def is_known_at_level_7(pattern: str) -> bool:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import starmap
 from typing import Any
@@ -36,6 +37,11 @@ def choose_among(matching: list[Policy], target: Target) -> AppliedPolicies:
     return combine(best.get(False), best.get(True))
 
 
+def _policies_of(command: PutPolicy | PutPolicies) -> list[Policy]:
+    rows = command.policies if isinstance(command, PutPolicies) else [astuple(command)[1:-1]]
+    return list(starmap(Policy, rows))
+
+
 class _Chooser:
     """One virtual host's policies, compiled. Most queues are declared alike, so they share the results."""
 
@@ -43,7 +49,7 @@ class _Chooser:
         self._policies = ranked(policies)
         self._patterns = PatternSet([each.pattern for each in self._policies])
         self._choices: dict[tuple[frozenset[int], Target], AppliedPolicies] = {}
-        self._overlays: dict[tuple[str | None, ...], Overlay] = {}
+        self._overlays: dict[tuple[str | int | None, ...], Overlay] = {}
 
     def choose(self, name: str, target: Target) -> AppliedPolicies:
         key = self._patterns.matching(name), target
@@ -54,20 +60,22 @@ class _Chooser:
             found = self._choices[key] = choose_among(matching, target)
         return found
 
+    def alike(self, keys: list[str], names: list[str]) -> Iterable[list[str]]:
+        """Group keys by the patterns that match their names. A dead-letter target has a group of its own."""
+        targets = {each.definition.get("dead_letter") for each in self._policies}
+        groups: defaultdict[object, list[str]] = defaultdict(list)
+        for key, name, matching in zip(keys, names, self._patterns.matching_each(names), strict=True):
+            groups[name if name in targets else matching].append(key)
+        return groups.values()
+
     def overlay(self, name: str, declared: Settings, key_of: Callable[[str], str]) -> Overlay | None:
         chosen = self.choose(name, target_of(declared))
         if chosen is NO_POLICIES:
             return None
         target = chosen.definition.get("dead_letter")
         target = key_of(target) if target and target != name else None
-        key = (
-            chosen.policy,
-            chosen.operator_policy,
-            target,
-            repr(declared.attributes),
-        )  # in which 1 and True differ
-        found = self._overlays.get(key)
-        if found is None or (found.declared is not declared and found.declared != declared):
+        key = chosen.policy, chosen.operator_policy, target, id(declared)  # the overlay keeps `declared` alive
+        if (found := self._overlays.get(key)) is None:
             if len(self._overlays) >= CACHED_MAX:
                 self._overlays.clear()
             found = self._overlays[key] = overlay(declared, chosen, target)
@@ -104,6 +112,27 @@ class Policies:
             return None
         return self._chooser(host).overlay(name, declared, partial(self._key, host))
 
+    def alike(self, keys: Iterable[str]) -> Iterator[list[str]]:
+        """Group the keys for which `overlay` makes the same of any declaration."""
+        host_keys: defaultdict[str, list[str]] = defaultdict(list)
+        host_names: defaultdict[str, list[str]] = defaultdict(list)
+        for key in keys:
+            host, name = self.owner(key)
+            host_keys[host].append(key)
+            host_names[host].append(name)
+        for host, names in host_names.items():
+            if host in self._by_host:
+                yield from self._chooser(host).alike(host_keys[host], names)
+            else:
+                yield host_keys[host]
+
+    def patterns_changed_by(self, command: PutPolicy | PutPolicies | DeletePolicy) -> list[str]:
+        """Return the present and the future patterns of the policies that a command names."""
+        new = [] if isinstance(command, DeletePolicy) else _policies_of(command)
+        named = [command] if isinstance(command, DeletePolicy) else new
+        old = [self.get(command.host, each.name, each.operator) for each in named]
+        return [each.pattern for each in (*old, *new) if each is not None]
+
     def _key(self, host: str, name: str) -> str:
         if host != ROOT:
             return f"{self._hosts.namespace_of(host)}.{name}"
@@ -126,11 +155,8 @@ class Policies:
 
     def put(self, command: PutPolicy | PutPolicies) -> bool:
         """Return whether the state changed. Raises NameInvalid, BadRequest, SettingInvalid or LimitReached."""
-        host, rows = (
-            command.host,
-            command.policies if isinstance(command, PutPolicies) else [astuple(command)[1:-1]],
-        )
-        changed = [each for each in starmap(Policy, rows) if each != self.get(host, each.name, each.operator)]
+        host = command.host
+        changed = [each for each in _policies_of(command) if each != self.get(host, each.name, each.operator)]
         for policy in changed:
             check_fields(policy)
         new = [each.name for each in changed if self.get(host, each.name, each.operator) is None]

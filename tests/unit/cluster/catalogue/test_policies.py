@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import random
 import re
 from contextlib import suppress
 from itertools import product
+from unittest.mock import Mock
 
 import pytest
 from hypothesis import given
@@ -169,3 +171,37 @@ def test_a_policy_needs_level_8_only_if_older_nodes_would_read_it_differently():
 
     assert {*map(level, (r"^(?!amq\.).*", r"^a\.(?!b)", ".*(?<!dlq)$", "^((?!ab).)*$", "a|b"))} == {7}
     assert {*map(level, PATTERNS[:5]), level("a", "lease_ms"), level("a", "ha-mode")} == {8}
+
+
+def test_a_policy_is_applied_once_for_each_declaration_that_it_may_match():
+    harness = modern()
+    for number in range(30):
+        harness.value(CreateTopic("queue", f"a{number}", {"attributes": {"kind": (1, True, 2)[number % 3]}}, 5))
+        harness.value(CreateTopic("queue", f"b{number}", {"attributes": {"own": number}}, 5))
+    topics = harness.catalogue._topics
+    for command in (put("p", "^a", {"max-length": 1}), put("p", "^a", {"max-length": 2})):
+        topics.overlay_of = Mock(wraps=topics.overlay_of)
+        harness.value(command)
+        assert topics.overlay_of.call_count == 3
+    assert [each.settings.max_backlog_records for each in topics.all("queue")] == [2, None] * 30
+
+
+def test_changed_policies_give_what_a_snapshot_gives():
+    rng, harness = random.Random(1), modern()
+    harness.value(CreateVirtualHost("a", "a", 5))
+    names = ["a", "b", "ab", "ba", "A", "a.a", "a.b", "a.ab", "b.a"]
+    for name in names:
+        harness.value(CreateTopic("queue", name, rng.choice([{}, {}, {"max_backlog_records": 2}]), 5))
+    catalogue = harness.catalogue
+    for _ in range(50):
+        host, name = rng.choice("/a"), rng.choice("pq")
+        definition = rng.choice([{"max-length": 1}, {"max-length": 3}, {"dead_letter": "a"}, {"dead_letter": "b"}])
+        if catalogue.definitions.policies.get(host, name, False) and rng.random() < 0.3:
+            harness.value(DeletePolicy(host, name, False, 5))
+        else:
+            harness.value(put(name, rng.choice(PATTERNS), definition, host, rng.randrange(2)))
+        restored = CatalogueHarness(False).catalogue
+        restored.restore(catalogue.snapshot())
+        assert list(catalogue.topics()) == list(restored.topics())
+        assert list(map(catalogue.dead_letter_sources, names)) == list(map(restored.dead_letter_sources, names))
+        assert all(catalogue.partition_of(each.groups[0]) == (each, 0) for each in restored.topics())
