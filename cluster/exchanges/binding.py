@@ -7,6 +7,9 @@ from msgspec import Struct, field
 
 from cluster.model.field_tables import Arguments
 
+DestinationKey = str | tuple[str, str]
+"""A queue's name, or (virtual host, exchange name)."""
+
 
 class Binding(Struct, frozen=True, gc=False):
     """A route from an exchange to a queue, topic or exchange."""
@@ -31,6 +34,5 @@ class Binding(Struct, frozen=True, gc=False):
         return self.to == "queue" and not (self.routing_key or self.arguments)
 
     @property
-    def destination_key(self) -> tuple[str, ...]:
-        """The key for finding bindings by destination: (queue name,) or (virtual host, exchange name)."""
-        return (self.destination,) if self.to == "queue" else (self.host, self.destination)
+    def destination_key(self) -> DestinationKey:
+        return self.destination if self.to == "queue" else (self.host, self.destination)

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
 import cbor2
 
-from cluster.exchanges.binding import Binding
+from cluster.exchanges.binding import Binding, DestinationKey
 from cluster.exchanges.matchers import MATCHERS, Matcher
 from cluster.model.table_loading import for_each
 from plait.wire.errors import LimitReached
@@ -22,7 +23,7 @@ class Bindings:
     def __init__(self) -> None:
         self._by_key: dict[bytes, Binding] = {}
         self._by_source: dict[tuple[str, str], dict[bytes, Binding]] = {}
-        self._by_destination: dict[tuple[str, ...], dict[bytes, Binding]] = {}
+        self._by_destination: dict[DestinationKey, dict[bytes, Binding]] = {}
         self._matchers: dict[tuple[str, str], Matcher] = {}  # dropped with the last binding
 
     def __len__(self) -> int:
@@ -56,7 +57,11 @@ class Bindings:
 
     def to_queue(self, name: str) -> list[Binding]:
         """Return the bindings to a queue or topic from all virtual hosts."""
-        return list(self._by_destination.get((name,), {}).values())
+        return list(self._by_destination.get(name, {}).values())
+
+    def keyed_to(self, destination: DestinationKey) -> dict[bytes, Binding]:
+        """Return the bindings to a destination by their keys, which are slow to compute."""
+        return dict(self._by_destination.get(destination, {}))
 
     def has(self, binding: Binding) -> bool:
         return binding.key() in self._by_key
@@ -82,36 +87,42 @@ class Bindings:
         if matcher := self._matchers.get((binding.host, binding.source)):
             matcher.add(key, binding)
 
-    def remove(self, binding: Binding) -> bool:
-        """Remove a binding and return whether it existed."""
-        key = binding.key()
-        if self._by_key.pop(key, None) is None:
-            return False
-        source, destination = (binding.host, binding.source), binding.destination_key
-        del self._by_source[source][key], self._by_destination[destination][key]
-        if matcher := self._matchers.get(source):
-            matcher.remove(key, binding)
-        if not self._by_source[source]:
-            del self._by_source[source]
-            self._matchers.pop(source, None)
-        if not self._by_destination[destination]:
-            del self._by_destination[destination]
-        return True
+    def remove(self, bindings: dict[bytes, Binding]) -> Iterable[tuple[str, str]]:
+        """Remove existing bindings, given by their keys. Return the (host, exchange) of their sources."""
+        by_source: defaultdict[tuple[str, str], list[bytes]] = defaultdict(list)
+        for key, binding in bindings.items():
+            by_source[binding.host, binding.source].append(key)
+        for source, keys in by_source.items():
+            remaining = self._by_source[source]
+            for key in keys:
+                del remaining[key]
+            if not remaining:
+                del self._by_source[source]
+            if len(remaining) < len(keys):
+                self._matchers.pop(source, None)  # indexing the rest again is less work
+            elif matcher := self._matchers.get(source):
+                for key in keys:
+                    matcher.remove(key, bindings[key])
+        self._forget(bindings)
+        return by_source.keys()
 
     def sources(self, host: str) -> list[str]:
         return [exchange for each, exchange in self._by_source if each == host]
 
     def remove_source(self, host: str, exchange: str) -> Iterable[Binding]:
-        """Remove and return all bindings of an exchange. Much faster than `remove` for each."""
+        """Remove and return all bindings of an exchange."""
         self._matchers.pop((host, exchange), None)
         removed = self._by_source.pop((host, exchange), {})
+        self._forget(removed)
+        return removed.values()
+
+    def _forget(self, removed: dict[bytes, Binding]) -> None:
         for key, binding in removed.items():
             destination = binding.destination_key
             to_destination = self._by_destination[destination]
             del self._by_key[key], to_destination[key]
             if not to_destination:
                 del self._by_destination[destination]
-        return removed.values()
 
     def encoded(self) -> list[bytes]:
         """Return each binding encoded as CBOR, for the catalogue snapshot."""

@@ -12,7 +12,7 @@ from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import accumulate
 
-from cluster.exchanges.binding import Binding
+from cluster.exchanges.binding import Binding, DestinationKey
 from cluster.model.field_tables import Arguments
 from plait.wire.errors import BadRequest
 from plait.wire.headers.delivery import CORRELATION_ID
@@ -51,7 +51,7 @@ class HashMatcher:
         if not self._bindings:
             return []
         if not self._ends:
-            first: dict[tuple[str, ...], Binding] = {}
+            first: dict[DestinationKey, Binding] = {}
             for binding in self._bindings.values():
                 first.setdefault(binding.destination_key, binding)
             self._owners = list(first.values())

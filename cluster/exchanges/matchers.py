@@ -57,14 +57,11 @@ class DirectMatcher:
         return self._by_routing_key.get(routing_key, {}).values()
 
 
-class _TrieNode:
-    __slots__ = ("bindings", "children", "repeats")
-
-    def __init__(self, repeats: bool) -> None:
-        self.repeats = repeats
-        """Whether the node stands for "#"."""
-        self.children: dict[str, _TrieNode] = {}
-        self.bindings: dict[bytes, Binding] = {}
+class _TrieNode(msgspec.Struct, eq=False, gc=False):
+    repeats: bool
+    """Whether the node stands for "#"."""
+    children: dict[str, _TrieNode] = {}
+    bindings: dict[bytes, Binding] = {}
 
 
 class TopicMatcher:

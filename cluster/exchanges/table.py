@@ -6,7 +6,7 @@ exchanges and alternate exchanges. The PREDECLARED exchanges cannot be changed o
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import cbor2
@@ -146,7 +146,7 @@ class Exchanges:
             raise NameInvalid(f"exchange {found.name!r} is built in and cannot be deleted")
         if command.if_unused and self.bindings.has_source(found.host, found.name):
             raise InUse(f"exchange {found.name!r} has bindings; it was not deleted")
-        self._remove_bindings(self._remove_exchange(found))
+        self._remove_cascading([found])
         return True
 
     def bind(self, command: Bind) -> bool:
@@ -177,7 +177,7 @@ class Exchanges:
                 f"{command.to} {command.destination!r} is not bound to exchange {command.source!r} with that key "
                 "and those arguments; nothing was done"
             )
-        self._remove_bindings([binding])
+        self._remove_cascading(self._remove_bindings({binding.key(): binding}))
         return True
 
     def configure_fanout(self, command: ConfigureFanout) -> bool:
@@ -204,11 +204,11 @@ class Exchanges:
 
     def drop_queue(self, name: str) -> None:
         """Remove the bindings to a deleted queue or topic, except SNS subscriptions: those with attributes."""
-        self._remove_bindings(
-            each
-            for each in self.bindings.to_queue(name)
-            if not (each.is_plain and self.attributes.get((each.host, each.source, name)))
-        )
+        bindings = self.bindings.keyed_to(name)
+        for key in [key for key, each in bindings.items() if each.is_plain]:
+            if self.attributes.get((bindings[key].host, bindings[key].source, name)):
+                del bindings[key]
+        self._remove_cascading(self._remove_bindings(bindings))
 
     def drop_host(self, host: str) -> None:
         """Remove the exchanges and bindings of a deleted virtual host."""
@@ -233,35 +233,32 @@ class Exchanges:
         row = [*key, exchange.type, exchange.durable, exchange.auto_delete, exchange.internal, exchange.arguments]
         self._encoded[key] = cbor2.dumps(row, canonical=True)
 
-    def _remove_exchange(self, exchange: Exchange) -> list[Binding]:
-        """Remove an exchange with its bindings. Return those that lead to it, which the caller must remove."""
+    def _remove_exchange(self, exchange: Exchange) -> None:
+        """Remove an exchange with its bindings. The caller must remove those that lead to it."""
         key = exchange.host, exchange.name
         del self._declared[key], self._encoded[key]
         self.attributes.drop((*key, ""))
         self._remove_source(*key)
-        return self.bindings.to_exchange(*key)
 
     def _remove_source(self, host: str, exchange: str) -> None:
         for binding in self.bindings.remove_source(host, exchange):
             if binding.is_plain:
                 self.attributes.drop((host, exchange, binding.destination))
 
-    def _remove_bindings(self, bindings: Iterable[Binding]) -> None:
-        """Remove bindings, and any auto-delete exchange that loses its last binding."""
-        waiting = list(bindings)
-        while waiting:
-            binding = waiting.pop()
-            if not self.bindings.remove(binding):
-                continue
+    def _remove_bindings(self, bindings: dict[bytes, Binding]) -> list[Exchange]:
+        """Return the auto-delete exchanges that have lost their last binding, which the caller must remove."""
+        for binding in bindings.values():
             if binding.is_plain:
                 self.attributes.drop((binding.host, binding.source, binding.destination))
-            source = self._declared.get((binding.host, binding.source))
-            if (
-                source is not None
-                and source.auto_delete
-                and not self.bindings.has_source(source.host, source.name)
-            ):
-                waiting += self._remove_exchange(source)
+        unused = [source for source in self.bindings.remove(bindings) if not self.bindings.has_source(*source)]
+        return [each for each in map(self._declared.get, unused) if each is not None and each.auto_delete]
+
+    def _remove_cascading(self, waiting: list[Exchange]) -> None:
+        """Remove exchanges, the bindings to them, and any auto-delete exchange that loses its last binding."""
+        while waiting:
+            exchange = waiting.pop()
+            self._remove_exchange(exchange)
+            waiting += self._remove_bindings(self.bindings.keyed_to((exchange.host, exchange.name)))
 
     def to_snapshot(self) -> list[list[bytes]]:
         """Return [exchanges, bindings], then attributes if there are any, with each item encoded as CBOR."""

@@ -42,7 +42,7 @@ class Origin(NamedTuple):
     requested: int
 
 
-class Assignment(Struct, frozen=True):
+class Assignment(Struct, frozen=True, gc=False):
     initial: tuple[Replica, ...]
     """The members that the group began with."""
     target: tuple[Replica, ...]
