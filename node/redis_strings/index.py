@@ -6,13 +6,15 @@ is a scan cursor that stays valid through changes and on every replica.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from hashlib import blake2b
 from typing import Any
 
 from msgspec import Raw, Struct, msgpack
 
+from cluster.model.time_shift import TimeShift
 from node.redis_strings.operations import Value
+from replication.machine.interface import Steps
 
 NAMESPACE_MARK = "\x1f"
 BUCKETS = 1 << 16
@@ -22,29 +24,33 @@ _decode_value = msgpack.Decoder(Value).decode
 _encode = msgpack.Encoder().encode
 
 
-class StringIndex(Struct, array_like=True):
+class StringIndex(Struct):
     """Holds expired values too, until they are removed."""
 
     buckets: dict[int, bytes] = {}
     earliest_ms: dict[int, int] = {}
-    """By bucket, a time that no deadline in it precedes."""
+    """By bucket, a time that no deadline in it precedes, once the bucket has left `unshifted`."""
     counts: dict[int, int] = {}
     """The number of strings by Redis database."""
     size_bytes: int = 0
     """The size of all values."""
+    unshifted: dict[int, tuple[TimeShift, ...]] = {}
+    """By bucket, the shifts that its deadlines get before it is next used."""
 
     def copy(self) -> StringIndex:
-        return StringIndex(dict(self.buckets), dict(self.earliest_ms), dict(self.counts), self.size_bytes)
+        return StringIndex(
+            dict(self.buckets), dict(self.earliest_ms), dict(self.counts), self.size_bytes, dict(self.unshifted)
+        )
 
     def get(self, name: str) -> Value | None:
-        bucket = self.buckets.get(bucket_of(name), b"")
+        bucket = self._encoded(bucket_of(name))
         found = _split(bucket).get(name) if bucket and name.encode() in bucket else None
         return None if found is None else _decode_value(found)
 
     def put(self, name: str, value: Value | None) -> Value | None:
         """Store or remove a value, and return the previous one."""
         number = bucket_of(name)
-        values: dict[str, Any] = _split(self.buckets[number]) if number in self.buckets else {}
+        values: dict[str, Any] = _split(self._encoded(number)) if number in self.buckets else {}
         previous = _decode_value(values.pop(name)) if name in values else None
         if value is not None:
             values[name] = value
@@ -66,22 +72,37 @@ class StringIndex(Struct, array_like=True):
         self._store(number, values)
         return list(expired.values())
 
-    def shift_deadlines(self, shift: Callable[[int], int]) -> None:
-        for number in list(self.earliest_ms):
-            values = self.bucket(number)
-            for value in values.values():
-                if value.deadline_ms is not None:
-                    value.deadline_ms = shift(value.deadline_ms)
-                    self.earliest_ms[number] = min(value.deadline_ms, self.earliest_ms[number])
-            self._store(number, values)
+    def shift_deadlines(self, shift: TimeShift) -> None:
+        """Move the deadlines, without reading any bucket yet."""
+        self.unshifted = {number: (*self.unshifted.get(number, ()), shift) for number in self.earliest_ms}
+
+    def finish_shifts(self) -> Steps[None]:
+        """Shift the buckets that are now in `unshifted`. The index may be used between steps."""
+        for number in list(self.unshifted):
+            self._shift_bucket(number)
+            yield
 
     def bucket(self, number: int) -> dict[str, Value]:
-        bucket = self.buckets.get(number)
-        return {} if bucket is None else _decode(bucket)
+        bucket = self._encoded(number)
+        return _decode(bucket) if bucket else {}
 
     def scan(self, first: int) -> Iterator[tuple[int, dict[str, Value]]]:
         """Iterate over the buckets that are in use, from number `first`."""
         return ((number, self.bucket(number)) for number in filter(self.buckets.get, range(first, BUCKETS)))
+
+    def _encoded(self, number: int) -> bytes:
+        if self.unshifted:
+            self._shift_bucket(number)
+        return self.buckets.get(number, b"")
+
+    def _shift_bucket(self, number: int) -> None:
+        for shift in self.unshifted.pop(number, ()):
+            values = _decode(self.buckets[number])
+            for value in values.values():
+                if value.deadline_ms is not None:
+                    value.deadline_ms = shift.of_key_deadline(value.deadline_ms)
+                    self.earliest_ms[number] = min(value.deadline_ms, self.earliest_ms[number])
+            self._store(number, values)
 
     def _count(self, name: str, previous: Value | None, value: Value | None) -> None:
         self.size_bytes += len(value or ()) - len(previous or ())

@@ -21,6 +21,7 @@ from node.redis_strings.state import KIND_STRING_COMMAND, KIND_VALUE, TIME, Stri
 from plait.wire.errors import Overloaded, PlaitError, StorageFull, Unavailable
 from replication.group.driver import Group
 from replication.machine.interface import Entry, Proposal, Range, RoleChange
+from replication.machine.time_slice import TimeSlice
 from replication.runtime.actor import Actor, ActorTasks, Host
 from replication.runtime.environment import Buffer, Tasks
 from replication.runtime.promise import Promise, rejected
@@ -87,7 +88,7 @@ class StringReplica(CommandReplica):
     def rewind_if_ahead(self) -> None:
         wall_ms = self.host.clock.wall_ms()
         if self.ready and self.clock_status.must_rewind(self.state.log_time_ms, wall_ms):
-            self.submit(encode_command(Command(None, rewind_to_ms=wall_ms))).then(lambda _: self._sweeper.replan())
+            self.submit(encode_command(Command(None, rewind_to_ms=wall_ms)))
 
     def close(self) -> None:
         self.stop()
@@ -196,6 +197,9 @@ class _Sweeper(Actor):
 
     def schedule(self) -> None:
         state = self._replica.state
+        if state.is_rewinding and not (self._is_sweeping or self.stopped):
+            self._is_sweeping = True
+            self._replica._tasks.spawn(self.name, self._finish_rewind)
         due_ms = min(state.due_ms, state.unpin_ms) if self._replica.ready else inf
         if state.freed_bytes * RELEASE_SHARE > state.index.size_bytes:
             due_ms = 0
@@ -205,10 +209,6 @@ class _Sweeper(Actor):
             self._planned_ms = due_ms
             self.host.alarm(min(deadline_ns, self.alarm_ns or deadline_ns), self, None)
 
-    def replan(self) -> None:
-        self._planned_ms = inf
-        self.schedule()
-
     def handle(self, messages: list[Any]) -> None:
         replica, state, now_ms = self._replica, self._replica.state, self._replica.now_ms
         self._planned_ms = inf
@@ -216,7 +216,8 @@ class _Sweeper(Actor):
             state.freed_bytes = 0
             replica.group.release()
         due_ms = min(state.due_ms, state.unpin_ms)
-        if replica.ready and due_ms <= now_ms and not self._is_in_grace(int(due_ms)):
+        is_due = due_ms <= now_ms and not self._is_sweeping
+        if replica.ready and is_due and not self._is_in_grace(int(due_ms)):
             self._is_sweeping = True
             replica._tasks.spawn(self.name, self._sweep, now_ms)
         self.schedule()
@@ -224,6 +225,12 @@ class _Sweeper(Actor):
     def _is_in_grace(self, due_ms: int) -> bool:
         """Strings that a jump of the clock has expired stay hidden, so that a correction brings them back."""
         return self.host.clock.monotonic_ns() < self._replica.clock_status.keeps_until_ns(due_ms)
+
+    async def _finish_rewind(self) -> None:
+        await TimeSlice(self.host.clock).finish(self._replica.state.finish_rewind())
+        self._is_sweeping = False
+        self._planned_ms = inf
+        self.schedule()
 
     async def _sweep(self, now_ms: int) -> None:
         replica, state = self._replica, self._replica.state

@@ -14,7 +14,7 @@ from itertools import islice
 from math import inf
 from struct import Struct
 
-from msgspec import msgpack, structs
+from msgspec import Raw, msgpack, structs
 
 from cluster.model.redis_key_commands import conditions_hold, new_deadline, stored_deadline
 from cluster.model.time_shift import TimeShift
@@ -66,7 +66,9 @@ class StringState:
         self.pinned: OrderedDict[int, tuple[int, int]] = OrderedDict()
         """By offset: when the pin ends, and the value's size if it has left the index meanwhile."""
         self.due_ms: float = inf
-        """No string expires before this time. Not replicated."""
+        """No string expires before this time, except after a rewind. Not replicated."""
+        self.is_rewinding = False
+        """Whether a rewind awaits `finish_rewind`. Not replicated."""
         self.freed_bytes = 0
         """The size of the values that have stopped being live. Not replicated."""
         self._live = RangeSet()
@@ -192,11 +194,17 @@ class StringState:
 
     def _rewind(self, shift: TimeShift) -> None:
         self.log_time_ms = shift.of(self.log_time_ms)
-        self.index.shift_deadlines(shift.of_key_deadline)
-        self.due_ms = min(self.index.earliest_ms.values(), default=inf)
+        self.index.shift_deadlines(shift)
+        self.is_rewinding = True
         self.pinned = OrderedDict(
             (offset, (shift.of(at_ms), size)) for offset, (at_ms, size) in self.pinned.items()
         )
+
+    def finish_rewind(self) -> Steps[None]:
+        """Bring `due_ms` up to date. No result of a command or read depends on when this runs."""
+        self.is_rewinding = False
+        yield from self.index.finish_shifts()
+        self.due_ms = min(self.index.earliest_ms.values(), default=inf)
 
     def _expire(self, buckets: list[int]) -> None:
         for number in buckets:
@@ -236,11 +244,14 @@ class StringState:
     # Snapshots
 
     def snapshot(self) -> Steps[bytes]:
-        index = self.index.copy()
-        buckets, index.buckets = index.buckets, {}
-        head = [SNAPSHOT_FORMAT, self.log_time_ms, self.next_offset, self.is_written, index, self._staged]
-        tables = [list(self.pinned.items()), pack(self._live.frozen().edges), self._results.snapshot()]
-        return _encode_snapshot(msgpack.encode([*head, *tables]), buckets)
+        head = [SNAPSHOT_FORMAT, self.log_time_ms, self.next_offset, self.is_written]
+        tables = [
+            self._staged,
+            list(self.pinned.items()),
+            pack(self._live.frozen().edges),
+            self._results.snapshot(),
+        ]
+        return _encode_snapshot(head, self.index.copy(), [Raw(msgpack.encode(each)) for each in tables])
 
     def restore(self, state: bytes) -> Steps[RestoreCallback]:
         chunks = _chunks(memoryview(state)[len(SNAPSHOT_MAGIC) :])
@@ -265,9 +276,12 @@ class StringState:
 _SIZE = Struct("<I")
 
 
-def _encode_snapshot(head: bytes, buckets: dict[int, bytes]) -> Steps[bytes]:
+def _encode_snapshot(fields: Sequence[int], index: StringIndex, tables: list[Raw]) -> Steps[bytes]:
     """Write chunks with their lengths: the head, then in turn the sizes of some buckets and their contents."""
-    parts, items = [SNAPSHOT_MAGIC, _SIZE.pack(len(head)), head], iter(buckets.items())
+    yield from index.finish_shifts()
+    without_buckets = [{}, index.earliest_ms, index.counts, index.size_bytes]
+    head = msgpack.encode([*fields, without_buckets, *tables])
+    parts, items = [SNAPSHOT_MAGIC, _SIZE.pack(len(head)), head], iter(index.buckets.items())
     while chunk := dict(islice(items, BUCKETS_PER_STEP)):
         sizes = msgpack.encode({number: len(bucket) for number, bucket in chunk.items()})
         parts += _SIZE.pack(len(sizes)), sizes

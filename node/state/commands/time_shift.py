@@ -75,4 +75,4 @@ def _shift_stream_group(group: StreamGroup, shift: TimeShift) -> None:
     for consumer in group.consumers.values():
         consumer.seen_ms, consumer.active_ms = shift.of(consumer.seen_ms), shift.of(consumer.active_ms)
         consumer.polled_ms = 0
-    group.pending.shift_times(shift.of)
+    group.pending.shift_times(shift)

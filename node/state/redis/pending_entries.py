@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import Any, NamedTuple
 
+from cluster.model.time_shift import TimeShift
 from node.records.redis.stream_ids import ID_MAX
 from node.structures.sorted_ints import SortedInts
 from replication.machine.interface import Steps
@@ -22,6 +23,8 @@ class PendingEntry(NamedTuple):
     deliveries: int
     sequence: int = 0
     """Orders the entries of one `delivered_ms`, before their IDs do. It is 0 below feature level 9."""
+    shifts: int = 0
+    """The number of its list's time shifts that `delivered_ms` includes. Snapshots leave it out."""
 
 
 class PendingEntries:
@@ -32,6 +35,7 @@ class PendingEntries:
         self._ids = SortedInts()
         self._owned: dict[bytes | None, SortedInts] = {}
         self._by_time: SortedInts | None = None  # built on first use, because most groups never need it
+        self._shifts: tuple[TimeShift, ...] = ()
         self.counts: dict[bytes | None, int] = {}
         """The number of entries of each consumer that has any."""
 
@@ -42,10 +46,11 @@ class PendingEntries:
         return entry_id in self._entries
 
     def __getitem__(self, entry_id: int) -> PendingEntry:
-        return self._entries[entry_id]
+        return _shifted(self._entries[entry_id], self._shifts)
 
     def get(self, entry_id: int) -> PendingEntry | None:
-        return self._entries.get(entry_id)
+        entry = self._entries.get(entry_id)
+        return entry and _shifted(entry, self._shifts)
 
     @property
     def bounds(self) -> tuple[int, int]:
@@ -60,10 +65,12 @@ class PendingEntries:
     def longest_idle(self) -> Iterator[int]:
         """Iterate over the IDs by delivery time. The list must not change during iteration."""
         if self._by_time is None:
-            self._by_time = SortedInts.of([_time_key(*each) for each in self._entries.items()])
+            self._by_time = SortedInts.of([self._time_key(*each) for each in self._entries.items()])
         return (key & ID_MAX for key in self._by_time.up_to(self._by_time.last or 0))
 
     def put(self, entry_id: int, entry: PendingEntry) -> None:
+        if entry.shifts != len(self._shifts):
+            entry = entry._replace(shifts=len(self._shifts))
         previous = self._entries.get(entry_id)
         if previous is None:
             self._ids.add(entry_id)
@@ -75,13 +82,12 @@ class PendingEntries:
         self._owned[entry.consumer].add(entry_id)
         self.counts[entry.consumer] += 1
         if self._by_time is not None:
-            self._by_time.add(_time_key(entry_id, entry))
+            self._by_time.add(self._time_key(entry_id, entry))
 
-    def shift_times(self, shift: Callable[[int], int]) -> None:
-        for entry_id, (offset, consumer, delivered_ms, deliveries, sequence) in self._entries.items():
-            if (shifted_ms := shift(delivered_ms)) != delivered_ms:
-                self._entries[entry_id] = PendingEntry(offset, consumer, shifted_ms, deliveries, sequence)
-                self._by_time = None
+    def shift_times(self, shift: TimeShift) -> None:
+        """Move all delivery times, in constant time: each is shifted when it is read."""
+        self._shifts = (*self._shifts, shift) if self._entries else ()
+        self._by_time = None
 
     def remove(self, entry_id: int) -> bool:
         """Return whether the entry was pending."""
@@ -93,7 +99,7 @@ class PendingEntries:
 
     def snapshot(self) -> Steps[list[Any]]:
         """Encode the entries as they are now, in rows of [ID, *PendingEntry]."""
-        return _encode(self._entries.copy())
+        return _encode(self._entries.copy(), self._shifts)
 
     def _unindex(self, entry_id: int, entry: PendingEntry) -> None:
         self._owned[entry.consumer].remove(entry_id, entry_id)
@@ -101,20 +107,33 @@ class PendingEntries:
         if not self.counts[entry.consumer]:
             del self._owned[entry.consumer], self.counts[entry.consumer]
         if self._by_time is not None:
-            key = _time_key(entry_id, entry)
+            key = self._time_key(entry_id, entry)
             self._by_time.remove(key, key)
 
+    def _time_key(self, entry_id: int, entry: PendingEntry) -> int:
+        time_ms = _delivered_ms(entry, self._shifts) if self._shifts else entry.delivered_ms
+        position = time_ms << _SEQUENCE_BITS | entry.sequence
+        return position << _ID_BITS | entry_id
 
-def _time_key(entry_id: int, entry: PendingEntry) -> int:
-    position = entry.delivered_ms << _SEQUENCE_BITS | entry.sequence
-    return position << _ID_BITS | entry_id
+
+def _delivered_ms(entry: PendingEntry, shifts: tuple[TimeShift, ...]) -> int:
+    time_ms = entry.delivered_ms
+    for shift in shifts[entry.shifts :]:
+        time_ms = shift.of(time_ms)
+    return time_ms
+
+
+def _shifted(entry: PendingEntry, shifts: tuple[TimeShift, ...]) -> PendingEntry:
+    if entry.shifts == len(shifts):
+        return entry
+    return entry._replace(delivered_ms=_delivered_ms(entry, shifts), shifts=len(shifts))
 
 
 def _row(entry_id: int, entry: PendingEntry) -> list[Any]:
-    fields = entry if entry.sequence else entry[:-1]  # as older nodes expect
-    return [entry_id, *fields]
+    row = [entry_id, entry.offset, entry.consumer, entry.delivered_ms, entry.deliveries]
+    return [*row, entry.sequence] if entry.sequence else row  # as older nodes expect
 
 
-def _encode(entries: dict[int, PendingEntry]) -> Steps[list[Any]]:
+def _encode(entries: dict[int, PendingEntry], shifts: tuple[TimeShift, ...]) -> Steps[list[Any]]:
     ids = yield from sorted_in_steps(entries)
-    return (yield from pack_rows(_row(entry_id, entries[entry_id]) for entry_id in ids))
+    return (yield from pack_rows(_row(entry_id, _shifted(entries[entry_id], shifts)) for entry_id in ids))

@@ -215,9 +215,9 @@ def read(
         call.require_room(new)
     reader, rows = call.consumer(consumer), []
     for entry_id in idle:
-        offset, _, delivered_ms, deliveries, _ = group.pending[entry_id]
-        call.put(entry_id, offset, consumer, now_ms, _one_more(deliveries))
-        rows.append([entry_id, offset, now_ms - delivered_ms, deliveries])
+        entry = group.pending[entry_id]
+        call.put(entry_id, entry.offset, consumer, now_ms, _one_more(entry.deliveries))
+        rows.append([entry_id, entry.offset, now_ms - entry.delivered_ms, entry.deliveries])
     is_first = bool(new) and not state.stream.count(state.start_offset, new[0][1])
     sequence = call.next_sequence()  # one is enough, because these are in ID order
     for entry_id, offset in new:
@@ -236,10 +236,10 @@ def read_history(call: _Call, consumer: bytes, count: int, after_id: int) -> Pai
     pending, rows = call.group.pending, []
     call.consumer(consumer)
     for entry_id in list(islice(pending.ids(after_id + 1, consumer=consumer), count)):
-        offset, _, _, deliveries, _ = pending[entry_id]
-        if call.state.stream.is_live(offset):
-            call.put(entry_id, offset, consumer, call.now_ms, _one_more(deliveries))
-        rows.append([entry_id, offset])
+        entry = pending[entry_id]
+        if call.state.stream.is_live(entry.offset):
+            call.put(entry_id, entry.offset, consumer, call.now_ms, _one_more(entry.deliveries))
+        rows.append([entry_id, entry.offset])
     return rows
 
 
