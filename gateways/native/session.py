@@ -8,6 +8,7 @@ correlation id or a failed handshake gets an ERROR with correlation 0, and the c
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Any, TypeVar
 
 from gateways.common.quota_pause import FULL_POLL_MS, QuotaPause
@@ -23,12 +24,13 @@ from node.broker import ANONYMOUS, LEASE_MS_MAX, Broker, BrokerSession
 from plait.wire import Buffer
 from plait.wire.errors import BadRequest, InternalError, LimitReached, PlaitError, Unavailable
 from plait.wire.native import responses
-from plait.wire.native.frames import FrameReader
+from plait.wire.native.frames import FrameReader, encode_plain
 from plait.wire.native.parser import correlation_of, parse_request
 from plait.wire.native.requests.core import Hello, Publish
 from plait.wire.native.requests.exchanges import PublishToExchange
 from plait.wire.native.requests.users import Authenticate
-from replication.runtime.promise import Promise
+from replication.runtime.pacing import paced
+from replication.runtime.promise import Promise, spawn
 
 T = TypeVar("T")
 Handler = Callable[["Session", Any, memoryview], None]
@@ -246,6 +248,17 @@ class Session:
     def reply(self, correlation: int, promise: Promise[Any]) -> None:
         """Send the promise's result when it is done."""
         self.reply_with(correlation, promise, lambda result: responses.ok(correlation, to_wire(result)))
+
+    def reply_list(self, correlation: int, promise: Promise[list[T]]) -> None:
+        """Like `reply`, for a list that may be long. It is encoded in time slices."""
+
+        async def encode() -> list[bytes]:
+            return [
+                encode_plain(to_wire(each)) async for each in paced(self.node.overview.clock, await promise.wait())
+            ]
+
+        encoded = spawn(self.node.tasks, "encode list", encode())
+        self.reply_with(correlation, encoded, partial(responses.ok_list, correlation))
 
     def reply_empty(self, correlation: int, promise: Promise[Any]) -> None:
         """Send an OK without fields when the promise resolves."""

@@ -5,8 +5,9 @@ With a slice for each request, a round would grow with the number of clients, un
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterable
-from typing import TypeVar
+from collections.abc import AsyncIterator, Callable, Generator, Iterable, Sequence
+from heapq import merge
+from typing import Any, TypeVar
 
 import trio
 
@@ -19,6 +20,8 @@ BUSY_SLICE_NS = 20_000_000
 """Longest slice on a busy node, where a slice lasts as long as the other work that ran before it."""
 ITEMS_PER_CHECK = 64
 """Items between two looks at the clock. A request with fewer never waits."""
+LONG_STEP_ITEMS = 2_048
+"""Items between two calls of `take_turn`, in loops for which a `Pacer` is too slow."""
 AWAKE_MAX = 32
 """Waiting requests that look for unused time in each round. The others sleep."""
 
@@ -69,6 +72,11 @@ def _slice_of(clock: Clock) -> _SharedSlice:
     return slices[clock]
 
 
+async def take_turn(clock: Clock) -> None:
+    """Wait until the request may go on."""
+    await _slice_of(clock).enter()
+
+
 class Pacer:
     """Counts the work of one request, in items of some microseconds each."""
 
@@ -83,7 +91,7 @@ class Pacer:
         self._items += items
         if self._items >= ITEMS_PER_CHECK:
             self._items = 0
-            await _slice_of(self._clock).enter()
+            await take_turn(self._clock)
 
     async def each(self, items: Iterable[T], cost: int = 1) -> AsyncIterator[T]:
         """Iterate over `items`, which no other task may change. Each counts as `cost` items."""
@@ -91,7 +99,28 @@ class Pacer:
             yield item
             await self.admit(cost)
 
+    async def finish(self, steps: Generator[None, None, T]) -> T:
+        """Run a generator to its return value, taking a turn before each step."""
+        while True:
+            await take_turn(self._clock)
+            try:
+                next(steps)
+            except StopIteration as end:
+                result: T = end.value
+                return result
+
 
 def paced(clock: Clock, items: Iterable[T], cost: int = 1) -> AsyncIterator[T]:
     """`Pacer.each`, for a loop that is not nested in another."""
     return Pacer(clock).each(items, cost)
+
+
+async def paced_sorted(
+    clock: Clock, items: Sequence[T], key: Callable[[T], Any], reverse: bool = False
+) -> list[T]:
+    """Like `sorted`, for `items` that no other task may change."""
+    if len(items) <= LONG_STEP_ITEMS:
+        return sorted(items, key=key, reverse=reverse)
+    starts = paced(clock, range(0, len(items), LONG_STEP_ITEMS), LONG_STEP_ITEMS)
+    parts = [sorted(items[at : at + LONG_STEP_ITEMS], key=key, reverse=reverse) async for at in starts]
+    return [item async for item in paced(clock, merge(*parts, key=key, reverse=reverse))]

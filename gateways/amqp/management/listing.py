@@ -10,7 +10,7 @@ import msgspec
 from cluster.policies.patterns import check_pattern
 from gateways.amqp.management.call import ApiError, Call, Json
 from plait.wire.errors import BadRequest
-from replication.runtime.pacing import ITEMS_PER_CHECK, paced
+from replication.runtime.pacing import ITEMS_PER_CHECK, paced, paced_sorted
 
 T = TypeVar("T")
 PAGE_SIZE_DEFAULT = 100
@@ -32,7 +32,7 @@ async def lazy_listing(
         items = [each async for each in paced(clock, items, ITEMS_PER_CHECK) if matches(name_of(each))]
     if column := call.query.get("sort"):
         keys = [_sort_key(row_of(each), column) async for each in paced(clock, items)]
-        items = [items[index] for index in sorted(range(len(keys)), key=keys.__getitem__)]
+        items = [items[index] for index in await paced_sorted(clock, range(len(keys)), keys.__getitem__)]
     if call.flag("sort_reverse"):
         items = items[::-1]
     filtered_count = len(items)

@@ -53,7 +53,7 @@ class SetQuotas(Params, frozen=True, kw_only=True):
 
 
 async def users(call: Call) -> Json:
-    return page_of(call, [*map(_json, await call.broker.users.names().wait())], call.env.clock.wall_ms())
+    return await page_of(call, [*map(_json, await call.broker.users.names().wait())], call.env.clock.wall_ms())
 
 
 async def user(call: Call, name: str) -> Json:
@@ -99,7 +99,7 @@ async def audit(call: Call) -> Json:
         (await call.broker.overview.get().wait()).missing_nodes,
     )
     searched = "user", "subject", "source", "protocol", "action", "target", "outcome", "details"
-    return page_of(call, rows, call.env.clock.wall_ms(), searched, complete=not missing)
+    return await page_of(call, rows, call.env.clock.wall_ms(), searched, complete=not missing)
 
 
 async def set_permissions(call: Call, name: str) -> Json:
@@ -117,7 +117,9 @@ async def set_permissions(call: Call, name: str) -> Json:
 
 
 async def quotas(call: Call) -> Json:
-    return page_of(call, await call.broker.quotas.with_use().wait(), call.env.clock.wall_ms(), ("kind", "name"))
+    return await page_of(
+        call, await call.broker.quotas.with_use().wait(), call.env.clock.wall_ms(), ("kind", "name")
+    )
 
 
 async def set_quotas(call: Call) -> Json:

@@ -68,4 +68,4 @@ def _client(connection: ConnectionInfo) -> Json:
 
 async def _page(call: Call, rows: list[Json]) -> Json:
     missing = (await call.broker.overview.get().wait()).missing_nodes
-    return page_of(call, rows, call.env.clock.wall_ms(), SEARCHED, complete=not missing)
+    return await page_of(call, rows, call.env.clock.wall_ms(), SEARCHED, complete=not missing)

@@ -6,12 +6,16 @@ from gateways.http.api.call import Call, Json, fields_of
 from gateways.http.api.listing import page_of
 from gateways.http.api.lookup import find_row, try_detail
 from plait.wire.errors import NotFound
+from replication.runtime.pacing import paced
 
 
 async def search(call: Call) -> Json:
     found = await call.broker.overview.get().wait()
-    rows = [{name: value for name, value in fields_of(each).items() if name != "offsets"} for each in found.groups]
-    return page_of(call, rows, found.time_ms, complete=found.groups_complete)
+    rows = [
+        {name: value for name, value in fields_of(each).items() if name != "offsets"}
+        async for each in paced(call.env.clock, found.groups)
+    ]
+    return await page_of(call, rows, found.time_ms, complete=found.groups_complete)
 
 
 async def find_group(call: Call, name: str) -> Json:

@@ -10,6 +10,7 @@ from msgspec import Meta
 from gateways.http.api.call import INTEGER_MAX, Call, Json, Params
 from node.broker.results import Stuck
 from plait.wire.errors import BadRequest
+from replication.runtime.pacing import paced, paced_sorted
 
 PAGE_ITEMS_MAX = 1_000
 
@@ -26,11 +27,12 @@ def is_stuck(reasons: Sequence[Stuck]) -> bool:
     return any(each.severity == "warning" for each in reasons)
 
 
-def page_of(
+async def page_of(
     call: Call, rows: Sequence[Any], time_ms: int, names: Sequence[str] = ("name",), *, complete: bool = True
 ) -> Json:
     """Return the requested page of dicts or objects. `q` searches the fields `names`, which also break ties."""
     query = call.query(ListQuery)
+    clock = call.env.clock
     get: Any = dict.get if rows and isinstance(rows[0], dict) else getattr
     field = query.sort.removeprefix("-")
     if (
@@ -42,17 +44,22 @@ def page_of(
     if query.stuck:
         rows = [
             row
-            for row in rows
+            async for row in paced(clock, rows)
             if is_stuck(get(row, "stuck", ()))
             or any(is_stuck(each.stuck) for each in get(row, "subscriptions", ()))
         ]
     if text := query.q.casefold():
-        rows = [row for row in rows if any(text in str(get(row, name)).casefold() for name in names)]
-    found = sorted(rows, key=lambda row: [get(row, name) for name in names])
+        rows = [
+            row
+            async for row in paced(clock, rows)
+            if any(text in str(get(row, name)).casefold() for name in names)
+        ]
+    found = await paced_sorted(clock, rows, lambda row: [get(row, name) for name in names])
     if field:
-        known = [row for row in found if get(row, field) is not None]
-        known.sort(key=lambda row: get(row, field), reverse=query.sort.startswith("-"))
-        found = [row for row in found if get(row, field) is None] + known  # unknown figures need attention
+        unknown = [row async for row in paced(clock, found) if get(row, field) is None]
+        known = [row async for row in paced(clock, found) if get(row, field) is not None]
+        known = await paced_sorted(clock, known, lambda row: get(row, field), query.sort.startswith("-"))
+        found = unknown + known  # unknown figures need attention
     return {
         "items": found[query.offset : query.offset + query.limit],
         "total": len(found),

@@ -52,7 +52,7 @@ async def nodes(call: Call) -> object:
 
 async def destinations(call: Call, *, kind: str) -> Json:
     found = await call.broker.overview.get().wait()
-    page = page_of(call, [row for row in found.destinations if row.kind == kind], found.time_ms)
+    page = await page_of(call, [row for row in found.destinations if row.kind == kind], found.time_ms)
     return page | {"items": [_with_subscriptions(fields_of(row), found) for row in page["items"]]}
 
 
@@ -79,7 +79,7 @@ async def destination(call: Call, name: str, *, kind: str) -> Json:
 async def subscriptions(call: Call) -> Json:
     found = await call.broker.overview.get().wait()
     rows = [{"topic": row.name} | _subscription(each) for row in found.destinations for each in row.subscriptions]
-    return page_of(call, rows, found.time_ms, ("topic", "name"), complete=_lists_all_subscriptions(found))
+    return await page_of(call, rows, found.time_ms, ("topic", "name"), complete=_lists_all_subscriptions(found))
 
 
 async def find_subscription(call: Call, topic: str, name: str) -> Json:
@@ -104,7 +104,7 @@ async def subscription(call: Call, topic: str, name: str) -> Json:
 
 
 async def exchanges(call: Call) -> Json:
-    return page_of(call, await call.broker.exchanges.names(local=True).wait(), call.env.clock.wall_ms())
+    return await page_of(call, await call.broker.exchanges.names(local=True).wait(), call.env.clock.wall_ms())
 
 
 async def exchange(call: Call, name: str) -> Json:

@@ -86,7 +86,7 @@ async def bindings_to(call: Call, name: str, *, kind: str) -> Bindings:
 
 
 async def policies(call: Call) -> Json:
-    return page_of(call, call.broker.policies.list(), call.env.clock.wall_ms())
+    return await page_of(call, call.broker.policies.list(), call.env.clock.wall_ms())
 
 
 async def set_policy(call: Call) -> Json:

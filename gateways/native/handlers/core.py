@@ -278,7 +278,7 @@ def member_commit(session: Session, request: core.MemberCommit, _: memoryview) -
 
 @handles(core.Groups)
 def groups(session: Session, request: core.Groups, _: memoryview) -> None:
-    session.reply(request.correlation, session.broker.groups.names())
+    session.reply_list(request.correlation, session.broker.groups.names())
 
 
 @handles(core.DescribeGroup)

@@ -29,7 +29,7 @@ def describe(session: Session, request: exchanges.DescribeExchange, _: memoryvie
 
 @handles(exchanges.ListExchanges)
 def list_exchanges(session: Session, request: exchanges.ListExchanges, _: memoryview) -> None:
-    session.reply(request.correlation, session.broker.exchanges.names())
+    session.reply_list(request.correlation, session.broker.exchanges.names())
 
 
 @handles(exchanges.Bind, exchanges.Unbind)
@@ -42,7 +42,7 @@ def change_binding(session: Session, request: exchanges.Bind, _: memoryview) -> 
 
 @handles(exchanges.ListBindings)
 def list_bindings(session: Session, request: exchanges.ListBindings, _: memoryview) -> None:
-    session.reply(request.correlation, session.broker.exchanges.bindings(request.source))
+    session.reply_list(request.correlation, session.broker.exchanges.bindings(request.source))
 
 
 @handles(exchanges.PublishToExchange)

@@ -5,9 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from node.broker.access.guard import GuardedService
+from node.broker.access.localize import localize
 from node.broker.consume.consumer_groups import GroupAssignment
 from node.broker.results import GroupInfo, GroupSummary
-from replication.runtime.promise import Promise
+from replication.runtime.pacing import paced
+from replication.runtime.promise import Promise, spawn
 
 
 class SessionOffsets(GuardedService):
@@ -58,7 +60,11 @@ class SessionGroups(GuardedService):
         def is_visible(group: GroupSummary) -> bool:
             return guard.names.has(group.name) and guard.may_view_group(group.name, group.topics)
 
-        return guard.localized(self._broker.groups.names().map(lambda found: [*filter(is_visible, found)]))
+        async def visible() -> list[GroupSummary]:
+            found = paced(self._broker.overview.clock, await self._broker.groups.names().wait())
+            return [localize(group, guard.names) async for group in found if is_visible(group)]
+
+        return spawn(self._broker.tasks, "broker/visible groups", visible())
 
     def describe(self, group: str) -> Promise[GroupInfo]:
         key = self._guard.viewed_group_key(group)

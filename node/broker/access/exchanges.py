@@ -22,7 +22,8 @@ from plait.wire.batch import read_headers
 from plait.wire.batch.builder import Headers
 from plait.wire.errors import NotFound, PermissionDenied, PlaitError
 from plait.wire.names import ESCAPE
-from replication.runtime.promise import Promise, rejected, resolved
+from replication.runtime.pacing import paced
+from replication.runtime.promise import Promise, rejected, resolved, spawn
 
 DEFAULT_EXCHANGE_ALIAS = "amq.default"
 """The name of the default exchange in permissions."""
@@ -87,7 +88,13 @@ class SessionExchanges(MeteredService):
     def bindings(self, source: str, *, local: bool = False) -> Promise[list[BindingInfo]]:
         self.require("read", source)
         listed = self._broker.exchanges.bindings(self._namespace, source, local)
-        return listed.map(lambda found: [*map(self._localized, found)])
+
+        async def localized() -> list[BindingInfo]:
+            return [
+                self._localized(each) async for each in paced(self._broker.overview.clock, await listed.wait())
+            ]
+
+        return spawn(self._broker.tasks, "broker/localize bindings", localized())
 
     def find_bindings(self, source: str | None, to: str, destination: str | None) -> Iterator[BindingInfo]:
         """Yield bindings of the exchanges that the user may read, view or monitor, from this node's catalogue.

@@ -17,7 +17,7 @@ from node.coordinator.registry import coordinator_groups, coordinator_of
 from node.rpc.base import Rpc
 from node.rpc.consumer_groups import DescribeGroupsRpc, HeartbeatRpc, JoinGroupRpc, LeaveGroupRpc, MemberCommitRpc
 from plait.wire.errors import BadRequest, LimitReached, NotFound, PlaitError, SettingInvalid
-from replication.runtime.pacing import paced
+from replication.runtime.pacing import paced, paced_sorted
 from replication.runtime.promise import Promise, rejected
 
 T = TypeVar("T")
@@ -99,11 +99,13 @@ class ConsumerGroups(BrokerService):
     @spawned("groups")
     async def names(self) -> list[GroupSummary]:
         """List the consumer groups that have members. Fails if any coordinator partition is unavailable."""
-        pending = [self._rpc.call(each, DescribeGroupsRpc("")) for each in coordinator_groups(self._catalogue)]
-        found = [row for each in pending for row in await each.wait()]
-        async for row in paced(self._clock, found):
-            row["topics"] = sorted(name for topic in row["topics"] if (name := self._name_of(topic)))
-        return convert(sorted(found, key=lambda row: str(row["name"])), list[GroupSummary])
+        found = []
+        for coordinator in coordinator_groups(self._catalogue):  # in turn, because each answers in one step
+            rows = await self._rpc.call(coordinator, DescribeGroupsRpc("")).wait()
+            async for row in paced(self._clock, rows):
+                topics = sorted(name for topic in row["topics"] if (name := self._name_of(topic)))
+                found.append(GroupSummary(row["name"], row["members"], topics))
+        return await paced_sorted(self._clock, found, lambda group: group.name)
 
     @spawned("group")
     async def describe(self, name: str) -> GroupInfo:

@@ -86,6 +86,9 @@ def is_plain(value: Any) -> bool:
             kinds = set(map(type, value))
             if kinds <= _LISTS:  # check many short lists in one pass
                 return is_plain(list(chain.from_iterable(value)))
+            if kinds == {dict}:
+                key_kinds = set(map(type, chain.from_iterable(value)))
+                return key_kinds <= {str} and is_plain(list(chain.from_iterable(map(dict.values, value))))
             if kinds <= _SCALARS:
                 return True
         for item in value:  # noqa: SIM110  # a generator is several times slower

@@ -11,6 +11,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol, TypeVar
 
+import cbor2
+
 from plait.wire import Buffer
 from plait.wire.batch.records import RecordRun
 from plait.wire.errors import BadRequest, PlaitError, from_wire
@@ -34,7 +36,7 @@ from plait.wire.native.fields import (
     text,
     tuples,
 )
-from plait.wire.native.frames import decode_plain, encode_frame, encode_plain, is_plain
+from plait.wire.native.frames import HEAD_BYTES_MAX, decode_plain, encode_frame, encode_plain, is_plain
 
 WELCOME = 2
 OK = 3
@@ -155,6 +157,20 @@ def ok(correlation: int, *fields: Any, payload: Sequence[Buffer] = ()) -> list[B
         return encode_frame([OK, correlation, *fields])
     except ValueError:
         return encode_frame([LONG_OK, correlation], [encode_plain(list(fields))])
+
+
+def ok_list(correlation: int, items: Sequence[bytes]) -> list[Buffer]:
+    """Like `ok` with one field, a list of which `encode_plain` has encoded each item."""
+    fields = _array_header(1) + _array_header(len(items)) + b"".join(items)
+    if len(fields) <= HEAD_BYTES_MAX:
+        return ok(correlation, *cbor2.loads(fields))
+    return encode_frame([LONG_OK, correlation], [fields])
+
+
+def _array_header(length: int) -> bytes:
+    """CBOR encodes the length of an array like a number, with another major type."""
+    first, *rest = encode_plain(length)
+    return bytes([0x80 | first, *rest])
 
 
 def failed(correlation: int, error: PlaitError) -> list[Buffer]:

@@ -4,7 +4,7 @@ import pytest
 import trio
 import trio.testing
 
-from replication.runtime.pacing import ITEMS_PER_CHECK, SLICE_NS, Pacer, paced
+from replication.runtime.pacing import ITEMS_PER_CHECK, LONG_STEP_ITEMS, SLICE_NS, Pacer, paced, paced_sorted
 
 ITEM_NS = 20_000
 
@@ -67,3 +67,20 @@ async def test_clients_that_leave_do_not_block_the_others():
         nursery.cancel_scope.cancel()
     with trio.fail_after(60):
         await list_items(clock, 500)
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+async def test_sorting_is_stable_and_takes_turns(reverse):
+    clock, items = WorkClock(), range(4 * LONG_STEP_ITEMS + 1)
+
+    def key(item):
+        clock.now_ns += ITEM_NS
+        return item % 7
+
+    async def sort():
+        expected = sorted(items, key=lambda item: item % 7, reverse=reverse)
+        assert await paced_sorted(clock, items, key, reverse) == expected
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(sort)
+        assert max(await rounds_ns(clock, nursery)) <= 2 * LONG_STEP_ITEMS * ITEM_NS

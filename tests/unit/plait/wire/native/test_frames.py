@@ -10,6 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from plait.wire.errors import BadRequest
+from plait.wire.native import responses
 from plait.wire.native.frames import (
     FRAME_BYTES_MAX,
     HEAD_BYTES_MAX,
@@ -227,3 +228,16 @@ def test_cbor_encodes_a_memoryview_as_a_list():
 @given(st.lists(st.lists(st.integers() | st.just(()) | st.just(memoryview(b"")), max_size=3), max_size=3))
 def test_nested_lists_are_validated_recursively(value):
     assert is_plain(value) == all(type(item) is not memoryview for each in value for item in each)
+
+
+@pytest.mark.parametrize("count", [0, 23, 24, 256, 1_000])
+def test_a_list_of_encoded_items_gives_the_same_frame(count):
+    items = [{"name": "x" * 100, "number": number} for number in range(count)]
+    assert responses.ok_list(7, [encode_plain(each) for each in items]) == responses.ok(7, items)
+
+
+@pytest.mark.parametrize("last", [{1: 1}, {"a": object()}, {"a": [{b"b": 1}]}])
+def test_every_map_of_a_long_list_is_checked(last):
+    maps = [{"a": [1]}] * 1_000
+    assert is_plain(maps)
+    assert not is_plain([*maps, last])
