@@ -14,9 +14,12 @@ from typing import Any
 from gateways.kafka.limits import ELEMENTS_MAX
 from gateways.kafka.schema import STRUCT, Field
 from plait.wire import Buffer
+from replication.machine.interface import Steps
+from replication.runtime.pacing import LONG_STEP_ITEMS
 
 Decoder = Callable[[memoryview, int], Any]
 """Decodes the message that starts at a position. Raises Malformed."""
+StepDecoder = Callable[[memoryview, int], Steps[Any]]
 Encoder = Callable[[Mapping[str, Any], bytearray], list[Buffer]]
 """Encodes a message after the given prefix, which becomes the first buffer of the result."""
 
@@ -75,6 +78,24 @@ def compile_decoder(fields: list[Field], version: int, flexible: bool) -> Decode
     def decode(data: memoryview, position: int) -> Any:
         try:
             message, position = read(data, position, _Budget())
+            if position <= len(data):
+                return message
+        except (IndexError, struct.error):
+            pass
+        except UnicodeDecodeError:
+            raise Malformed("a string is not UTF-8") from None
+        raise Malformed("the message is truncated")
+
+    return decode
+
+
+def compile_step_decoder(fields: list[Field], version: int, flexible: bool) -> StepDecoder:
+    """Like `compile_decoder`, for a large message. A step reads LONG_STEP_ITEMS array elements."""
+    read = _Readers(version, flexible).struct_in_steps(fields)
+
+    def decode(data: memoryview, position: int) -> Steps[Any]:
+        try:
+            message, position = yield from read(data, position, _Budget())
             if position <= len(data):
                 return message
         except (IndexError, struct.error):
@@ -147,6 +168,7 @@ class _Budget:
     """The elements that the rest of a message may have."""
 
     left = ELEMENTS_MAX
+    left_in_step = LONG_STEP_ITEMS
 
     def spend(self, count: int) -> None:
         self.left -= count
@@ -156,6 +178,7 @@ class _Budget:
 
 _Read = Callable[[memoryview, int, _Budget], tuple[Any, int]]
 """Returns a value and the position after it. That may be past the end, which the next read detects."""
+_ReadInSteps = Callable[[memoryview, int, _Budget], Steps[tuple[Any, int]]]
 
 
 class _Readers:
@@ -163,9 +186,9 @@ class _Readers:
         self._version = version
         self._flexible = flexible
 
-    def struct(self, fields: list[Field]) -> _Read:
+    def struct(self, fields: list[Field], has_tags: bool = True) -> _Read:
         groups, tagged = _group_fields(fields, self._version)
-        kind, flexible = _struct_class(fields), self._flexible
+        kind, flexible = _struct_class(fields), self._flexible and has_tags
         steps: list[tuple[Any, Any, int]] = [
             ([each.name for each in group], _layout(group).unpack_from, _layout(group).size)
             if _is_fixed(group[0])
@@ -199,6 +222,61 @@ class _Readers:
             return result, position
 
         return read
+
+    def struct_in_steps(self, fields: list[Field]) -> _ReadInSteps:
+        """Read each array in steps, and the fields between them as structs of their own."""
+        arrays = []
+        others: list[Field] = []
+        for each in fields:
+            if self._is_positional_array(each):
+                arrays.append((self.struct(others, has_tags=False), each.name, self._array_in_steps(each)))
+                others = []
+            elif each.tag is None:
+                others.append(each)
+        read_rest = self.struct(others + [each for each in fields if each.tag is not None])
+        kind = _struct_class(fields)
+
+        def read(data: memoryview, position: int, budget: _Budget) -> Steps[tuple[Any, int]]:
+            result = kind()
+            values = vars(result)
+            for read_before, name, read_array in arrays:
+                before, position = read_before(data, position, budget)
+                values.update(vars(before))
+                values[name], position = yield from read_array(data, position, budget)
+            rest, position = read_rest(data, position, budget)
+            values.update(vars(rest))
+            return result, position
+
+        return read
+
+    def _array_in_steps(self, field: Field) -> _ReadInSteps:
+        read_length = self._length(field, True, self._version in field.nullable)
+        read_item = self._value(field, False)
+        is_nested = any(map(self._is_positional_array, field.fields))
+        read_nested = self.struct_in_steps(field.fields) if is_nested else None
+
+        def read(data: memoryview, position: int, budget: _Budget) -> Steps[tuple[Any, int]]:
+            count, position = read_length(data, position)
+            if count < 0:
+                return None, position
+            budget.spend(count)
+            items = []
+            for _ in range(count):
+                if read_nested is None:
+                    item, position = read_item(data, position, budget)
+                else:
+                    item, position = yield from read_nested(data, position, budget)
+                items.append(item)
+                budget.left_in_step -= 1
+                if not budget.left_in_step:
+                    budget.left_in_step = LONG_STEP_ITEMS
+                    yield
+            return items, position
+
+        return read
+
+    def _is_positional_array(self, field: Field) -> bool:
+        return field.array and field.tag is None and self._version in field.versions
 
     def _field(self, field: Field) -> _Read:
         nullable = self._version in field.nullable

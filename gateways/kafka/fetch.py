@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, TypeVar
 
 from gateways.kafka.errors import Code, KafkaError
 from gateways.kafka.fetch_positions import FetchPositions
@@ -16,7 +16,9 @@ from plait.wire import Buffer
 from plait.wire.batch import BatchBuilder, checksum, read_header
 from plait.wire.batch.header import CONTROL, CRC_START, START, TRANSACTIONAL, assigned
 from plait.wire.errors import PlaitError
+from replication.runtime.pacing import LONG_STEP_ITEMS, take_turn
 
+T = TypeVar("T")
 FIRST_VERSION_WITH_IDS = 13
 FIRST_VERSION_WITH_HINTS = 16
 DEBUGGING_REPLICA = -2
@@ -37,24 +39,38 @@ async def fetch(request: Request) -> Response:
     is_wide = request.size_bytes >= PACED_REQUEST_BYTES
     by_topic = []
     for topic in body.topics:
-        if is_wide:
-            await request.pacer.admit(len(topic.partitions))
         key = topic.topic_id if by_id else topic.topic
-        by_topic.append(_resolve(topics, positions, key, topic, seen, any_replica))
+        fetches = []
+        for wanted in _in_steps(topic.partitions):
+            if is_wide:
+                await request.pacer.admit(1 + len(wanted))
+            fetches += _resolve(topics, positions, key, wanted, seen, any_replica)
+        by_topic.append(fetches)
     await request.broker.logs.fetch_many([each for fetches in by_topic for each in fetches], options)
-    for (topic_id, _), each in seen.items():
+    for count, ((topic_id, _), each) in enumerate(seen.items(), 1):
+        if count % LONG_STEP_ITEMS == 0:
+            await take_turn(request.session.env.clock)
         positions.record(topic_id, each)
     aborted = None if options.uncommitted else ()  # the broker has already left out aborted batches
     response: Response = {"responses": []}
     for topic, fetches in zip(body.topics, by_topic, strict=True):
-        if is_wide:
-            await request.pacer.admit(len(fetches))
-        results = [_response(request, each, aborted) for each in fetches]
+        results: list[Response] = []
         response["responses"].append({"topic": topic.topic, "topic_id": topic.topic_id, "partitions": results})
-        for result in results:
-            if result.get("error_code") in HINTED and request.version >= FIRST_VERSION_WITH_HINTS:
-                add_hint(request, response, topic.topic_id, result["partition_index"], result)
+        for step in _in_steps(fetches):
+            if is_wide:
+                await request.pacer.admit(1 + len(step))
+            for each in step:
+                result = _response(request, each, aborted)
+                results.append(result)
+                if result.get("error_code") in HINTED and request.version >= FIRST_VERSION_WITH_HINTS:
+                    add_hint(request, response, topic.topic_id, each.partition, result)
     return response
+
+
+def _in_steps(partitions: list[T]) -> list[list[T]]:
+    if len(partitions) <= LONG_STEP_ITEMS:
+        return [partitions]
+    return [partitions[at : at + LONG_STEP_ITEMS] for at in range(0, len(partitions), LONG_STEP_ITEMS)]
 
 
 def reads_uncommitted(body: Any) -> bool:
@@ -67,7 +83,7 @@ def _resolve(
     topics: Topics,
     positions: FetchPositions,
     key: str | bytes,
-    wanted: Any,
+    wanted: list[Any],
     seen: dict[tuple[int, int], PartitionFetch],
     any_replica: bool,
 ) -> list[PartitionFetch]:
@@ -75,9 +91,9 @@ def _resolve(
     try:
         topic = topics.find(key, "read")
     except (KafkaError, PlaitError) as error:
-        return [PartitionFetch("", each.partition, 0, 0, error) for each in wanted.partitions]
+        return [PartitionFetch("", each.partition, 0, 0, error) for each in wanted]
     fetches = []
-    for each in wanted.partitions:
+    for each in wanted:
         if (identity := (topic.topic_id, each.partition)) in seen:
             continue
         fetches.append(PartitionFetch(topic.name, each.partition, each.fetch_offset, each.partition_max_bytes))

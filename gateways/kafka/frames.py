@@ -8,10 +8,20 @@ from collections.abc import Mapping
 from functools import cache
 from typing import Any
 
-from gateways.kafka.codec import Decoder, Encoder, Malformed, compile_decoder, compile_encoder, read_varint
+from gateways.kafka.codec import (
+    Decoder,
+    Encoder,
+    Malformed,
+    StepDecoder,
+    compile_decoder,
+    compile_encoder,
+    compile_step_decoder,
+    read_varint,
+)
 from gateways.kafka.limits import HEADER_TAGS_MAX
 from gateways.kafka.schema import Api
 from plait.wire import Buffer
+from replication.machine.interface import Steps
 
 API_VERSIONS_KEY = 18
 SIZE = struct.Struct(">i")
@@ -59,11 +69,22 @@ class FrameSplitter:
 
 def decode_request(api: Api, version: int, frame: memoryview) -> tuple[str, Any]:
     """Return the client id and the body. Raises Malformed."""
+    client_id, position = _read_header(api, version, frame)
+    return client_id, _request_decoder(api, version)(frame, position)
+
+
+def decode_request_in_steps(api: Api, version: int, frame: memoryview) -> Steps[tuple[str, Any]]:
+    client_id, position = _read_header(api, version, frame)
+    return client_id, (yield from _request_step_decoder(api, version)(frame, position))
+
+
+def _read_header(api: Api, version: int, frame: memoryview) -> tuple[str, int]:
+    """Return the client id and the position of the body."""
     position = REQUEST_HEADER.size + max(REQUEST_HEADER.unpack_from(frame)[3], 0)
     client_id = str(frame[REQUEST_HEADER.size : position], "utf-8", "replace")
     if version in api.flexible:
         position = _skip_tags(frame, position)
-    return client_id, _request_decoder(api, version)(frame, position)
+    return client_id, position
 
 
 def encode_response(api: Api, version: int, correlation_id: int, response: Mapping[str, Any]) -> list[Buffer]:
@@ -91,6 +112,11 @@ def _skip_tags(frame: memoryview, position: int) -> int:
 @cache
 def _request_decoder(api: Api, version: int) -> Decoder:
     return compile_decoder(api.request, version, version in api.flexible)
+
+
+@cache
+def _request_step_decoder(api: Api, version: int) -> StepDecoder:
+    return compile_step_decoder(api.request, version, version in api.flexible)
 
 
 @cache

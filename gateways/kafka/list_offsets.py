@@ -88,17 +88,20 @@ async def _each_partition(request: Request, name_field: str, number_field: str, 
     topics = request.session.state(Topics)
     responses, work, seen = [], [], set()
     for wanted in request.body.topics:
-        await request.pacer.admit(1 + len(wanted.partitions))
+        await request.pacer.admit()
         name = getattr(wanted, name_field)
-        results = [{number_field: getattr(each, number_field)} for each in wanted.partitions]
+        results = [
+            {number_field: getattr(each, number_field)} async for each in request.pacer.each(wanted.partitions)
+        ]
         responses.append({name_field: name, "partitions": results})
         try:
             topic = await topics.find_current(name, "delete" if request.api is DELETE_RECORDS else "describe")
         except (KafkaError, PlaitError) as error:
-            for result in results:
+            async for result in request.pacer.each(results):
                 result["error_code"] = request.code(error)
             continue
         for each, result in zip(wanted.partitions, results, strict=True):
+            await request.pacer.admit()
             if (identity := (topic.topic_id, result[number_field])) in seen:
                 result["error_code"] = Code.INVALID_REQUEST
             else:

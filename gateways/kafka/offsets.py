@@ -8,6 +8,7 @@ from typing import Any
 
 from gateways.kafka.classic_groups import group_error_code
 from gateways.kafka.errors import Code, KafkaError, Scope
+from gateways.kafka.limits import PACED_REQUEST_BYTES
 from gateways.kafka.schemas.offsets import OFFSET_COMMIT, OFFSET_DELETE, OFFSET_FETCH
 from gateways.kafka.session import Handlers, Request, Response
 from gateways.kafka.topics import Topics
@@ -21,11 +22,14 @@ TOPIC_ID_VERSION = 10
 
 async def offset_commit(request: Request) -> Response:
     body, offsets = request.body, []
+    is_wide = request.size_bytes >= PACED_REQUEST_BYTES
     rows = [[_row(each) for each in topic.partitions] for topic in body.topics]
     try:
         request.broker.kafka_groups.authorize(body.group_id, "read")
         for topic, view, results in zip(body.topics, await _find(request, body.topics), rows, strict=True):
             for each, result in zip(topic.partitions, results, strict=True):
+                if is_wide:
+                    await request.pacer.admit()
                 number, metadata = each.partition_index, each.committed_metadata or ""
                 if isinstance(view, Code) or not 0 <= number < view.partitions:
                     result["error_code"] = _partition_error(view)
@@ -81,7 +85,11 @@ async def _fetch_group(request: Request, group: Any) -> Response:
         return {"error_code": code, "topics": failed}
     return {
         "topics": [
-            _topic(request, topic, [found.row(view, number) for number in topic.partition_indexes])
+            _topic(
+                request,
+                topic,
+                [found.row(view, number) async for number in request.pacer.each(topic.partition_indexes)],
+            )
             for topic, view in zip(group.topics, views, strict=True)
         ]
     }
@@ -108,7 +116,10 @@ async def _fetch_all(request: Request, group: str) -> list[Response]:
     await request.pacer.admit(len(fetched.offsets))
     found = _Offsets(request, fetched)
     return [
-        {"name": view.name, "partitions": [found.row(view, each.partition) for each in offsets]}
+        {
+            "name": view.name,
+            "partitions": [found.row(view, each.partition) async for each in request.pacer.each(offsets)],
+        }
         | ({"topic_id": topics.uuid(view)} if request.version >= TOPIC_ID_VERSION else {})
         for topic_id, offsets in groupby(fetched.offsets, lambda each: each.topic_id)
         if (view := topology.topic_by_id(topic_id)) is not None
@@ -163,7 +174,7 @@ async def offset_delete(request: Request) -> Response:
 
     return {
         "topics": [
-            _topic(request, topic, [row(view, each) for each in topic.partitions])
+            _topic(request, topic, [row(view, each) async for each in request.pacer.each(topic.partitions)])
             for topic, view in zip(body.topics, views, strict=True)
         ]
     }
@@ -189,11 +200,11 @@ async def _find(request: Request, requested: Sequence[Any]) -> list[TopicView | 
             each.partition_index < view.partitions for each in topic.partitions
         )
 
-    views = list(map(find, requested))
+    views = [find(each) async for each in request.pacer.each(requested)]
     if all(map(is_known, requested, views)):
         return views
     await request.broker.topology.refresh().wait()
-    return list(map(find, requested))
+    return [find(each) async for each in request.pacer.each(requested)]
 
 
 def _partition_error(view: TopicView | Code) -> Code:

@@ -19,6 +19,7 @@ from gateways.kafka.frames import (
     SIZE,
     FrameSplitter,
     decode_request,
+    decode_request_in_steps,
     encode_response,
 )
 from gateways.kafka.metrics import Counters
@@ -294,9 +295,9 @@ class Session(PipelinedSession[memoryview, Request]):
         return True
 
     async def _answer_large(self, handler: Handler, frame: memoryview, request: Request) -> Response | None:
-        await request.pacer.admit(ITEMS_PER_CHECK)
+        decoding = decode_request_in_steps(request.api, request.version, frame)
         try:
-            request.client_id, request.body = decode_request(request.api, request.version, frame)
+            request.client_id, request.body = await request.pacer.finish(decoding)
         except Malformed as error:
             self._refuse(error)
             return None

@@ -1,17 +1,20 @@
 """Fuzz the Kafka parser: any input is decoded or refused, in bounded time and memory."""
 
 import random
+import re
 from collections import deque
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from gateways.kafka.codec import Malformed, compile_decoder, compile_encoder
+from gateways.kafka.codec import Malformed, compile_decoder, compile_encoder, compile_step_decoder
 from gateways.kafka.frames import FrameSplitter
 from gateways.kafka.handlers import HANDLERS
 from gateways.kafka.limits import ELEMENTS_MAX
 from gateways.kafka.schema import parse_table
+from replication.machine.interface import run_steps
+from replication.runtime.pacing import LONG_STEP_ITEMS
 from tests.integration.kafka.raw import encode_request
 from tests.unit.gateways.kafka.messages import random_message
 from tests.unit.gateways.kafka.scripted import Scripted
@@ -65,9 +68,39 @@ def test_the_element_limit_covers_nested_arrays_together():
     )
     with pytest.raises(Malformed, match="array elements"):
         compile_decoder(fields, 0, True)(memoryview(data), 0)
+    with pytest.raises(Malformed, match="array elements"):
+        run_steps(compile_step_decoder(fields, 0, True)(memoryview(data), 0))
 
 
 def test_unknown_tagged_fields_are_skipped():
     newer, older = parse_table("a string tag=0\nb int32 tag=200"), parse_table("b int32 tag=200")
     data = b"".join(compile_encoder(newer, 0, True)({"a": "new", "b": 7}, bytearray()))
     assert vars(compile_decoder(older, 0, True)(memoryview(data), 0)) == {"b": 7}
+
+
+@settings(max_examples=100)
+@given(VERSIONS, st.integers(), EDITS)
+def test_decoding_in_steps_gives_the_same_message_or_error(kind, seed, edits):
+    api, version = kind
+    schema = api.request, version, version in api.flexible
+    message = random_message(random.Random(seed), api.request, version)
+    data = bytearray().join(compile_encoder(*schema)(message, bytearray()))
+    for position, size, replacement in edits:
+        start = position % (len(data) + 1)
+        data[start : start + size] = replacement
+
+    def outcome(decode):
+        try:
+            return re.sub("<memory at .*?>", "", repr(decode(memoryview(data), 0)))
+        except Malformed as error:
+            return str(error)
+
+    in_steps = compile_step_decoder(*schema)
+    assert outcome(lambda *given: run_steps(in_steps(*given))) == outcome(compile_decoder(*schema))
+
+
+def test_a_decoding_step_covers_nested_arrays_together():
+    fields = parse_table("outer []\n  inner []int8")
+    message = {"outer": [{"inner": [0] * (LONG_STEP_ITEMS // 2)}] * 6}
+    data = b"".join(compile_encoder(fields, 0, True)(message, bytearray()))
+    assert len(list(compile_step_decoder(fields, 0, True)(memoryview(data), 0))) == 3

@@ -19,6 +19,7 @@ from node.partition.actor import Partition
 from node.partition.reading.fetch import Fetch, Fetched, Located
 from node.rpc.kafka.topic_logs import IsolatedFetchRpc, IsolatedLocateRpc, TrimRpc
 from plait.wire.errors import PlaitError, SettingInvalid
+from replication.runtime.pacing import LONG_STEP_ITEMS, take_turn
 from replication.runtime.promise import Promise
 
 FETCH_MANY_BYTES_MAX = 16 << 20
@@ -58,7 +59,9 @@ class TopicLogs(BrokerService):
         local: _Local = []
         remote: _Remote = []
         reads_archive = False
-        for fetch in fetches:
+        for count, fetch in enumerate(fetches, 1):
+            if count % LONG_STEP_ITEMS == 0:
+                await take_turn(self._clock)
             if fetch.result is not None:
                 continue
             try:
@@ -127,21 +130,29 @@ class TopicLogs(BrokerService):
             if missing <= 0:
                 ready.set()
 
-        for at in range(len(local)):
-            check(at)
-            if missing <= 0:
-                return
         wait_ms = min(options.wait_ms, FETCH_MANY_WAIT_MS_MAX)
-        polls = [
-            self._rpc.call(group, IsolatedFetchRpc(fetch.offset, 0, wait_ms, options.uncommitted))
-            for fetch, group in remote
-        ]
-        for poll in polls:
-            poll.then(lambda _: ready.set())
-        watchers = [(replica.fetches.watchers, partial(check, at)) for at, (_, replica) in enumerate(local)]
-        for registered, watcher in watchers:
-            registered[watcher] = None
+        watchers = []
+        polls = []
         try:
+            for first in range(0, len(local), LONG_STEP_ITEMS):
+                if first:
+                    await take_turn(self._clock)
+                step = range(first, min(first + LONG_STEP_ITEMS, len(local)))
+                for at in step:
+                    check(at)
+                    if missing <= 0:
+                        return
+                for at in step:  # before the next turn, or a record could arrive unnoticed
+                    _, replica = local[at]
+                    watcher = partial(check, at)
+                    replica.fetches.watchers[watcher] = None
+                    watchers.append((replica.fetches.watchers, watcher))
+            for count, (fetch, group) in enumerate(remote, 1):
+                if count % LONG_STEP_ITEMS == 0:
+                    await take_turn(self._clock)
+                poll = self._rpc.call(group, IsolatedFetchRpc(fetch.offset, 0, wait_ms, options.uncommitted))
+                poll.then(lambda _: ready.set())
+                polls.append(poll)
             with trio.move_on_after(wait_ms / 1_000):
                 await ready.wait()
         finally:
@@ -180,7 +191,9 @@ class TopicLogs(BrokerService):
         """Read concurrently, as long as the limits of the running reads fit the budget."""
         running: list[tuple[PartitionFetch, Promise[Fetched]]] = []
         reserved_bytes = 0
-        for fetch, replica in local:
+        for count, (fetch, replica) in enumerate(local, 1):
+            if count % LONG_STEP_ITEMS == 0:
+                await take_turn(self._clock)
             if running and reserved_bytes + fetch.max_bytes > budget.left_bytes:
                 for started, read in running:
                     await budget.take(started, read)
@@ -205,10 +218,12 @@ class TopicLogs(BrokerService):
 
     async def _read_remote(self, remote: _Remote, budget: _Budget, uncommitted: bool) -> None:
         share = max(1, budget.left_bytes // len(remote))
-        reads = [
-            self._rpc.call(group, IsolatedFetchRpc(fetch.offset, min(share, budget.limit(fetch)), 0, uncommitted))
-            for fetch, group in remote
-        ]
+        reads = []
+        for count, (fetch, group) in enumerate(remote, 1):
+            if count % LONG_STEP_ITEMS == 0:
+                await take_turn(self._clock)
+            request = IsolatedFetchRpc(fetch.offset, min(share, budget.limit(fetch)), 0, uncommitted)
+            reads.append(self._rpc.call(group, request))
         for (fetch, _), read in zip(remote, reads, strict=True):
             await budget.take(fetch, read)
 

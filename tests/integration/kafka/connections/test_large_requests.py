@@ -5,6 +5,7 @@ from contextlib import ExitStack
 from gateways.kafka.limits import PACED_REQUEST_BYTES
 from gateways.kafka.schemas.fetch import FETCH
 from gateways.kafka.schemas.metadata import METADATA
+from replication.runtime.pacing import LONG_STEP_ITEMS
 from tests.integration.kafka.raw import encode_request
 
 
@@ -39,11 +40,11 @@ def test_concurrent_clients_see_a_topic_grow_vanish_and_return(broker, name):
 def test_a_wide_fetch_has_the_same_records_and_keeps_its_place(broker, raw, name):
     with broker.native() as client:
         client.topic(name, partitions=1).publish(b"kept")
-    for count in (400, 1):
+    for count in (LONG_STEP_ITEMS + 1, 1):
         partitions = [{"partition": number, "partition_max_bytes": 1_000} for number in range(count)]
         raw.send(FETCH, 12, max_bytes=1_000, topics=[{"topic": name, "partitions": partitions}])
     wide, narrow = (raw.receive(FETCH, 12).responses[0].partitions for _ in range(2))
-    assert [each.partition_index for each in wide] == list(range(400))
+    assert [each.partition_index for each in wide] == list(range(LONG_STEP_ITEMS + 1))
     assert b"kept" in bytes(wide[0].records) == bytes(narrow[0].records)
 
 

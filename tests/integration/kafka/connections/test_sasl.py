@@ -14,6 +14,7 @@ from gateways.kafka.errors import Code
 from gateways.kafka.schemas.api_versions import API_VERSIONS
 from gateways.kafka.schemas.metadata import METADATA
 from gateways.kafka.schemas.sasl import SASL_AUTHENTICATE, SASL_HANDSHAKE
+from replication.runtime.pacing import ITEMS_PER_CHECK
 from tests.integration.amqp.broker import wait_until
 from tests.integration.kafka.broker import running_broker
 from tests.integration.kafka.connections.sasl_helpers import log_in
@@ -164,3 +165,22 @@ def test_permissions_apply_and_a_new_password_disconnects(secured, name):
 def test_any_password_passes_without_authentication(raw):
     assert log_in(raw, b"\0anyone\0anything").error_code == Code.NONE
     assert raw.call(METADATA, 1).brokers
+
+
+def test_users_who_ask_for_all_topics_at_once_see_only_their_own(secured, name):
+    first, second = f"{name}-first", f"{name}-second"  # each names a user and that user's topic
+    sizes = {name: ITEMS_PER_CHECK + 1, first: 2, second: 3}
+    with secured.native() as admin, secured.raw() as one, secured.raw() as other:
+        for topic, partitions in sizes.items():
+            admin.topic(topic, partitions=partitions)
+        clients = {first: one, second: other}
+        for user, client in clients.items():
+            admin.create_user(user, PASSWORD)
+            admin.grant(user, read=[name, user])
+            assert log_in(client, f"\0{user}\0{PASSWORD}".encode()).error_code == Code.NONE
+        askers = [first, second] * 10
+        for user in askers:
+            clients[user].send(METADATA, 12, topics=None)
+        for user in askers:
+            seen = {each.name: len(each.partitions) for each in clients[user].receive(METADATA, 12).topics}
+            assert seen == {topic: sizes[topic] for topic in (name, user)}
