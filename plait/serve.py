@@ -41,7 +41,7 @@ TRIM_THRESHOLD_BYTES = 64 << 20
 """Free memory that malloc keeps at the top of the heap instead of returning it to the OS."""
 GC_THRESHOLD_OBJECTS = 50_000
 """Net allocations between garbage collections. Closed connections and deleted queues are cycles."""
-SMALL_HEAP_BLOCKS = 1_000_000
+SMALL_HEAP_BLOCKS = 700_000
 """A full collection of a larger heap would stall the node, so it stays rare."""
 M_TRIM_THRESHOLD = -1
 M_MMAP_THRESHOLD = -3
@@ -150,7 +150,7 @@ def _enable_gc() -> None:
 
     def pace(phase: str, _: object) -> None:
         if phase == "stop":
-            gc.set_threshold(GC_THRESHOLD_OBJECTS, 1, 1 if sys.getallocatedblocks() < small_blocks else 1_000)
+            gc.set_threshold(GC_THRESHOLD_OBJECTS, 1, 0 if sys.getallocatedblocks() < small_blocks else 1_000)
 
     pace("stop", None)
     gc.callbacks.append(pace)
