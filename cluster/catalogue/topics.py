@@ -38,7 +38,7 @@ TOPICS_MAX = 100_000
 """Maximum topics and queues per cluster."""
 PARTITIONS_TOTAL_MAX = 200_000
 """Maximum partitions per cluster."""
-SHARED_SETTINGS_MAX = 256
+RECENT_DECLARATIONS_MAX = 256
 """Maximum distinct declarations that are remembered for new topics to share."""
 _EXEMPT_PREFIXES = (INTERNAL_PREFIX, MARKER_PREFIX)
 
@@ -51,6 +51,13 @@ class Restore(NamedTuple):
     """Identifies what the topic is being loaded from. Empty once it is loaded."""
     deadline_ms: int
     """When it expires as a Redis key, once its expiry resumes, or 0."""
+
+
+class _Declaration(Struct, frozen=True, gc=False):
+    """Settings that topics share. The number is not replicated."""
+
+    number: int
+    settings: Settings
 
 
 class Topic(Struct, frozen=True, gc=False):
@@ -101,7 +108,9 @@ class Topics:
         """Exclusive queues, keyed by owning connection and then by id."""
         # Topics rarely change, so their snapshot rows are cached.
         self._encoded: dict[int, bytes] = {}
-        self._shared_settings: dict[str, Settings] = {}
+        self._declarations: dict[int, _Declaration] = {}  # by topic id
+        self._recent_declarations: dict[str, _Declaration] = {}
+        self._next_declaration = 0
         self._kafka_defaults: dict[str, int | None] = {}
         self.overlay_of: Callable[[str, Settings], Overlay | None] = lambda name, declared: None
         self.alike: Callable[[Iterable[str]], Iterable[list[str]]] = lambda names: [list(names)]
@@ -227,20 +236,26 @@ class Topics:
         return groups
 
     def add(self, kind: Kind, name: str, settings: Settings, groups: Sequence[int], created_ms: int) -> Topic:
-        topic = Topic(self._next_topic_id, kind, name, self._shared(settings), tuple(groups), created_ms)
+        declaration = self._declarations[self._next_topic_id] = self._shared(settings)
+        topic = Topic(self._next_topic_id, kind, name, declaration.settings, tuple(groups), created_ms)
         self._next_topic_id += 1
         return self._store(self._with_policies(topic))
 
     def update(self, topic: Topic, settings: Settings, groups: Sequence[int]) -> Topic:
         """Replace a topic's declared settings, and add one partition for each Raft group id in `groups`."""
-        changed = replace(topic, settings=self._shared(settings), groups=(*topic.groups, *groups), overlay=None)
+        declaration = self._declarations[topic.topic_id] = self._shared(settings)
+        changed = replace(topic, settings=declaration.settings, groups=(*topic.groups, *groups), overlay=None)
         return self._store(self._with_policies(changed))
 
-    def _shared(self, settings: Settings) -> Settings:
+    def _shared(self, settings: Settings) -> _Declaration:
         """Return one object for equal declarations, so that policies are applied to them only once."""
-        if len(self._shared_settings) >= SHARED_SETTINGS_MAX:
-            self._shared_settings.clear()
-        return self._shared_settings.setdefault(repr(settings), settings)  # in which 1 and True differ
+        key = repr(settings)  # in which 1 and True differ
+        if key not in self._recent_declarations:
+            if len(self._recent_declarations) >= RECENT_DECLARATIONS_MAX:
+                self._recent_declarations.clear()
+            self._recent_declarations[key] = _Declaration(self._next_declaration, settings)
+            self._next_declaration += 1
+        return self._recent_declarations[key]
 
     def mark(self, topic: Topic, restore: Restore | None) -> Topic:
         return self._store(replace(topic, restore=restore))
@@ -257,18 +272,18 @@ class Topics:
         names = self._by_name if changed is None else changed.candidates(self._by_name)
         ordinary = [name for name in names if not _is_exempt(name)]
         for alike in self.alike(ordinary):
-            by_settings: defaultdict[int, list[Topic]] = defaultdict(list)
+            by_settings: defaultdict[tuple[int, str | None], list[Topic]] = defaultdict(list)
             for name in alike:
                 topic = self._by_name[name]
-                by_settings[id(topic.overlay or topic.settings)].append(topic)
+                by_settings[self._declarations[topic.topic_id].number, topic.settings.dead_letter].append(topic)
             for topics in by_settings.values():
                 self._apply_to_alike(topics)
 
     def _apply_to_alike(self, topics: list[Topic]) -> None:
-        """Apply the policies to topics that have the same settings and match the same patterns."""
+        """Apply the policies to topics with the same declaration, dead-letter queue and matching patterns."""
         old = topics[0]
         new = self._with_policies(old)
-        if new is old:
+        if all(topic.overlay is new.overlay for topic in topics):
             return
         connection = _connection_of(new)
         for topic in topics:
@@ -295,6 +310,7 @@ class Topics:
     def remove(self, topic: Topic) -> None:
         self.restore_markers.discard(topic.name)
         del self._topics[topic.topic_id], self._by_name[topic.name], self._encoded[topic.topic_id]
+        del self._declarations[topic.topic_id]
         self._dead_letters.remove(topic.topic_id)
         if name := _connection_of(topic):
             del self.exclusive[name][topic.topic_id]
@@ -337,9 +353,10 @@ class Topics:
         for each in encoded:
             topic_id, kind, name, stored, groups, created_ms, *restore = cbor2.loads(each)
             if (kind, stored) != previous or "attributes" in stored:
-                previous, settings = (kind, stored), self._shared(settings_from(kind, stored))
-                is_current = settings_to_store(settings) == stored  # or an older version wrote it
-            topic = Topic(topic_id, kind, name, settings, tuple(groups), created_ms)
+                previous, declaration = (kind, stored), self._shared(settings_from(kind, stored))
+                is_current = settings_to_store(declaration.settings) == stored  # or an older version wrote it
+            self._declarations[topic_id] = declaration
+            topic = Topic(topic_id, kind, name, declaration.settings, tuple(groups), created_ms)
             topic = replace(topic, restore=Restore(*restore)) if restore else topic
             self._store(self._with_policies(topic), each if is_current else b"")
             yield

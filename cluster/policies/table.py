@@ -49,7 +49,7 @@ class _Chooser:
         self._policies = ranked(policies)
         self._patterns = PatternSet([each.pattern for each in self._policies])
         self._choices: dict[tuple[frozenset[int], Target], AppliedPolicies] = {}
-        self._overlays: dict[tuple[str | int | None, ...], Overlay] = {}
+        self._overlays: dict[tuple[str | None, ...], Overlay] = {}
 
     def choose(self, name: str, target: Target) -> AppliedPolicies:
         key = self._patterns.matching(name), target
@@ -74,8 +74,14 @@ class _Chooser:
             return None
         target = chosen.definition.get("dead_letter")
         target = key_of(target) if target and target != name else None
-        key = chosen.policy, chosen.operator_policy, target, id(declared)  # the overlay keeps `declared` alive
-        if (found := self._overlays.get(key)) is None:
+        key = (
+            chosen.policy,
+            chosen.operator_policy,
+            target,
+            repr(declared.attributes),
+        )  # in which 1 and True differ
+        found = self._overlays.get(key)
+        if found is None or (found.declared is not declared and found.declared != declared):
             if len(self._overlays) >= CACHED_MAX:
                 self._overlays.clear()
             found = self._overlays[key] = overlay(declared, chosen, target)
