@@ -227,7 +227,9 @@ class _Sweeper(Actor):
         return self.host.clock.monotonic_ns() < self._replica.clock_status.keeps_until_ns(due_ms)
 
     async def _finish_rewind(self) -> None:
-        await TimeSlice(self.host.clock).finish(self._replica.state.finish_rewind())
+        time_slice = TimeSlice(self.host.clock)
+        for _ in self._replica.state.finish_rewind():
+            await time_slice.maybe_yield()
         self._is_sweeping = False
         self._planned_ms = inf
         self.schedule()
