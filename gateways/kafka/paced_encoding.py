@@ -8,7 +8,7 @@ from typing import Any
 
 from gateways.kafka.codec import EncodedArray, compile_encoder
 from gateways.kafka.schema import STRUCT, Api, Field
-from replication.runtime.pacing import ITEMS_PER_CHECK, Pacer
+from replication.runtime.pacing import LONG_STEP_ITEMS, Pacer
 
 
 class PacedEncoder:
@@ -37,15 +37,15 @@ class PacedEncoder:
                 result[name] = await encoder._encode_paced(items, pacer)
         return result
 
-    async def _encode_paced(self, items: Sequence[Mapping[str, Any]], pacer: Pacer) -> EncodedArray:
+    async def _encode_paced(self, items: list[Any], pacer: Pacer) -> EncodedArray | list[Any]:
+        if len(items) <= LONG_STEP_ITEMS and not any(item.get(name) for name in self.arrays for item in items):
+            await pacer.admit(len(items))
+            return items  # it is faster to encode them with their parent
         array = EncodedArray()
-        for first in range(0, len(items), ITEMS_PER_CHECK):
-            chunk = items[first : first + ITEMS_PER_CHECK]
-            await pacer.admit(len(chunk))
-            is_nested = any(item.get(name) for name in self.arrays for item in chunk)
-            for item in chunk:
-                flat = await self.with_encoded_arrays(item, pacer) if is_nested else item
-                array.append(flat, self._encode)
+        for item in items:
+            await pacer.admit()
+            flat = await self.with_encoded_arrays(item, pacer) if self.arrays else item
+            array.append(flat, self._encode)
         return array
 
 

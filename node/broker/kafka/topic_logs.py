@@ -59,13 +59,20 @@ class TopicLogs(BrokerService):
         local: _Local = []
         remote: _Remote = []
         reads_archive = False
+        groups_by_name: dict[str, tuple[int, ...]] = {}
         for count, fetch in enumerate(fetches, 1):
             if count % LONG_STEP_ITEMS == 0:
                 await take_turn(self._clock)
+                groups_by_name.clear()
             if fetch.result is not None:
                 continue
             try:
-                group = self._resolver.raft_group(fetch.name, fetch.partition, "topic")
+                groups = groups_by_name.get(fetch.name, ())
+                if 0 <= fetch.partition < len(groups):
+                    group = groups[fetch.partition]
+                else:
+                    group = self._resolver.raft_group(fetch.name, fetch.partition, "topic")
+                    groups_by_name[fetch.name] = self._resolver.find(fetch.name).groups
                 replica = self._replicas.partition_of(group)
                 if replica is not None and replica.failure is None:
                     local.append((fetch, replica))
