@@ -270,7 +270,7 @@ class Topics:
     def apply_policies(self, changed: PatternSet | None = None) -> None:
         """Derive the settings in effect again, for all topics or those that the `changed` patterns may match."""
         names = self._by_name if changed is None else changed.candidates(self._by_name)
-        ordinary = [name for name in names if not _is_exempt(name)]
+        ordinary = [name for name in names if not (name.startswith(_EXEMPT_PREFIXES) and _is_exempt(name))]
         for alike in self.alike(ordinary):
             by_settings: defaultdict[tuple[int, str | None], list[Topic]] = defaultdict(list)
             for name in alike:
@@ -378,7 +378,7 @@ def _encode(topic: Topic) -> bytes:
 
 def _is_exempt(name: str) -> bool:
     """Return whether policies and cluster defaults leave a topic alone."""
-    return name.startswith(_EXEMPT_PREFIXES) and (is_internal(name) or is_restore_marker(name))
+    return is_internal(name) or is_restore_marker(name)
 
 
 def _connection_of(topic: Topic) -> str | None:

@@ -54,9 +54,10 @@ class PatternSet:
         for text, patterns in self._by_text.items():
             possible = [at for at, name in enumerate(names) if text in name]
             for index, pattern in patterns:
+                own = (index,)  # shared by the names that only this pattern matches
                 for at in possible:
                     if pattern.matches(names[at]):
-                        found[at] += (index,)
+                        found[at] += own
         return found
 
     def candidates(self, keys: Iterable[str]) -> Iterable[str]:

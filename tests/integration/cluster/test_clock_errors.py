@@ -150,6 +150,7 @@ async def test_durations_that_began_at_a_wrong_time_keep_their_length(machine):
         await jobs.publish("same id", dedup_id="id")
         assert await drain(client, "jobs") == ["retried", "delayed", "same id"]
         assert (await read(client, "events"), await machine.strings("lock")) == ([], [])
+        assert not machine.node.replicas.string_replica.state.index.buckets
     async with machine.running(29 * DAY_MS) as client:
         assert await drain(client, "jobs") == ["in an hour"]
 
