@@ -8,7 +8,7 @@ from typing import Any
 
 from gateways.kafka.codec import EncodedArray, compile_encoder
 from gateways.kafka.schema import STRUCT, Api, Field
-from node.broker.pacing import Pacer
+from replication.runtime.pacing import LONG_STEP_ITEMS, Pacer
 
 
 class PacedEncoder:
@@ -37,7 +37,10 @@ class PacedEncoder:
                 result[name] = await encoder._encode_paced(items, pacer)
         return result
 
-    async def _encode_paced(self, items: Sequence[Mapping[str, Any]], pacer: Pacer) -> EncodedArray:
+    async def _encode_paced(self, items: list[Any], pacer: Pacer) -> EncodedArray | list[Any]:
+        if len(items) <= LONG_STEP_ITEMS and not any(item.get(name) for name in self.arrays for item in items):
+            await pacer.admit(len(items))
+            return items  # it is faster to encode them with their parent
         array = EncodedArray()
         for item in items:
             await pacer.admit()

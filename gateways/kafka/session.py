@@ -19,6 +19,7 @@ from gateways.kafka.frames import (
     SIZE,
     FrameSplitter,
     decode_request,
+    decode_request_in_steps,
     encode_response,
 )
 from gateways.kafka.metrics import Counters
@@ -28,11 +29,11 @@ from gateways.kafka.schema import Api
 from gateways.kafka.schemas.sasl import SASL_AUTHENTICATE, SASL_HANDSHAKE
 from gateways.kafka.shared_partitions import SharedPartitions
 from node.broker import Broker, BrokerSession
-from node.broker.pacing import ITEMS_PER_CHECK, Pacer
 from plait.wire import Buffer
 from plait.wire.errors import LimitReached, PlaitError
 from plait.wire.quotas import quota_of
 from replication.runtime.environment import NS_PER_MS, Environment
+from replication.runtime.pacing import ITEMS_PER_CHECK, Pacer
 from replication.runtime.promise import Promise
 
 Response = dict[str, Any]
@@ -296,9 +297,9 @@ class Session(PipelinedSession[memoryview, Request]):
         return True
 
     async def _answer_large(self, handler: Handler, frame: memoryview, request: Request) -> Response | None:
-        await request.pacer.admit(ITEMS_PER_CHECK)
+        decoding = decode_request_in_steps(request.api, request.version, frame)
         try:
-            request.client_id, request.body = decode_request(request.api, request.version, frame)
+            request.client_id, request.body = await request.pacer.finish(decoding)
         except Malformed as error:
             self._refuse(error)
             return None
