@@ -492,6 +492,7 @@ class Node:
             self._settings.unstable_hold_ms,
             self._announcements,
             self.slow_hosts.is_set_aside,
+            is_serving=lambda: self.health.stage == SERVING and not self.health.catching_up,
         )
         self.handover = ControlledShutdown(
             self._environment.clock, self.peers, lambda: list(self.groups.opened.values()), offers.wait_ms

@@ -26,7 +26,9 @@ from replication.runtime.promise import Promise, resolved
 CHANNEL = "ending"
 """Peer channel for shutdown announcements."""
 HANDOVER_MS = 5_000
-"""Time limit for transferring all leaderships at shutdown."""
+"""Time without a successful transfer after which the node stops anyway."""
+HANDOVER_MS_MAX = 20_000
+"""Time limit for all transfers. Kubernetes and Docker Compose give a node 30 s to stop."""
 ANNOUNCE_TIMEOUT_MS = 500
 """Time for peers to acknowledge the shutdown announcement."""
 TRANSFERS = 64
@@ -67,17 +69,20 @@ class ControlledShutdown:
         return resolved(([], []))
 
     async def run(self) -> None:
-        """Transfer as many leaderships as possible within HANDOVER_MS."""
+        """Transfer as many leaderships as possible in time."""
         for group in self._groups():
             group.retire()
         led = len(self._led_groups())
         if not led:
             return
         started_ns = self._clock.monotonic_ns()
-        with trio.move_on_after(HANDOVER_MS / 1_000):
+        left = led
+        with trio.move_on_after(HANDOVER_MS_MAX / 1_000), trio.move_on_after(HANDOVER_MS / 1_000) as stalled:
             await self._announce()
             while await self._transfer_round():
-                pass
+                before, left = left, len(self._led_groups())
+                if left < before:
+                    stalled.relative_deadline = HANDOVER_MS / 1_000
         took_ms = (self._clock.monotonic_ns() - started_ns) // NS_PER_MS
         _logger.info("leadership handed over", groups=led, left=len(self._led_groups()), ms=took_ms)
 

@@ -3,9 +3,9 @@
 A peer has to wait if it went down repeatedly, since each loss costs an election. It also waits if it was slow when
 it went down, since it needs some seconds to find out whether it still is.
 
-A peer declines while it lacks a link that another node has, and while its catalogue is behind, since it could not
-serve (settings_barrier.py). It also declines for a while after a restart, if clients may still be connecting to an
-IP address that it had before.
+A peer declines while it could not serve: until it has started and caught up, while it lacks a link that another
+node has, and while its catalogue is behind (settings_barrier.py). It also declines for a while after a restart, if
+clients may still be connecting to an IP address that it had before.
 """
 
 from __future__ import annotations
@@ -50,7 +50,9 @@ class LeadershipOffers:
         hold_ms: int,
         announcements: Announcements,
         is_slow: Callable[[int], bool],
+        is_serving: Callable[[], bool],
     ) -> None:
+        self._is_serving = is_serving
         self._announcements = announcements
         self._is_slow = is_slow
         self._started_ns = clock.monotonic_ns()
@@ -100,6 +102,8 @@ class LeadershipOffers:
     def _on_offer(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
         if len(head) != 1 or type(head[0]) is not int:
             raise BadRequest(f"unknown request {head!r:.60} on channel {CHANNEL}; nothing was done")
+        if not self._is_serving():
+            return resolved(([False], ()))
         if self._outages.lacked_link_since(self._clock.monotonic_ns() - self._hold_ns):
             return resolved(([False], ()))
         uptime_ms = (self._clock.monotonic_ns() - self._started_ns) // NS_PER_MS

@@ -193,6 +193,7 @@ class Flusher:
         """Finish serializing each group's snapshot, yielding so the event loop is not blocked."""
         time_slice = TimeSlice(self._environment.clock)
         for at, item in enumerate(captured):
+            await time_slice.maybe_yield()
             try:
                 item.state = await time_slice.finish(item.state)
             except Exception as error:  # a bug in one group must not stop the node
