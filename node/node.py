@@ -439,6 +439,7 @@ class Node:
             voters, learners = ({n: n for n in founders if votes[n] is each} for each in (True, False))
             members = Membership(voters, learners)
         await self.groups.open(METADATA_GROUP, identity.node_id, metadata.replica, members, eager=False)
+        self.groups.opened[METADATA_GROUP].prepare_entry = metadata.prepare_entry
         if self._is_alone():
             await metadata.replica.settled.wait()
         await metadata.join(

@@ -5,15 +5,16 @@ This module enforces referential integrity: a binding needs an existing destinat
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Any
 
 from cluster.auth.users import Users
 from cluster.catalogue.group_configs import GroupConfigs
 from cluster.catalogue.owners import Owners
 from cluster.catalogue.quotas import Quotas
-from cluster.catalogue.topics import Topics
+from cluster.catalogue.topics import Topic, Topics
 from cluster.exchanges.table import LEVEL_7_SCALE, Exchanges
-from cluster.exchanges.virtual_hosts import VirtualHost, VirtualHosts
+from cluster.exchanges.virtual_hosts import VirtualHost
 from cluster.model.definition_commands import (
     Bind,
     ChangeGroupConfigs,
@@ -39,11 +40,12 @@ from cluster.model.definition_commands import (
 from cluster.model.features import LEVEL_7
 from cluster.model.names import unqualified
 from cluster.policies.patterns import PatternSet
-from cluster.policies.table import Policies
 from plait.wire.errors import InUse, NotFound
 
 EMPTY_DEFINITIONS: tuple[list[Any], ...] = ([], [[], []], [[], []])
 """What `Definitions.to_snapshot` returns before anything is defined. Used to restore older snapshots."""
+AffectsSettings = PutPolicy | PutPolicies | DeletePolicy | CreateVirtualHost | PutVirtualHost | DeleteVirtualHost
+"""The commands after which other policies may apply to any number of topics."""
 
 
 class Definitions:
@@ -51,11 +53,9 @@ class Definitions:
 
     def __init__(self, topics: Topics) -> None:
         self._topics = topics
-        self.hosts = VirtualHosts()
-        self.policies = policies = Policies(self.hosts)
+        self.hosts = topics.hosts
+        self.policies = policies = topics.policies
         """Stored in a snapshot section of their own."""
-        topics.overlay_of = policies.overlay
-        topics.alike = policies.alike
         self._has_dropped_policies = False
         """Whether a deleted host's topics may still have its policies, until the next change of any policy."""
         self.exchanges = Exchanges()
@@ -122,13 +122,28 @@ class Definitions:
             case PutPolicy() | PutPolicies() | DeletePolicy():
                 return self._change_policies(command)
 
+    def plan(self, command: AffectsSettings, features: int) -> Iterator[list[Topic]]:
+        """Return `Topics.plan_policies` for a command, without applying it. Raises PlaitError."""
+        trial = Definitions(Topics(first_group=1))
+        trial.hosts.restore(self.hosts.to_snapshot())
+        trial.policies.restore(self.policies.to_snapshot())
+        if not trial.apply(command, features) or not (self.policies or trial.policies):
+            return iter(())
+        return self._topics.plan_policies(trial.policies, self._patterns_changed_by(command))
+
+    def _patterns_changed_by(self, command: AffectsSettings) -> PatternSet | None:
+        """Return None if the command may change any topic."""
+        if self._has_dropped_policies or not isinstance(command, PutPolicy | PutPolicies | DeletePolicy):
+            return None
+        return PatternSet(self.policies.patterns_changed_by(command))
+
     def _change_policies(self, command: PutPolicy | PutPolicies | DeletePolicy) -> bool:
-        patterns = self.policies.patterns_changed_by(command)
+        patterns = self._patterns_changed_by(command)
         changed = (
             self.policies.delete(command) if isinstance(command, DeletePolicy) else self.policies.put(command)
         )
         if changed:
-            self._topics.apply_policies(None if self._has_dropped_policies else PatternSet(patterns))
+            self._topics.apply_policies(patterns)
             self._has_dropped_policies = False
         return changed
 

@@ -16,7 +16,7 @@ from cluster.auth.accounts import Accounts
 from cluster.catalogue.archives import Archives
 from cluster.catalogue.cluster_settings import ClusterSettings, SharedSettings
 from cluster.catalogue.command_features import feature_to_apply
-from cluster.catalogue.definitions import Definitions
+from cluster.catalogue.definitions import AffectsSettings, Definitions
 from cluster.catalogue.redis_keys import STRINGS_TOPIC, Keys
 from cluster.catalogue.snapshot import (
     FIRST_SNAPSHOT_FORMAT,
@@ -27,8 +27,9 @@ from cluster.catalogue.snapshot import (
     decode_snapshot,
 )
 from cluster.catalogue.subscriptions import Subscriptions
-from cluster.catalogue.topics import Restore, Topic, Topics
+from cluster.catalogue.topics import PLAN_STEP_TOPICS, Restore, Topic, Topics
 from cluster.model.account_commands import AccountCommand
+from cluster.model.command_table import CommandUnknown
 from cluster.model.commands import (
     ActivateFeatures,
     AddNode,
@@ -139,6 +140,7 @@ class Catalogue:
         self._topics = Topics(METADATA_GROUP + 1)
         self.shared_settings = SharedSettings()
         self.definitions = Definitions(self._topics)
+        self._plans: dict[int, list[list[Topic]]] = {}  # by log index
         """Virtual hosts, exchanges, bindings, users and permissions."""
         self.accounts = Accounts(self.definitions.users, self.definitions.hosts.find)
         self.subscriptions = Subscriptions(self._topics)
@@ -290,17 +292,44 @@ class Catalogue:
 
     # Commands
 
+    def prepare(self, index: int, payload: Buffer) -> Steps[None] | None:
+        """See `Prepare` in replication/machine/interface.py."""
+        if self.topic_count < PLAN_STEP_TOPICS:
+            return None
+        try:
+            command = decode_command(payload)
+        except CommandUnknown:  # `apply_command` reports it
+            return None
+        return self._plan(index, command) if isinstance(command, AffectsSettings) else None
+
+    def _plan(self, index: int, command: AffectsSettings) -> Steps[None]:
+        applied_index = self.applied_index
+        try:
+            steps = self.definitions.plan(command, self.features_used)
+        except PlaitError:  # `apply_command` refuses it too
+            return
+        planned = []
+        for alike in steps:
+            planned.append(alike)
+            yield
+            if self.applied_index != applied_index:  # a snapshot or a peer's copy came first
+                return
+        self._plans = {index: planned}
+
     def apply_command(self, index: int, payload: Buffer) -> Result:
         """Apply a committed command. Raises CommandUnknown without changing the state."""
         assert index > self.applied_index, f"index {index} is not after {self.applied_index}: applied twice"
         command = decode_command(payload)
         self.applied_index = index
+        self._topics.planned = self._plans.pop(index, None)
         before = self.version
         try:
             value = self._apply(command)
         except PlaitError as error:
             assert self.version == before, "a rejected command changed the catalogue"
             return Result(command, None, error, False, self.version)
+        finally:
+            self._topics.planned = None
         return Result(command, value, None, self.version != before, self.version)
 
     def _apply(self, command: Command) -> Value:

@@ -6,7 +6,7 @@ Topic ids and group ids are never reused, so a recreated topic is distinct from 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 import cbor2
@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from cluster.catalogue.dead_letter_index import DeadLetterIndex
 from cluster.catalogue.kafka_defaults import INHERITED, with_defaults
+from cluster.exchanges.virtual_hosts import VirtualHosts
 from cluster.model.commands import ChangeTopic, ChangeTopicIf, CreateTopic, DeleteTopic, ResizeTopic, RestoreTopic
 from cluster.model.names import INTERNAL_PREFIX, check_queue_name, check_topic_name, is_internal
 from cluster.model.table_loading import swap_contents
@@ -30,6 +31,7 @@ from cluster.model.topic_settings import (
 )
 from cluster.policies.patterns import PatternSet
 from cluster.policies.settings import Overlay
+from cluster.policies.table import Policies
 from plait.wire.errors import AlreadyExists, InUse, LimitReached, NameInvalid, NotFound, SettingInvalid
 from plait.wire.native.requests.backup import MARKER_PREFIX, is_restore_marker
 from replication.machine.interface import Steps
@@ -40,6 +42,7 @@ PARTITIONS_TOTAL_MAX = 200_000
 """Maximum partitions per cluster."""
 RECENT_DECLARATIONS_MAX = 256
 """Maximum distinct declarations that are remembered for new topics to share."""
+PLAN_STEP_TOPICS = 256
 _EXEMPT_PREFIXES = (INTERNAL_PREFIX, MARKER_PREFIX)
 
 Expected = tuple[int, dict[str, str | int | bool]]
@@ -112,9 +115,10 @@ class Topics:
         self._recent_declarations: dict[str, _Declaration] = {}
         self._next_declaration = 0
         self._kafka_defaults: dict[str, int | None] = {}
-        self.overlay_of: Callable[[str, Settings], Overlay | None] = lambda name, declared: None
-        self.alike: Callable[[Iterable[str]], Iterable[list[str]]] = lambda names: [list(names)]
-        """Groups the names that `overlay_of` does not tell apart."""
+        self.hosts = VirtualHosts()
+        self.policies = Policies(self.hosts)
+        self.planned: list[list[Topic]] | None = None
+        """The result of `plan_policies` for the command that is being applied, if it was prepared."""
 
     def get(self, name: str) -> Topic | None:
         return self._by_name.get(name)
@@ -239,13 +243,13 @@ class Topics:
         declaration = self._declarations[self._next_topic_id] = self._shared(settings)
         topic = Topic(self._next_topic_id, kind, name, declaration.settings, tuple(groups), created_ms)
         self._next_topic_id += 1
-        return self._store(self._with_policies(topic))
+        return self._store(self._with_policies(topic, self.policies))
 
     def update(self, topic: Topic, settings: Settings, groups: Sequence[int]) -> Topic:
         """Replace a topic's declared settings, and add one partition for each Raft group id in `groups`."""
         declaration = self._declarations[topic.topic_id] = self._shared(settings)
         changed = replace(topic, settings=declaration.settings, groups=(*topic.groups, *groups), overlay=None)
-        return self._store(self._with_policies(changed))
+        return self._store(self._with_policies(changed, self.policies))
 
     def _shared(self, settings: Settings) -> _Declaration:
         """Return one object for equal declarations, so that policies are applied to them only once."""
@@ -269,34 +273,49 @@ class Topics:
 
     def apply_policies(self, changed: PatternSet | None = None) -> None:
         """Derive the settings in effect again, for all topics or those that the `changed` patterns may match."""
-        names = self._by_name if changed is None else changed.candidates(self._by_name)
-        ordinary = [name for name in names if not (name.startswith(_EXEMPT_PREFIXES) and _is_exempt(name))]
-        for alike in self.alike(ordinary):
-            by_settings: defaultdict[tuple[int, str | None], list[Topic]] = defaultdict(list)
-            for name in alike:
-                topic = self._by_name[name]
-                by_settings[self._declarations[topic.topic_id].number, topic.settings.dead_letter].append(topic)
-            for topics in by_settings.values():
-                self._apply_to_alike(topics)
+        planned = self.planned if self.planned is not None else self.plan_policies(self.policies, changed)
+        for alike in filter(None, planned):
+            self._replace_alike(alike)
 
-    def _apply_to_alike(self, topics: list[Topic]) -> None:
-        """Apply the policies to topics with the same declaration, dead-letter queue and matching patterns."""
-        old = topics[0]
-        new = self._with_policies(old)
+    def plan_policies(self, policies: Policies, changed: PatternSet | None) -> Iterator[list[Topic]]:
+        """Yield the topics that `policies` would change, in groups with equal settings. Groups may be empty."""
+        all_names = list(self._by_name)
+        for start in range(0, len(all_names), PLAN_STEP_TOPICS):
+            step = all_names[start : start + PLAN_STEP_TOPICS]
+            names = step if changed is None else changed.candidates(step)
+            ordinary = [name for name in names if not (name.startswith(_EXEMPT_PREFIXES) and _is_exempt(name))]
+            for matched_alike in policies.alike(ordinary):
+                for topics in self._by_declaration(matched_alike):
+                    yield self._plan_alike(topics, policies)
+            yield []
+
+    def _by_declaration(self, names: list[str]) -> Iterable[list[Topic]]:
+        groups: defaultdict[tuple[int, str | None], list[Topic]] = defaultdict(list)
+        for name in names:
+            topic = self._by_name[name]
+            groups[self._declarations[topic.topic_id].number, topic.settings.dead_letter].append(topic)
+        return groups.values()
+
+    def _plan_alike(self, topics: list[Topic], policies: Policies) -> list[Topic]:
+        """The topics have the same declaration, dead-letter queue and matching patterns."""
+        new = self._with_policies(topics[0], policies)
         if all(topic.overlay is new.overlay for topic in topics):
-            return
+            return []
+        return [replace(topic, settings=new.settings, overlay=new.overlay) for topic in topics]
+
+    def _replace_alike(self, topics: list[Topic]) -> None:
+        new = topics[0]
+        if new.settings.dead_letter != self._topics[new.topic_id].settings.dead_letter:
+            self._dead_letters.move([topic.topic_id for topic in topics], new.settings.dead_letter)
         connection = _connection_of(new)
         for topic in topics:
-            changed = replace(topic, settings=new.settings, overlay=new.overlay)
-            self._topics[topic.topic_id] = self._by_name[topic.name] = changed
+            self._topics[topic.topic_id] = self._by_name[topic.name] = topic
             if connection:
-                self.exclusive[connection][topic.topic_id] = changed
-        if new.settings.dead_letter != old.settings.dead_letter:
-            self._dead_letters.move([topic.topic_id for topic in topics], new.settings.dead_letter)
+                self.exclusive[connection][topic.topic_id] = topic
 
-    def _with_policies(self, topic: Topic) -> Topic:
+    def _with_policies(self, topic: Topic, policies: Policies) -> Topic:
         old, declared = topic.overlay, topic.declared
-        new = with_defaults(declared, self.overlay_of(topic.name, declared), self._kafka_defaults)
+        new = with_defaults(declared, policies.overlay(topic.name, declared), self._kafka_defaults)
         if new is None or _is_exempt(topic.name):
             return topic if old is None else replace(topic, settings=declared, overlay=None)
         if old is not None and (old.policies, old.sources, old.effective) == (
@@ -344,7 +363,7 @@ class Topics:
         return list(self._encoded.values())
 
     def swap(self, other: Topics) -> None:
-        swap_contents(self, other, "overlay_of", "alike")
+        swap_contents(self, other, "hosts", "policies")
 
     def load(self, next_topic_id: int, next_group: int, encoded: Sequence[bytes]) -> Steps[None]:
         """Fill an empty table from the results of `counters` and `encoded`, and apply the policies."""
@@ -358,7 +377,7 @@ class Topics:
             self._declarations[topic_id] = declaration
             topic = Topic(topic_id, kind, name, declaration.settings, tuple(groups), created_ms)
             topic = replace(topic, restore=Restore(*restore)) if restore else topic
-            self._store(self._with_policies(topic), each if is_current else b"")
+            self._store(self._with_policies(topic, self.policies), each if is_current else b"")
             yield
 
 

@@ -47,11 +47,12 @@ from node.metadata.rpc import CatalogueRpc
 from node.raft_groups.command_replica import CommandReplica
 from node.raft_groups.leader_hints import LeaderHints
 from node.raft_groups.outages import Outages
+from node.records.entries import KIND_COMMANDS
 from plait.wire.errors import NameInvalid, OutcomeUnknown, PlaitError, StorageDamaged, Unavailable
 from plait.wire.native.pinning import parse_pinned
 from plait.wire.native.requests.backup import is_restore_marker
 from plait.wire.queue_arguments import without_policy
-from replication.machine.interface import RestoreCallback, Steps
+from replication.machine.interface import Entry, RestoreCallback, Steps
 from replication.machine.time_slice import TimeSlice
 from replication.peers.join import Join
 from replication.peers.peers import Peers
@@ -292,6 +293,11 @@ class Metadata:
         """Ask the catalogue's leader for the state of its Raft group. Raises PlaitError."""
         leader = self._remote_leader()
         return await (self._rpc.quorum(leader) if leader else self._confirmed_quorum().wait())
+
+    def prepare_entry(self, entry: Entry) -> Steps[None] | None:
+        if entry.kind != KIND_COMMANDS or entry.index <= self.copier.copied_index:
+            return None
+        return self.catalogue.prepare(entry.index, entry.payload)
 
     # CommandMachine interface
 

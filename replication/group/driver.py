@@ -23,6 +23,7 @@ from replication.machine.interface import (
     KIND_NOOP,
     Checkpoint,
     Entry,
+    Prepare,
     PrepareRestore,
     Proposal,
     Range,
@@ -147,6 +148,7 @@ class Group(Actor):
         self._raft_log = ReplicaLog(log, self._on_synced)
         self.core: RaftCore | None = None
         self._reported_role = RoleState(0, Role.FOLLOWER, 0, ready=False)
+        self.prepare_entry: Prepare | None = None
         self._catching_up = False
         self._applied_ns = 0  # when the last batch was applied
         self._apply_deferred = False  # see FOLLOWER_APPLY_NS
@@ -598,6 +600,9 @@ class Group(Actor):
     def _apply_committed(self, core: RaftCore) -> None:
         """Apply a batch of committed entries, or start reading them from disk."""
         entries = self._raft_log.take_unapplied(self.applied_index + 1, core.commit, APPLY_ENTRIES)
+        if self.prepare_entry is not None and any(map(self.prepare_entry, entries)):
+            self._raft_log.put_back(entries)
+            entries = []
         if entries:
             remaining = self._apply(entries, self.host.clock.monotonic_ns() + APPLY_NS)
             if remaining:
@@ -699,7 +704,7 @@ class Group(Actor):
             self._snapshots.hurry(progress.node)
 
     async def _catch_up(self) -> None:
-        """Apply committed entries that are not in memory."""
+        """Apply committed entries that are not in memory, or that need to be prepared."""
         core = self.core
         assert core is not None, "the group is not open"
         time_slice = TimeSlice(self.host.clock)
@@ -708,8 +713,11 @@ class Group(Actor):
                 entries = await self._log.read(self.applied_index + 1, REPLAY_BYTES)
                 # Filter before yielding: an uncommitted entry may be replaced before its index commits.
                 entries = [entry for entry in entries if entry.index <= core.commit]
-                for at in range(0, len(entries), REPLAY_SLICE_ENTRIES):
-                    slice_ = entries[at : at + REPLAY_SLICE_ENTRIES]
+                count = REPLAY_SLICE_ENTRIES if self.prepare_entry is None else 1
+                for at in range(0, len(entries), count):
+                    slice_ = entries[at : at + count]
+                    if self.prepare_entry is not None and slice_[0].index == self.applied_index + 1:
+                        await time_slice.finish(self.prepare_entry(slice_[0]))
                     if slice_[0].index != self.applied_index + 1 or self._is_inactive() or self._gate.closed_by:
                         break
                     self._apply(slice_)

@@ -142,3 +142,10 @@ def run_steps(steps: Steps[T]) -> T:
 def failure_reason(error: Exception) -> str:
     """Format an exception as the reason shown for taking a replica out of service."""
     return str(error) if isinstance(error, NewerVersion) else repr(error)
+
+
+Prepare = Callable[[Entry], Steps[None] | None]
+"""Returns the steps that make a costly entry quick to apply, or None for an ordinary entry.
+
+They run after all earlier entries are applied. They change no replicated state, and may be left out.
+"""

@@ -2,10 +2,13 @@
 
 from contextlib import asynccontextmanager
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 import trio
 
+from cluster.model.definition_commands import PutPolicy
+from node.monitoring.health import OPENING
 from replication.group.driver import Group
 from tests.integration.nodes import batch_of
 from tests.integration.simulated_cluster import HOSTS, simulate
@@ -200,6 +203,41 @@ def test_a_node_that_stops_hands_over_its_busy_partitions_first(monkeypatch):
         await node.hand_over()
         assert len(order) > 2
         assert order[0] in busy
+
+    simulate(0, scenario)
+
+
+def test_every_node_prepares_a_policy_before_it_applies_it(monkeypatch):
+    monkeypatch.setattr("cluster.catalogue.machine.PLAN_STEP_TOPICS", 1)
+
+    async def scenario(world):
+        await world.nodes[1].broker.admin.create("queue", "jobs", {"partitions": 1}).wait()
+        await trio.sleep(0.5)
+        catalogues = [node.metadata.catalogue for node in world.nodes.values()]
+        for each in catalogues:
+            each.definitions.policies.overlay = Mock(side_effect=AssertionError)
+        await (
+            world.nodes[1]
+            .metadata.submit_nowait(PutPolicy("/", "p", "", "all", 0, {"max-length": 7}, False, 5))
+            .wait()
+        )
+        await within(1, lambda: all(each.topic("jobs").settings.max_backlog_records == 7 for each in catalogues))
+
+    simulate(0, scenario)
+
+
+@pytest.mark.parametrize("starting", [("stage", OPENING), ("catching_up", "replicas are catching up")])
+def test_a_node_gets_no_leadership_until_it_serves(starting, monkeypatch):
+    async def scenario(world):
+        await start_load(world.nodes[1])
+        node = world.nodes[3]
+        with monkeypatch.context() as patch:
+            patch.setattr(node.health, *starting)
+            group = next(each for each in node.groups.opened.values() if each.group and each.ready)
+            await group.transfer(group.followers()[0].replica).wait()
+            await trio.sleep(3)
+            assert not group.ready
+        await within(6, lambda: group.ready)
 
     simulate(0, scenario)
 

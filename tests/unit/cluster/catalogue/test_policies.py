@@ -12,8 +12,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cluster.model.commands import ChangeTopic, CreateTopic, ResizeTopic
-from cluster.model.definition_commands import CreateVirtualHost, DeletePolicy, PutPolicy
+from cluster.model.commands import (
+    ChangeTopic,
+    CreateTopic,
+    ResizeTopic,
+    encode_command,
+)
+from cluster.model.definition_commands import CreateVirtualHost, DeletePolicy, DeleteVirtualHost, PutPolicy
 from cluster.model.topic_settings import settings_from, settings_to_mapping
 from cluster.policies.patterns import PatternSet, check_pattern
 from cluster.policies.policy import KEYS, AppliedPolicies, Policy, check_fields, feature_of_policy
@@ -180,9 +185,9 @@ def test_a_policy_is_applied_once_for_each_declaration_that_it_may_match():
         harness.value(CreateTopic("queue", f"b{number}", {"attributes": {"own": number}}, 5))
     topics = harness.catalogue._topics
     for command in (put("p", "^a", {"max-length": 1}), put("p", "^a", {"max-length": 2})):
-        topics.overlay_of = Mock(wraps=topics.overlay_of)
+        topics.policies.overlay = Mock(wraps=topics.policies.overlay)
         harness.value(command)
-        assert topics.overlay_of.call_count == 3
+        assert topics.policies.overlay.call_count == 3
     assert [each.settings.max_backlog_records for each in topics.all("queue")] == [2, None] * 30
 
 
@@ -205,3 +210,45 @@ def test_changed_policies_give_what_a_snapshot_gives():
         assert list(catalogue.topics()) == list(restored.topics())
         assert list(map(catalogue.dead_letter_sources, names)) == list(map(restored.dead_letter_sources, names))
         assert all(catalogue.partition_of(each.groups[0]) == (each, 0) for each in restored.topics())
+
+
+@pytest.fixture
+def small_steps(monkeypatch):
+    for module in ("machine", "topics"):
+        monkeypatch.setattr(f"cluster.catalogue.{module}.PLAN_STEP_TOPICS", 2)
+
+
+def with_queues():
+    harness = modern()
+    for number, name in enumerate(["a", "b", "ab", "a.a", "a.b", "b.a"]):
+        harness.value(CreateTopic("queue", name, {"attributes": {"own": number % 4}}, 5))
+    return harness
+
+
+def test_a_prepared_command_derives_nothing_and_has_the_same_result(small_steps):
+    rng, prepared, plain = random.Random(1), with_queues(), with_queues()
+    catalogue = prepared.catalogue
+    catalogue.definitions.policies.overlay = Mock(side_effect=AssertionError)
+    for _ in range(80):
+        host, name = rng.choice("/abc"), rng.choice("pq")
+        definition = rng.choice([{"max-length": 1}, {"max-length": 3}, {"dead_letter": "a.b"}])
+        commands = [put(name, rng.choice(PATTERNS), definition, host)] * 3
+        commands += (
+            DeletePolicy(host, name, False, 5),
+            CreateVirtualHost(host, host, 5),
+            DeleteVirtualHost(host, 5),
+        )
+        command = rng.choice(commands)
+        list(catalogue.prepare(prepared.index + 1, encode_command(command)))
+        assert catalogue.snapshot() == plain.catalogue.snapshot()
+        assert prepared.do(command).changed == plain.do(command).changed
+        assert list(catalogue.topics()) == list(plain.catalogue.topics())
+
+
+def test_preparing_ends_if_the_command_is_applied_meanwhile(small_steps):
+    harness, command = with_queues(), put("p", "", {"max-length": 1})
+    steps = harness.catalogue.prepare(harness.index + 1, encode_command(command))
+    next(steps)
+    harness.value(command)
+    assert list(steps) == []
+    assert {each.settings.max_backlog_records for each in harness.catalogue.topics("queue")} == {1}
