@@ -202,6 +202,8 @@ class SnapshotSender:
             step_bytes = min(size_bytes, job.read_bytes)
             began_ns = self._clock.monotonic_ns()
             found, next_offset = await log.read_live_chunk(next_offset, step_bytes, skip)
+            if log.snapshot_index != index:  # a flush that began before the pin has ended
+                return ["moved", log.snapshot_index], ()
             job.record_read(found, began_ns)
             entries += found
             is_last_step = step_bytes == size_bytes

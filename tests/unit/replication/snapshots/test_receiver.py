@@ -19,6 +19,7 @@ from replication.machine.interface import Entry, RestoreCallback
 from replication.raft.messages import SnapshotOffer
 from replication.runtime.promise import Promise, rejected
 from replication.snapshots.protocol import (
+    CHANNEL,
     Handler,
     ReceivedResponse,
     Response,
@@ -380,6 +381,21 @@ async def test_overlong_transfer_loses_its_pin(autojump_clock: MockClock) -> Non
         assert log.pins == 0
         await trio.sleep(20)
         assert log.pins == 0
+
+
+async def test_entries_are_not_sent_for_a_snapshot_that_was_replaced_during_the_read(monkeypatch, autojump_clock):
+    async with cluster(new_disk(), new_disk()) as (net, (leader, _)):
+        log = await leading(leader)
+        index, read = log.snapshot_index, GroupLog.read_live_chunk
+
+        async def read_and_move(log, *arguments):
+            found = await read(log, *arguments)
+            log.snapshot_index = index + 1
+            return found
+
+        monkeypatch.setattr(GroupLog, "read_live_chunk", read_and_move)
+        head, _ = await net.link(2).call(1, CHANNEL, ["entries", 1, index, 0, 1_000, []]).wait()
+        assert head == ["moved", index + 1]
 
 
 async def test_many_transfers_take_turns_and_all_arrive(autojump_clock: MockClock) -> None:
