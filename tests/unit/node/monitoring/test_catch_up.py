@@ -1,6 +1,7 @@
 """Readiness of a follower whose leader commits one entry per millisecond in every group."""
 
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -38,7 +39,7 @@ async def test_node_becomes_ready_although_its_replicas_always_lag(autojump_cloc
     async def sleep_ms(duration_ms):
         await trio.sleep(duration_ms / 1e3)
 
-    clock = SimpleNamespace(monotonic_ns=lambda: now_ms() * 1_000_000, sleep_ms=sleep_ms)
+    clock = Mock(monotonic_ns=lambda: now_ms() * 1_000_000, sleep_ms=sleep_ms)
     peers = SimpleNamespace(nodes_known=lambda: [1], serve=lambda *_: None, is_up=lambda node: True, call=call)
     registry = SimpleNamespace(node_id=2, opened={group: Follower(lag_ms) for group in range(groups)})
     health, began_ms = SimpleNamespace(catching_up=""), now_ms()
