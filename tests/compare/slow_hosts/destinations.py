@@ -33,6 +33,8 @@ class Topics:
             config["retention.bytes"] = str(retention_bytes)
         topic = NewTopic(name, partitions, REPLICAS, config=config)
         self._admin.create_topics([topic], operation_timeout=TIMEOUT_S, request_timeout=TIMEOUT_S)[name].result()
+        for member in self._cluster.members:  # Kafka's controller answers before the brokers have opened the logs
+            self._wait_until_listed(member, name)
 
     def connector(self, name: str, batch_bytes: int = BATCH_BYTES) -> Connect:
         return partial(KafkaPublisher, self._cluster.members[0], name, batch_bytes)
@@ -42,6 +44,17 @@ class Topics:
 
     def names(self, name: str) -> list[str]:
         return [name]
+
+    def _wait_until_listed(self, member: Member, name: str) -> None:
+        settings = {
+            "bootstrap.servers": member.address("kafka"),
+            "log_level": 0,
+            "allow.auto.create.topics": False,
+        }
+        admin = AdminClient(settings)
+        self._cluster.processes.wait_until(
+            lambda: bool(admin.list_topics(name, TIMEOUT_S).topics[name].partitions), f"topic {name}"
+        )
 
     def _has_all_brokers(self) -> bool:
         return len(self._admin.list_topics(timeout=TIMEOUT_S).brokers) >= self._cluster.nodes

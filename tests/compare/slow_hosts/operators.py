@@ -1,6 +1,6 @@
 """What needs each broker's own tools: counting a node's leaderships, and moving replicas to a fourth node.
 
-The fourth node is in the first one's zone, so it gets half as many replicas as that one has.
+The fourth node is in the first one's zone, and gets a replica of every partition or queue.
 """
 
 from __future__ import annotations
@@ -50,18 +50,15 @@ class PlaitOperator:
         def move() -> None:
             self._cluster.start_spare()
             with plait.blocking.connect(self._cluster.members[0].address("native")) as client:
-                _wait_for_move(lambda: self._is_balanced(client, names), self.poll_s)
+                first, *_ = client.cluster_status()["nodes"]
+                client.change_node(first["node"], "draining")  # balancing alone moves mostly empty coordinators
+                _wait_for_move(lambda: self._has_left(client, first["node"], names), self.poll_s)
 
         return move
 
-    def _is_balanced(self, client: plait.blocking.Client, names: list[str]) -> bool:
-        first, *_, spare = client.cluster_status()["nodes"]
-        if "replicas" not in first or spare.get("replicas", 0) < first["replicas"] - 1:
-            return False
+    def _has_left(self, client: plait.blocking.Client, node: int, names: list[str]) -> bool:
         partitions = [each for name in names for each in client.describe(name).details["partitions_detail"]]
-        if any(len(each["replicas"]) != REPLICAS for each in partitions):
-            return False
-        return any(spare["node"] in each["replicas"] for each in partitions)
+        return all(len(each["replicas"]) == REPLICAS and node not in each["replicas"] for each in partitions)
 
 
 class KafkaOperator:
@@ -79,7 +76,7 @@ class KafkaOperator:
         spare = self._cluster.nodes
         self._cluster.start_spare()
         targets = {}
-        for partition in self._partitions(name)[::2]:
+        for partition in self._partitions(name):
             replicas = [spare if node == 0 else node for node in partition.replicas]
             targets[TopicPartition(name, partition.id)] = replicas
 
@@ -116,17 +113,16 @@ class RabbitOperator:
 
     def prepare_move(self, names: list[str]) -> Move:
         spare = self._cluster.start_spare()
-        moved = names[::2]
 
         def has_moved() -> bool:
             # A new member is promoted to voter when it has caught up.
             voters = (
                 'length([N || {N, _, voter} <- ets:tab2list(ra_state), lists:prefix("%2F_", atom_to_list(N))]).'
             )
-            return int(self._run(spare, "rabbitmqctl", "eval", voters)) == len(moved)
+            return int(self._run(spare, "rabbitmqctl", "eval", voters)) == len(names)
 
         def has_grown() -> bool:
-            pattern = f"^({'|'.join(moved)})$"
+            pattern = f"^({'|'.join(names)})$"
             node = spare.variables["RABBITMQ_NODENAME"]
             try:
                 self._run(spare, "rabbitmq-queues", "grow", node, "all", "--queue-pattern", pattern)
