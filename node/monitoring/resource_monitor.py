@@ -111,7 +111,7 @@ class ResourceMonitor:
         self._samples += 1
         self._update_space_thresholds(cluster_settings)
         watchdog, now_ns = self._store.watchdog, self._environment.clock.monotonic_ns()
-        watchdog.sample(now_ns, self._has_peers())
+        watchdog.sample(now_ns, self._has_peers(), self._store.throttle.is_catching_up(now_ns))
         storage = self._store.pressure
         self._on_storage(now_ns, storage, watchdog.hung, watchdog.backlogged)
         if storage != pressure.storage:

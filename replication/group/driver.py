@@ -450,6 +450,8 @@ class Group(Actor):
             if type(message) is Append:
                 # A slow disk must not fill the memory. The leader sends dropped entries again.
                 is_behind = message.commit > core.stable_index and not self._transport.essential
+                if is_behind and message.commit > message.previous_index + len(message.entries):
+                    self._throttle.on_catch_up(now_ns)
                 if not (is_behind and self._throttle.is_backlogged()):
                     core.step(now_ns, message)
                 continue

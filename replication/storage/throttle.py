@@ -89,6 +89,7 @@ class Throttle:
         self.writes = Window(self, StepSize(self._step_bytes))
         self._windows: dict[int, Window] = {}
         self._hurry_until_ns = clock.monotonic_ns()
+        self._catching_up_until_ns = clock.monotonic_ns()
         self.clock = clock
         self._waiting: dict[Key, None] = {}
         self.sent_bytes = 0
@@ -118,6 +119,13 @@ class Throttle:
 
     def is_hurried(self) -> bool:
         return self.clock.monotonic_ns() < self._hurry_until_ns
+
+    def on_catch_up(self, now_ns: int) -> None:
+        """Record that a leader has sent this node only some of the committed entries that it lacks."""
+        self._catching_up_until_ns = now_ns + NS_PER_S
+
+    def is_catching_up(self, now_ns: int) -> bool:
+        return now_ns < self._catching_up_until_ns
 
     def record(self, size: StepSize, size_bytes: int, began_ns: int) -> None:
         """Adjust `size` after a step that ends now."""

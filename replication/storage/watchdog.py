@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections import deque
+
 import structlog
 
 from replication.runtime.environment import NS_PER_MS
@@ -17,6 +19,8 @@ RECOVERY_FACTOR_MAX = 16
 """A disk that hangs again within RELAPSE_MS needs twice as long to recover, up to this factor. A node that has
 withdrawn writes nothing, so a very slow disk looks healthy.
 """
+PEAK_MS = 3_000
+"""How long a slow write still counts while the node catches up. One alone must not make the host slow."""
 
 _logger = structlog.get_logger("plait.storage")
 
@@ -31,6 +35,7 @@ class DiskWatchdog:
         self._relapse_until_ns = 0
         self._recovery_factor = 1
         self._sync_ns = 0
+        self._recent_writes: deque[tuple[int, int]] = deque()  # (time of the sample, milliseconds)
         self.write_ms: int | None = None
         """How long writes have taken since the previous sample, or None if there were none."""
         self.waited_ms = 0
@@ -43,13 +48,13 @@ class DiskWatchdog:
     def is_stalled(self) -> bool:
         return self.hung or self.waited_ms >= STALL_MS
 
-    def sample(self, now_ns: int, has_peers: bool) -> None:
+    def sample(self, now_ns: int, has_peers: bool, is_catching_up: bool = False) -> None:
         """Update the state. Call this several times per second."""
         wal, settings = self._wal, self._settings
         wal.may_block_loop = not has_peers  # a node with peers must be able to withdraw and to forward requests
         elapsed_ms = min((now_ns - self._sampled_ns) // NS_PER_MS, STALL_MS - 1)
         self.waited_ms = self.waited_ms + elapsed_ms if wal.has_work and wal.blocks_written == self._blocks else 0
-        self.write_ms = self._write_ms()
+        self._update_write_ms(now_ns, is_catching_up)
         self._blocks = wal.blocks_written
         self._sync_ns = wal.sync_ns
         self._sampled_ns = now_ns
@@ -66,6 +71,17 @@ class DiskWatchdog:
             self.hung = False
             self._relapse_until_ns = now_ns + RELAPSE_MS * NS_PER_MS
             _logger.info("disk responds again")
+
+    def _update_write_ms(self, now_ns: int, is_catching_up: bool) -> None:
+        """Leaders send less to a node that has fallen behind, so its writes then say little about its disk."""
+        recent = self._recent_writes
+        while recent and now_ns - recent[0][0] > PEAK_MS * NS_PER_MS:
+            recent.popleft()
+        self.write_ms = self._write_ms()
+        if self.write_ms is not None:
+            recent.append((now_ns, self.write_ms))
+        if is_catching_up and recent:
+            self.write_ms = max(write_ms for _, write_ms in recent)
 
     def _write_ms(self) -> int | None:
         wal = self._wal

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from types import SimpleNamespace
 from typing import Any, cast
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -29,7 +30,8 @@ class Disk:
     pressure = "none"
     wanted = (0, 0)
     settings = StorageSettings()
-    watchdog = SimpleNamespace(sample=lambda now_ns, has_peers: None, hung=False, backlogged=False, write_ms=None)
+    throttle = Mock()
+    watchdog = SimpleNamespace(sample=Mock(), hung=False, backlogged=False, write_ms=None)
 
     def set_space_thresholds(self, low_bytes: int, critical_bytes: int) -> None:
         self.wanted = (low_bytes, critical_bytes)

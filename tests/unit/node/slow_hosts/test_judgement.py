@@ -1,5 +1,7 @@
 """Which delays make a host slow. A docstring names the report on another system that a test comes from."""
 
+from types import SimpleNamespace
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -15,6 +17,8 @@ from node.slow_hosts.judgement import (
     find_slowness,
     majority_round_trip_ms,
 )
+from replication.storage.settings import StorageSettings
+from replication.storage.watchdog import DiskWatchdog
 
 WELL = {"cpu": 0, "disk": 5, "network": 2, "loop": 1}
 SICK = WELL | {"disk": 900}
@@ -117,3 +121,18 @@ def test_a_slow_host_recovers_only_by_being_about_as_fast_as_its_peers(own_ms, p
     peers = [WELL | {"disk": each} for each in peers_ms]
     assert not find_slowness(recent, peers, 100)
     assert bool(find_slowness(recent, peers, 100, known=SLOW)) == is_slow
+
+
+@pytest.mark.parametrize(
+    ("writes_ms", "is_catching_up", "is_slow"),
+    [([300, 600, 600], True, True), ([300, 600, 600], False, False), ([900], True, False)],
+)
+def test_a_disk_is_slow_although_its_leaders_have_begun_to_spare_it(writes_ms, is_catching_up, is_slow):
+    wal = SimpleNamespace(has_work=False, blocks_written=0, sync_ns=0)
+    watchdog, seconds = DiskWatchdog(wal, StorageSettings()), []
+    for second, write_ms in enumerate([*writes_ms, *[20] * 9]):
+        wal.blocks_written += 1
+        wal.sync_ns += write_ms * 1_000_000
+        watchdog.sample(second * 1_000_000_000, True, is_catching_up)
+        seconds.append(WELL | {"disk": watchdog.write_ms})
+    assert any(beside_well_peers(seconds)) == is_slow
