@@ -31,6 +31,7 @@ class Topics:
         config = {"flush.messages": "1"}
         if retention_bytes is not None:
             config["retention.bytes"] = str(retention_bytes)
+            config["segment.bytes"] = str(retention_bytes)  # or each replica keeps a gibibyte more
         topic = NewTopic(name, partitions, REPLICAS, config=config)
         self._admin.create_topics([topic], operation_timeout=TIMEOUT_S, request_timeout=TIMEOUT_S)[name].result()
         for member in self._cluster.members:  # Kafka's controller answers before the brokers have opened the logs
