@@ -140,8 +140,8 @@ class Catalogue:
         self._topics = Topics(METADATA_GROUP + 1)
         self.shared_settings = SharedSettings()
         self.definitions = Definitions(self._topics)
-        self._plans: dict[int, list[list[Topic]]] = {}  # by log index
         """Virtual hosts, exchanges, bindings, users and permissions."""
+        self._plans: dict[int, list[list[Topic]]] = {}  # by log index
         self.accounts = Accounts(self.definitions.users, self.definitions.hosts.find)
         self.subscriptions = Subscriptions(self._topics)
         self.keys = Keys(self._topics)

@@ -80,9 +80,8 @@ def pick(count: int, loads: Iterable[NodeLoad], existing: Iterable[NodeLoad]) ->
 
 def _spread(count: int, ranked: list[NodeLoad], rack_counts: dict[str, int]) -> list[NodeLoad]:
     """Take nodes in order from racks without a replica, then from racks with one, and so on."""
-    rounds: defaultdict[int, list[NodeLoad]] = defaultdict(
-        list
-    )  # by the replicas that a node's rack has before it
+    # By the number of replicas that a node's rack has before it.
+    rounds: defaultdict[int, list[NodeLoad]] = defaultdict(list)
     for load in ranked:
         in_rack = rack_counts.get(load.rack, 0) if load.rack else 0
         rack_counts[load.rack] = in_rack + 1

@@ -72,19 +72,25 @@ class EncodedArray:
             parts += (*others, bytearray())
 
 
+_READ_ERRORS = (IndexError, struct.error, UnicodeDecodeError)
+_TRUNCATED = "the message is truncated"
+
+
+def _malformed(error: Exception) -> Malformed:
+    return Malformed("a string is not UTF-8" if isinstance(error, UnicodeDecodeError) else _TRUNCATED)
+
+
 def compile_decoder(fields: list[Field], version: int, flexible: bool) -> Decoder:
     read = _Readers(version, flexible).struct(fields)
 
     def decode(data: memoryview, position: int) -> Any:
         try:
             message, position = read(data, position, _Budget())
-            if position <= len(data):
-                return message
-        except (IndexError, struct.error):
-            pass
-        except UnicodeDecodeError:
-            raise Malformed("a string is not UTF-8") from None
-        raise Malformed("the message is truncated")
+        except _READ_ERRORS as error:
+            raise _malformed(error) from None
+        if position > len(data):
+            raise Malformed(_TRUNCATED)
+        return message
 
     return decode
 
@@ -96,13 +102,11 @@ def compile_step_decoder(fields: list[Field], version: int, flexible: bool) -> S
     def decode(data: memoryview, position: int) -> Steps[Any]:
         try:
             message, position = yield from read(data, position, _Budget())
-            if position <= len(data):
-                return message
-        except (IndexError, struct.error):
-            pass
-        except UnicodeDecodeError:
-            raise Malformed("a string is not UTF-8") from None
-        raise Malformed("the message is truncated")
+        except _READ_ERRORS as error:
+            raise _malformed(error) from None
+        if position > len(data):
+            raise Malformed(_TRUNCATED)
+        return message
 
     return decode
 

@@ -31,7 +31,7 @@ class Movable(Protocol):
 
 async def detach_consumers(by_tag: Mapping[int, Movable]) -> bool:
     """Return whether all consumers have detached. They attach again on the next connection."""
-    consumers = list(by_tag.values())
+    consumers = dict.fromkeys(by_tag.values())
 
     def may_move() -> bool:
         return all(each.may_move and each in consumers for each in by_tag.values())
