@@ -24,6 +24,13 @@ INHERITED = {
 _SOURCE = "cluster setting "
 _UNSET = TopicSettings()
 
+Defaults = Mapping[str, int | None]
+"""The inherited cluster settings that have been set."""
+
+
+def defaults_among(cluster_settings: Mapping[str, int | None]) -> Defaults:
+    return {name: value for name, value in cluster_settings.items() if name in INHERITED}
+
 
 def with_defaults(declared: Settings, policies: Overlay | None, defaults: Mapping[str, Any]) -> Overlay | None:
     """Add the `defaults` for which neither the topic nor a policy has a value to the overlay of its policies."""

@@ -300,12 +300,20 @@ class Catalogue:
             command = decode_command(payload)
         except CommandUnknown:  # `apply_command` reports it
             return None
-        return self._plan(index, command) if isinstance(command, AffectsSettings) else None
+        return self._plan(index, command) if isinstance(command, AffectsSettings | ChangeClusterSettings) else None
 
-    def _plan(self, index: int, command: AffectsSettings) -> Steps[None]:
+    def _topics_changed_by(self, command: AffectsSettings | ChangeClusterSettings) -> Iterator[list[Topic]]:
+        if not isinstance(command, ChangeClusterSettings):
+            return self.definitions.plan(command, self.features_used)
+        trial = SharedSettings()
+        trial.restore(self.shared_settings.to_snapshot())
+        trial.change(command.values, command.reset)
+        return self._topics.plan_inherit(trial.to_snapshot())
+
+    def _plan(self, index: int, command: AffectsSettings | ChangeClusterSettings) -> Steps[None]:
         applied_index = self.applied_index
         try:
-            steps = self.definitions.plan(command, self.features_used)
+            steps = self._topics_changed_by(command)
         except PlaitError:  # `apply_command` refuses it too
             return
         planned = []

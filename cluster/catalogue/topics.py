@@ -14,7 +14,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from cluster.catalogue.dead_letter_index import DeadLetterIndex
-from cluster.catalogue.kafka_defaults import INHERITED, with_defaults
+from cluster.catalogue.kafka_defaults import Defaults, defaults_among, with_defaults
 from cluster.exchanges.virtual_hosts import VirtualHosts
 from cluster.model.commands import ChangeTopic, ChangeTopicIf, CreateTopic, DeleteTopic, ResizeTopic, RestoreTopic
 from cluster.model.names import INTERNAL_PREFIX, check_queue_name, check_topic_name, is_internal
@@ -114,11 +114,11 @@ class Topics:
         self._declarations: dict[int, _Declaration] = {}  # by topic id
         self._recent_declarations: dict[str, _Declaration] = {}
         self._next_declaration = 0
-        self._kafka_defaults: dict[str, int | None] = {}
+        self._kafka_defaults: Defaults = {}
         self.hosts = VirtualHosts()
         self.policies = Policies(self.hosts)
         self.planned: list[list[Topic]] | None = None
-        """The result of `plan_policies` for the command that is being applied, if it was prepared."""
+        """The topics that the command now being applied changes, if it was prepared."""
 
     def get(self, name: str) -> Topic | None:
         return self._by_name.get(name)
@@ -243,13 +243,13 @@ class Topics:
         declaration = self._declarations[self._next_topic_id] = self._shared(settings)
         topic = Topic(self._next_topic_id, kind, name, declaration.settings, tuple(groups), created_ms)
         self._next_topic_id += 1
-        return self._store(self._with_policies(topic, self.policies))
+        return self._store(self._with_policies(topic))
 
     def update(self, topic: Topic, settings: Settings, groups: Sequence[int]) -> Topic:
         """Replace a topic's declared settings, and add one partition for each Raft group id in `groups`."""
         declaration = self._declarations[topic.topic_id] = self._shared(settings)
         changed = replace(topic, settings=declaration.settings, groups=(*topic.groups, *groups), overlay=None)
-        return self._store(self._with_policies(changed, self.policies))
+        return self._store(self._with_policies(changed))
 
     def _shared(self, settings: Settings) -> _Declaration:
         """Return one object for equal declarations, so that policies are applied to them only once."""
@@ -266,7 +266,7 @@ class Topics:
 
     def inherit(self, cluster_settings: Mapping[str, int | None]) -> None:
         """Apply the defaults for Kafka topics among the cluster settings that have been set."""
-        defaults = {name: value for name, value in cluster_settings.items() if name in INHERITED}
+        defaults = defaults_among(cluster_settings)
         if defaults != self._kafka_defaults:
             self._kafka_defaults = defaults
             self.apply_policies()
@@ -279,6 +279,16 @@ class Topics:
 
     def plan_policies(self, policies: Policies, changed: PatternSet | None) -> Iterator[list[Topic]]:
         """Yield the topics that `policies` would change, in groups with equal settings. Groups may be empty."""
+        return self._plan(policies, self._kafka_defaults, changed)
+
+    def plan_inherit(self, cluster_settings: Mapping[str, int | None]) -> Iterator[list[Topic]]:
+        """Like `plan_policies`, for the topics that `inherit` would change."""
+        defaults = defaults_among(cluster_settings)
+        if defaults == self._kafka_defaults:
+            return iter(())
+        return self._plan(self.policies, defaults, None)
+
+    def _plan(self, policies: Policies, defaults: Defaults, changed: PatternSet | None) -> Iterator[list[Topic]]:
         all_names = list(self._by_name)
         for start in range(0, len(all_names), PLAN_STEP_TOPICS):
             step = all_names[start : start + PLAN_STEP_TOPICS]
@@ -286,7 +296,7 @@ class Topics:
             ordinary = [name for name in names if not (name.startswith(_EXEMPT_PREFIXES) and _is_exempt(name))]
             for matched_alike in policies.alike(ordinary):
                 for topics in self._by_declaration(matched_alike):
-                    yield self._plan_alike(topics, policies)
+                    yield self._plan_alike(topics, policies, defaults)
             yield []
 
     def _by_declaration(self, names: list[str]) -> Iterable[list[Topic]]:
@@ -296,9 +306,9 @@ class Topics:
             groups[self._declarations[topic.topic_id].number, topic.settings.dead_letter].append(topic)
         return groups.values()
 
-    def _plan_alike(self, topics: list[Topic], policies: Policies) -> list[Topic]:
+    def _plan_alike(self, topics: list[Topic], policies: Policies, defaults: Defaults) -> list[Topic]:
         """The topics have the same declaration, dead-letter queue and matching patterns."""
-        new = self._with_policies(topics[0], policies)
+        new = _with_overlay(topics[0], policies, defaults)
         if all(topic.overlay is new.overlay for topic in topics):
             return []
         return [replace(topic, settings=new.settings, overlay=new.overlay) for topic in topics]
@@ -313,18 +323,8 @@ class Topics:
             if connection:
                 self.exclusive[connection][topic.topic_id] = topic
 
-    def _with_policies(self, topic: Topic, policies: Policies) -> Topic:
-        old, declared = topic.overlay, topic.declared
-        new = with_defaults(declared, policies.overlay(topic.name, declared), self._kafka_defaults)
-        if new is None or _is_exempt(topic.name):
-            return topic if old is None else replace(topic, settings=declared, overlay=None)
-        if old is not None and (old.policies, old.sources, old.effective) == (
-            new.policies,
-            new.sources,
-            new.effective,
-        ):
-            return topic
-        return replace(topic, settings=new.effective, overlay=new)
+    def _with_policies(self, topic: Topic) -> Topic:
+        return _with_overlay(topic, self.policies, self._kafka_defaults)
 
     def remove(self, topic: Topic) -> None:
         self.restore_markers.discard(topic.name)
@@ -377,8 +377,19 @@ class Topics:
             self._declarations[topic_id] = declaration
             topic = Topic(topic_id, kind, name, declaration.settings, tuple(groups), created_ms)
             topic = replace(topic, restore=Restore(*restore)) if restore else topic
-            self._store(self._with_policies(topic, self.policies), each if is_current else b"")
+            self._store(self._with_policies(topic), each if is_current else b"")
             yield
+
+
+def _with_overlay(topic: Topic, policies: Policies, defaults: Defaults) -> Topic:
+    old = topic.overlay
+    declared = topic.declared
+    new = with_defaults(declared, policies.overlay(topic.name, declared), defaults)
+    if new is None or _is_exempt(topic.name):
+        return topic if old is None else replace(topic, settings=declared, overlay=None)
+    if old and (old.policies, old.sources, old.effective) == (new.policies, new.sources, new.effective):
+        return topic
+    return replace(topic, settings=new.effective, overlay=new)
 
 
 def _encode(topic: Topic) -> bytes:
