@@ -39,10 +39,6 @@ MMAP_THRESHOLD_BYTES = 32 << 20
 """malloc serves buffers up to this size from the heap, avoiding a slow mmap call for each."""
 TRIM_THRESHOLD_BYTES = 64 << 20
 """Free memory that malloc keeps at the top of the heap instead of returning it to the OS."""
-GC_THRESHOLD_OBJECTS = 50_000
-"""Net allocations between garbage collections. Closed connections and deleted queues are cycles."""
-SMALL_HEAP_BLOCKS = 700_000
-"""A full collection of a larger heap would stall the node, so it stays rare."""
 M_TRIM_THRESHOLD = -1
 M_MMAP_THRESHOLD = -3
 """glibc's parameter numbers for mallopt(3)."""
@@ -112,7 +108,7 @@ def _run(settings: Settings, plan: StartupPlan, link: SupervisorLink | None = No
     def run() -> None:
         from plait.serve_node import serve_node
 
-        trio.run(serve_node, settings, plan, link, _enable_gc)
+        trio.run(serve_node, settings, plan, link)
 
     work = partial(_report_errors, settings, run)
     return _run_profiled(work, profile) if profile else work()
@@ -141,20 +137,6 @@ def _report_errors(settings: Settings, work: Callable[[], int | None]) -> int:
         return exit_codes.FAILED
     finally:
         signal.signal(signal.SIGTERM, signal.SIG_IGN)  # a late SIGTERM must not change the exit code
-
-
-def _enable_gc() -> None:
-    """Enable garbage collection, exempting the long-lived objects created during startup."""
-    gc.freeze()
-    small_blocks = sys.getallocatedblocks() + SMALL_HEAP_BLOCKS
-
-    def pace(phase: str, _: object) -> None:
-        if phase == "stop":
-            gc.set_threshold(GC_THRESHOLD_OBJECTS, 1, 0 if sys.getallocatedblocks() < small_blocks else 1_000)
-
-    pace("stop", None)
-    gc.callbacks.append(pace)
-    gc.enable()
 
 
 def use_server_packages() -> None:

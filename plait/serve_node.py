@@ -28,6 +28,7 @@ from node.monitoring.health import STOPPING, Health
 from node.monitoring.metrics import put_login_failures
 from node.monitoring.resource_monitor import space_thresholds
 from node.node import Node, NodeSettings
+from plait import garbage_collection
 from plait.config import logging
 from plait.config.ready import Ready, print_banner, remove_ready_file, write_ready_file
 from plait.config.removed import mark_removed
@@ -55,9 +56,7 @@ BATCH_MARGIN_BYTES = 4096
 _logger = structlog.get_logger("plait.serve")
 
 
-async def serve_node(
-    settings: Settings, plan: StartupPlan, link: SupervisorLink | None, on_started: Callable[[], None]
-) -> None:
+async def serve_node(settings: Settings, plan: StartupPlan, link: SupervisorLink | None) -> None:
     """Serve until a signal arrives or the node is removed. Raises AlreadyExists if it was replaced."""
     health, (archive, objects) = Health(is_listening=False), _set_up_archive(settings)
     if link is None:
@@ -100,7 +99,8 @@ async def serve_node(
             metrics.node = node
             metrics.cluster_source = partial(put_backlogs, overviews=node.broker.overview)
             metrics.sources.append(partial(put_login_failures, failures=node.broker.auth.failures))
-            on_started()
+            garbage_collection.enable()
+            nursery.start_soon(garbage_collection.collect_large_heap, trio.sleep, node.peers.announce_busy)
             warn_if_open(settings, listening | {"http": http}, node.broker.auth.required)
             routes.broker = node.broker
             console = http and routes.console_url("https" if has_tls else "http", http)

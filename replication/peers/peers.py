@@ -103,7 +103,7 @@ class Peers:
         self._events = NodeEvents(host, self._members)
         self._handlers: dict[str, Handler] = {BUSY_CHANNEL: self._on_busy}
         self._next_busy_ns = 0
-        self.environment.turn.on_large_input = self._announce_busy
+        self.environment.turn.on_large_input = self.announce_busy
         self._removed: dict[int, None] = {}
         # node -> (led here, led there)
         self._quiesced_by_node: dict[int, tuple[QuiescedGroups, QuiescedGroups]] = {}
@@ -180,7 +180,7 @@ class Peers:
         link = self._links.get(node_id)
         return link is not None and link.is_slow(since_ns)
 
-    def _announce_busy(self) -> None:
+    def announce_busy(self) -> None:
         """Ask the peers not to take a stall for a failure. Older versions refuse the request."""
         now_ns = self.environment.clock.monotonic_ns()
         if now_ns >= self._next_busy_ns:

@@ -11,10 +11,11 @@ import sys
 
 import msgspec
 
+from plait import garbage_collection
 from plait.bench.harness.run import profiled
 from plait.bench.raft.plan import NodeConfig
 from plait.config import logging
-from plait.serve import _enable_gc, _set_up_allocator, use_server_packages
+from plait.serve import _set_up_allocator, use_server_packages
 
 
 def main() -> None:
@@ -29,7 +30,7 @@ def main() -> None:
 
         from plait.bench.raft.node import serve
 
-        _enable_gc()
+        garbage_collection.enable()
         trio.run(serve, config)
 
 
