@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import cbor2
@@ -102,17 +103,21 @@ class CatalogueCopier:
         except PlaitError:  # includes older nodes, which do not serve the channel
             self._reported_leader = 0
             return
-        install: RestoreCallback | None = None
+        self._reported_leader = leader if leader != self._peers.identity.node_id else 0
+        time_slice = TimeSlice(self._environment.clock)
         if is_snapshot:
-            install = await TimeSlice(self._environment.clock).finish(self._restore(bytes(payload)))
-        own = self._peers.identity.node_id
-        self._reported_leader = leader if leader != own else 0
-        if self._raft_leader() == own:
-            return  # a leader returns each command's result to its submitter, so it must apply them itself
-        self.copied_index = catalogue.applied_index  # Raft may have applied more during the poll
-        if install is not None:
-            install()
-        else:
-            for index, command in cbor2.loads(payload):
-                self._apply(index, command)
-        self.copied_index = catalogue.applied_index
+            self._copy(await time_slice.finish(self._restore(bytes(payload))))
+            return
+        for index, command in cbor2.loads(payload):
+            await time_slice.finish(catalogue.prepare(index, command))
+            if not self._copy(partial(self._apply, index, command)):
+                return
+
+    def _copy(self, change: Callable[[], object]) -> bool:
+        """Apply a peer's snapshot or command. Return False if this node leads the catalogue."""
+        if self._raft_leader() == self._peers.identity.node_id:
+            return False  # a leader returns each command's result to its submitter, so it must apply them itself
+        self.copied_index = self._catalogue.applied_index  # Raft may have applied more meanwhile
+        change()
+        self.copied_index = self._catalogue.applied_index
+        return True

@@ -12,6 +12,7 @@ import msgspec
 import trio
 
 from plait.bench.raft.plan import RAFT_WORKLOAD, NodeConfig, Request, Response
+from plait.garbage_collection import collect_large_heap
 from plait.wire.errors import NotLeader, Overloaded
 from replication.group.driver import Group
 from replication.machine.interface import Entry, Proposal, Range, RestoreCallback, Role, RoleChange
@@ -251,6 +252,7 @@ async def serve(config: NodeConfig) -> None:
         peers = Peers(environment, host, identity)
         _, port = await peers.listen("127.0.0.1", config.port)
         handlers = RequestHandlers(config.node, environment, store, host, peers)
+        nursery.start_soon(collect_large_heap, trio.sleep, peers.announce_busy)
         _respond(Response(0, port))
         async with trio.open_nursery() as requests:
             async for line in _lines(trio.lowlevel.FdStream(os.dup(0))):
