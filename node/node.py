@@ -20,6 +20,7 @@ from msgspec.structs import replace
 from cluster.admission.limit_log import LimitLog
 from cluster.admission.limits import NodePressure, Storage
 from cluster.catalogue.cluster_settings import SILENCE_MS_DEFAULT
+from cluster.catalogue.definitions import AffectsSettings
 from cluster.catalogue.machine import COORDINATORS, METADATA_GROUP, Result, initial_voters
 from cluster.catalogue.topics import Topic
 from cluster.model.account_commands import AccountCommand, EnableAuthentication
@@ -32,6 +33,7 @@ from cluster.model.commands import (
     DeleteTopic,
     RegisterNode,
     ResizeTopic,
+    SetHomes,
 )
 from cluster.model.definition_commands import ChangeClusterSettings, Definition
 from cluster.model.features import FEATURES, LEVEL_7, LEVEL_9
@@ -51,6 +53,7 @@ from node.broker.service import BrokerContext
 from node.broker.topology import Topology
 from node.clock.cluster_clock import ClusterClock
 from node.clock.monitor import ClockMonitor
+from node.locality.homes import Homes
 from node.metadata.bootstrap import ClusterBootstrap
 from node.metadata.controller import Controller, ControllerSettings
 from node.metadata.feature_upgrade import FeatureUpgrader
@@ -540,6 +543,15 @@ class Node:
         await self.replicas.open_all()
         environment.tasks.spawn("catalogue", self.replicas.follow_catalogue)
         self._on_assignment(METADATA_GROUP)
+        homes = Homes(
+            self.peers,
+            metadata.catalogue,
+            self.replicas.traffic,
+            self.replicas.leads,
+            self._leader_balancer.is_healthy,
+            metadata.submit,
+        )
+        environment.tasks.spawn("homes", homes.run)
 
     def _make_broker(self) -> Broker:
         environment, metadata, replicas, peers = self._environment, self.metadata, self.replicas, self.peers
@@ -689,8 +701,19 @@ class Node:
         ):
             self._controller.reconcile()  # one move may make room for the next
 
+    def _review_leaders(self, result: Result) -> None:
+        """Tell the balancer of a change that may have moved a partition's home or its `leader_rack`."""
+        if isinstance(result.command, SetHomes):
+            self._leader_balancer.review(group for group, _ in result.command.homes)
+        elif isinstance(result.command, ChangeTopic) and isinstance(result.value, Topic):
+            self._leader_balancer.review(result.value.groups)
+        elif isinstance(result.command, AffectsSettings | ChangeClusterSettings):
+            self._leader_balancer.reconcile()
+
     def _apply_catalogue_change(self, result: Result | None) -> None:
         self._catalogue_changed(result)
+        if result is not None:
+            self._review_leaders(result)
         self.broker.keys.reconcile(result)
         self.broker.strings.reconcile(result)
         if result is not None and isinstance(result.command, KeyCommand):

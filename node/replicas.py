@@ -6,7 +6,7 @@ is deleted or moved away fails its pending requests before its data is removed.
 
 from __future__ import annotations
 
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -40,11 +40,14 @@ from cluster.model.definition_commands import (
     PutPolicy,
     PutVirtualHost,
 )
+from cluster.model.features import LEVEL_9
 from cluster.model.redis_key_commands import MoveStrings
 from cluster.model.subscription_commands import SubscriptionCommand
 from cluster.model.topic_settings import ends_with_node
+from cluster.placement.leaders import choose_leader
 from node.coordinator.group_coordinator import Coordinator
 from node.coordinator.registry import CoordinatorRegistry
+from node.locality.traffic import BYTES_PER_REQUEST, Traffic
 from node.partition.actor import Partition
 from node.partition.context import PartitionContext
 from node.partition.counters import TrafficCounters
@@ -91,6 +94,7 @@ class Replicas:
         self._catalogue = catalogue
         self.clock_status = context.clock_status
         self.archive = context.archive
+        self.traffic: Traffic = defaultdict(int)
         self._topics: dict[int, _LocalTopic] = {}  # by topic id
         self._by_group: dict[int, Partition] = {}
         self._unopened: dict[int, Topic] = {}  # by group
@@ -307,6 +311,8 @@ class Replicas:
         partition = self._by_group.get(group_id)
         validator, client, check = self._context.validator, (group_id, publish.client), None
         if partition is not None and partition.failure is None:
+            entry_node = publish.via_node or self.groups.node_id
+            self.traffic[group_id, entry_node] += 1 + len(publish.batch) // BYTES_PER_REQUEST
             check = partition.publishes.validator(publish, queued=validator.has_queued(client))
         if partition is None or check is None:
             post(self, group_id, publish, publish.promise)
@@ -422,9 +428,14 @@ class Replicas:
         log.defers = ends_with_node(topic.settings, self.groups.node_id)
         partition = local.partitions[number] = Partition(self._context, topic, number, log)
         self._by_group[group_id] = partition
-        eager = assignment.preferred == self.groups.node_id
+        goals = self._catalogue.leader_goals(group_id)
+        assert goals is not None, "it has a topic and an assignment"
+        eager = choose_leader(goals, self._context.is_up) == self.groups.node_id
         members = initial_membership(assignment, replica)
+        is_new = log.last_index == 0
         await self.groups.open(group_id, replica.replica, partition, members, eager=eager)
+        if eager and is_new and self._catalogue.features >= LEVEL_9:  # older nodes drop an early vote request
+            partition.group.campaign_now()
 
     async def _reconcile_strings(self, group_id: int) -> None:
         assignment, context, previous = self._catalogue.assignment(group_id), self._context, self.string_replica

@@ -34,6 +34,8 @@ SILENCE_MS_MAX = 30_000
 SLOW_HOST_MS_DEFAULT = 100
 SLOW_HOST_MS_MIN = 10
 SLOW_HOST_MS_MAX = 60_000
+LEADER_LOCALITY_S_DEFAULT = 10
+LEADER_LOCALITY_S_MAX = 3_600
 DEAD_AFTER_S_DEFAULT = 300
 """Default time without contact before a node is declared dead."""
 DEAD_AFTER_S_MAX = 7 * 86_400
@@ -125,6 +127,14 @@ class ClusterSettings:
         IntegerCheck(SLOW_HOST_MS_MIN, SLOW_HOST_MS_MAX, "milliseconds", optional=True),
         "milliseconds",
         "Delay, beyond three times that of its peers, at which a host gives up its leaderships",
+        since=LEVEL_9,
+    )
+    leader_locality_s: int | None = _setting(
+        LEADER_LOCALITY_S_DEFAULT,
+        IntegerCheck(1, LEADER_LOCALITY_S_MAX, "seconds", optional=True),
+        "seconds",
+        "Time after which a leader follows its traffic to another rack; none ignores where clients are",
+        "leader_rack of the topic or queue",
         since=LEVEL_9,
     )
     dead_after_s: int = _number(

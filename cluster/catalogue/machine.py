@@ -40,6 +40,7 @@ from cluster.model.commands import (
     ChangeTopic,
     Command,
     CompleteReassignment,
+    CreateLocalTopic,
     CreateOwnedTopic,
     CreateTopic,
     DeleteTopic,
@@ -52,6 +53,7 @@ from cluster.model.commands import (
     RemoveNode,
     ResizeTopic,
     RestoreTopic,
+    SetHomes,
     SetLiveness,
     SetShards,
     decode_command,
@@ -69,6 +71,7 @@ from cluster.model.features import (
     LEVEL_6,
     LEVEL_7,
     LEVEL_8,
+    LEVEL_9,
     check_features,
 )
 from cluster.model.move_commands import RequestMove
@@ -80,8 +83,10 @@ from cluster.model.time_shift import TimeShift
 from cluster.model.topic_settings import Kind, Settings, pinned_node, settings_from
 from cluster.placement.assignment import Assignment, Placement, initial_assignment, initial_metadata_assignment
 from cluster.placement.assignment_table import Assignments
-from cluster.placement.placer import metadata_voters, place
+from cluster.placement.leaders import LeaderGoals
+from cluster.placement.placer import NodeLoad, metadata_voters, place
 from cluster.placement.shards import Hosts
+from cluster.policies.locator import is_client_local
 from plait.wire.errors import AlreadyExists, BadRequest, InUse, NotFound, PlaitError, Unavailable
 from plait.wire.plural import plural
 from replication.machine.interface import Steps, run_steps
@@ -212,10 +217,42 @@ class Catalogue:
     def shards_of(self, host: int) -> list[Node]:
         return self._members.of_host(host)
 
+    def leader_goals(self, group: int) -> LeaderGoals | None:
+        """Return what decides the leader of a partition, or None if there is no such partition."""
+        topic = self._topic_of(group)
+        assignment = self._assignments.get(group)
+        if topic is None or assignment is None:
+            return None
+        voters = [node for each in assignment.target if each.votes and (node := self._members.get(each.node))]
+        has_locality = self.settings.leader_locality_s is not None
+        home = self._members.get(assignment.home) if has_locality else None
+        return LeaderGoals(voters, topic.settings.leader_rack, home, assignment.preferred)
+
+    def is_led_where_declared(self, name: str, declared: Settings) -> bool:
+        """Return whether a new AMQP queue should have the declaring host as its home."""
+        if self.features < LEVEL_9 or self.settings.leader_locality_s is None:
+            return False
+        if len(self.hosts()) == 1:  # hosts that join later get their share
+            return False
+        return is_client_local(declared, self._topics.policies.overlay(name, declared))
+
+    def existing_topic(self, command: CreateTopic) -> Topic | None:
+        """Return the topic that `command` would find as it declares it, and so leave unchanged."""
+        try:
+            found = self._topics.check_create(command)
+        except PlaitError:
+            return None
+        return found if isinstance(found, Topic) else None
+
     def host_of(self, node_id: int) -> int:
         """Return the id of a node's host. An unknown node counts as a host of its own."""
         node = self._members.get(node_id)
         return node_id if node is None else node.host_id
+
+    def rack_of(self, node_id: int) -> str:
+        """Return a node's rack, or "" if it has none or is unknown."""
+        node = self._members.get(node_id)
+        return "" if node is None else node.rack
 
     def node_was_removed(self, node_id: int) -> bool:
         return self._members.was_removed(node_id)
@@ -369,6 +406,9 @@ class Catalogue:
                 return self._reassign(command)
             case CompleteReassignment():
                 return self._complete_reassignment(command)
+            case SetHomes():
+                self._set_homes(command)
+                return None
             case RegisterNode():
                 return self._register(command)
             case AddNode():
@@ -517,9 +557,10 @@ class Catalogue:
         quotas.check_create(command.name, owner)
         quotas.topic_created(command.name, owner)
         self.features_used = max(self.features_used, needed)
-        return self._add(
-            wanted[0], command.name, wanted[1], self._bump_version(command.log_time_ms), command.avoid
-        )
+        kind, settings = wanted
+        created_ms = self._bump_version(command.log_time_ms)
+        home = command.home if isinstance(command, CreateLocalTopic) else 0
+        return self._add(kind, command.name, settings, created_ms, command.avoid, home)
 
     def _restore_topic(self, command: RestoreTopic) -> Topic:
         if (topic := self._topics.check_restore(command)) is None:
@@ -574,12 +615,16 @@ class Catalogue:
         self.features_used = max(self.features_used, needed)
         return self._topics.update(topic, settings, ())
 
-    def _add(self, kind: Kind, name: str, settings: Settings, created_ms: int, avoid: Sequence[int]) -> Topic:
-        groups = self._new_groups((), settings, avoid)
+    def _add(
+        self, kind: Kind, name: str, settings: Settings, created_ms: int, avoid: Sequence[int], home: int = 0
+    ) -> Topic:
+        groups = self._new_groups((), settings, avoid, home)
         self.keys.remove(name)
         return self._topics.add(kind, name, settings, groups, created_ms)
 
-    def _new_groups(self, existing: Sequence[int], settings: Settings, avoid: Sequence[int]) -> tuple[int, ...]:
+    def _new_groups(
+        self, existing: Sequence[int], settings: Settings, avoid: Sequence[int], home: int = 0
+    ) -> tuple[int, ...]:
         """Allocate and place the groups that a topic lacks. Unstarted nodes and `avoid` count as down."""
         groups = self._topics.allocate_groups(settings.partitions - len(existing))
         active = [node for node in self.nodes() if node.state == "active"] or self.hosts()
@@ -597,11 +642,22 @@ class Catalogue:
             candidates = hosts.choose_new((existing or groups)[0], range(len(existing), settings.partitions))
         assignments: dict[tuple[Placement, ...], Assignment] = {}
         for group, nodes in zip(groups, candidates, strict=False):
-            placements = tuple(place(wanted, [loads[node] for node in nodes], default))
+            choices = [loads[node] for node in nodes]
+            at_home = self._usable_on(home, choices) if home else None
+            placements = tuple(place(wanted, choices, default, at_home))
             if placements not in assignments:
-                assignments[placements] = initial_assignment(placements)
+                assignments[placements] = initial_assignment(placements, home)
             self._assignments.put(group, assignments[placements])
         return groups
+
+    def _usable_on(self, host: int, loads: Iterable[NodeLoad]) -> NodeLoad | None:
+        return next((each for each in loads if self.host_of(each.node) == host and not each.down), None)
+
+    def _set_homes(self, command: SetHomes) -> None:
+        check_features(feature_to_apply(command), self.features)
+        changed = [group for group, host in command.homes if self._assignments.set_home(group, host)]
+        if changed:
+            self._bump_version(command.log_time_ms)
 
     # Subscriptions, definitions and cluster settings
 

@@ -137,6 +137,22 @@ class CreateOwnedTopic(CreateTopic, frozen=True):
     owner: str = ""
 
 
+@command(CATALOGUE, 430, since=9)
+class CreateLocalTopic(CreateOwnedTopic, frozen=True):
+    """Create a topic or queue that is led on the host where it was declared."""
+
+    home: int = 0
+
+
+@command(CATALOGUE, 431, since=9)
+class SetHomes(Struct, frozen=True):
+    """Set the host near each partition's clients, which then leads it."""
+
+    homes: list[list[int]]
+    """[Raft group, host] pairs. With host 0, the partition returns to its preferred leader."""
+    log_time_ms: int
+
+
 @command(CATALOGUE, 410, since=8)
 class RestoreTopic(CreateOwnedTopic, frozen=True):
     """See `PutTopic` in plait/backup_protocol/operations.py."""
@@ -282,6 +298,7 @@ Command = (
     | ResizeTopic
     | Reassign
     | CompleteReassignment
+    | SetHomes
     | SetLiveness
     | Definition
     | ChangeClusterSettings

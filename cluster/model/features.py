@@ -31,7 +31,9 @@ FEATURES = 9
 9: archives' histories, joined spans of tiers, the origins of imports, redrives that keep delays and TTLs,
    pairs of password hashes, an issuer's `audience_claim`, `expand_claim` and `kubernetes`, permissions that
    change together, the owners of files, fair queues, delayed retry, strict priorities, the order of equally
-   idle Redis entries, deleting a group's staged offsets, slow hosts and the silence limit.
+   idle Redis entries, deleting a group's staged offsets, slow hosts, the silence limit, partitions' homes,
+   `leader_rack`, pipelined stream appends, Kafka's follower reads, reads of the local catalogue, and
+   transactions that open with their first batch.
 """
 FIRST_FEATURE = 0
 """The level that every version supports."""

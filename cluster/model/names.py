@@ -13,6 +13,8 @@ from plait.wire.errors import NameInvalid
 from plait.wire.names import NAME_BYTES_MAX
 from plait.wire.native.pinning import parse_pinned
 
+RACK_CHARACTERS_MAX = 64
+
 RESERVED_CHARACTER = "\x1f"
 """Never part of a client's name, so the broker may use it to escape or join names in its own keys.
 

@@ -15,7 +15,7 @@ from msgspec import Struct
 from msgspec.structs import astuple, replace
 
 from cluster.model.commands import AddNode, AddShard, ChangeNode, RegisterNode, SetLiveness, SetShards
-from cluster.model.names import check_node_name
+from cluster.model.names import RACK_CHARACTERS_MAX, check_node_name
 from plait.wire.errors import AlreadyExists, BadRequest, LimitReached, NotFound
 from plait.wire.plural import plural
 
@@ -28,7 +28,6 @@ NODE_ID_MAX = 2**31 - 1
 """Largest node id (Kafka's protocol has 32 bits for it)."""
 ADDRESS_CHARACTERS_MAX = 280
 """Maximum length of an address: a 253-character host name, a port and brackets."""
-RACK_CHARACTERS_MAX = 64
 
 State = Literal["active", "draining", "leaving"]
 STATES: tuple[State, ...] = ("active", "draining", "leaving")

@@ -23,7 +23,7 @@ from cluster.model.features import (
     LEVEL_9,
 )
 from cluster.model.kafka_configs import Attributes as Attributes
-from cluster.model.names import check_queue_name
+from cluster.model.names import RACK_CHARACTERS_MAX, check_queue_name
 from cluster.model.rules import NO_RULES, Rules, queue_rules, topic_rules
 from plait.wire.errors import NameInvalid, SettingInvalid
 from plait.wire.headers.delivery import PRIORITY_MAX
@@ -163,6 +163,15 @@ def check_fair_by(name: str, value: Any) -> Any:
     return value
 
 
+def _optional_rack(name: str, value: Any) -> Any:
+    if value is not None and (type(value) is not str or not 1 <= len(value) <= RACK_CHARACTERS_MAX):
+        raise SettingInvalid(
+            f"setting {name} must be a rack's name, as text of 1 to {RACK_CHARACTERS_MAX} characters, "
+            f"not {value!r:.100}"
+        )
+    return value
+
+
 def _optional_short_text(name: str, value: Any) -> Any:
     if value is not None and (type(value) is not str or len(value.encode(errors="replace")) > NAME_BYTES_MAX):
         raise SettingInvalid(f"setting {name} must be text of at most {NAME_BYTES_MAX} bytes, not {value!r:.100}")
@@ -226,6 +235,8 @@ class TopicSettings(_WithRules):
     """Publish rate limit per partition."""
     timestamps: Timestamps = _setting("create", _one_of(TIMESTAMPS), LEVEL_6)  # noqa: RUF009 - returns a field()
     """Whether records keep the producer's timestamp ("create") or get the time they are stored ("append")."""
+    leader_rack: str | None = _setting(None, _optional_rack, LEVEL_9)
+    """The rack that leads the partitions, while it has a healthy replica."""
     attributes: Attributes | None = _setting(None, _attributes, LEVEL_6, policy=None)  # noqa: RUF009
     """The declaration, as a gateway records it. `rules` has what follows from it."""
 
@@ -302,6 +313,8 @@ class QueueSettings(_WithRules):
     """Where a message names its tenant: "key" or "header:NAME". Tenants then take turns."""
     strict_priorities: bool = _setting(False, check_boolean, LEVEL_9)
     """Give an AMQP quorum queue the 32 strict priorities of RabbitMQ 4.3, instead of two that take turns."""
+    leader_rack: str | None = _setting(None, _optional_rack, LEVEL_9)
+    """The rack that leads the partitions, while it has a healthy replica."""
     attributes: Attributes | None = _setting(None, _attributes, LEVEL_6, policy=None)  # noqa: RUF009
     """The declaration, as a gateway records it. `rules` has what follows from it."""
 
@@ -354,6 +367,13 @@ def pinned_node(settings: Settings) -> int:
     if isinstance(settings, QueueSettings) and settings.exclusive and settings.replicas == 1:
         return int(settings.exclusive.partition(".")[0])
     return 0
+
+
+def may_end_by_itself(settings: Settings) -> bool:
+    """Return whether the queue can be deleted without a request."""
+    if not isinstance(settings, QueueSettings):
+        return False
+    return bool(settings.auto_delete or settings.expires_ms or settings.exclusive)
 
 
 def ends_with_node(settings: Settings, node: int) -> bool:
@@ -437,7 +457,7 @@ def settings_to_store(settings: Settings) -> dict[str, Any]:
 
 
 def without_newest_defaults(mapping: Mapping[str, Any]) -> dict[str, Any]:
-    """Leave out the queue settings of LEVEL_9 that have their defaults, so that LEVEL_8 is enough."""
+    """Leave out the settings of LEVEL_9 that have their defaults, so that LEVEL_8 is enough."""
     defaults = {each.name: each.default for each in fields(QueueSettings) if each.metadata["since"] == LEVEL_9}
     return {name: value for name, value in mapping.items() if name not in defaults or value != defaults[name]}
 

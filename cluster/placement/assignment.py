@@ -58,6 +58,8 @@ class Assignment(Struct, frozen=True, gc=False):
     """The number of replicas that an administrator placed, or 0. Only repairs move those."""
     origin: Origin | None = None
     """Set while a move that an administrator requested is in progress."""
+    home: int = 0
+    """The host near the partition's clients, or 0. It outranks the preferred leader (leaders.py)."""
 
     @property
     def voters(self) -> dict[int, int]:
@@ -131,7 +133,7 @@ class Assignment(Struct, frozen=True, gc=False):
         """Return the assignment after an administrator's request. Zero `replicas` cancel the move in progress."""
         if replicas:
             origin = self.origin or Origin(self.placements, self.requested)
-            return replace(self.reassigned(placements), requested=replicas, origin=origin)
+            return replace(self.reassigned(placements), requested=replicas, origin=origin, home=0)
         if self.origin is None:
             raise BadRequest("no requested move is in progress; nothing was changed")
         return replace(self.reassigned(self.origin.placements), requested=self.origin.requested, origin=None)
@@ -140,9 +142,9 @@ class Assignment(Struct, frozen=True, gc=False):
         return replace(self, leaving=(), settled=True, origin=None)
 
 
-def initial_assignment(placements: Sequence[Placement]) -> Assignment:
+def initial_assignment(placements: Sequence[Placement], home: int = 0) -> Assignment:
     replicas = tuple(Replica(number, node, votes) for number, (node, votes) in enumerate(placements, start=1))
-    return Assignment(replicas, replicas, (), INITIAL_REPLICAS_MAX + 1)
+    return Assignment(replicas, replicas, (), INITIAL_REPLICAS_MAX + 1, home=home)
 
 
 def initial_metadata_assignment(nodes: Mapping[int, bool]) -> Assignment:

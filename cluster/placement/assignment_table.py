@@ -71,6 +71,14 @@ class Assignments:
             self.put(group, replace(self._by_group[group], requested=0, origin=None))
         return bool(placed)
 
+    def set_home(self, group: int, host: int) -> bool:
+        """Return whether that changed anything. A group that an administrator placed has no home."""
+        assignment = self._by_group.get(group)
+        if assignment is None or assignment.requested or assignment.home == host:
+            return False
+        self.put(group, replace(assignment, home=host))
+        return True
+
     def drop(self, group: int) -> None:
         self._count(group, -1)
         del self._by_group[group], self._encoded[group]
@@ -109,8 +117,10 @@ def _encode_for_group_0(assignment: Assignment) -> bytes:
     lists = (assignment.initial, assignment.target, assignment.leaving)
     row: list[Any] = [0, *([list(replica) for replica in each] for each in lists)]
     row += [assignment.next_replica, assignment.epoch, assignment.settled]
-    if assignment.requested:  # only from feature level 7 on
+    if assignment.requested or assignment.home:  # only from feature level 7 on
         row += [assignment.requested, assignment.origin]
+    if assignment.home:  # only from feature level 9 on
+        row.append(assignment.home)
     return cbor2.dumps(row, canonical=True)
 
 
@@ -118,9 +128,10 @@ def _decode(encoded: bytes) -> tuple[int, Assignment]:
     group, *row = cbor2.loads(encoded)
     initial, target, leaving = (_replicas(tuple(map(tuple, each))) for each in row[:3])
     next_replica, epoch, settled = row[3:6]
-    requested, stored = row[6:] or (0, None)
+    requested, stored = row[6:8] or (0, None)
+    (home,) = row[8:] or (0,)
     origin = Origin(tuple(Placement(*each) for each in stored[0]), stored[1]) if stored else None
-    return group, Assignment(initial, target, leaving, next_replica, epoch, settled, requested, origin)
+    return group, Assignment(initial, target, leaving, next_replica, epoch, settled, requested, origin, home)
 
 
 @lru_cache(maxsize=SHARED_MAX)

@@ -53,10 +53,19 @@ def metadata_voters(nodes: int) -> int:
     return replica_counts(METADATA_VOTERS_MAX, nodes)[0]
 
 
-def place(replicas: int | None, loads: Sequence[NodeLoad], default: int = REPLICAS_DEFAULT) -> list[Placement]:
-    """Place a new group's replicas, preferred leader first, and add them to the nodes' loads."""
+def place(
+    replicas: int | None, loads: Sequence[NodeLoad], default: int = REPLICAS_DEFAULT, voter: NodeLoad | None = None
+) -> list[Placement]:
+    """Place a new group's replicas, preferred leader first, and add them to the nodes' loads.
+
+    `voter`, if given, gets one of the voting replicas.
+    """
     voters, learners = replica_counts(replicas, len(loads), default)
-    chosen = pick(voters + learners, loads, ())
+    if voter is None:
+        chosen = pick(voters + learners, loads, ())
+    else:
+        others = [each for each in loads if each is not voter]
+        chosen = [voter, *pick(voters + learners - 1, others, [voter])]
     leader = min(chosen[:voters], key=_BY_LEADERSHIPS)
     chosen.remove(leader)
     chosen.insert(0, leader)

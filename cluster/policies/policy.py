@@ -87,6 +87,8 @@ KEYS = {
     "consumer-timeout": _Key(_integers(0, "milliseconds"), _ALL),
     "max-age": _Key(_AGES, ("stream",)),
     "alternate-exchange": _Key(_NAMES, _ALL),
+    "queue-leader-locator": _Key(_LOCATORS, _ALL),
+    "queue-master-locator": _Key(_LOCATORS, ("classic",), True),
 }
 RETRY_KEYS = {
     "delayed-retry-type": _Key(_one_of("disabled", *RETRY_TYPES), ("quorum",), True),
@@ -96,8 +98,6 @@ RETRY_KEYS = {
 IGNORED_KEYS = {
     "queue-mode": _Key(_one_of("default", "lazy"), ("classic",)),
     "queue-version": _Key(_one_of(1, 2), _ALL, True),
-    "queue-leader-locator": _Key(_LOCATORS, _ALL),
-    "queue-master-locator": _Key(_LOCATORS, ("classic",), True),
     "target-group-size": _Key(_integers(1), ("quorum",), True),
     "max-in-memory-length": _Key(_integers(0), ("quorum",), True),
     "max-in-memory-bytes": _Key(_integers(0), ("quorum",), True),

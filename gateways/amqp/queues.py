@@ -119,8 +119,9 @@ async def _create(scope: Scope, name: str, declaration: Declaration, owner: Call
         raise SettingInvalid(f"invalid arg 'x-overflow' for {declaration.label}: upgrade every node to use it")
     if owner is not None:
         settings |= {"exclusive": owner(), "replicas": 1}
+    is_local = isinstance(scope, Channel)  # a client of the management API is not the queue's user
     try:
-        await scope.call(lambda: scope.broker.admin.create(declaration.kind, name, settings))
+        await scope.call(lambda: scope.broker.admin.create(declaration.kind, name, settings, is_local=is_local))
     except (AlreadyExists, NotFound):
         return False
     return True

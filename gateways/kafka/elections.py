@@ -50,7 +50,7 @@ def _check_elected(request: Request, name: str, number: int) -> None:
     leader, _ = topics.leader(topic, number)
     if kind == UNCLEAN and leader == NO_NODE:
         raise KafkaError(Code.ELIGIBLE_LEADERS_NOT_AVAILABLE, "an election needs a majority of the replicas")
-    if kind == PREFERRED and leader != next(iter(request.broker.topology.replicas(topic, number)), None):
+    if kind == PREFERRED and leader != request.broker.topology.wanted_leader(topic, number):
         raise KafkaError(
             Code.PREFERRED_LEADER_NOT_AVAILABLE, "the preferred replica does not lead; Plait moves leaders itself"
         )

@@ -11,6 +11,7 @@ from cluster.catalogue.machine import METADATA_GROUP
 from cluster.catalogue.replica_plans import ReplicaPlans
 from cluster.model.move_commands import RequestMove
 from cluster.placement.leader_lookup import Leader
+from cluster.placement.leaders import choose_leader
 from node.broker.service import BrokerContext, BrokerService, spawned
 from node.coordinator.registry import coordinator_of
 from node.metadata.quorum import Quorum
@@ -109,6 +110,13 @@ class Topology(BrokerService):
             return leader
         endpoints = self._endpoints(listener, self._announcements.address)
         return Leader(endpoints[group % len(endpoints)].node_id if endpoints else 0, leader.term)
+
+    def wanted_leader(self, group: int) -> int:
+        """Return the node that should lead a partition while all nodes are healthy, or 0 if it was deleted."""
+        goals = self._catalogue.leader_goals(group)
+        if goals is None:
+            return 0
+        return choose_leader(goals, lambda node: True, self._announcements.leader(group).node_id)
 
     def coordinator(self, name: str, listener: str) -> int:
         """Return the node for a consumer group or transaction, like `leader`. Raises Unavailable."""

@@ -30,6 +30,7 @@ from cluster.model.commands import (
     ChangeTopic,
     ChangeTopicIf,
     Command,
+    CreateLocalTopic,
     CreateOwnedTopic,
     CreateTopic,
     DeleteTopic,
@@ -153,16 +154,27 @@ class Metadata:
                 return
 
     async def create(
-        self, kind: str, name: str, settings: dict[str, Any], record_limit_bytes: int, owner: str = ""
+        self,
+        kind: str,
+        name: str,
+        settings: dict[str, Any],
+        record_limit_bytes: int,
+        owner: str = "",
+        is_local: bool = False,
     ) -> Topic:
-        """Create a topic or queue. Raises PlaitError."""
+        """Create a topic or queue. `is_local` asks for its leader to be on this host. Raises PlaitError."""
         if is_restore_marker(name):
             raise NameInvalid(f"the name {name!r} is reserved for `plait restore`; choose another")
-        check_tiering(settings_from(kind, settings, record_limit_bytes), self.has_archive)
+        declared = settings_from(kind, settings, record_limit_bytes)
+        check_tiering(declared, self.has_archive)
         check_applicable(kind, settings)
         fields = kind, name, _declarable(settings), self._clock.wall_ms(), self.unreachable_nodes()
-        is_owned = owner and self.catalogue.features >= LEVEL_7
-        topic = await self.submit(CreateOwnedTopic(*fields, owner) if is_owned else CreateTopic(*fields))
+        command = CreateTopic(*fields)
+        if is_local and self.catalogue.is_led_where_declared(name, declared):
+            command = CreateLocalTopic(*fields, owner, self.catalogue.host_of(self.node_id))
+        elif owner and self.catalogue.features >= LEVEL_7:
+            command = CreateOwnedTopic(*fields, owner)
+        topic = await self.submit(command)
         assert isinstance(topic, Topic)
         return topic
 

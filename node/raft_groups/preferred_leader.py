@@ -1,9 +1,11 @@
 """Leader balancing: transfer leaderships that belong on another node.
 
-A group moves back to its preferred leader once that node accepts (leadership_offers.py). The catalogue moves away
-from a node that is draining or leaving. A node that is low on disk space transfers all its leaderships
-immediately; publishes wait for the transfer (cluster/admission/partition.py), so producers see only a delay. So
-does a node with a broken peer link, since the node at its other end could not forward requests to it.
+A group moves to the node that cluster/placement/leaders.py chooses, once that node accepts (leadership_offers.py)
+and its replica has caught up. The catalogue moves away from a node that is draining or leaving.
+
+A node that is low on disk space transfers all its leaderships immediately; publishes wait for the transfer
+(cluster/admission/partition.py), so producers see only a delay. So does a node with a broken peer link, since the
+node at its other end could not forward requests to it.
 
 A slow host (node/slow_hosts) hands its leaderships to hosts that are not slow. It is given one only by a node that
 cannot serve, because a slow leader is better than none.
@@ -11,12 +13,13 @@ cannot serve, because a slow leader is better than none.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable
 from functools import cache, partial
 from itertools import islice
 from typing import Any
 
 from cluster.catalogue.machine import METADATA_GROUP, Catalogue
+from cluster.placement.leaders import choose_leader
 from node.raft_groups.controlled_shutdown import choose_successor
 from replication.group.driver import Group
 from replication.runtime.actor import Actor, Host
@@ -91,6 +94,12 @@ class LeaderBalancer(Actor):
         self._gained = None
         self._schedule_round()
 
+    def review(self, groups: Iterable[int]) -> None:
+        """Like `reconcile`, after a change that concerns only these groups."""
+        for number in groups:
+            if number in self._led:
+                self.on_leadership(self._led[number], leads=True)
+
     def _schedule_round(self) -> None:
         self._update_leaving()
         self._pause_ms = self._first_pause_ms
@@ -124,7 +133,12 @@ class LeaderBalancer(Actor):
         self._update_leaving()
         groups = self._led if self._gained is None else self._gained
         wait_ms = cache(self._wait_ms)
-        misplaced = [(group, replica) for group in groups.values() if (replica := self._successor(group, wait_ms))]
+        is_healthy = cache(self.is_healthy)
+        misplaced = [
+            (group, replica)
+            for group in groups.values()
+            if (replica := self._successor(group, wait_ms, is_healthy))
+        ]
         misplaced.sort(key=lambda each: each[0].quiesced)  # clients wait for the busy ones
         self._gained = None if misplaced or self._is_urgent else {}
         if self._low_disk:
@@ -177,7 +191,7 @@ class LeaderBalancer(Actor):
         voters = group.membership.voters
         return any(node != self._node_id and self._may_lead(node) for node in voters.values())
 
-    def _successor(self, group: Group, wait_ms: Callable[[int], int]) -> int:
+    def _successor(self, group: Group, wait_ms: Callable[[int], int], is_healthy: Callable[[int], bool]) -> int:
         """Return the replica to transfer leadership to, or 0 to keep it."""
         if self._is_urgent:
             successor = choose_successor(group, self._serves_better, self._offers, wait_ms)
@@ -185,28 +199,32 @@ class LeaderBalancer(Actor):
                 return 0  # keep leading until a follower has caught up
             self._offers[successor.node] = self._offers.get(successor.node, 0) + 1
             return successor.replica
-        return self._preferred(group) if self._use_preferred else 0
+        return self._chosen(group, is_healthy) if self._use_preferred else 0
 
     def _serves_better(self, node: int) -> bool:
         if self._low_disk:
             return self._may_lead(node)
         if self._bridges:
             return node in self._bridges and self._may_lead(node)
+        return self.is_healthy(node)
+
+    def is_healthy(self, node: int) -> bool:
+        """Return whether a node, which may be this one, is fit to lead."""
         return self._is_active(node) and not self._is_slow(node)
 
-    def _preferred(self, group: Group) -> int:
-        """Return the replica on the group's preferred node, or 0 if a transfer is unnecessary or impossible."""
+    def _chosen(self, group: Group, is_healthy: Callable[[int], bool]) -> int:
+        """Return the replica that should lead, or 0 if a transfer is unnecessary or impossible."""
         if group.group == METADATA_GROUP:
             return self._catalogue_successor(group)
-        assignment = self._catalogue.assignment(group.group)
-        if (
-            assignment is None
-            or assignment.preferred == self._node_id
-            or not self._is_active(assignment.preferred)
-            or self._is_slow(assignment.preferred)
-        ):
+        goals = self._catalogue.leader_goals(group.group)
+        if goals is None:
             return 0
-        replica = next(each.replica for each in assignment.target if each.node == assignment.preferred)
+        node = choose_leader(goals, is_healthy, self._node_id)
+        if node == self._node_id:
+            return 0
+        assignment = self._catalogue.assignment(group.group)
+        assert assignment is not None, "it has goals"
+        replica = next(each.replica for each in assignment.target if each.node == node)
         return replica if replica in group.membership.voters else 0
 
     def _catalogue_successor(self, group: Group) -> int:
@@ -218,9 +236,11 @@ class LeaderBalancer(Actor):
         return successor.replica if successor is not None else 0
 
     def _is_active(self, number: int) -> bool:
-        """Return whether a peer is in the active state and can take over leadership."""
+        """Return whether a node is in the active state and, if it is a peer, can take over leadership."""
         node = self._catalogue.node(number)
-        return node is not None and node.state == "active" and self._may_lead(number)
+        if node is None or node.state != "active":
+            return False
+        return number == self._node_id or self._may_lead(number)
 
     def _schedule_in(self, wait_ms: int) -> None:
         when_ns = self.host.clock.monotonic_ns() + wait_ms * 1_000_000

@@ -123,6 +123,8 @@ class RpcClient:
 
     def _call_leader(self, group: int, request: Rpc[T], promise: RetryingPromise[T]) -> None:
         if self._leads(group):
+            if request.IS_TRAFFIC:
+                self._replicas.traffic[group, self.leaders.node_id] += 1
             run_rpc(request, self._replicas, group, promise)
         else:
             self._send(self.leaders.node(group), group, request, promise)

@@ -82,6 +82,8 @@ class RpcServer:
             case [101, int(group), int(incarnation), int(number)]:
                 return self._end_stream(node, group, (incarnation, number))
             case [int(kind), int(group), *rpc_fields] if kind in RPC_TYPES:
+                if RPC_TYPES[kind].IS_TRAFFIC:
+                    self._replicas.traffic[group, node] += 1
                 return self._handle_rpc(group, RPC_TYPES[kind].decode_request(rpc_fields, payload))
         raise BadRequest(f"unknown request {head!r:.60} on channel {CHANNEL}; nothing was done")
 

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from cluster.model.features import FIRST_FEATURE
 from node.coordinator.group_coordinator import Coordinator
+from node.locality.traffic import Traffic
 from node.partition.actor import Partition
 from node.partition.mailbox import Submit
 from node.raft_groups.final_answers import refuse
@@ -33,6 +34,8 @@ MAILBOX_RETRY_MS = 100
 
 class LocalReplicas(Protocol):
     """The replicas on this node, as seen by RPC handlers. Implemented in node/replicas.py."""
+
+    traffic: Traffic
 
     @property
     def catalogue_version(self) -> int:
@@ -64,6 +67,7 @@ class Rpc(Struct, Generic[T]):
     SINCE: ClassVar[int]
     READ_ONLY: ClassVar[bool]
     IDEMPOTENT: ClassVar[bool]
+    IS_TRAFFIC: ClassVar[bool]
     ENCODING: ClassVar[Encoding]
     RESULT: ClassVar[Any]
     WAIT_MS: ClassVar[int]
@@ -115,12 +119,13 @@ def rpc(
     since: int = FIRST_FEATURE,
     read_only: bool = False,
     idempotent: bool = True,
+    traffic: bool = False,
     wait_ms: int = 0,
 ) -> Callable[[Declared], Declared]:
     """Register an RPC class under the wire number `kind`. Never reuse a number.
 
     It is refused below the feature level `since`. A lost response leaves no unknown outcome if it is `read_only`,
-    and is retried if it is `idempotent`.
+    and is retried if it is `idempotent`. Leaders follow `traffic`: the requests that carry or settle messages.
     """
 
     def register(declared: Declared) -> Declared:
@@ -128,6 +133,7 @@ def rpc(
         cls: Any = declared
         cls.KIND, cls.ENCODING, cls.SINCE, cls.WAIT_MS = kind, encoding, since, wait_ms
         cls.READ_ONLY, cls.IDEMPOTENT, cls.RESULT = read_only, idempotent, get_args(cls.__orig_bases__[0])[0]
+        cls.IS_TRAFFIC = traffic
         DECLARED[kind] = cls
         return declared
 

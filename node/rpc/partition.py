@@ -34,7 +34,7 @@ from replication.runtime.environment import Buffer
 from replication.runtime.promise import Promise
 
 
-@rpc(1, HEADER, read_only=True)
+@rpc(1, HEADER, read_only=True, traffic=True)
 class FetchRpc(MailboxRpc[Fetched]):
     """Fetch record batches, starting at an offset."""
 
@@ -140,7 +140,7 @@ class CommandRpc(MailboxRpc[Any]):
         return cls(decode_plain(bytes(payload)))
 
 
-@rpc(4, HEADER, idempotent=False)
+@rpc(4, HEADER, idempotent=False, traffic=True)
 class SettleLeasesRpc(CommandRpc):
     """Ack, requeue, reject or extend leased records. Not idempotent: a retry reports the leases as lost."""
 

@@ -35,7 +35,7 @@ _EVENTS = {
 """The history events that each settle command leaves."""
 
 
-@rpc(110, HEADER, since=6)
+@rpc(110, HEADER, since=6, traffic=True)
 class ReceiveRpc(MailboxRpc[ReceiveResult]):
     """Lease records to an anonymous owner; see `Receive`."""
 
@@ -92,7 +92,7 @@ class CancelReceiveRpc(MailboxRpc[None]):
         return True  # a newer leader may have granted the leases
 
 
-@rpc(112, HEADER, since=6)
+@rpc(112, HEADER, since=6, traffic=True)
 class SettleReceivedRpc(SettleLeasesRpc):
     """Like `SettleLeasesRpc`, but a repeat succeeds while the history still has the first attempt.
 

@@ -341,6 +341,12 @@ class Group(Actor):
             transport.urgent = True
             self.post(_TICK, always=True)
 
+    def campaign_now(self) -> None:
+        """Start a new group's first election without a delay. Only one of its replicas does this."""
+        if self.core is not None and self.core.election_ns is not None and not self.core.leader:
+            self.core.election_ns = self.host.clock.monotonic_ns()
+            self.post(_TICK, always=True)
+
     def retire(self) -> None:
         """Stop campaigning and accepting leadership transfers. A current leader keeps leading."""
         self._retired = True

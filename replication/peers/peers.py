@@ -37,7 +37,7 @@ from replication.peers.protocol import (
     read_hello,
 )
 from replication.peers.settings import PeerSettings
-from replication.raft.messages import Append, Message
+from replication.raft.messages import Append, Message, VoteRequest
 from replication.runtime.actor import Host, MailboxFull
 from replication.runtime.environment import NS_PER_MS, Buffer, Environment, Stream, TlsRequired
 from replication.runtime.promise import Promise, rejected, resolved
@@ -50,6 +50,8 @@ ACCEPT_BACKOFF_MS = 100
 """Pause after accept() fails, for example for lack of file descriptors or memory."""
 SAVE_RETRY_MS = 1_000
 CATALOGUE_GROUP = 0
+EARLY_VOTES_KEPT = 1_024
+"""Pre-vote requests for new groups that this node has yet to open. Losing one costs an election timeout."""
 PROCESS_BITS = 62
 """Size of the random id that identifies a process."""
 
@@ -100,6 +102,7 @@ class Peers:
         self._host = host
         self._links: dict[int, PeerLink] = {}
         self._members: dict[int, GroupMember] = {}
+        self._early_votes: OrderedDict[int, tuple[int, VoteRequest]] = OrderedDict()  # with its sender, by group
         self._events = NodeEvents(host, self._members)
         self._handlers: dict[str, Handler] = {BUSY_CHANNEL: self._on_busy}
         self._next_busy_ns = 0
@@ -267,6 +270,9 @@ class Peers:
         for node in self._links:
             if not self._replicates_with(node):
                 member.node_down(node)
+        if member.group in self._early_votes:
+            sender, request = self._early_votes.pop(member.group)
+            self.deliver(sender, member.group, request)
 
     def remove(self, group: int) -> None:
         """Unregister a group's local replica."""
@@ -396,6 +402,10 @@ class Peers:
         member = self._members.get(group)
         if member is None:
             self.counters.unknown_group += 1
+            if isinstance(message, VoteRequest) and message.pre and message.last_index == 1:
+                self._early_votes[group] = node, message
+                if len(self._early_votes) > EARLY_VOTES_KEPT:
+                    self._early_votes.popitem(last=False)
             return
         if (self.withdrawn or self._unsaved) and self._is_excluded(node):
             return

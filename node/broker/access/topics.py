@@ -28,7 +28,9 @@ from replication.runtime.promise import Promise, resolved
 
 
 class SessionAdmin(GuardedService):
-    def create(self, kind: str, name: str, settings: dict[str, Any], right: Right = "any") -> Promise[TopicInfo]:
+    def create(
+        self, kind: str, name: str, settings: dict[str, Any], right: Right = "any", is_local: bool = False
+    ) -> Promise[TopicInfo]:
         """Create a topic or queue. Declaring one that exists changes nothing, so any right on it is enough."""
         guard = self._guard
         key, settings = guard.key(right, name), guard.names.qualify_settings(settings)
@@ -42,7 +44,8 @@ class SessionAdmin(GuardedService):
         with guard.log(
             f"create {kind}", key, settings={} if is_routine else _logged(settings), routine=is_routine
         ) as audited:
-            return audited.follow(guard.localized(self._broker.admin.create(kind, key, settings, guard.user)))
+            created = self._broker.admin.create(kind, key, settings, guard.user, is_local)
+            return audited.follow(guard.localized(created))
 
     def _declare(self, kind: str, key: str, settings: dict[str, Any]) -> Promise[TopicInfo]:
         guard = self._guard

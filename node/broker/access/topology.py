@@ -196,6 +196,9 @@ class SessionTopology(GuardedService):
     def leader(self, topic: TopicView, partition: int, listener: str) -> Leader:
         return self._broker.topology.leader(topic.groups[partition], listener)
 
+    def wanted_leader(self, topic: TopicView, partition: int) -> int:
+        return self._broker.topology.wanted_leader(topic.groups[partition])
+
     def replicas(self, topic: TopicView, partition: int) -> dict[int, bool]:
         """Return whether each node with a replica is up, by node id, with the preferred leader first."""
         topology = self._broker.topology

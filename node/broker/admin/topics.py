@@ -70,12 +70,14 @@ class TopicAdmin(BrokerService):
         self._visibility = visibility
 
     @spawned("create")
-    async def create(self, kind: str, name: str, settings: dict[str, Any], user: str = "") -> TopicInfo:
+    async def create(
+        self, kind: str, name: str, settings: dict[str, Any], user: str = "", is_local: bool = False
+    ) -> TopicInfo:
         """Create a topic or queue that `user` owns. Repeating the call is an error only if the settings differ."""
         if not settings.get("exclusive"):  # or the name would be taken from its connection
             await self._metadata.create_deferred(name)
         was_known, started_ms = self._catalogue.topic(name) is not None, self._clock.wall_ms()
-        topic = await self._add_to_catalogue(kind, name, settings, user)
+        topic = await self._add_to_catalogue(kind, name, settings, user, is_local)
         is_new = not was_known and topic.created_ms >= started_ms
         if self._catalogue.topic_by_id(topic.topic_id) is None:
             raise NotFound(f"{name} was deleted while it was being created; create it again")
@@ -86,6 +88,7 @@ class TopicAdmin(BrokerService):
         warning = check_dead_letter(self._catalogue, settings.get("dead_letter"), name)
         info = convert(describe_topic(topic, await self._local_stats(topic)) | warning, TopicInfo)
         warnings = self._replica_warnings(topic) if settings.get("replicas") else []
+        warnings += self._rack_warnings(topic)
         return replace(info, warnings=warnings or UNSET, unavailable=self._unavailable(topic) or UNSET)
 
     @spawned("describe")
@@ -108,7 +111,10 @@ class TopicAdmin(BrokerService):
         left_out = [number for number, each in enumerate(stats) if each.is_unavailable]
         unavailable = left_out if available else self._unavailable(topic)
         time_ms = self._clock.wall_ms() if unavailable and self._catalogue.features >= LEVEL_7 else UNSET
-        return replace(info, stuck=stuck or UNSET, unavailable=unavailable or UNSET, time_ms=time_ms)
+        warnings = self._rack_warnings(topic) or UNSET
+        return replace(
+            info, stuck=stuck or UNSET, unavailable=unavailable or UNSET, time_ms=time_ms, warnings=warnings
+        )
 
     @spawned("resize")
     async def resize(self, name: str, partitions: int, replicas: int) -> TopicInfo:
@@ -148,8 +154,10 @@ class TopicAdmin(BrokerService):
                 ) from error
         warning = check_dead_letter(self._catalogue, settings.get("dead_letter"), name)
         info = convert(describe_topic(topic, await self._local_stats(topic)) | warning, TopicInfo)
-        warnings = [f"{len(late)} of its partitions apply the change only once they have a leader again"]
-        return replace(info, warnings=warnings, unavailable=late) if late else info
+        warnings = self._rack_warnings(topic)
+        if late:
+            warnings.append(f"{len(late)} of its partitions apply the change only once they have a leader again")
+        return replace(info, warnings=warnings or UNSET, unavailable=late or UNSET)
 
     @spawned("delete")
     async def delete(self, name: str, topic_id: int = 0) -> None:
@@ -276,6 +284,21 @@ class TopicAdmin(BrokerService):
             return []
         return ["with 2 replicas, a partition is unavailable when either node stops; use 3 to survive that"]
 
+    def _rack_warnings(self, topic: Topic) -> list[str]:
+        rack = topic.settings.leader_rack
+        if rack is None:
+            return []
+        racks = sorted({each.rack for each in self._catalogue.hosts() if each.rack})
+        if rack not in racks:
+            return [f"leader_rack has no effect: no host is in rack {rack!r}; the racks are {racks}"]
+        nodes_of = self._metadata.leader_hints.nodes_of
+        elsewhere = [group for group in topic.groups if rack not in map(self._catalogue.rack_of, nodes_of(group))]
+        if elsewhere:
+            return [
+                f"leader_rack has no effect on {len(elsewhere)} of its partitions: none of their voters is there"
+            ]
+        return []
+
     def _deferral_warnings(self, topic: Topic) -> list[str]:
         """Warn if a new replication factor cannot take full effect while nodes are down."""
         catalogue, down = self._catalogue, self._metadata.unreachable_nodes()
@@ -290,7 +313,9 @@ class TopicAdmin(BrokerService):
                 return [f"the change of replicas is deferred while {describe_down(down)}"]
         return []
 
-    async def _add_to_catalogue(self, kind: str, name: str, settings: dict[str, Any], user: str) -> Topic:
+    async def _add_to_catalogue(
+        self, kind: str, name: str, settings: dict[str, Any], user: str, is_local: bool
+    ) -> Topic:
         """Add the topic or queue to the catalogue.
 
         Retries briefly if another connection's exclusive queue has the name: a reconnecting client recreates its
@@ -300,7 +325,9 @@ class TopicAdmin(BrokerService):
         until_ns = clock.monotonic_ns() + EXCLUSIVE_WAIT_MS * 1_000_000
         while True:
             try:
-                return await self._metadata.create(kind, name, settings, self._limits.max_record_bytes, user)
+                return await self._metadata.create(
+                    kind, name, settings, self._limits.max_record_bytes, user, is_local
+                )
             except AlreadyExists:
                 existing = self._catalogue.topic(name)
                 owner = getattr(existing.settings, "exclusive", None) if existing is not None else ""

@@ -24,7 +24,7 @@ from replication.peers.channels import Response
 from replication.runtime.promise import Promise, resolved
 
 
-@rpc(150, HEADER, since=6, read_only=True)
+@rpc(150, HEADER, since=6, read_only=True, traffic=True)
 class IsolatedFetchRpc(MailboxRpc[Fetched]):
     """Like FetchRpc, with an isolation level, and with the high watermark in the response."""
 

@@ -31,7 +31,7 @@ LOAD_BYTES = 4 << 20
 LOAD_STEP_ENTRIES = 16
 
 
-@rpc(225, CBOR, since=6)
+@rpc(225, CBOR, since=6, traffic=True)
 class GroupCommandRpc(StreamRpc[Any]):
     """Apply an `Operation`."""
 
@@ -63,7 +63,7 @@ class GroupCommandRpc(StreamRpc[Any]):
         return await proposed.wait()
 
 
-@rpc(226, CBOR, since=6)
+@rpc(226, CBOR, since=6, traffic=True)
 class ReadGroupRpc(StreamRpc[Any]):
     """See `StreamGroupReads.read`."""
 

@@ -74,7 +74,7 @@ async def _fail(error: Exception) -> None:
     raise error
 
 
-@rpc(215, CBOR, since=6, wait_ms=PUBLISH_WAIT_MS)
+@rpc(215, CBOR, since=6, wait_ms=PUBLISH_WAIT_MS, traffic=True)
 class AppendRpc(PartitionRpc[list[int]]):
     """Store appends as one batch, and return the ID or refusal of each. A retry gets the first outcomes."""
 
@@ -135,7 +135,7 @@ class AppendRpc(PartitionRpc[list[int]]):
         post_to(partition, publish, publish.promise)
 
 
-@rpc(216, CBOR, since=6, read_only=True)
+@rpc(216, CBOR, since=6, read_only=True, traffic=True)
 class ReadStreamRpc(StreamRpc[Page]):
     """Read a page of the entries first_id..last_id, waiting up to `max_wait_ms` for the first."""
 

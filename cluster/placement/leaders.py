@@ -1,0 +1,44 @@
+"""Chooses the node that should lead a partition.
+
+The goals are in order, and each decides only among the voters that the earlier ones have left:
+
+1. Health: the node is up, active, not slow and has disk space.
+2. Pinning: it is in the topic's `leader_rack`.
+3. Locality: it is on the partition's home host, or else in that host's rack.
+4. Balance: it is the preferred leader, which placement spreads evenly.
+
+A goal that no remaining voter meets is skipped, so no goal can leave a partition without a leader. The choice is
+stable: if the chosen node leads and nothing else has changed, it is chosen again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from msgspec import Struct
+
+from cluster.model.nodes import Node
+
+
+class LeaderGoals(Struct, frozen=True):
+    voters: Sequence[Node]
+    pinned_rack: str | None
+    home: Node | None
+    """The host near the partition's clients."""
+    preferred: int
+
+
+def choose_leader(goals: LeaderGoals, is_healthy: Callable[[int], bool], current: int = 0) -> int:
+    """Return the node that should lead. `current` leads now, and stays if no voter is better."""
+    left = [each for each in goals.voters if is_healthy(each.node_id)]
+    if not left:
+        return current
+    if goals.pinned_rack is not None:
+        left = [each for each in left if each.rack == goals.pinned_rack] or left
+    if goals.home is not None:
+        left = [each for each in left if each.host_id == goals.home.host_id] or left
+        left = [each for each in left if each.rack and each.rack == goals.home.rack] or left
+    nodes = [each.node_id for each in left]
+    if goals.preferred in nodes:
+        return goals.preferred
+    return current if current in nodes else nodes[0]

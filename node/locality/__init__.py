@@ -1,0 +1,1 @@
+"""Keeps the leaders of partitions near their clients."""

@@ -1,0 +1,55 @@
+"""How much of its core each node uses."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from plait.wire.errors import PlaitError
+from replication.peers.channels import Response
+from replication.peers.peers import Peers
+from replication.runtime.promise import Promise, resolved
+
+CHANNEL = "cpu-use"
+"""Peer channel whose request is [], and whose response is [percent of a core]. Needs feature level 9."""
+TIMEOUT_MS = 1_000
+SPARE_PERCENT = 70
+"""A node that uses less may be given the partitions whose clients are near it."""
+OVERLOADED_PERCENT = 90
+OVERLOADED_WINDOWS = 6
+
+
+class CpuUse:
+    def __init__(self, peers: Peers) -> None:
+        self._peers = peers
+        self._environment = peers.environment
+        self._sampled_ns = self._environment.clock.monotonic_ns()
+        self._used_ns = self._environment.cpu_ns()
+        self._percent = 0
+        self._full_windows = 0
+        peers.serve(CHANNEL, self._serve)
+
+    @property
+    def is_overloaded(self) -> bool:
+        return self._full_windows >= OVERLOADED_WINDOWS
+
+    def end_window(self) -> None:
+        now_ns = self._environment.clock.monotonic_ns()
+        used_ns = self._environment.cpu_ns()
+        self._percent = 100 * (used_ns - self._used_ns) // max(1, now_ns - self._sampled_ns)
+        self._sampled_ns = now_ns
+        self._used_ns = used_ns
+        if self._percent >= OVERLOADED_PERCENT:
+            self._full_windows += 1
+        else:
+            self._full_windows = 0
+
+    async def has_spare(self, node: int) -> bool:
+        """Ask a peer."""
+        try:
+            (percent,), _ = await self._peers.call(node, CHANNEL, [], timeout_ms=TIMEOUT_MS).wait()
+        except PlaitError:
+            return False
+        return bool(percent < SPARE_PERCENT)
+
+    def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
+        return resolved(([self._percent], ()))

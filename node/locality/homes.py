@@ -1,0 +1,152 @@
+"""Sets the home of each partition that this node leads: the host near its clients.
+
+A home changes in two cases, and only if the node that would then lead is healthy and has CPU to spare:
+
+- The partition's traffic has settled in another rack (trends.py).
+- This node is overloaded. Some of its busy partitions then lose their home.
+
+The catalogue stores the homes, so they outlast restarts. The leader balancer does the transfers.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Awaitable, Callable
+
+import structlog
+from msgspec import Struct
+from msgspec.structs import replace
+
+from cluster.catalogue.cluster_settings import LEADER_LOCALITY_S_DEFAULT
+from cluster.catalogue.machine import Catalogue
+from cluster.model.commands import SetHomes
+from cluster.model.features import LEVEL_9
+from cluster.model.nodes import Node
+from cluster.placement.leaders import LeaderGoals, choose_leader
+from node.locality.cpu import CpuUse
+from node.locality.traffic import Traffic
+from node.locality.trends import REQUESTS_MIN, WINDOWS, Trends, dominant_rack
+from plait.wire.errors import PlaitError
+from replication.peers.peers import Peers
+from replication.runtime.environment import NS_PER_MS
+from replication.runtime.pacing import paced
+
+MOVES_PER_WINDOW = 128
+"""The next window shows what these have cost their new leaders."""
+SHED_FRACTION = 4
+"""An overloaded node gives up one in this many of its busy partitions per window."""
+POLL_MS = 500
+
+_logger = structlog.get_logger("plait.node")
+
+
+class _Move(Struct, frozen=True):
+    group: int
+    home: int
+    leader: int
+    """The node that leads the partition once it has that home."""
+    requests: int
+
+
+class Homes:
+    def __init__(
+        self,
+        peers: Peers,
+        catalogue: Catalogue,
+        traffic: Traffic,
+        leads: Callable[[int], bool],
+        is_healthy: Callable[[int], bool],
+        submit: Callable[[SetHomes], Awaitable[object]],
+    ) -> None:
+        self._node_id = peers.identity.node_id
+        self._clock = peers.environment.clock
+        self._catalogue = catalogue
+        self._traffic = traffic
+        self._leads = leads
+        self._is_healthy = is_healthy
+        self._submit = submit
+        self._cpu = CpuUse(peers)
+        self._trends = Trends()
+
+    async def run(self) -> None:
+        while True:
+            await self._wait_one_window()
+            self._cpu.end_window()
+            self._trends.next_window()
+            counts = self._traffic.copy()
+            self._traffic.clear()
+            if self._catalogue.features >= LEVEL_9 and self._catalogue.settings.leader_locality_s is not None:
+                await self._review(counts)
+
+    async def _wait_one_window(self) -> None:
+        """Polls, because the setting can change."""
+        began_ns = self._clock.monotonic_ns()
+        while self._clock.monotonic_ns() - began_ns < self._window_ms() * NS_PER_MS:
+            await self._clock.sleep_ms(POLL_MS)
+
+    def _window_ms(self) -> int:
+        return 1_000 * (self._catalogue.settings.leader_locality_s or LEADER_LOCALITY_S_DEFAULT) // WINDOWS
+
+    async def _review(self, counts: Traffic) -> None:
+        by_group: dict[int, Counter[int]] = defaultdict(Counter)
+        async for (group, node), requests in paced(self._clock, counts.items()):
+            by_group[group][self._catalogue.host_of(node)] += requests
+        following: list[_Move] = []
+        shed: list[_Move] = []
+        busy = 0
+        async for group, by_host in paced(self._clock, by_group.items()):
+            goals = self._goals_if_movable(group)
+            if goals is None or by_host.total() < REQUESTS_MIN:
+                continue
+            busy += 1
+            if move := self._follow(group, goals, by_host):
+                following.append(move)
+            elif self._cpu.is_overloaded and (move := self._with_home(group, goals, None, by_host)):
+                shed.append(move)
+        for move in await self._apply(following, MOVES_PER_WINDOW, "their clients are in another rack"):
+            self._trends.on_moved(move.group)
+        if busy > 1:  # a lone partition would only take the overload with it
+            limit = min(max(1, busy // SHED_FRACTION), MOVES_PER_WINDOW)
+            await self._apply(shed, limit, "this node has no CPU to spare")
+
+    def _goals_if_movable(self, group: int) -> LeaderGoals | None:
+        assignment = self._catalogue.assignment(group)
+        if assignment is None or assignment.requested or not self._leads(group):
+            return None
+        return self._catalogue.leader_goals(group)
+
+    def _follow(self, group: int, goals: LeaderGoals, by_host: Counter[int]) -> _Move | None:
+        by_rack: Counter[str] = Counter()
+        for host, requests in by_host.items():
+            by_rack[self._catalogue.rack_of(host)] += requests
+        rack = dominant_rack(by_rack)
+        if not rack or rack == self._catalogue.rack_of(self._node_id):
+            return None
+        nearby = [each for each in goals.voters if each.rack == rack and self._is_healthy(each.node_id)]
+        if not nearby or not self._trends.observe(group, rack):
+            return None
+        busiest = max(nearby, key=lambda each: by_host[each.host_id])
+        return self._with_home(group, goals, busiest, by_host)
+
+    def _with_home(self, group: int, goals: LeaderGoals, home: Node | None, by_host: Counter[int]) -> _Move | None:
+        """Return the move to another home, or None if the leader would be the same, as for a pinned partition."""
+        before = choose_leader(goals, self._is_healthy, self._node_id)
+        after = choose_leader(replace(goals, home=home), self._is_healthy, self._node_id)
+        if after in (before, self._node_id):
+            return None
+        return _Move(group, home.host_id if home is not None else 0, after, by_host.total())
+
+    async def _apply(self, moves: list[_Move], limit: int, why: str) -> list[_Move]:
+        """Record the busiest moves to nodes that can take them, and return those."""
+        leaders = sorted({each.leader for each in moves})
+        with_spare = [node for node in leaders if await self._cpu.has_spare(node)]
+        possible = [each for each in moves if each.leader in with_spare]
+        chosen = sorted(possible, key=lambda each: each.requests, reverse=True)[:limit]
+        if not chosen:
+            return []
+        try:
+            await self._submit(SetHomes([[each.group, each.home] for each in chosen], self._clock.wall_ms()))
+        except PlaitError:  # the next window tries again
+            return []
+        _logger.info("moving leaderships", partitions=len(chosen), why=why)
+        return chosen

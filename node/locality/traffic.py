@@ -1,0 +1,13 @@
+"""Where the requests for this node's partitions entered the cluster."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+
+Traffic = defaultdict[tuple[int, int], int]
+"""Requests that carry or settle messages, by Raft group and entry node.
+
+It is a plain dictionary, so that counting costs a request no call.
+"""
+BYTES_PER_REQUEST = 16 * 1024
+"""A publish counts as one more request for each time this size."""

@@ -1,0 +1,64 @@
+"""Decides when a partition's traffic has entered in another rack for long enough to follow it.
+
+Time passes in windows of equal length. Three rules keep a leadership from flapping: the rack needs a clear
+majority of the traffic, it needs that in consecutive windows, and each move multiplies the number of windows that
+this node waits before it gives the same partition away again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from msgspec import Struct
+
+MAJORITY_PERCENT = 75
+"""Well above two thirds, so that a partition with publishers in one rack and consumers in another stays."""
+REQUESTS_MIN = 5
+"""Per window. Less traffic is not worth the pause of a move."""
+WINDOWS = 2
+"""Consecutive windows before a partition's first move."""
+BACKOFF_FACTOR = 4
+WINDOWS_MAX = 128
+MEMORY_WINDOWS = 720
+"""After this many windows without traffic in another rack, a partition's earlier moves no longer count."""
+
+
+class _Trend(Struct):
+    rack: str = ""
+    first_window: int = 0
+    last_window: int = 0
+    windows_needed: int = WINDOWS
+
+
+def dominant_rack(requests: Mapping[str, int]) -> str:
+    """Return the rack where most of one window's requests entered, or "" if there is none."""
+    total = sum(requests.values())
+    for rack, count in requests.items():
+        if count >= REQUESTS_MIN and 100 * count >= MAJORITY_PERCENT * total:
+            return rack
+    return ""
+
+
+class Trends:
+    def __init__(self) -> None:
+        self._window = 0
+        self._by_group: dict[int, _Trend] = {}
+
+    def next_window(self) -> None:
+        self._window += 1
+        oldest = self._window - MEMORY_WINDOWS
+        self._by_group = {group: each for group, each in self._by_group.items() if each.last_window > oldest}
+
+    def observe(self, group: int, rack: str) -> bool:
+        """Record that another rack dominated this window. Return whether the partition should move there."""
+        trend = self._by_group.setdefault(group, _Trend())
+        if trend.rack != rack or trend.last_window != self._window - 1:
+            trend.rack = rack
+            trend.first_window = self._window
+        trend.last_window = self._window
+        return trend.last_window - trend.first_window + 1 >= trend.windows_needed
+
+    def on_moved(self, group: int) -> None:
+        trend = self._by_group[group]
+        trend.rack = ""
+        trend.windows_needed = min(BACKOFF_FACTOR * trend.windows_needed, WINDOWS_MAX)
