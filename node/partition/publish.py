@@ -524,6 +524,9 @@ class PublishHandler:
         return zero_ttl_indexes(attributes, self.log_time_ms)
 
     def _propose_appends(self, publish: Publish, appends: AppendRequest, now_ns: int) -> None:
+        if appends.after and not self.stream_ids.is_next(appends):
+            self.on_failed(publish, behind_refused_error(), now_ns)
+            return
         stamp = self.stream_ids.stamp_appends(appends, self.proposed_next, self.log_time_ms)
         if not stamp.runs:
             publish.promise.resolve(Published(self._partition, -1, self.log_time_ms, 0, False))

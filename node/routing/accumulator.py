@@ -1,7 +1,9 @@
 """Collect single messages into record batches, with one accumulator per partition for all of a node's clients.
 
-An accumulator sends one batch at the end of the turn and collects the next while that one commits. With one batch
-in flight, a refused batch can be split and resent without reordering. The forwarder handles leader changes.
+An accumulator sends a batch at the end of the turn, and further ones while that commits (pipelining.py). Each
+names the batch before it, and the leader refuses it unless it has accepted that one. After a refusal, batches
+go one at a time, so that the refused one can be split and resent without reordering. The forwarder handles leader
+changes.
 
 A message with flow control waits through any overload or outage. Others fail after PUBLISH_WAIT_MS, or at once if
 the cause will last, so that their clients get a response.
@@ -14,6 +16,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Protocol
 
+from msgspec import Struct
+
 from cluster.catalogue.cluster_settings import limits_of
 from cluster.catalogue.machine import Catalogue
 from cluster.catalogue.topics import Topic
@@ -23,6 +27,7 @@ from node.partition.mailbox import Published
 from node.partition.publish import PUBLISH_WAIT_MS, BatchKind
 from node.raft_groups.final_answers import LASTING_REASONS
 from node.routing.drop_counter import DropCounter
+from node.routing.pipelining import BATCH_BYTES, BATCH_RECORDS, next_batch_ns
 from node.routing.publish_forwarder import (
     FlowControl,
     PendingPublish,
@@ -38,9 +43,6 @@ from replication.runtime.actor import Actor
 from replication.runtime.environment import NS_PER_MS
 from replication.runtime.promise import Promise
 
-BATCH_RECORDS = 1_000
-BATCH_BYTES = 2 << 20
-"""Maximum size of a batch. A larger message is sent alone."""
 RECORD_OVERHEAD_BYTES = 16
 """An estimate of what a record adds to its key, value and headers."""
 WAITING_BYTES_MAX = 64 << 20
@@ -87,6 +89,15 @@ class SharedBatch(Protocol):
     def on_stored(self, accumulator: Accumulator) -> bool: ...
 
 
+class _Sent(Struct, eq=False):
+    """A batch in flight, or one that was refused and waits for the results of those behind it."""
+
+    pending: PendingPublish
+    messages: list[WaitingMessage]
+    shared: SharedBatch | None = None
+    """A fanout's batch has no `messages` until it is refused or stalls."""
+
+
 class Accumulator(Actor):
     def __init__(self, owner: Accumulators, topic: Topic, partition: int) -> None:
         super().__init__(owner.forwarder.host, f"accumulator/{topic.name}/{partition}")
@@ -103,8 +114,11 @@ class Accumulator(Actor):
         self._waiting_bytes = 0
         self._parts: list[list[WaitingMessage]] = []  # the parts of a refused batch; the last is sent next
         self._rejection: PlaitError | None = None  # set while the next part is sent only to be dead-lettered
-        self._in_flight: PendingPublish | None = None
-        self._busy = False
+        self._sent: list[_Sent] = []
+        self._may_pipeline = False  # under the partition's limits
+        self._has_failed = False  # until a batch that was sent alone is stored
+        self._retry_ns = 0
+        self._busy = False  # whether messages wait, and `handle` is therefore going to run
         self._sent_ns = 0  # when the last batch was sent; stands in for the arrival time of later messages
 
     def put(self, message: WaitingMessage) -> None:
@@ -130,38 +144,57 @@ class Accumulator(Actor):
         """Send a fanout's batch as it is. If it must wait or is refused, go on with copies of its messages."""
         if self._version != self._owner.catalogue.version:
             self._update_limits()
-        if self._busy or shared.header.count > self._records_max or len(shared.batch) > self._bytes_max:
+        is_too_large = shared.header.count > self._records_max or len(shared.batch) > self._bytes_max
+        if self._busy or self._sent or is_too_large:
             for message in shared.copies_for(self):
                 self.put(message)
             return
-        self._busy, self._sent_ns = True, shared.sent_ns
-        pending = self._send(
-            shared.batch, shared.header, lambda error: self._on_stall(shared.copies_for(self), error)
-        )
-        pending.promise.then(partial(self._on_shared_result, shared, not pending.wait_ms))
-
-    def _on_shared_result(self, shared: SharedBatch, probed: bool, sent: Promise[Published]) -> None:
-        is_stored = sent.error is None and shared.on_stored(self)
-        self._on_result([] if is_stored else shared.copies_for(self), probed, sent)
+        self._sent_ns = shared.sent_ns
+        self._send(shared.batch, shared.header, [], shared)
 
     def handle(self, _: list[Any]) -> None:
-        """Send the next batch."""
+        """Send the next batch, if it is due."""
+        if not (self._parts or self._waiting):
+            self._busy = False
+            return
         if self._version != self._owner.catalogue.version:
             self._update_limits()
+        due_ns = self._next_in_pipeline_ns() if self._sent else self._retry_ns
+        if due_ns is None:
+            return  # until a result arrives
+        now_ns = self.host.clock.monotonic_ns()
+        if now_ns < due_ns:
+            self.host.alarm(due_ns, self, None)
+            return
         messages = self._parts.pop() if self._parts else self._take()
-        self._sent_ns = self.host.clock.monotonic_ns()
+        self._sent_ns = now_ns
+        if self._parts or self._waiting:
+            self.post(None, always=True)
+        else:
+            self._busy = False
         batch = build_batch(messages, self.host.clock.wall_ms())
-        pending = self._send(batch, read_header(batch), partial(self._on_stall, messages))
-        pending.promise.then(partial(self._on_result, messages, not pending.wait_ms))
+        self._send(batch, read_header(batch), messages)
 
-    def _send(self, batch: bytes, header: BatchHeader, on_stall: Callable[[PlaitError], None]) -> PendingPublish:
+    def _next_in_pipeline_ns(self) -> int | None:
+        if self._has_failed or not self._may_pipeline:
+            return None
+        size_bytes = sum([each.pending.size_bytes for each in self._sent])
+        return next_batch_ns(len(self._sent), size_bytes, self._sent[-1].pending.arrived_ns)
+
+    def _send(
+        self, batch: bytes, header: BatchHeader, messages: list[WaitingMessage], shared: SharedBatch | None = None
+    ) -> None:
         # A batch must not wait for room in a blocking queue that has room for a part of it.
         wait_ms = 0 if header.count > 1 and self._blocks else PUBLISH_WAIT_MS
         pending = PendingPublish(batch, len(batch), header, f"accumulator/{self._group}", self._sent_ns, wait_ms)
         pending.kind = BatchKind.DIVISIBLE if self._rejection is None else BatchKind.REJECTED
-        self._in_flight, pending.on_stall = pending, on_stall
+        if self._sent:
+            pending.after = self._sent[-1].pending
+        sent = _Sent(pending, messages, shared)
+        self._sent.append(sent)
+        pending.on_stall = partial(self._on_stall, sent)
         self._owner.forwarder.send(self._group, self._partition_name, pending)
-        return pending
+        pending.promise.then(partial(self._on_result, sent))
 
     def _update_limits(self) -> None:
         """Keep batches within the native limits, since admission would let a larger batch overshoot them."""
@@ -173,6 +206,8 @@ class Accumulator(Actor):
         self._records_max = _least(BATCH_RECORDS, limits.backlog_records, limits.records_per_s)
         self._bytes_max = _least(self._owner.batch_bytes, limits.backlog_bytes, limits.bytes_per_s)
         self._blocks = limits.overflow == "block"
+        # Batches that queue at the leader would keep this node's clients from taking turns.
+        self._may_pipeline = not (self._blocks or limits.records_per_s or limits.bytes_per_s)
         self._dead_letters_rejected = length is not None and length.dead_letters_rejected
 
     def _take(self) -> list[WaitingMessage]:
@@ -202,26 +237,57 @@ class Accumulator(Actor):
         self._waiting_bytes -= message.size_bytes
         return message
 
-    def _on_result(self, messages: list[WaitingMessage], probed: bool, sent: Promise[Published]) -> None:
-        error, delay_ns = sent.error, 0
-        rejection, self._rejection, self._in_flight = self._rejection, None, None
-        if error is None and rejection is not None:
-            _reject(messages, rejection)
-        elif error is None:
-            for message in messages:
+    def _on_result(self, sent: _Sent, result: Promise[Published]) -> None:
+        error = result.error
+        sent.pending.on_stall = None  # or the batch would be freed only by the garbage collector
+        if sent.shared is not None and not (error is None and sent.shared.on_stored(self)):
+            sent.messages = sent.shared.copies_for(self)
+        if error is None and self._rejection is None:
+            self._sent.remove(sent)
+            if not (self._sent or self._parts):
+                self._has_failed = False
+            for message in sent.messages:
                 message.resolve(1)
-        elif isinstance(error, NotFound):
-            for message in messages:
+        else:
+            self._has_failed = True
+            self._end_unless_refused(sent, error)
+        if self._has_failed:
+            self._take_back_refused()
+        if self._parts or self._waiting:
+            self._busy = True
+            self.post(None, always=True)
+        else:
+            self._busy = False
+
+    def _end_unless_refused(self, sent: _Sent, error: Exception | None) -> None:
+        """Answer the messages of a batch that is not in the queue, or may not be, and that is not sent again."""
+        if isinstance(error, PlaitError) and not (error.unknown or isinstance(error, NotFound)):
+            return
+        self._sent.remove(sent)
+        final = error or self._rejection
+        assert final is not None, "the batch has failed, or was stored as dead letters"
+        self._rejection = None
+        if isinstance(final, NotFound):
+            for message in sent.messages:
                 message.resolve(0)
         else:
-            unanswered = [message for message in messages if not message.done]
-            delay_ns = self._on_refused(unanswered, probed, error, was_rejected=rejection is not None)
-        if not (self._parts or self._waiting):
-            self._busy = False
-        elif delay_ns:
-            self.host.alarm(self.host.clock.monotonic_ns() + delay_ns, self, None)
-        else:
-            self.post(None, always=True)
+            _reject(sent.messages, final)
+
+    def _take_back_refused(self) -> None:
+        """Return refused batches to the line, newest first. Only the oldest one's error says what to do."""
+        while self._sent and (error := self._sent[-1].pending.promise.error) is not None:
+            sent = self._sent.pop()
+            unanswered = [message for message in sent.messages if not message.done]
+            self._busy = True  # a client that is answered below may publish again at once
+            if self._sent:
+                self._requeue(unanswered)
+                continue
+            was_rejected = self._rejection is not None
+            self._rejection = None
+            if unanswered:
+                delay_ns = self._on_refused(unanswered, not sent.pending.wait_ms, error, was_rejected=was_rejected)
+                if self._waiting:
+                    self._retry_ns = self.host.clock.monotonic_ns() + delay_ns
 
     def _on_refused(
         self, messages: list[WaitingMessage], probed: bool, error: Exception, *, was_rejected: bool
@@ -262,12 +328,17 @@ class Accumulator(Actor):
         self._report_wait(error)
         return 0 if messages[0].done else retry_delay_ns(error)
 
-    def _on_stall(self, messages: list[WaitingMessage], error: PlaitError) -> None:
+    def _on_stall(self, sent: _Sent, error: PlaitError) -> None:
         """Respond to the clients without flow control, while a batch that may be stored waits for a leader."""
-        if self._in_flight is not None and not any(message.flow for message in messages):
-            self._in_flight.on_stall, self._in_flight.stalled_ns = None, 0  # no client waits, so let it fail
+        messages = sent.messages if sent.shared is None else sent.shared.copies_for(self)
+        if not any(message.flow for message in messages):
+            sent.pending.on_stall = None  # no client waits, so let it fail
+            sent.pending.stalled_ns = 0
             return
         unsent = self._take_parts(lambda message: message.flow is None) + self._take_impatient(0)
+        for refused in self._sent:
+            if refused.pending.promise.done:
+                unsent += [message for message in refused.messages if message.flow is None]
         _reject(
             [message for message in messages if message.flow is None], unknown_outcome_error(self._partition_name)
         )

@@ -9,7 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from node.routing.accumulator import BATCH_BYTES, BATCH_RECORDS, Accumulator, WaitingMessage, build_batch
+from node.routing.accumulator import Accumulator, WaitingMessage, build_batch
+from node.routing.pipelining import BATCH_BYTES, BATCH_RECORDS
 from plait.wire.batch import read_header
 from plait.wire.errors import OutcomeUnknown, PlaitError
 from replication.runtime.actor import Actor

@@ -96,7 +96,11 @@ class PendingPublish(Struct, eq=False):
 
     def follows_refused(self) -> bool:
         error = self.after.promise.error if self.after is not None else None
-        return isinstance(error, PlaitError) and can_resend(error)
+        if not isinstance(error, PlaitError):
+            return False
+        if self.kind == BatchKind.DIVISIBLE:  # the valid messages of an invalid batch are sent again too
+            return not error.unknown
+        return can_resend(error)
 
     def wait_left_ms(self, now_ns: int) -> int:
         """Return how much longer backpressure may hold the publish back before it is rejected."""

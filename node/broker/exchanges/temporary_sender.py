@@ -11,14 +11,13 @@ from msgspec import msgpack
 from node.broker.exchanges.temporary_queues import CHANNEL, TemporaryQueues, node_of_queue
 from node.broker.service import BrokerContext, BrokerService
 from node.routing.accumulator import (
-    BATCH_BYTES,
-    BATCH_RECORDS,
     WAITING_BYTES_MAX,
     WAITING_MESSAGE_BYTES,
     Accumulators,
     WaitingMessage,
     too_many_waiting_error,
 )
+from node.routing.pipelining import BATCH_BYTES, BATCH_RECORDS
 from plait.wire.errors import PlaitError
 
 RETRY_MS = 100

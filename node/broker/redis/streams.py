@@ -77,7 +77,12 @@ class Streams(BrokerService):
         self.coroutines = Coroutines(forwarder.host, "redis command", context.tasks)
         """Runs the gateway's commands on streams."""
         self._appenders = StreamAppenders(
-            forwarder.host, context.tasks, context.rpc, forwarder.incarnation, context.limits.max_batch_bytes
+            forwarder.host,
+            context.tasks,
+            context.rpc,
+            self._catalogue,
+            forwarder.incarnation,
+            context.limits.max_batch_bytes,
         )
 
     def call(self, name: str, request: Rpc[T]) -> Promise[T]:

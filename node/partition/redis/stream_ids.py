@@ -28,6 +28,8 @@ class AppendRequest(Struct):
     appends: Sequence[Append]
     stamp: Stamp | None = None
     """Set once the IDs are assigned."""
+    after: int = 0
+    """The number of the node's request that must be stored just before this one, or 0."""
 
     def batch(self, timestamp_ms: int) -> bytes:
         """Encode the appends as a record batch, without those that the stamp skips."""
@@ -76,6 +78,13 @@ class IdAssigner:
         self._proposed.append((end + count, stamp))
         return stamp
 
+    def is_next(self, pipelined: AppendRequest) -> bool:
+        """Return whether the node's latest request that is stored or proposed is the one that `after` names."""
+        incarnation, _ = pipelined.request
+        stamps = [*self._state.stream.recent_requests(incarnation), *(stamp for _, stamp in self._proposed)]
+        numbers = [each.request[1] for each in stamps if each.request and each.request[0] == incarnation]
+        return max(numbers, default=0) == pipelined.after
+
     def stamp_appends(self, request: AppendRequest, end: int, log_time_ms: int) -> Stamp:
         """Assign or check the ID of each append. The stamp has no runs if all of them are skipped."""
         last_id, now_id, stored = self.last_id(end, log_time_ms), log_time_ms << SEQUENCE_BITS, 0
@@ -105,7 +114,8 @@ class IdAssigner:
                 if trims and trims[-1][1] == append.trim:
                     trims.pop()  # the later trim removes the same entries, and more
                 trims.append((stored, append.trim))
-        request.stamp = stamp = Stamp(runs, request.request, skipped, trims, tokens)
+        identity = (*request.request, request.after) if request.after else request.request
+        request.stamp = stamp = Stamp(runs, identity, skipped, trims, tokens)
         if stored:
             self._proposed.append((end + stored, stamp))
         return stamp

@@ -77,7 +77,10 @@ class Stamp(NamedTuple):
     runs: Sequence[Sequence[int]]
     """(first ID, count) of each run of records with consecutive IDs."""
     request: Sequence[int] = ()
-    """(incarnation, number) of the node's request that carried the appends, to recognize a retry."""
+    """(incarnation, number) of the node's request that carried the appends, to recognize a retry.
+
+    A pipelined request adds the number of the one before it.
+    """
     skipped: Sequence[Sequence[int]] = ()
     """(position in the request, outcome) of each append that stored no record."""
     trims: Sequence[tuple[int, Trim]] = ()

@@ -1,8 +1,7 @@
-"""Collects the stream appends of all of a node's clients into one request at a time per stream.
+"""Collects the stream appends of all of a node's clients into requests, and pipelines those (pipelining.py).
 
-With one request in flight, a retry after a leader change cannot reorder entries, and the partition needs to
-remember only each node's last outcomes to answer it. An overloaded stream gets the request again, for up
-to PUBLISH_WAIT_MS.
+The leader stores a pipelined request only directly after the one before it, so no retry can reorder entries. After
+a refusal, requests go one at a time. An overloaded stream gets the oldest again, for up to PUBLISH_WAIT_MS.
 """
 
 from __future__ import annotations
@@ -13,20 +12,21 @@ from itertools import count
 from typing import Any
 
 import structlog
+from msgspec import Struct
 
+from cluster.catalogue.machine import Catalogue
 from node.partition.publish import PUBLISH_WAIT_MS
 from node.records.redis.stream_ids import Append
 from node.routing.accumulator import (
-    BATCH_BYTES,
-    BATCH_RECORDS,
     RECORD_OVERHEAD_BYTES,
     RETRY_MS,
     WAITING_BYTES_MAX,
     WAITING_MESSAGE_BYTES,
 )
+from node.routing.pipelining import BATCH_BYTES, BATCH_RECORDS, next_batch_ns
 from node.routing.publish_forwarder import retry_delay_ns
 from node.routing.rpc_client import RpcClient
-from node.rpc.redis.streams import AppendRpc
+from node.rpc.redis.streams import AppendRpc, PipelinedAppendRpc
 from plait.wire.errors import Overloaded
 from replication.runtime.actor import Actor, Host
 from replication.runtime.environment import NS_PER_MS, Tasks
@@ -40,79 +40,144 @@ _Waiting = tuple[Append, int, OnAdded]
 """An append with its size in bytes."""
 
 
-class StreamAppenders(Actor):
-    """Sends each stream's waiting appends at the end of the turn, or once its previous request has ended."""
+class _Sent(Struct):
+    request: AppendRpc
+    taken: list[_Waiting]
+    size_bytes: int
+    sent_ns: int
+    attempt: Promise[list[int]] | None
+    """None during the delay before a retry."""
 
-    def __init__(self, host: Host, tasks: Tasks, rpc: RpcClient, incarnation: int, max_batch_bytes: int) -> None:
-        super().__init__(host, "stream-appenders")
-        self._tasks = tasks
-        self._rpc = rpc
-        self._incarnation = incarnation
-        self._batch_bytes = min(BATCH_BYTES, max_batch_bytes)
-        self._next_number: Callable[[], int] = count(1).__next__
-        self._waiting: dict[int, deque[_Waiting]] = {}  # by Raft group, while it has unfinished appends
-        self._waiting_bytes: dict[int, int] = {}
-        self._failing: set[int] = set()  # the groups whose last request failed
+
+class StreamAppenders:
+    """This node's appenders, by Raft group. An appender exists while it has unfinished appends."""
+
+    def __init__(
+        self,
+        host: Host,
+        tasks: Tasks,
+        rpc: RpcClient,
+        catalogue: Catalogue,
+        incarnation: int,
+        max_batch_bytes: int,
+    ) -> None:
+        self.host = host
+        self.tasks = tasks
+        self.rpc = rpc
+        self.catalogue = catalogue
+        self.incarnation = incarnation
+        self.batch_bytes = min(BATCH_BYTES, max_batch_bytes)
+        self.next_number: Callable[[], int] = count(1).__next__
+        self.by_group: dict[int, _Appender] = {}
 
     def add(self, group: int, append: Append, size_bytes: int, on_added: OnAdded) -> None:
         """Queue a valid append, or raise Overloaded."""
-        waiting = self._waiting.get(group)
-        if waiting is None:
-            waiting = self._waiting[group] = deque()
-            self._waiting_bytes[group] = 0
-            self.post(group, always=True)
+        appender = self.by_group.get(group)
+        if appender is None:
+            appender = self.by_group[group] = _Appender(self, group)
         # Each connection limits what it has waiting, but closed ones must not pile up behind a failing stream.
-        if group in self._failing:
-            waiting_bytes = self._waiting_bytes[group] + len(waiting) * WAITING_MESSAGE_BYTES
+        if appender.is_failing:
+            waiting_bytes = appender.waiting_bytes + len(appender.waiting) * WAITING_MESSAGE_BYTES
             if waiting_bytes > WAITING_BYTES_MAX:
                 cause = "too many entries are waiting for the stream; the entry was not stored; try again"
                 raise Overloaded(cause, reason="producer_queue", retry_after_ms=RETRY_MS)
-        waiting.append((append, size_bytes, on_added))
-        self._waiting_bytes[group] += size_bytes
+        if not appender.waiting:
+            appender.post(None, always=True)
+        appender.waiting.append((append, size_bytes, on_added))
+        appender.waiting_bytes += size_bytes
 
-    def handle(self, messages: list[Any]) -> None:
-        for group in messages:
-            waiting, size_bytes = self._waiting[group], 0
-            taken: list[_Waiting] = []
-            while waiting and len(taken) < BATCH_RECORDS:
-                size_bytes += waiting[0][1] + RECORD_OVERHEAD_BYTES
-                if taken and size_bytes > self._batch_bytes:
-                    break
-                self._waiting_bytes[group] -= waiting[0][1]
-                taken.append(waiting.popleft())
-            request = AppendRpc(self._incarnation, self._next_number(), [each[0] for each in taken])
-            self._send(group, request, taken, self.host.clock.monotonic_ns() + PUBLISH_WAIT_MS * NS_PER_MS)
 
-    def _send(self, group: int, request: AppendRpc, taken: list[_Waiting], until_ns: int) -> None:
-        clock = self.host.clock
+class _Appender(Actor):
+    def __init__(self, owner: StreamAppenders, group: int) -> None:
+        super().__init__(owner.host, "stream-appender")
+        self._owner = owner
+        self._group = group
+        self.waiting: deque[_Waiting] = deque()
+        self.waiting_bytes = 0
+        self.is_failing = False
+        """Whether the last request failed."""
+        self._sent: list[_Sent] = []
+        self._is_resending = False
 
-        async def resend(error: Overloaded) -> None:
-            await clock.sleep_until(clock.monotonic_ns() + retry_delay_ns(error))
-            self._send(group, request, taken, until_ns)
+    def handle(self, _: list[Any]) -> None:
+        """Send the next request, if it is due."""
+        if not self.waiting:
+            return
+        now_ns = self.host.clock.monotonic_ns()
+        due_ns = self._next_in_pipeline_ns() if self._sent else now_ns
+        if due_ns is None:
+            return  # until a result arrives
+        if now_ns < due_ns:
+            self.host.alarm(due_ns, self, None)
+            return
+        self._send_next(now_ns)
+        if self.waiting:
+            self.post(None, always=True)
 
-        def on_done(done: Promise[list[int]]) -> None:
-            if isinstance(done.error, Overloaded) and clock.monotonic_ns() < until_ns:
-                self._tasks.spawn("stream append retry", resend, done.error)
-            else:
-                self._on_result(group, taken, done)
+    def _next_in_pipeline_ns(self) -> int | None:
+        if self.is_failing or self._is_resending or self._owner.catalogue.features < PipelinedAppendRpc.SINCE:
+            return None
+        size_bytes = sum([each.size_bytes for each in self._sent])
+        return next_batch_ns(len(self._sent), size_bytes, self._sent[-1].sent_ns)
 
-        self._rpc.call(group, request).then(on_done)
+    def _send_next(self, now_ns: int) -> None:
+        owner = self._owner
+        taken: list[_Waiting] = []
+        size_bytes = 0
+        while self.waiting and len(taken) < BATCH_RECORDS:
+            _, append_bytes, _ = self.waiting[0]
+            if taken and size_bytes + append_bytes + RECORD_OVERHEAD_BYTES > owner.batch_bytes:
+                break
+            size_bytes += append_bytes + RECORD_OVERHEAD_BYTES
+            self.waiting_bytes -= append_bytes
+            taken.append(self.waiting.popleft())
+        alone = AppendRpc(owner.incarnation, owner.next_number(), [append for append, _, _ in taken])
+        request = alone
+        if self._sent:
+            after = self._sent[-1].request.number
+            request = PipelinedAppendRpc(alone.incarnation, alone.number, alone.appends, after)
+        attempt = owner.rpc.call(self._group, request)
+        self._sent.append(_Sent(alone, taken, size_bytes, now_ns, attempt))
+        attempt.then(self._on_result)
 
-    def _on_result(self, group: int, taken: list[_Waiting], done: Promise[list[int]]) -> None:
-        outcomes: Sequence[int | Exception]
-        if done.error is None:
-            self._failing.discard(group)
-            outcomes = done.result()
-        else:
-            self._failing.add(group)
-            outcomes = [done.error] * len(taken)
+    def _on_result(self, _: Promise[list[int]]) -> None:
+        """Take the results that are next in order."""
+        while self._sent and (attempt := self._sent[0].attempt) is not None and attempt.done:
+            oldest = self._sent[0]
+            delay_ns = None if attempt.value else self._resend_delay_ns(oldest, attempt.error)
+            if delay_ns is not None:
+                oldest.attempt = None
+                self._is_resending = True
+                self._owner.tasks.spawn("stream append retry", self._resend, oldest, delay_ns)
+                return
+            del self._sent[0]
+            self._answer(oldest.taken, attempt)
+        if not self._sent:
+            self._is_resending = False
+        if self.waiting:
+            self.post(None, always=True)
+        elif not self._sent:
+            del self._owner.by_group[self._group]
+
+    def _resend_delay_ns(self, sent: _Sent, error: Exception | None) -> int | None:
+        """Return None if a request without outcomes has failed for good."""
+        if error is None:  # it could not be pipelined
+            return 0
+        waited_ms = (self.host.clock.monotonic_ns() - sent.sent_ns) // NS_PER_MS
+        if isinstance(error, Overloaded) and waited_ms < PUBLISH_WAIT_MS:
+            return retry_delay_ns(error)
+        return None
+
+    async def _resend(self, oldest: _Sent, delay_ns: int) -> None:
+        await self.host.clock.sleep_until(self.host.clock.monotonic_ns() + delay_ns)
+        oldest.attempt = self._owner.rpc.call(self._group, oldest.request)
+        oldest.attempt.then(self._on_result)
+
+    def _answer(self, taken: list[_Waiting], done: Promise[list[int]]) -> None:
+        self.is_failing = done.error is not None
+        outcomes: Sequence[int | Exception] = done.result() if done.error is None else [done.error] * len(taken)
         for (_, _, on_added), outcome in zip(taken, outcomes, strict=True):
             try:
                 on_added(outcome)
             except Exception as error:  # one failing callback must not block the others
                 _logger.error("answer failed", exc_info=error)
-        if self._waiting[group]:
-            self.post(group, always=True)
-        else:
-            del self._waiting[group], self._waiting_bytes[group]
-            self._failing.discard(group)

@@ -27,7 +27,7 @@ from node.state.commands.redis import stream_references, streams
 from node.state.compaction import GAPS_MAX
 from node.state.redis.stream_idempotence import IdempotenceInfo
 from plait.wire.batch import read_header
-from plait.wire.errors import LimitReached, OutcomeUnknown, PlaitError
+from plait.wire.errors import LimitReached, OutcomeUnknown, Overloaded, PlaitError
 from replication.runtime.coroutines import move_to_task
 from replication.runtime.promise import Promise
 
@@ -84,19 +84,22 @@ class AppendRpc(PartitionRpc[list[int]]):
 
     @classmethod
     def decode_request(cls, fields: list[Any], payload: memoryview) -> Self:
-        incarnation, number, rows = cbor2.loads(bytes(payload))
+        incarnation, number, rows, *after = cbor2.loads(bytes(payload))
         appends = [Append(*row) for row in rows]
-        return cls(incarnation, number, [a._replace(trim=Trim(*a.trim)) if a.trim else a for a in appends])
+        return cls(incarnation, number, [a._replace(trim=Trim(*a.trim)) if a.trim else a for a in appends], *after)
 
     def serve(self, partition: Partition, promise: Promise[list[int]]) -> None:
         if partition.failure is not None:
             promise.reject(partition.refusal())
             return
         request = self.incarnation, self.number
-        last, in_flight = partition.state.stream.last_request(self.incarnation), partition.publishes.appends
-        if last is not None and tuple(last.request) == request:
-            promise.resolve(last.outcomes())
-        elif last is not None and tuple(last.request) > request:
+        in_flight = partition.publishes.appends
+        recent = partition.state.stream.recent_requests(self.incarnation)
+        for stored in recent:
+            if tuple(stored.request) == request:
+                promise.resolve(stored.outcomes())
+                return
+        if recent and tuple(recent[-1].request) > request:
             promise.reject(OutcomeUnknown("the append was retried after a later one", forgotten=True))
         elif request in in_flight:
             in_flight[request].then(promise.complete_from)
@@ -108,12 +111,15 @@ class AppendRpc(PartitionRpc[list[int]]):
             self._publish(partition, outcomes)
 
     def _publish(self, partition: Partition, outcomes: Promise[list[int]]) -> None:
-        request = AppendRequest((self.incarnation, self.number), self.appends)
+        after = self.after if isinstance(self, PipelinedAppendRpc) else 0
+        request = AppendRequest((self.incarnation, self.number), self.appends, after=after)
         batch = request.batch(partition.wall_ms())
         publish = Publish(batch, read_header(batch), f"stream/{self.incarnation}", appends=request)
 
         def respond(done: Promise[Any]) -> None:
-            if done.error is not None:
+            if after and isinstance(done.error, Overloaded):
+                outcomes.resolve([])
+            elif done.error is not None:
                 outcomes.reject(done.error)
             else:
                 assert request.stamp is not None, "an accepted publish has IDs"
@@ -133,6 +139,17 @@ class AppendRpc(PartitionRpc[list[int]]):
 
         publish.promise.then(on_published)
         post_to(partition, publish, publish.promise)
+
+
+@rpc(243, CBOR, since=9, wait_ms=PUBLISH_WAIT_MS, traffic=True)
+class PipelinedAppendRpc(AppendRpc):
+    """Like AppendRpc, while the node's request `after` is in flight.
+
+    It returns no outcomes if it cannot directly follow that one. After a lost response, an error would count as an
+    unknown outcome.
+    """
+
+    after: int
 
 
 @rpc(216, CBOR, since=6, read_only=True, traffic=True)

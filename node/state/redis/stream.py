@@ -22,6 +22,8 @@ from replication.storage.ranges import count_within
 
 BLOCK_ENTRIES = 100
 """An approximate trim stops at a multiple of this offset, like Redis with its default node size."""
+REQUESTS_KEPT = 16
+"""The append requests per node whose outcomes a stream remembers. Replicas must agree on it."""
 _NO_TOKENS = Idempotence().dump()
 
 
@@ -33,8 +35,8 @@ class StreamMarks(Struct):
     max_deleted_id: int = 0
     added_surplus: int = 0
     """The number of entries ever added, as set by a client, minus the next offset."""
-    requests: dict[int, Stamp] = field(default_factory=dict)
-    """By node, the outcomes of its last stored request. A node has one request in flight per stream."""
+    requests: dict[int, list[Stamp]] = field(default_factory=dict)
+    """By node, the outcomes of the stored requests that it may still retry, oldest first."""
     _idempotence: Idempotence | None = None
 
     @property
@@ -48,7 +50,7 @@ class StreamMarks(Struct):
         tokens = _NO_TOKENS if self._idempotence is None else self._idempotence.dump()
         if self.last_id is None and not self.max_deleted_id and tokens == _NO_TOKENS:
             return []
-        requests = [self.requests[node].encode() for node in sorted(self.requests)]
+        requests = [stamp.encode() for node in sorted(self.requests) for stamp in self.requests[node]]
         return [self.last_id, self.max_deleted_id, self.added_surplus, requests, tokens]
 
     @classmethod
@@ -56,8 +58,9 @@ class StreamMarks(Struct):
         if not snapshot:
             return cls()
         last_id, max_deleted_id, added_surplus, requests, tokens = snapshot
-        by_node = {stamp.request[0] >> NODE_BITS: stamp for stamp in map(Stamp.decode, requests)}
-        marks = cls(last_id, max_deleted_id, added_surplus, by_node)
+        marks = cls(last_id, max_deleted_id, added_surplus)
+        for stamp in map(Stamp.decode, requests):
+            marks.requests.setdefault(stamp.request[0] >> NODE_BITS, []).append(stamp)
         marks.idempotence.load(tokens)
         return marks
 
@@ -129,16 +132,19 @@ class StreamState:
     def count(self, first: int, end: int) -> int:
         return count_within(self.live(first, end), first, end - 1)
 
-    def last_request(self, incarnation: int) -> Stamp | None:
-        """Return the last stored request of the node that has or had this incarnation."""
-        return self._log.stream_marks.requests.get(incarnation >> NODE_BITS)
+    def recent_requests(self, incarnation: int) -> Sequence[Stamp]:
+        """Return the last stored requests of the node that has or had this incarnation, oldest first."""
+        return self._log.stream_marks.requests.get(incarnation >> NODE_BITS, ())
 
     def add(self, stamp: Stamp, base_offset: int) -> None:
         """Apply the stamp of the batch that was just stored at `base_offset`."""
         marks = self._log.stream_marks
         marks.last_id = stamp.last_id
         if stamp.request:
-            marks.requests[stamp.request[0] >> NODE_BITS] = Stamp(stamp.runs, stamp.request, stamp.skipped)
+            incarnation, number, *after = stamp.request
+            earlier = self.recent_requests(incarnation) if after else ()
+            outcomes = Stamp(stamp.runs, [incarnation, number], stamp.skipped)
+            marks.requests[incarnation >> NODE_BITS] = [*earlier, outcomes][-REQUESTS_KEPT:]
         for producer, token, entry_id in stamp.tokens:
             marks.idempotence.record(producer, token, entry_id, self._log.log_time_ms)
         for records, trim in stamp.trims:

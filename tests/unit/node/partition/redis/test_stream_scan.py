@@ -77,7 +77,7 @@ class Stream:
                     assert append.id in (None, outcome)
                     before = [*before, outcome][-append.trim.max_length if append.trim else 0 :]
             self.model = {each: self.model[each] for each in before}
-            assert self.state.stream.last_request(NODE).outcomes() == outcomes
+            assert self.state.stream.recent_requests(NODE)[-1].outcomes() == outcomes
 
     def command(self, *command):
         payload = encode_commands(self.now_ms, [command])
