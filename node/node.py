@@ -83,7 +83,7 @@ from node.routing.publish_forwarder import PublishForwarder
 from node.routing.remote_consumers import RemoteConsumers
 from node.routing.rpc_client import RpcClient
 from node.routing.rpc_server import RpcServer
-from node.rpc.partition import FindOffsetRpc, IdempotentCommandRpc, ReleaseLeasesRpc
+from node.rpc.partition import FindOffsetRpc, IdempotentCommandRpc, ReleaseLeasesRpc, ServeReadersRpc
 from node.rpc.transactions import TransactionMarkerRpc
 from node.slow_hosts.monitor import SlowHosts
 from node.state.forward_dedup import incarnation_of
@@ -608,7 +608,7 @@ class Node:
             environment.download_from_kubernetes,
             environment.objects,
         )
-        topology = Topology(context, self._announcements, self.groups)
+        topology = Topology(context, self._announcements, self.groups, self._leader_balancer.is_healthy)
         return Broker(
             context,
             forwarder,
@@ -643,6 +643,8 @@ class Node:
             ),
             submit_to_leader=lambda group, command: self.rpc.call(group, IdempotentCommandRpc(command)),
             leader_end_offset=lambda group: self.rpc.call(group, FindOffsetRpc("end")),
+            may_serve_readers=lambda group: self.rpc.call(group, ServeReadersRpc(self.node_id)),
+            is_healthy=self._leader_balancer.is_healthy,
             on_leadership=self._on_group_leadership,
             delete=lambda topic: self.metadata.submit_nowait(DeleteTopic(topic.name, topic.topic_id, 0)),
             has_pending_dead_letters=lambda topic: self._dead_letter_probe.pending_in_queue(topic.topic_id),

@@ -8,6 +8,7 @@ from gateways.kafka.errors import Code, KafkaError
 from gateways.kafka.fetch_positions import FetchPositions
 from gateways.kafka.leader_hints import HINTED, add_hint
 from gateways.kafka.limits import PACED_REQUEST_BYTES
+from gateways.kafka.read_replicas import ReadElsewhere, choose_replica
 from gateways.kafka.schemas.fetch import FETCH
 from gateways.kafka.session import Handlers, Request, Response
 from gateways.kafka.topics import Topics, check_partition
@@ -44,7 +45,7 @@ async def fetch(request: Request) -> Response:
         for wanted in _in_steps(topic.partitions):
             if is_wide:
                 await request.pacer.admit(1 + len(wanted))
-            fetches += _resolve(topics, positions, key, wanted, seen, any_replica)
+            fetches += _resolve(request, topics, positions, key, wanted, seen, any_replica)
         by_topic.append(fetches)
     await request.broker.logs.fetch_many([each for fetches in by_topic for each in fetches], options)
     for count, ((topic_id, _), each) in enumerate(seen.items(), 1):
@@ -80,6 +81,7 @@ def reads_uncommitted(body: Any) -> bool:
 
 
 def _resolve(
+    request: Request,
     topics: Topics,
     positions: FetchPositions,
     key: str | bytes,
@@ -101,6 +103,8 @@ def _resolve(
         try:
             if any_replica:
                 check_partition(topic, each.partition)
+            elif request.body.rack_id:
+                choose_replica(request, topic, fetches[-1], each.current_leader_epoch)
             else:
                 topics.check_leader(topic, each.partition, each.current_leader_epoch)
             positions.check(topic.topic_id, fetches[-1])
@@ -113,6 +117,8 @@ def _response(request: Request, wanted: PartitionFetch, aborted: tuple[()] | Non
     result = wanted.result
     if not isinstance(result, Fetched):
         assert result is not None, "fetch_many gives every partition a result"
+        if isinstance(result, ReadElsewhere):
+            return {"partition_index": wanted.partition, "preferred_read_replica": result.node_id, "records": b""}
         return {"partition_index": wanted.partition, "error_code": request.code(result), "records": b""}
     return {
         "partition_index": wanted.partition,

@@ -82,10 +82,14 @@ class Topics:
         node_id, epoch = self.leader(topic, partition)
         if node_id != self._node_id:
             raise KafkaError(Code.NOT_LEADER_OR_FOLLOWER, f"this node does not lead {topic.name}-{partition}")
-        if current_leader_epoch >= 0 and current_leader_epoch != epoch:
-            code = Code.FENCED_LEADER_EPOCH if current_leader_epoch < epoch else Code.UNKNOWN_LEADER_EPOCH
-            raise KafkaError(code, f"the leader epoch is {epoch}, not {current_leader_epoch}")
+        check_epoch(epoch, current_leader_epoch)
         return epoch
+
+
+def check_epoch(epoch: int, current_leader_epoch: int) -> None:
+    if current_leader_epoch >= 0 and current_leader_epoch != epoch:
+        code = Code.FENCED_LEADER_EPOCH if current_leader_epoch < epoch else Code.UNKNOWN_LEADER_EPOCH
+        raise KafkaError(code, f"the leader epoch is {epoch}, not {current_leader_epoch}")
 
 
 def check_partition(topic: TopicView, partition: int) -> None:

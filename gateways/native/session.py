@@ -57,6 +57,7 @@ class Session:
         "certificate_names",
         "client",
         "client_name",
+        "client_rack",
         "closed",
         "closing",
         "consumers",
@@ -99,6 +100,7 @@ class Session:
         self.hello: Hello | None = None
         """The HELLO to answer once the client has logged in."""
         self.client_name = ""
+        self.client_rack = ""
         self.established = False
         self.closing = False
         """Whether the session has stopped reading and responding."""
@@ -180,11 +182,21 @@ class Session:
         self.write_buffer.append(responses.ok(0))
 
     def suggest_other_host(self) -> None:
-        """Tell the client that this host is slow, unless a reconnect could delete one of its queues."""
+        self._suggest_move(responses.SLOW_HOST)
+
+    def suggest_nearer_host(self) -> None:
+        if address := self.nearer_address():
+            self._suggest_move(responses.NEARER_HOST, address)
+
+    def nearer_address(self) -> str:
+        return self.broker.topology.nearer_address(self.client_rack, self.client) if self.client_rack else ""
+
+    def _suggest_move(self, *fields: str) -> None:
+        """Ask the client to use another host, unless a reconnect could delete one of its queues."""
         if self._has_queues or not self.consumers.may_reattach():
             return
         if self.heartbeat_timeout_s:  # only then does the client expect a pushed OK
-            self.write_buffer.append(responses.ok(0, responses.SLOW_HOST))
+            self.write_buffer.append(responses.ok(0, *fields))
 
     def take_throttle_ms(self) -> int:
         """Return and reset the requested pause in reading."""

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TypeVar
+from zlib import crc32
 
 from msgspec import Struct
 
 from cluster.catalogue.machine import METADATA_GROUP
 from cluster.catalogue.replica_plans import ReplicaPlans
+from cluster.model.features import LEVEL_9
 from cluster.model.move_commands import RequestMove
 from cluster.placement.leader_lookup import Leader
 from cluster.placement.leaders import choose_leader
@@ -37,7 +39,13 @@ class Endpoint(Struct, frozen=True):
 class Topology(BrokerService):
     """Answers without contacting another node, except where it returns a promise (`Broker.topology`)."""
 
-    def __init__(self, context: BrokerContext, announcements: Announcements, groups: GroupRegistry) -> None:
+    def __init__(
+        self,
+        context: BrokerContext,
+        announcements: Announcements,
+        groups: GroupRegistry,
+        is_healthy: Callable[[int], bool],
+    ) -> None:
         super().__init__(context)
         self.node_id = context.metadata.node_id
         self.advertise = announcements.advertise
@@ -46,6 +54,7 @@ class Topology(BrokerService):
         self.replicas = context.metadata.leader_hints.nodes_of
         self.skippable = context.metadata.outages.skippable
         self._groups = groups
+        self._is_healthy = is_healthy
         self._announcements = announcements
 
     def pacer(self) -> Pacer:
@@ -117,6 +126,35 @@ class Topology(BrokerService):
         if goals is None:
             return 0
         return choose_leader(goals, lambda node: True, self._announcements.leader(group).node_id)
+
+    def is_in_rack(self, rack: str) -> bool:
+        return bool(rack) and rack == self._catalogue.rack_of(self.node_id)
+
+    def read_replica(self, group: int, rack: str, offset: int, listener: str) -> int:
+        """As the leader, return the follower's node from which a client in `rack` should read, or else 0."""
+        partition = self._replicas.partition_of(group)
+        if partition is None or partition.failure is not None or self._catalogue.features < LEVEL_9:
+            return 0
+        if not partition.state.start_offset <= offset <= partition.state.next_offset:
+            return 0
+        nearby = [
+            node
+            for node in partition.readable_followers()
+            if self._catalogue.rack_of(node) == rack and self._announcements.address(node, listener)
+        ]
+        return nearby[group % len(nearby)] if nearby else 0
+
+    def has_current_follower(self, group: int) -> bool:
+        partition = self._replicas.partition_of(group)
+        return partition is not None and partition.is_current_follower()
+
+    def nearer_address(self, rack: str, client: str) -> str:
+        """Return the native address of a healthy host in a client's rack, or "" if the client should stay."""
+        if not rack or self.is_in_rack(rack):
+            return ""
+        in_rack = [each for each in self._catalogue.hosts() if each.rack == rack and each.native]
+        healthy = [each.native for each in in_rack if self._is_healthy(each.node_id)]
+        return healthy[crc32(client.encode()) % len(healthy)] if healthy else ""
 
     def coordinator(self, name: str, listener: str) -> int:
         """Return the node for a consumer group or transaction, like `leader`. Raises Unavailable."""

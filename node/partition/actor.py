@@ -18,6 +18,7 @@ from cluster.admission.limits import Storage
 from cluster.admission.partition import PartitionAdmission
 from cluster.catalogue.cluster_settings import limits_of
 from cluster.catalogue.topics import Topic
+from cluster.model.features import LEVEL_9
 from cluster.model.topic_settings import QueueSettings, has_dead_letter_target, stamps_append_time
 from node.clock.cluster_clock import STEP_MS
 from node.dispatch.command_chunks import Waiter
@@ -38,6 +39,7 @@ from node.partition.log_clock import LogClock
 from node.partition.mailbox import Alarm, DeadLettered, Poll, SettingsChanged, Submit, reject_all
 from node.partition.publish import PublishHandler
 from node.partition.reading.fetch import Fetch, FetchHandler, FollowerReadGate, Locate
+from node.partition.reading.follower_lag import LagCheck, readable_followers
 from node.partition.redis.stream_group_reads import StreamGroupReads
 from node.partition.redis.stream_reader import StreamReader
 from node.partition.retention.compaction import LogCleaner
@@ -288,24 +290,38 @@ class Partition(Actor):
         self.read_index().then(on_result)
 
     def _serve_follower_reads(self, messages: list[Any], now_ns: int) -> list[Any]:
-        """Serve the fetches that allow follower reads, and return the remaining messages.
-
-        A follower without a known leader serves none: it may be partitioned from the cluster and stale
-        indefinitely.
-        """
+        """Serve the fetches that allow follower reads, and return the remaining messages."""
         for request in self.fetches.pop_expired(now_ns):
             self.fetches.time_out(request)
-        if not self._is_follower or not self.group.leader_node:
-            return messages
         others = []
         for message in messages:
-            if isinstance(message, Fetch) and message.nearest and self._allows_follower_reads():
+            if isinstance(message, Fetch) and message.nearest and self.allows_follower_reads():
                 self.fetches.fetch(message, now_ns)
             else:
                 others.append(message)
         return others
 
-    def _allows_follower_reads(self) -> bool:
+    def readable_followers(self) -> list[int]:
+        return readable_followers(self.group, self._context.is_healthy)
+
+    def is_current_follower(self) -> bool:
+        """A follower without a known leader may be cut off from the cluster, and stale indefinitely."""
+        if self.stopped or not self._is_follower or not self.group.leader_node:
+            return False
+        return self._context.features() < LEVEL_9 or not self._lag_check.lags(self._context.clock.monotonic_ns())
+
+    @cached_property
+    def _lag_check(self) -> LagCheck:
+        ask = partial(self._context.may_serve_readers, self.group.group)
+        return LagCheck(self.group, ask, self._send_readers_to_leader)
+
+    def _send_readers_to_leader(self) -> None:
+        if self.leader is None:
+            self.fetches.fail(NotLeader(f"this replica of {self.name} is behind; fetch from the leader"))
+
+    def allows_follower_reads(self) -> bool:
+        if not self.is_current_follower():
+            return False
         if self._read_gate is None:
             self._read_gate = FollowerReadGate(
                 self.state, partial(self._context.leader_end_offset, self.group.group)
@@ -378,7 +394,7 @@ class Partition(Actor):
         if self._read_gate is not None:
             self._read_gate.reset()
         self.dispatcher.clear_cache()  # cached batches may not match the restored state
-        self.fetches.fail(NotLeader(f"this replica of {self.name} is behind; fetch from the leader"))
+        self._send_readers_to_leader()
         self.retention.release_pending = True
         self.schedule_turn()
 

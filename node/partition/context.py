@@ -30,7 +30,7 @@ from replication.group.driver import Group
 from replication.machine.interface import Entry
 from replication.runtime.actor import Actor, ActorTasks, Host
 from replication.runtime.environment import Clock, ObjectStore, Tasks
-from replication.runtime.promise import Promise, rejected
+from replication.runtime.promise import Promise, rejected, resolved
 from replication.storage.throttle import Throttle
 
 
@@ -124,6 +124,10 @@ class PartitionContext:
     """Returns whether any partition of a queue has, or may soon have, dead letters to move."""
     dead_letter_router: DeadLetterRouter | None = None
     has_exited: Callable[[int], bool] = lambda node: True
+    is_healthy: Callable[[int], bool] = lambda node: True
+    """Returns whether a node is fit to serve clients."""
+    may_serve_readers: Callable[[int], Promise[bool]] = lambda group: resolved(True)
+    """Asks a Raft group's leader whether this node's follower is current enough."""
     is_up: Callable[[int], bool] = lambda node: True
     """Returns whether a node is reachable from this one."""
     is_connected: Callable[[int], bool] = lambda node: True

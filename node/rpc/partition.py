@@ -15,6 +15,7 @@ from node.partition.actor import Partition
 from node.partition.describe import PartitionStats, leader_stats
 from node.partition.mailbox import ConsumersGone, Submit
 from node.partition.reading.fetch import Fetch, Fetched, Locate, Located
+from node.partition.reading.follower_lag import READERS_NS
 from node.rpc.base import (
     LocalReplicas,
     MailboxRpc,
@@ -248,3 +249,17 @@ class SeekSharedRpc(PartitionRpc[int]):
     def serve(self, partition: Partition, promise: Promise[int]) -> None:
         seek = partition.subscription_sync.seek(self.name, self.subscription_id, self.start, self.start_ms)
         seek.then(promise.complete_from)
+
+
+@rpc(400, HEADER, since=9, read_only=True)
+class ServeReadersRpc(PartitionRpc[bool]):
+    """Say that clients read from the follower on `node`, and return whether they should go on."""
+
+    node: int
+
+    def serve(self, partition: Partition, promise: Promise[bool]) -> None:
+        if partition.failure is not None:
+            promise.reject(partition.refusal())
+            return
+        partition.group.expect_readers(self.node, partition.host.clock.monotonic_ns() + READERS_NS)
+        promise.resolve(self.node in partition.readable_followers())

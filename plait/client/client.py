@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import ssl
 import threading
 from collections.abc import Callable, Generator, Mapping, Sequence
@@ -648,6 +649,8 @@ class connect:  # noqa: N801 - used like a function: `async with plait.connect(.
     - `namespace`: an isolated set of topics and queues. "" is the default namespace. If neither this nor
       `address` is given, PLAIT_NAMESPACE applies.
     - `name`: the client name shown in the broker's logs.
+    - `rack`: the client's rack or zone. It then connects to a broker there, and reads topics from that broker's
+      replicas. The default is PLAIT_RACK.
     - `deadline_s`: seconds for which requests are retried (`math.inf` for no limit). A consumer that is
       disconnected for this long raises Unavailable.
     - `connect_timeout_s`: seconds to wait for the first connection.
@@ -679,7 +682,10 @@ class connect:  # noqa: N801 - used like a function: `async with plait.connect(.
         password: str | None = None,
         token: Token | None = None,
         outside: ClientEnvironment | None = None,
+        rack: str | None = None,
     ) -> None:
+        if not isinstance(rack, str | None):
+            raise BadRequest(f"`rack` must be a string, got {rack!r:.100}.")
         if not isinstance(namespace, str | None) or not isinstance(name, str | None):
             raise BadRequest(f"`namespace` and `name` must be strings, got {namespace!r:.100} and {name!r:.100}.")
         timeout_s = seconds(deadline_s)
@@ -691,7 +697,8 @@ class connect:  # noqa: N801 - used like a function: `async with plait.connect(.
             login = find_login(user, password, target.credentials, token)
             context = tls_context(target.scheme, tls_ca, tls_cert, tls_key, ssl_context)
             network = with_tls(environment or outside or ClientEnvironment(), context)
-            return lambda: Connection(target.addresses, name or "", namespace, timeout_s, network, login)
+            own_rack = os.environ.get("PLAIT_RACK", "") if rack is None else rack
+            return lambda: Connection(target.addresses, name or "", namespace, timeout_s, network, login, own_rack)
 
         self._new_connection: Callable[[], Connection]
         if address is None:  # a test may set the variables after the application was imported

@@ -37,7 +37,7 @@ from replication.machine.time_slice import TimeSlice
 from replication.raft.core import RaftCore
 from replication.raft.envelope import unwrap, wrap, wrap_incrementally
 from replication.raft.follower_lag import FollowerStatus, followers, lagging
-from replication.raft.leader import is_needed
+from replication.raft.leader import expect_readers, is_needed
 from replication.raft.log import Vote
 from replication.raft.membership import Membership, decode_membership
 from replication.raft.messages import Append, Message, SnapshotOffer, TimeoutNow
@@ -152,6 +152,8 @@ class Group(Actor):
         self._catching_up = False
         self._applied_ns = 0  # when the last batch was applied
         self._apply_deferred = False  # see FOLLOWER_APPLY_NS
+        self.readers_until_ns = 0
+        """Until then clients read from this follower, so it applies entries at once."""
         self._checkpointing = False
         self._needs_snapshot = False  # damage prevents applying entries until a snapshot arrives
         self._transport = GroupTransport(group, links, self._post_tick)
@@ -334,6 +336,10 @@ class Group(Actor):
     def is_throttled(self, replica: int) -> bool:
         return self.core is not None and replica in self.core.throttled
 
+    def expect_readers(self, node_id: int, until_ns: int) -> None:
+        if self.core is not None:
+            expect_readers(self.core, node_id, until_ns)
+
     def expedite_election(self) -> None:
         """Record that a client waits for a leader. If none is known, this group campaigns before idle ones."""
         core, transport = self.core, self._transport
@@ -450,7 +456,8 @@ class Group(Actor):
         if core is None or self.failure:
             return
         now_ns = self.host.clock.monotonic_ns()
-        self._apply_deferred = now_ns - self._applied_ns < FOLLOWER_APPLY_NS and core.role is Role.FOLLOWER
+        may_defer = core.role is Role.FOLLOWER and now_ns >= self.readers_until_ns
+        self._apply_deferred = may_defer and now_ns - self._applied_ns < FOLLOWER_APPLY_NS
         has_tick = False
         for message in messages:
             if type(message) is Append:

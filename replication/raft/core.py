@@ -103,6 +103,7 @@ class RaftCore:
         "observer",
         "progress",
         "random",
+        "readers_until_ns",
         "reads",
         "removed",
         "replica",
@@ -207,6 +208,8 @@ class RaftCore:
         self.spare: Progress | None = None
         self.spare_due: tuple[int, int] | None = None
         """By this time, this index must commit without the spare follower (spare.py)."""
+        self.readers_until_ns = 0
+        """Until then some follower serves readers."""
         self.first_of_term = 0
         self.heartbeat_due_ns: int | None = None
         self.heartbeat_index = 0

@@ -88,7 +88,7 @@ def advance_commit(core: RaftCore, now_ns: int) -> None:
     if index <= core.commit or core.log.term_at(index) != core.term:
         return
     core.commit_to(index)
-    core.dirty |= core.settings.pushes_commit
+    core.dirty |= core.settings.pushes_commit or now_ns < core.readers_until_ns
     if core.spare_due is not None and index >= core.spare_due[1]:
         core.spare_due, core.dirty = None, True
     while core.uncommitted and core.uncommitted[0][0] <= index:
@@ -131,6 +131,13 @@ def probe_now(core: RaftCore, progress: Progress) -> None:
     progress.needs_probe = True
     progress.asleep = False
     core.dirty = True
+
+
+def expect_readers(core: RaftCore, node: int, until_ns: int) -> None:
+    """Keep the follower on a node up to date without delay, because clients read from it."""
+    for progress in core.progress.values():
+        if progress.node == node:
+            progress.readers_until_ns = core.readers_until_ns = until_ns
 
 
 def pause(core: RaftCore, progress: Progress) -> None:
@@ -226,7 +233,7 @@ def flush(core: RaftCore) -> None:
                 or progress.mode is not ReplicationMode.REPLICATE
             ):
                 _send_log(core, progress, batches, last_index)
-        if core.settings.pushes_commit:
+        if core.settings.pushes_commit or core.now_ns < core.readers_until_ns:
             _push_commit(core)
 
 
@@ -453,8 +460,10 @@ def _send_heartbeat(core: RaftCore, progress: Progress) -> None:
 
 
 def _push_commit(core: RaftCore) -> None:
-    """Tell each follower that entries are committed, as soon as it has stored them."""
+    """Tell the followers that need to know that entries are committed, as soon as they have stored them."""
     for progress in core.progress.values():
+        if not core.settings.pushes_commit and core.now_ns >= progress.readers_until_ns:
+            continue
         if (commit := min(core.commit, progress.match)) > progress.sent_commit:
             progress.sent_commit = commit
             _send_heartbeat(core, progress)

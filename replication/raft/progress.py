@@ -41,6 +41,7 @@ class Progress:
         "probe_bytes",
         "probed_ns",
         "read",
+        "readers_until_ns",
         "replica",
         "sent_commit",
         "sequence",
@@ -61,6 +62,8 @@ class Progress:
         """Sequence number of the last append sent."""
         self.sent_commit = 0
         """The commit index that was last sent in an append, or pushed."""
+        self.readers_until_ns = 0
+        """Until then the follower serves readers, so it gets entries and the commit index at once."""
         self.confirmed_sequence = 0
         """Value of `sequence` when `match` last advanced. Tells stale rejections from real data loss."""
         self.paused_sequence = 0

@@ -35,6 +35,8 @@ def may_wait(core: RaftCore, spare: Progress, last_index: int) -> bool:
     """Return whether to hold back the spare's entries. If so, their commit gets a deadline."""
     if spare.next <= core.heartbeat_index or not 0 <= last_index - spare.next < LAG_ENTRIES:
         return False
+    if core.now_ns < spare.readers_until_ns:
+        return False
     if core.down or core.transferring_to or core.uncommitted_bytes > SMALL_BYTES:
         return False
     for progress in core.progress.values():

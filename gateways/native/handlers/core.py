@@ -23,6 +23,7 @@ from replication.runtime.promise import Promise
 @handles(core.Ping)
 def ping(session: Session, request: core.Ping, _: memoryview) -> None:
     session.write_buffer.append(responses.ok(request.correlation))
+    session.suggest_nearer_host()  # its rack may have a healthy host again
 
 
 @handles(core.Create)

@@ -38,6 +38,7 @@ from plait.wire.native.features import (
     OPTION_HEARTBEAT,
     OPTION_LEADERS,
     OPTION_PENDING,
+    OPTION_RACK,
     VERSION_MAX,
     VERSION_MIN,
 )
@@ -160,6 +161,10 @@ def _welcome(session: Session, request: core.Hello) -> None:
     if request.options.get(OPTION_HEARTBEAT) is True and session.limits.heartbeat_timeout_s:
         session.heartbeat_timeout_s = session.limits.heartbeat_timeout_s
         limits["heartbeat_timeout_ms"] = round(session.heartbeat_timeout_s * 1_000)
+    if isinstance(rack := request.options.get(OPTION_RACK), str):
+        session.client_rack = rack
+    if nearer := session.nearer_address():
+        limits[responses.NEARER_HOST] = nearer
     session.write_buffer.append(
         responses.welcome(
             request.correlation, version, broker.cluster_id, broker.node_id, broker.incarnation, limits

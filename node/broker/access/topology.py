@@ -199,6 +199,18 @@ class SessionTopology(GuardedService):
     def wanted_leader(self, topic: TopicView, partition: int) -> int:
         return self._broker.topology.wanted_leader(topic.groups[partition])
 
+    def is_in_rack(self, rack: str) -> bool:
+        return self._broker.topology.is_in_rack(rack)
+
+    def read_replica(self, topic: TopicView, partition: int, rack: str, offset: int, listener: str) -> int:
+        return self._broker.topology.read_replica(topic.groups[partition], rack, offset, listener)
+
+    def has_current_follower(self, topic: TopicView, partition: int) -> bool:
+        return self._broker.topology.has_current_follower(topic.groups[partition])
+
+    def nearer_address(self, rack: str, client: str) -> str:
+        return self._broker.topology.nearer_address(rack, client)
+
     def replicas(self, topic: TopicView, partition: int) -> dict[int, bool]:
         """Return whether each node with a replica is up, by node id, with the preferred leader first."""
         topology = self._broker.topology

@@ -35,6 +35,8 @@ class PartitionFetch(Struct):
     offset: int
     max_bytes: int
     result: Fetched | Exception | None = None
+    nearest: bool = False
+    """Whether this node's follower may serve it."""
 
 
 class FetchOptions(Struct, frozen=True):
@@ -74,7 +76,7 @@ class TopicLogs(BrokerService):
                     group = self._resolver.raft_group(fetch.name, fetch.partition, "topic")
                     groups_by_name[fetch.name] = self._resolver.find(fetch.name).groups
                 replica = self._replicas.partition_of(group)
-                if replica is not None and replica.failure is None:
+                if replica is not None and (replica.failure is None or _follower_serves(fetch, replica)):
                     local.append((fetch, replica))
                     if fetch.offset < replica.state.tier.end:
                         reads_archive = True
@@ -128,7 +130,8 @@ class TopicLogs(BrokerService):
             nonlocal missing
             fetch, replica = local[at]
             state = replica.state
-            if replica.failure is not None or not state.start_offset <= fetch.offset <= state.next_offset:
+            is_served = replica.failure is None or _follower_serves(fetch, replica)
+            if not is_served or not state.start_offset <= fetch.offset <= state.next_offset:
                 missing = 0
             elif fetch.offset < (end := replica.fetches.end_offset(options.uncommitted)):
                 size = max(1, min(fetch.max_bytes, state.time_index.bytes_between(fetch.offset, end)))
@@ -178,7 +181,8 @@ class TopicLogs(BrokerService):
         makes_progress = False
         for fetch, replica in local:
             archived_end = min(replica.state.tier.end, replica.fetches.end_offset(uncommitted))
-            if replica.failure is None and replica.state.start_offset <= fetch.offset < archived_end:
+            is_served = replica.failure is None or _follower_serves(fetch, replica)
+            if is_served and replica.state.start_offset <= fetch.offset < archived_end:
                 size_bytes = replica.fetches.uncached_bytes(fetch.offset)
                 if size_bytes:
                     uncached.append((fetch, replica, size_bytes))
@@ -206,7 +210,7 @@ class TopicLogs(BrokerService):
                     await budget.take(started, read)
                 running, reserved_bytes = [], 0
             offset, state, handler = fetch.offset, replica.state, replica.fetches
-            if replica.failure is not None:
+            if replica.failure is not None and not _follower_serves(fetch, replica):
                 fetch.result = replica.refusal()
             elif not state.start_offset <= offset <= state.next_offset:
                 request = Fetch(offset, budget.limit(fetch), 0, uncommitted=uncommitted)
@@ -214,7 +218,7 @@ class TopicLogs(BrokerService):
                 running.append((fetch, request.promise))
                 reserved_bytes += request.max_bytes
             elif offset < handler.end_offset(uncommitted):
-                request = Fetch(offset, budget.limit(fetch), 0, uncommitted=uncommitted)
+                request = Fetch(offset, budget.limit(fetch), 0, fetch.nearest, uncommitted=uncommitted)
                 handler.serve(request)
                 running.append((fetch, request.promise))
                 reserved_bytes += request.max_bytes
@@ -233,6 +237,12 @@ class TopicLogs(BrokerService):
             reads.append(self._rpc.call(group, request))
         for (fetch, _), read in zip(remote, reads, strict=True):
             await budget.take(fetch, read)
+
+
+def _follower_serves(fetch: PartitionFetch, replica: Partition) -> bool:
+    """Only the leader can tell that an offset is out of range, on which a consumer skips or repeats records."""
+    is_in_range = replica.state.start_offset <= fetch.offset <= replica.state.next_offset
+    return fetch.nearest and is_in_range and replica.allows_follower_reads()
 
 
 class _Budget:

@@ -23,7 +23,7 @@ from plait.client.network.environment import ClientEnvironment, Stream
 from plait.client.network.failover import Address, Failover
 from plait.client.network.login import Exchange, Login
 from plait.client.network.moving import Movable, detach_consumers
-from plait.client.network.protocol import ConnectionCore, ConnectionEnded, HostIsSlow, ResponseReceived
+from plait.client.network.protocol import ConnectionCore, ConnectionEnded, HostIsSlow, NearerHost, ResponseReceived
 from plait.client.network.sockets import RECEIVE_BYTES_MAX
 from plait.client.network.tokens import TokenLogin
 from plait.client.network.transport import ENDED, Transport, transport_for
@@ -49,7 +49,7 @@ from plait.wire.native.declaration import Request
 from plait.wire.native.features import FEATURE_DECLARATIONS, FEATURE_END_POLL
 from plait.wire.native.requests.core import EndPoll, Ping
 from plait.wire.native.requests.users import RenewToken
-from plait.wire.native.responses import ConsumerGone, Deliver, Described, Ok, Welcome, read_result
+from plait.wire.native.responses import NEARER_HOST, ConsumerGone, Deliver, Described, Ok, Welcome, read_result
 from plait.wire.quotas import is_lasting_limit
 
 FINAL_WRITE_S = 0.5
@@ -75,7 +75,7 @@ PINGS_PER_TIMEOUT = 4
 DRAIN_S = 0.25
 """Time allowed for in-flight requests before following a redirect."""
 SLOW_DRAIN_S = 5.0
-"""The same before leaving a slow host, which still responds."""
+"""The same before leaving a slow or distant host, which still responds."""
 RENEW_S_MIN = 0.5
 """The shortest interval between two renewals of a token."""
 
@@ -125,7 +125,10 @@ class Connection:
         deadline_s: float,
         environment: ClientEnvironment,
         login: Login | TokenLogin | None = None,
+        rack: str = "",
     ) -> None:
+        self.rack = rack
+        self._greeted_by = ""  # the id of the cluster of the last handshake
         self.login = login
         self._refusals = 0  # of logins, since the last success
         self.deadline_s = deadline_s
@@ -155,7 +158,7 @@ class Connection:
         self._core: ConnectionCore[Callback] | None = None
         self._draining = new_event()
         self._drain_s = DRAIN_S
-        self._host_is_slow = new_event()
+        self._move_wanted = new_event()
         self._response_received: Event | None = None
         self._up: Future[None] = Future()
         self._down_since_s = anyio.current_time()
@@ -398,13 +401,18 @@ class Connection:
                 exchange = await login.begin(self._refusals > 0) if isinstance(login, Login) else None
                 token = await login.get() if isinstance(login, TokenLogin) else ""
                 client_first = exchange.client_first if exchange is not None else ""
-                core: ConnectionCore[Callback] = ConnectionCore(self.name, self.namespace, client_first, token)
+                core: ConnectionCore[Callback] = ConnectionCore(
+                    self.name, self.namespace, client_first, token, self.rack
+                )
                 with self._connect_timeout() as next_step:
                     stream = await self.environment.connect(*address)
                     forking.track(stream)
                     await self._handshake(stream, core, address, exchange, next_step)
             except (OSError, TimeoutError, anyio.BrokenResourceError, anyio.EndOfStream, PlaitError) as error:
                 self._record_error(error)
+                if self._failover.is_trying_nearer:  # whatever is there, the client's own addresses still work
+                    self._failover.on_nearer_failed()
+                    return
                 self.fatal = self._failover.on_failed_attempt(error)
                 if isinstance(error, AuthenticationFailed) and self._may_log_in_later():
                     self._refusals += 1
@@ -414,7 +422,9 @@ class Connection:
                     self._no_majority = error
             else:
                 self._no_majority, self._refusals = None, 0
-                await self._serve(stream, core)
+                assert core.welcome is not None, "the handshake has ended"
+                if not self._failover.on_nearer_host(core.welcome.limits.get(NEARER_HOST), self.loop.time()):
+                    await self._serve(stream, core)
         finally:
             if stream is not None:  # also on cancellation, or the broker would keep waiting
                 forking.untrack(stream)
@@ -430,7 +440,8 @@ class Connection:
     @contextmanager
     def _connect_timeout(self) -> Iterator[Callable[[], None]]:
         """Time each step separately, so that a silent address fails quickly and a slow one still connects."""
-        first_s = FAILOVER_CONNECT_ATTEMPT_S if self.can_fail_over else CONNECT_ATTEMPT_S
+        has_fallback = self.can_fail_over or self._failover.is_trying_nearer
+        first_s = FAILOVER_CONNECT_ATTEMPT_S if has_fallback else CONNECT_ATTEMPT_S
         step_s = first_s * self._failover.patience
         if self.incarnation:  # after an outage, a long wait for a dead node would delay recovery
             step_s = min(step_s, CONNECT_ATTEMPT_S)
@@ -473,6 +484,9 @@ class Connection:
                     await stream.send(core.outgoing() or b"")
         if exchange is not None:
             exchange.finish()
+        if self._failover.is_trying_nearer and core.welcome.cluster_id != self._greeted_by:
+            raise Unavailable(f"The broker at {address[0]}:{address[1]} belongs to another cluster.")
+        self._greeted_by = core.welcome.cluster_id
         self._check_welcome(core.welcome)  # before listeners see the connection
 
     def _check_welcome(self, welcome: Welcome) -> None:
@@ -488,7 +502,7 @@ class Connection:
                 if isinstance(self.login, TokenLogin) and self.login.is_renewable:
                     tasks.start_soon(self._renew_token, self.login, name="plait client token")
                 tasks.start_soon(self._drain, core, tasks.cancel_scope, name="plait client move")
-                tasks.start_soon(self._leave_slow_host, name="plait client slow host")
+                tasks.start_soon(self._leave_host, name="plait client leave host")
                 try:
                     await transport.run(partial(self._on_data, core), partial(self._outgoing, core))
                 except ENDED as error:
@@ -525,8 +539,8 @@ class Connection:
                     receiver.on_gone(error)
             elif isinstance(event, ConnectionEnded):
                 raise event.error
-            elif isinstance(event, HostIsSlow):
-                self._on_slow_host()
+            elif isinstance(event, HostIsSlow | NearerHost):
+                self._on_move_suggested(event)
         if self._response_received is not None:
             self._response_received.set()
 
@@ -551,18 +565,23 @@ class Connection:
             self._record_error(reply)
             self._draining.set()
 
-    def _on_slow_host(self) -> None:
+    def _on_move_suggested(self, event: HostIsSlow | NearerHost) -> None:
         """The broker sends this only if the consumers that it has confirmed can safely attach again."""
-        may_move = all(each.may_move for each in self.receivers.values())
-        if self.ready and may_move and self._failover.on_slow_host(self.loop.time()):
-            self._host_is_slow.set()
+        if not (self.ready and all(each.may_move for each in self.receivers.values())):
+            return
+        if isinstance(event, NearerHost):
+            should_move = self._failover.on_nearer_host(event.address, self.loop.time())
+        else:
+            should_move = self._failover.on_slow_host(self.loop.time())
+        if should_move:
+            self._move_wanted.set()
 
-    async def _leave_slow_host(self) -> None:
+    async def _leave_host(self) -> None:
         while True:
-            await self._host_is_slow.wait()
+            await self._move_wanted.wait()
             if await detach_consumers(self.receivers):
                 break
-            self._host_is_slow = new_event()
+            self._move_wanted = new_event()
         self._drain_s = SLOW_DRAIN_S
         self._draining.set()
 
@@ -610,7 +629,7 @@ class Connection:
         self._core = core
         self._draining = new_event()
         self._drain_s = DRAIN_S
-        self._host_is_slow = new_event()
+        self._move_wanted = new_event()
         self._failover.on_connect(core.welcome.node_id, anyio.current_time())
         self.welcome = core.welcome
         self.incarnation += 1

@@ -5,6 +5,7 @@
 - On NotLeader without a leader, allow NO_LEADER_S for an election, then try the next address. Stay if the
   partition is offline: a switch would not help it, and would restart the consumers of all other partitions.
 - If the broker says that its host is slow, try the next address.
+- If the broker names a host in the client's rack, try that one, and less often while it cannot be reached.
 
 Leader hints can be stale, so rapid redirects back off. Otherwise two brokers that point at each other would keep
 the client in a busy loop.
@@ -12,6 +13,7 @@ the client in a busy loop.
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Sequence
 from random import Random
@@ -28,6 +30,9 @@ REDIRECT_WAIT_MAX_S = 0.25
 """Maximum delay before following a redirect."""
 SLOW_RETRY_S = 60.0
 """How long the client stays on a slow host that it has had to return to."""
+NEARER_RETRY_S = 15.0
+NEARER_RETRY_MAX_S = 3_600.0
+"""The time between attempts to reach the client's rack doubles with each that fails."""
 PATIENCE_MAX = 16
 """Maximum factor for the connect timeout of an address that keeps timing out."""
 
@@ -49,6 +54,9 @@ class Failover:
         self._failed: dict[Address, TlsFailed | None] = {}  # since the last connection
         self._timeouts: Counter[Address] = Counter()  # likewise
         self._stay_until_s: dict[Address, float] = {}
+        self._nearer: Address | None = None  # until the attempt to reach it has ended
+        self._nearer_due_s = -math.inf
+        self._nearer_retry_s = NEARER_RETRY_S
         self._up_since_s: float | None = None
         self._leaderless_since_s: float | None = None
 
@@ -61,6 +69,10 @@ class Failover:
     def patience(self) -> int:
         """The factor for the current address's connect timeout. It doubles with each timeout at that address."""
         return 1 << self._timeouts[self._current]
+
+    @property
+    def is_trying_nearer(self) -> bool:
+        return self._current == self._nearer
 
     def next(self) -> tuple[Address, float]:
         """Return the next address and the seconds to wait before connecting."""
@@ -78,6 +90,9 @@ class Failover:
     def on_connect(self, node_id: int, now_s: float) -> None:
         self._node_addresses[node_id] = self._current
         self._up_since_s = now_s
+        if self.is_trying_nearer:
+            self._nearer_retry_s = NEARER_RETRY_S
+        self._nearer = None
         self._failures.reset()
         self._failed.clear()
         self._timeouts.clear()
@@ -130,6 +145,19 @@ class Failover:
         self._stay_until_s[self._current] = now_s + SLOW_RETRY_S
         return True
 
+    def on_nearer_host(self, address: object, now_s: float) -> bool:
+        """Return whether to leave for a host in the client's rack."""
+        target = _parse(address)
+        if target is None or target == self._current or now_s < self._nearer_due_s:
+            return False
+        self._target = self._nearer = target
+        self._nearer_due_s = now_s + self._nearer_retry_s
+        self._nearer_retry_s = min(2 * self._nearer_retry_s, NEARER_RETRY_MAX_S)
+        return True
+
+    def on_nearer_failed(self) -> None:
+        self._nearer = None
+
     def on_success(self) -> None:
         """Reset the no-leader timer after a successful response."""
         self._leaderless_since_s = None
@@ -138,8 +166,13 @@ class Failover:
         """Return the leader's address from the error or an earlier connection, if known."""
         text, node_id = error.address, error.leader
         if isinstance(text, str) and text:
-            try:
-                return parse_addresses(text)[0]
-            except BadRequest:
-                return None
+            return _parse(text)
         return self._node_addresses.get(node_id) if isinstance(node_id, int) else None
+
+
+def _parse(address: object) -> Address | None:
+    """Parse an address that a broker has sent."""
+    try:
+        return parse_addresses(address)[0] if isinstance(address, str) else None
+    except BadRequest:
+        return None

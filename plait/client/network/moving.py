@@ -1,4 +1,4 @@
-"""Detaches a connection's consumers before it leaves a slow host.
+"""Detaches a connection's consumers before it leaves a slow or distant host.
 
 No message that the program is working on may be requeued. So the consumers first stop taking new messages, and
 stay where they are unless the program soon settles the rest.

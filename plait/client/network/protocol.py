@@ -12,11 +12,27 @@ from typing import Generic, TypeVar
 from plait.wire import Buffer
 from plait.wire.errors import BadRequest, PlaitError
 from plait.wire.native.declaration import Request
-from plait.wire.native.features import OPTION_HEARTBEAT, OPTION_LEADERS, OPTION_PENDING, VERSION_MAX, VERSION_MIN
+from plait.wire.native.features import (
+    OPTION_HEARTBEAT,
+    OPTION_LEADERS,
+    OPTION_PENDING,
+    OPTION_RACK,
+    VERSION_MAX,
+    VERSION_MIN,
+)
 from plait.wire.native.frames import FrameReader, check_integers, encode_frame
 from plait.wire.native.requests.core import Hello
 from plait.wire.native.requests.users import OPTION_SCRAM, OPTION_TOKEN, Authenticate
-from plait.wire.native.responses import SLOW_HOST, ConsumerGone, Deliver, Failed, Ok, Welcome, parse_response
+from plait.wire.native.responses import (
+    NEARER_HOST,
+    SLOW_HOST,
+    ConsumerGone,
+    Deliver,
+    Failed,
+    Ok,
+    Welcome,
+    parse_response,
+)
 
 T = TypeVar("T")
 
@@ -44,13 +60,20 @@ class HostIsSlow:
     """The broker suggests that the client use another host."""
 
 
-Event = HostIsSlow | Welcome | Ok | ResponseReceived[T] | Deliver | ConsumerGone | ConnectionEnded
+@dataclass(frozen=True, slots=True)
+class NearerHost:
+    """The broker suggests a host in the client's rack."""
+
+    address: object
+
+
+Event = HostIsSlow | NearerHost | Welcome | Ok | ResponseReceived[T] | Deliver | ConsumerGone | ConnectionEnded
 
 
 class ConnectionCore(Generic[T]):
     """The client's side of the native protocol, version 1."""
 
-    def __init__(self, name: str, namespace: str, client_first: str = "", token: str = "") -> None:
+    def __init__(self, name: str, namespace: str, client_first: str = "", token: str = "", rack: str = "") -> None:
         """Queue HELLO as the first outgoing frame. With `client_first`, the login's responses are `Ok` events."""
         self._logs_in = bool(client_first)
         self.welcome: Welcome | None = None
@@ -62,6 +85,7 @@ class ConnectionCore(Generic[T]):
         self._correlation = 1
         options = {OPTION_LEADERS: True, OPTION_HEARTBEAT: True, OPTION_PENDING: True, OPTION_SCRAM: client_first}
         options |= {OPTION_TOKEN: token} if token else {}
+        options |= {OPTION_RACK: rack} if rack else {}
         self._send(Hello(1, client=name, namespace=namespace, options=options), ())
 
     @property
@@ -114,6 +138,8 @@ class ConnectionCore(Generic[T]):
                     events.append(ResponseReceived(self._token(response.correlation), response))
                 elif SLOW_HOST in response.fields:
                     events.append(HostIsSlow())
+                elif NEARER_HOST in response.fields:
+                    events.append(NearerHost(response.fields[-1]))
             elif isinstance(response, (Deliver, ConsumerGone)):
                 events.append(response)
             elif isinstance(response, Welcome):

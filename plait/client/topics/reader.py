@@ -40,7 +40,7 @@ class FetcherSet:
     ) -> None:
         """`nearest` allows follower reads. `endless` keeps `done` false, as a group may assign more partitions."""
         self.connection = connection
-        self.nearest = nearest
+        self.nearest = nearest or bool(connection.rack)
         self.filter = record_filter
         self.error: Exception | None = None
         """The error that ended reading."""

@@ -53,6 +53,8 @@ _APPEND_TIME = 1
 _DELIVERED = "lease_id base_offset base_timestamp_ms first_delta count deliveries flags body_length"
 SLOW_HOST = "slow"
 """The field of a heartbeat that asks the client to use another host. Older clients ignore it."""
+NEARER_HOST = "nearer"
+"""The key in WELCOME's limits, and the field of a heartbeat, before the address of a host in the client's rack."""
 
 
 @dataclass(slots=True)

@@ -1,0 +1,63 @@
+"""Keeps readers away from a follower that lags.
+
+Only the leader knows whether a follower lags. So a follower that has readers asks it regularly, and the leader
+judges by the rule with which it sends readers there. The question also makes the leader tell that follower of each
+commit at once. Safety does not depend on any of this: a follower serves only what it knows to be committed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from replication.group.driver import Group
+from replication.runtime.environment import NS_PER_MS
+from replication.runtime.promise import Promise
+
+CHECK_NS = 1_000 * NS_PER_MS
+IDLE_CHECK_NS = 30_000 * NS_PER_MS
+"""The follower of an idle group has the whole log, so it asks only to remind the leader of its readers."""
+READERS_NS = 3 * IDLE_CHECK_NS
+"""How long a follower counts as having readers after it has asked."""
+UNANSWERED_NS = 2_000 * NS_PER_MS
+
+
+def readable_followers(group: Group, is_healthy: Callable[[int], bool]) -> list[int]:
+    """On the leader, return the nodes whose replicas may serve readers."""
+    current = [each.node for each in group.followers() if each.caught_up and not each.has_backlog]
+    return [node for node in current if is_healthy(node)]
+
+
+class LagCheck:
+    """A follower's side."""
+
+    def __init__(self, group: Group, ask: Callable[[], Promise[bool]], on_lagging: Callable[[], None]) -> None:
+        """`ask` resolves to whether the leader lets this replica serve readers."""
+        self._group = group
+        self._ask = ask
+        self._on_lagging = on_lagging
+        self._term = 0
+        self._asked_ns = 0
+        self._is_asking = False
+        self._lags_until_ns = 0
+
+    def lags(self, now_ns: int) -> bool:
+        """Call this for each read."""
+        if now_ns < self._lags_until_ns:
+            return True
+        if self._is_asking:
+            return now_ns - self._asked_ns >= UNANSWERED_NS
+        interval_ns = IDLE_CHECK_NS if self._group.quiesced and not self._lags_until_ns else CHECK_NS
+        if self._term != self._group.term or now_ns - self._asked_ns >= interval_ns:
+            self._term = self._group.term
+            self._asked_ns = now_ns
+            self._is_asking = True
+            self._group.readers_until_ns = now_ns + READERS_NS
+            self._ask().then(self._on_answer)
+        return False
+
+    def _on_answer(self, may_serve: Promise[bool]) -> None:
+        self._is_asking = False
+        self._lags_until_ns = 0
+        if not may_serve.value:
+            self._lags_until_ns = self._group.host.clock.monotonic_ns() + CHECK_NS
+            self._on_lagging()
