@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from contextvars import copy_context
 from random import Random
+from typing import Any
 
 import anyio
 import trio
@@ -14,6 +15,7 @@ import plait
 from gateways.native.server import NativeGateway
 from node.node import Node, NodeSettings
 from plait.client.network.environment import ClientEnvironment
+from replication.runtime.environment import Environment
 from tests.sim.disk import SimDisk
 from tests.sim.environment import sim_environment
 from tests.sim.network import Internet
@@ -80,20 +82,25 @@ class World:
         network = self.internet.network(HOSTS[node_id])
         disk = self.disks[node_id] = SimDisk(Random(self.random.getrandbits(64)))
         world = sim_environment(self._nursery, self.random.getrandbits(64), disk, network=network)
-        settings = NodeSettings(
+        self.nodes[node_id] = await Node.open(world.environment, self._settings(node_id))
+        await self._serve(node_id, world.environment)
+
+    def _settings(self, node_id: int) -> NodeSettings:
+        return NodeSettings(
             name=HOSTS[node_id],
             node_id=node_id,
             initial={each: (host, PEER_PORT) for each, host in HOSTS.items()},
             native=(HOSTS[node_id], NATIVE_PORT),
         )
-        node = self.nodes[node_id] = await Node.open(world.environment, settings)
-        gateway = NativeGateway(world.environment, node.broker, HOSTS[node_id], NATIVE_PORT)
+
+    async def _serve(self, node_id: int, environment: Environment) -> None:
+        gateway = NativeGateway(environment, self.nodes[node_id].broker, HOSTS[node_id], NATIVE_PORT)
         self.gateways[node_id] = gateway
         await gateway.start()
         self._nursery.start_soon(gateway.run)
 
-    def client(self, *node_ids: int) -> plait.connect:
-        """An SDK client of these nodes, or by default of every node."""
+    def client(self, *node_ids: int, **options: Any) -> plait.connect:
+        """An SDK client of these nodes, or by default of every node. `options` go to `plait.connect`."""
         network = self.internet.network(CLIENT)
 
         async def connect(host: str, port: int) -> ClientStream:
@@ -103,7 +110,7 @@ class World:
             connect, Random(self.random.getrandbits(64)), lambda: round(trio.current_time() * 1e3)
         )
         addresses = ",".join(f"{HOSTS[each]}:{NATIVE_PORT}" for each in node_ids if each)
-        return plait.connect(addresses or ADDRESSES, environment=client_environment)
+        return plait.connect(addresses or ADDRESSES, environment=client_environment, **options)
 
     def leader(self, name: str) -> int:
         """Return the leader of the first partition with the highest term."""

@@ -40,7 +40,7 @@ class Site:
         return await self.connect(name, namespace)
 
 
-async def _run_inline(function, *arguments):
+async def run_inline(function, *arguments):
     return function(*arguments)
 
 
@@ -72,7 +72,7 @@ def secured(test):
             nursery.cancel_scope.cancel()
 
     def run():
-        with patch("anyio.to_thread.run_sync", _run_inline):  # virtual time would not wait for a thread
+        with patch("anyio.to_thread.run_sync", run_inline):  # virtual time would not wait for a thread
             run_sim(0, scenario)
 
     return run

@@ -75,6 +75,7 @@ class SimTasks:
         self._random = random
         self._disk = disk
         self.turn = Turn()
+        self.thread_delay_ns_max = THREAD_DELAY_NS_MAX
         self._thread_queues: dict[str, trio.Lock] = {}
 
     def spawn(self, name: str, run: Callable[..., Awaitable[Any]], *args: Any) -> None:
@@ -124,7 +125,7 @@ class SimTasks:
             done(failure)
 
     async def _delay(self, cost_ns: int) -> None:
-        await sleep((cost_ns + self._random.randrange(THREAD_DELAY_NS_MAX)) / 1e9, shielded=True)
+        await sleep((cost_ns + self._random.randrange(self.thread_delay_ns_max)) / 1e9, shielded=True)
 
 
 class NoNetwork:

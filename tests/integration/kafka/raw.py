@@ -25,6 +25,12 @@ def encode_request(api, version, body, correlation_id=0):
     return struct.pack(">i", len(frame)) + frame
 
 
+def decode_response(api, version, frame):
+    flexible = version in api.flexible
+    start = 4 + (flexible and api.key != API_VERSIONS_KEY)
+    return _decoder(api, version)(memoryview(frame), start)
+
+
 class RawClient:
     def __init__(self, address, tls=None):
         host, port = address.rsplit(":", 1)
@@ -53,9 +59,7 @@ class RawClient:
     def receive(self, api, version):
         """Return the next response, or None if the broker closed the connection."""
         frame = self.receive_frame()
-        flexible = version in api.flexible
-        start = 4 + (flexible and api.key != API_VERSIONS_KEY)
-        return None if frame is None else _decoder(api, version)(memoryview(frame), start)
+        return None if frame is None else decode_response(api, version, frame)
 
     def receive_frame(self):
         size = self._input.read(4)
