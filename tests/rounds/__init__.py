@@ -1,0 +1,1 @@
+"""Counts the sequential round trips between zones and the syncs that each common operation waits for."""
