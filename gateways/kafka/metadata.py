@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from contextlib import suppress
 from functools import partial
 from typing import get_args
@@ -44,7 +45,8 @@ async def metadata(request: Request) -> Response:
         each.name or "" if each.topic_id == NO_UUID or request.version < 12 else each.topic_id
         for each in body.topics or ()
     )
-    is_current = (everything or bool(keys)) and await topics.refresh()
+    is_known = not everything and await _are_known(request, keys)
+    is_current = is_known or await topics.refresh()
     failures: dict[str | bytes, Exception] = {}
     if is_current and body.allow_auto_topic_creation and request.session.options.auto_create_topics:
         failures = await _create_missing(request, [key for key in keys if isinstance(key, str)])
@@ -67,6 +69,20 @@ async def metadata(request: Request) -> Response:
                 identity = {"name": key} if isinstance(key, str) else {"topic_id": key}
                 described.append({"error_code": request.code(error, Scope.ADMIN), **identity})
     return _describe_cluster(request, "node_id") | {"topics": described}
+
+
+async def _are_known(request: Request, keys: Iterable[str | bytes]) -> bool:
+    """Return whether this node can describe all these topics from its own catalogue."""
+    topics = request.session.state(Topics)
+    for key in keys:
+        await request.pacer.admit()
+        try:
+            topic = topics.get(key)
+        except PlaitError:
+            return False
+        if not request.broker.topology.is_known_to_exist(topic):
+            return False
+    return True
 
 
 async def _describe_whole(request: Request, topic: TopicView, reader: int) -> Response:

@@ -106,6 +106,11 @@ def lookup(session: BrokerSession, name: str) -> SqsQueue | None:
     return _queue(session, view) if view is not None and view.kind == "queue" else None
 
 
+def is_known(session: BrokerSession, name: str) -> bool:
+    """Return whether the queue exists, and the catalogue needs no update to show it."""
+    return session.topology.is_known_to_exist(session.topology.listed(name))
+
+
 async def find_queue(
     session: BrokerSession,
     name: str,

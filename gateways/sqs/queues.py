@@ -19,6 +19,7 @@ from gateways.sqs.queue import (
     MODIFIED,
     SqsQueue,
     find_queue,
+    is_known,
     list_queues,
     lookup,
     no_such_queue,
@@ -84,7 +85,8 @@ async def _create(request: Request, params: CreateQueue) -> Result:
     _check_name(params.queue_name, fifo)
     new = SqsQueue(name, 0, 1, QueueSettings(), 0)
     attributes = await parse_attributes(request, new, params.attributes)
-    await broker.topology.refresh().wait()
+    if not is_known(broker, name):
+        await broker.topology.refresh().wait()
     existing = lookup(broker, name)
     if existing is None:
         if request.context.cooldowns and request.context.cooldowns.is_running("delete", name):
@@ -140,7 +142,8 @@ def _check_same(queue: SqsQueue, attributes: Attributes, tags: dict[str, str]) -
 
 
 async def _get_url(request: Request, params: GetQueueUrl) -> Result:
-    queue = await find_any(request.broker, request.stored_name(params.queue_name), current=True)
+    name = request.stored_name(params.queue_name)
+    queue = await find_any(request.broker, name, current=not is_known(request.broker, name))
     return {"QueueUrl": request.queue_url(queue.name)}
 
 

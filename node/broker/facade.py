@@ -25,7 +25,6 @@ from node.broker.backup.entries import BackupEntries
 from node.broker.backup.local_cuts import LocalCuts
 from node.broker.backup.operations import BackupOperations
 from node.broker.backup.partitions import PartitionTransfers
-from node.broker.catalogue_visibility import CatalogueVisibility
 from node.broker.consume.attachment import Attachments
 from node.broker.consume.consumer_groups import ConsumerGroups
 from node.broker.consume.consumers import ConsumerService
@@ -85,7 +84,7 @@ class Broker:
         limits_reached: LimitLog,
     ) -> None:
         metadata = self._metadata = context.metadata
-        partitioner, visibility = Partitioner(metadata.node_id), CatalogueVisibility(context)
+        partitioner, visibility = Partitioner(metadata.node_id), metadata.visibility
         self.limits = context.limits
         self.cluster_id, self.node_id = metadata.cluster_id, metadata.node_id
         self.incarnation = metadata.incarnation

@@ -64,6 +64,10 @@ class Topology(BrokerService):
         """Bring the local catalogue up to date."""
         return self._spawn("refresh", self._metadata.read_barrier(name))
 
+    def is_known_to_exist(self, topic_id: int) -> bool:
+        """Return whether the local catalogue describes a topic or queue correctly without `refresh`."""
+        return self._metadata.is_known_to_exist(self._catalogue.topic_by_id(topic_id))
+
     async def through_election(self, attempt: Callable[[], Awaitable[T]]) -> T:
         """Repeat an idempotent request while the catalogue elects a leader, unless this node lacks a majority."""
 

@@ -62,6 +62,10 @@ class CatalogueCopier:
         """The node that leads the catalogue, or 0 if that is unknown."""
         return self._reported_leader or self._raft_leader()
 
+    @property
+    def is_copying(self) -> bool:
+        return self._polling
+
     def on_applied(self, index: int, command: bytes) -> None:
         self._recent.append((index, command))
         self._recent_bytes += len(command)

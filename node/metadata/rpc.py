@@ -17,6 +17,7 @@ from cluster.model.nodes import Node
 from cluster.model.topic_settings import settings_from, settings_to_store
 from node.metadata.quorum import Quorum
 from plait.wire.errors import BadRequest, PlaitError, from_wire
+from replication.group.witness import Witness
 from replication.peers.channels import Response
 from replication.peers.peers import Peers
 from replication.runtime.promise import Promise
@@ -39,7 +40,7 @@ class CatalogueRpc:
         self,
         peers: Peers,
         submit: Callable[[bytes], Promise[Result]],
-        read: Callable[[], Promise[int]],
+        read: Callable[[Witness | None], Promise[int]],
         quorum: Callable[[], Promise[Quorum]],
     ) -> None:
         """`submit`, `read` and `quorum` handle incoming requests on the local replica."""
@@ -54,9 +55,11 @@ class CatalogueRpc:
         head, _ = await self._peers.call(node, CHANNEL, ["submit"], [command], SUBMIT_TIMEOUT_MS).wait()
         return _decode(head)
 
-    async def read(self, node: int) -> int:
+    async def read(self, node: int, witness: Witness | None) -> int:
         """Ask `node` for the catalogue version that a linearizable read must see. Raises PlaitError."""
-        head, _ = await self._peers.call(node, CHANNEL, ["read"], timeout_ms=READ_TIMEOUT_MS).wait()
+        head, _ = await self._peers.call(
+            node, CHANNEL, ["read", *(witness or ())], timeout_ms=READ_TIMEOUT_MS
+        ).wait()
         return int(head[0])
 
     async def quorum(self, node: int) -> Quorum:
@@ -68,7 +71,9 @@ class CatalogueRpc:
             case ["submit"]:
                 return self._submit_local(bytes(payload)).map(lambda result: (_encode(result), []))
             case ["read"]:
-                return self._read_local().map(lambda version: ([version], []))
+                return self._read_local(None).map(lambda version: ([version], []))
+            case ["read", int(replica), int(term)]:
+                return self._read_local(Witness(replica, term)).map(lambda version: ([version], []))
             case ["quorum"]:
                 return self._quorum_local().map(lambda quorum: (list(to_builtins(quorum)), []))
         raise BadRequest(f"unknown request {head!r:.60} on channel {CHANNEL}; nothing was done")

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from hashlib import sha256
 from typing import Any
@@ -39,12 +40,19 @@ from cluster.model.commands import (
     encode_command,
 )
 from cluster.model.definition_commands import ChangeClusterSettings
-from cluster.model.features import LEVEL_7, check_features
+from cluster.model.features import LEVEL_7, LEVEL_9, check_features
 from cluster.model.nodes import Node
-from cluster.model.topic_settings import check_applicable, check_tiering, settings_changed, settings_from
+from cluster.model.topic_settings import (
+    check_applicable,
+    check_tiering,
+    may_end_by_itself,
+    settings_changed,
+    settings_from,
+)
 from node.metadata.copier import CatalogueCopier
 from node.metadata.quorum import Quorum, quorum_of
 from node.metadata.rpc import CatalogueRpc
+from node.metadata.visibility import CATCH_UP_MS, CatalogueVisibility, ReadLocally
 from node.raft_groups.command_replica import CommandReplica
 from node.raft_groups.leader_hints import LeaderHints
 from node.raft_groups.outages import Outages
@@ -53,13 +61,14 @@ from plait.wire.errors import NameInvalid, OutcomeUnknown, PlaitError, StorageDa
 from plait.wire.native.pinning import parse_pinned
 from plait.wire.native.requests.backup import is_restore_marker
 from plait.wire.queue_arguments import without_policy
+from replication.group.witness import Witness, is_confirmed_by, witness_of
 from replication.machine.interface import Entry, RestoreCallback, Steps
 from replication.machine.time_slice import TimeSlice
 from replication.peers.join import Join
 from replication.peers.peers import Peers
 from replication.runtime.actor import Host
 from replication.runtime.environment import Environment
-from replication.runtime.promise import Promise, resolved, spawn
+from replication.runtime.promise import Promise, rejected, resolved, spawn
 
 _logger = structlog.get_logger("plait.node")
 
@@ -69,8 +78,6 @@ JOIN_RETRY_MS = 100
 """Delay before a failed node registration is retried."""
 JOIN_WARN_INTERVAL_MS = 5_000
 """Interval between warnings that the node cannot register."""
-CATCH_UP_MS = 5_000
-"""Time limit for the local catalogue to catch up with the leader's version."""
 
 
 class Metadata:
@@ -107,6 +114,9 @@ class Metadata:
         self._version_waiters: list[tuple[int, int, trio.Event]] = []  # heap of (version, tie-breaker, event)
         self._waits = 0
         self._current_ns = 0  # when the last successful read barrier began
+        self._nodes_changed_ns = 0  # when a peer last came up or went down
+        peers.on_node.append(self._node_changed)
+        self.visibility = CatalogueVisibility(peers, self.catalogue, self._reach_version)
         self._block = ProducerBlock(1, 0)  # producer ids that this node can still issue
         self._block_lock = trio.Lock()
 
@@ -174,6 +184,9 @@ class Metadata:
             command = CreateLocalTopic(*fields, owner, self.catalogue.host_of(self.node_id))
         elif owner and self.catalogue.features >= LEVEL_7:
             command = CreateOwnedTopic(*fields, owner)
+        existing = self.catalogue.existing_topic(command) if self.catalogue.topic(name) else None
+        if existing is not None and self.is_known_to_exist(existing):
+            return existing
         topic = await self.submit(command)
         assert isinstance(topic, Topic)
         return topic
@@ -277,6 +290,39 @@ class Metadata:
         await (self._catch_up(leader) if (leader := self._remote_leader()) else self.replica.read_index().wait())
         self._current_ns = max(self._current_ns, began_ns)
 
+    def has_confirmed_changes(self) -> bool:
+        """Return whether the local catalogue has every change that was confirmed to a client (visibility.py).
+
+        A node is left out of that wait while it seems down. So it needs one read barrier after each event that may
+        have made it seem so.
+        """
+        group = self.replica.group
+        if self.catalogue.features < LEVEL_9 or group is None or not group.leader_node or self.copier.is_copying:
+            return False
+        if self.catalogue.version < self.visibility.awaited_version or group.has_unapplied_entries:
+            return False
+        return self._current_ns > max(self._nodes_changed_ns, self._peers.interrupted_ns(group.leader_node))
+
+    def is_known_to_exist(self, topic: Topic | None) -> bool:
+        """Return whether a topic or queue that the local catalogue has needs no read barrier."""
+        if topic is None or may_end_by_itself(topic.settings):  # no node is waited for when it does
+            return False
+        return self.has_confirmed_changes()
+
+    def _node_changed(self, node: int, up: bool) -> None:
+        self._nodes_changed_ns = self._clock.monotonic_ns()
+
+    def _reach_version(self, version: int) -> Promise[None]:
+        async def catch_up() -> None:
+            if self.catalogue.features < LEVEL_9:  # an older leader may send its commit index only on request
+                with suppress(PlaitError):
+                    await self.read_barrier()
+            await self.wait_for_version(version)
+
+        if not self.incarnation:
+            return rejected(Unavailable(f"node {self.node_id} is starting, and catches up before it serves"))
+        return spawn(self._tasks, "catalogue/catch up", catch_up())
+
     def may_be_behind(self) -> bool:
         """Return whether the local catalogue may lack changes that were made while this node was away."""
         interrupted_ns = self._peers.interrupted_ns(self.leader)
@@ -295,7 +341,8 @@ class Metadata:
     async def _catch_up(self, leader: int) -> None:
         cause = f"the catalogue's leader, node {leader}, did not answer"
         try:
-            version = await self._rpc.read(leader)
+            witness = witness_of(self.replica.group) if self.catalogue.features >= LEVEL_9 else None
+            version = await self._rpc.read(leader, witness)
             cause = f"node {self.node_id} is behind the catalogue's leader"
             await self.wait_for_version(version)
         except OutcomeUnknown:  # a read changes nothing, so its outcome is never unknown
@@ -352,11 +399,15 @@ class Metadata:
             await self.submit(replace(self._bootstrap, log_time_ms=self._clock.wall_ms()))
 
     async def submit(self, command: Command) -> Value:
-        """Submit a command and wait until the local catalogue has applied it. Raises the command's error."""
+        """Submit a command and wait until the local catalogue has applied it. Raises the command's error.
+
+        If nodes read its effect without a barrier, wait for all of them.
+        """
         # Check before proposing: a node that cannot decode a log entry has to stop at it.
         check_features(feature_to_propose(command), self.catalogue.features)
         leader = self._remote_leader()
         payload = encode_command(command)
+        began_ns = self._clock.monotonic_ns()
         if leader:
             version, value, error = await self._rpc.submit(leader, payload)
             await self.wait_for_version(version)
@@ -366,6 +417,9 @@ class Metadata:
         else:
             result: Result = await self.replica.submit(payload).wait()
             value, error = result.value, result.error
+        self._current_ns = max(self._current_ns, began_ns)  # a command is as good as a read barrier
+        if isinstance(command, ReadLocally) and self.catalogue.features >= LEVEL_9:
+            await self.visibility.wait()
         if error is not None:
             raise error
         return value
@@ -378,8 +432,10 @@ class Metadata:
         group = self.replica.group
         return group.leader_node if group is not None else 0
 
-    def _confirmed_version(self) -> Promise[int]:
+    def _confirmed_version(self, witness: Witness | None) -> Promise[int]:
         """Confirm leadership and return the catalogue version that a linearizable read must see."""
+        if witness is not None and is_confirmed_by(self.replica.group, witness):
+            return resolved(self.catalogue.version)
         return self.replica.when_current(lambda: self.catalogue.version)
 
     def _confirmed_quorum(self) -> Promise[Quorum]:

@@ -14,6 +14,7 @@ from node.rpc.base import (
 )
 from node.rpc.encodings import HEADER
 from node.state.machine import QUEUE_SUBSCRIPTION
+from replication.group.witness import Witness, is_confirmed_by
 from replication.runtime.promise import Promise
 
 
@@ -44,6 +45,20 @@ class QueueCountsRpc(PartitionRead[QueueCounts]):
         consumers = dispatcher.consumer_count(QUEUE_SUBSCRIPTION)
         delayed = min(ready, window.counts[DELAYED])
         return QueueCounts(ready, consumers, partition.lifecycle.is_ending, leased, delayed, state.outbox.records)
+
+
+@rpc(401, HEADER, since=9, read_only=True)
+class WitnessedCountsRpc(QueueCountsRpc):
+    """The same from a node with a replica, in one round trip (replication/group/witness.py)."""
+
+    replica: int
+    term: int
+
+    def serve(self, partition: Partition, promise: Promise[QueueCounts]) -> None:
+        if partition.failure is None and is_confirmed_by(partition.group, Witness(self.replica, self.term)):
+            promise.resolve(self.read(partition))
+        else:
+            super().serve(partition, promise)
 
 
 @rpc(380, HEADER, since=8, read_only=True)

@@ -445,6 +445,11 @@ class Group(Actor):
         """Number of committed entries not yet applied on this replica."""
         return max(0, self.core.commit - self.applied_index) if self.core is not None else 0
 
+    @property
+    def has_unapplied_entries(self) -> bool:
+        """Whether the log has entries, committed or not, that the state machine lacks."""
+        return self._log.last_index > self.applied_index
+
     def summary(self) -> dict[str, Any]:
         return {"term": self.term, "role": self.role.value, "applied": self.applied_index}
 

@@ -92,6 +92,9 @@ class SessionTopology(GuardedService):
         self._guard.require_login()
         return self._broker.topology.refresh(self._guard.names.qualify(name))
 
+    def is_known_to_exist(self, topic: TopicView | None) -> bool:
+        return topic is not None and self._broker.topology.is_known_to_exist(topic.topic_id)
+
     def topic(self, name: str, right: Right = "any") -> TopicView | None:
         """Look up a topic or queue. Raises PermissionDenied, whether or not it exists."""
         topic = self._guard.catalogue.topic(self._guard.key(right, name))

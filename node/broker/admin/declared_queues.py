@@ -14,9 +14,10 @@ from node.broker.admin.topics import TopicAdmin
 from node.broker.auto_delete.exclusive_queues import ExclusiveQueues, node_of_owner
 from node.broker.service import BrokerContext, BrokerService, spawned
 from node.rpc.partition import IdempotentCommandRpc
-from node.rpc.queues import QueueCountsRpc
+from node.rpc.queues import QueueCountsRpc, WitnessedCountsRpc
 from node.state.commands import usage
 from plait.wire.errors import InUse, NotFound, PlaitError, Unavailable
+from replication.group.witness import witness_of
 from replication.runtime.promise import resolved
 
 CHANNEL = "exclusive-owner"
@@ -68,9 +69,12 @@ class DeclaredQueues(BrokerService):
         check_features(LEVEL_6, self._catalogue.features)
         await self._metadata.create_deferred(name)
         own = self._exclusives.owner_id(client)
+        is_known = self._metadata.is_known_to_exist(self._catalogue.topic(name))
         while clock.monotonic_ns() < until_ns:
-            if _owner_of(self._catalogue.topic(name)) != own:  # a deletion of its own queue waits for this node
+            is_own = _owner_of(self._catalogue.topic(name)) == own  # its deletion waits for this node
+            if not (is_known or is_own):
                 await self._metadata.read_barrier()
+            is_known = False
             topic = self._catalogue.topic(name)
             if topic is None or topic.internal:
                 return None
@@ -116,7 +120,7 @@ class DeclaredQueues(BrokerService):
         settings = settings_to_mapping(topic.settings)
         may_end = settings.get("auto_delete") or settings.get("expires_ms")  # which the first partition decides
         needed = len(topic.groups) if exact else 1 if may_end else 0
-        counts = list((await self._ask_available(topic, QueueCountsRpc(), needed)).values())
+        counts = list((await self._ask_available(topic, self._counts_request(topic), needed)).values())
         if counts[0].ending:
             return None
         expires = isinstance(topic.settings, QueueSettings) and topic.settings.expires_ms is not None
@@ -128,6 +132,12 @@ class DeclaredQueues(BrokerService):
         declared = settings_to_mapping(topic.declared) if topic.overlay else settings
         figures = ready, consumers, leased, delayed, dead_letters
         return QueueStatus(topic.topic_id, topic.kind, settings, *figures, declared)
+
+    def _counts_request(self, topic: Topic) -> QueueCountsRpc:
+        if len(topic.groups) > 1 or self._catalogue.features < WitnessedCountsRpc.SINCE:
+            return QueueCountsRpc()
+        witness = witness_of(self._replicas.group(topic.groups[0]))
+        return QueueCountsRpc() if witness is None else WitnessedCountsRpc(*witness)
 
     async def _apply(self, topic: Topic, command: list[Any]) -> bool:
         return bool(await self._rpc.call(topic.groups[0], IdempotentCommandRpc(command)).wait())

@@ -9,8 +9,8 @@ import trio
 from cluster.catalogue.machine import Catalogue
 from cluster.model.commands import Command
 from cluster.model.features import LEVEL_8, check_features
-from node.broker.catalogue_visibility import CatalogueVisibility
 from node.broker.service import BrokerContext, BrokerService
+from node.metadata.visibility import CatalogueVisibility
 from plait.wire.errors import InUse
 
 

@@ -13,8 +13,8 @@ from cluster.model.features import LEVEL_8, check_features
 from cluster.policies.patterns import PatternSet
 from cluster.policies.policy import Policy, feature_of_policy
 from cluster.policies.table import Policies
-from node.broker.catalogue_visibility import CatalogueVisibility
 from node.broker.service import BrokerContext, BrokerService, spawned
+from node.metadata.visibility import CatalogueVisibility
 from node.rpc.partition import SettingsBarrierRpc
 from plait.wire.errors import NotFound, PlaitError, SettingInvalid
 from replication.runtime.pacing import ITEMS_PER_CHECK, paced

@@ -14,7 +14,6 @@ from cluster.catalogue.replica_plans import ReplicaPlans, describe_down
 from cluster.catalogue.topics import Expected, Topic
 from cluster.model.features import LEVEL_6, LEVEL_7
 from cluster.model.topic_settings import QueueSettings, settings_from
-from node.broker.catalogue_visibility import CatalogueVisibility
 from node.broker.consume.subscriptions import TopicSubscriptions
 from node.broker.overview.collector import ClusterOverview
 from node.broker.overview.stuck import MAY_DELAY, explain, explain_stats, with_purpose
@@ -22,6 +21,7 @@ from node.broker.quotas.admin import QuotaAdmin
 from node.broker.results import Stuck, SubscriptionInfo, TopicInfo
 from node.broker.service import BrokerContext, BrokerService, spawned
 from node.coordinator.registry import coordinator_groups
+from node.metadata.visibility import CatalogueVisibility
 from node.partition.describe import (
     PartitionStats,
     describe_subscriptions,

@@ -18,10 +18,10 @@ from cluster.model.definition_commands import CreateVirtualHost, Definition, Del
 from cluster.model.features import LEVEL_8
 from cluster.model.names import check_namespace
 from node.broker.admin.declared_queues import DeclaredQueues
-from node.broker.catalogue_visibility import CatalogueVisibility
 from node.broker.overview.collector import ClusterOverview
 from node.broker.service import BrokerContext, BrokerService, spawned
 from node.coordinator.registry import coordinator_groups
+from node.metadata.visibility import CatalogueVisibility
 from node.rpc.backup import ListOffsetsRpc
 from plait.wire.errors import AlreadyExists, InUse, NameInvalid, NotFound, Unavailable
 from plait.wire.names import ESCAPE

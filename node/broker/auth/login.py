@@ -157,7 +157,8 @@ class Authenticator(BrokerService):
             if self._caught_up < number:
                 arrivals, is_current = self._arrivals, False
                 with trio.move_on_after(CATCH_UP_S), suppress(PlaitError):
-                    await self._metadata.read_barrier()
+                    if not self._metadata.has_confirmed_changes():
+                        await self._metadata.read_barrier()
                     is_current = True
                 self._caught_up, self._is_current = arrivals if is_current else self._arrivals, is_current
             return self._is_current

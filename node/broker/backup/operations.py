@@ -16,8 +16,8 @@ from node.broker.backup.cuts import Cuts
 from node.broker.backup.entries import BackupEntries, check_majority
 from node.broker.backup.partitions import PartitionTransfers
 from node.broker.backup.restores import ArchiveRestores
-from node.broker.catalogue_visibility import CatalogueVisibility
 from node.broker.service import BrokerContext, BrokerService, spawned
+from node.metadata.visibility import CatalogueVisibility
 from node.rpc.partition import IdempotentCommandRpc
 from node.state.commands import retention
 from node.state.redrive import RedriveSpec

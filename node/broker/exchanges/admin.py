@@ -21,8 +21,8 @@ from cluster.model.definition_commands import (
 from cluster.model.features import LEVEL_6, check_features
 from cluster.model.field_tables import check_short_text, encode_arguments
 from node.broker.auto_delete.exclusive_queues import ExclusiveQueues
-from node.broker.catalogue_visibility import CatalogueVisibility
 from node.broker.service import BrokerContext, BrokerService, spawned
+from node.metadata.visibility import CatalogueVisibility
 from plait.wire.errors import InUse, NotFound
 from replication.runtime.pacing import Pacer, paced
 from replication.runtime.promise import Promise
@@ -70,7 +70,8 @@ class ExchangeAdmin(BrokerService):
             flags = exchange.durable, exchange.auto_delete, exchange.internal
             return DeclareExchange(host, exchange.name, exchange.type, *flags, exchange.arguments, 0)
 
-        return self._spawn("declare exchange", self._change(namespace, command))
+        is_lasting = not exchange.auto_delete
+        return self._spawn("declare exchange", self._change(namespace, command, is_lasting=is_lasting))
 
     def delete(self, namespace: str, name: str, if_unused: bool) -> Promise[None]:
         """Delete an exchange, if it exists, and its bindings. Fails with NameInvalid or InUse."""
@@ -87,7 +88,10 @@ class ExchangeAdmin(BrokerService):
             exists = self._definitions.exchanges.bindings.has(Binding(host, *fields))
             return None if exists else Bind(host, *fields, 0)
 
-        return self._spawn("bind", self._change(namespace, command, binding.destination))
+        is_lasting = binding.to == "queue" and self._metadata.is_known_to_exist(
+            self._catalogue.topic(binding.destination)
+        )
+        return self._spawn("bind", self._change(namespace, command, binding.destination, is_lasting=is_lasting))
 
     def is_bound(self, namespace: str, binding: BindingInfo) -> bool:
         host = self._definitions.hosts.name_of(namespace)
@@ -163,9 +167,20 @@ class ExchangeAdmin(BrokerService):
         return self._definitions.hosts.name_of(namespace)
 
     async def _change(
-        self, namespace: str, command_for: Callable[[str], Definition | None], queue: str = ""
+        self,
+        namespace: str,
+        command_for: Callable[[str], Definition | None],
+        queue: str = "",
+        is_lasting: bool = False,
     ) -> None:
-        """`command_for` returns None if nothing would change, so that redeclaring writes no log entry."""
+        """`command_for` returns None if nothing would change, so that redeclaring writes no log entry.
+
+        If only a request can remove what is declared, it `is_lasting`, and the local copy can show it.
+        """
+        trusts_own_copy = is_lasting and self._metadata.has_confirmed_changes()
+        if trusts_own_copy and command_for(await self._host(namespace, local=True)) is None:
+            await self._visibility.wait()  # another client's declaration may still be on its way
+            return
         await self._metadata.create_deferred(queue)
         command = command_for(await self._host(namespace))
         check_features(LEVEL_6, self._catalogue.features)

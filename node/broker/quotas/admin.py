@@ -11,9 +11,9 @@ from msgspec import Struct, msgpack
 
 from cluster.catalogue.quotas import DEFAULT_USER, Holder
 from cluster.model.definition_commands import SetQuota
-from node.broker.catalogue_visibility import CatalogueVisibility
 from node.broker.quotas.usage import QuotaUsage
 from node.broker.service import BrokerContext, BrokerService, spawned
+from node.metadata.visibility import CatalogueVisibility
 from plait.wire.errors import BadRequest, PlaitError
 from plait.wire.quotas import CONNECTIONS, QUEUES, QUOTAS, STORED_BYTES, USER
 from replication.peers.channels import Response

@@ -23,8 +23,8 @@ from cluster.model.commands import CreateTopic, DeleteTopic, FinishRestore
 from cluster.model.names import check_topic_name
 from cluster.model.redis_key_commands import ChangeKeys, ExpireKeys, MoveStrings, RewindTime
 from node.broker.admin.topics import TopicAdmin
-from node.broker.catalogue_visibility import CatalogueVisibility
 from node.broker.service import BrokerContext, BrokerService, spawned
+from node.metadata.visibility import CatalogueVisibility
 from node.routing.failover import through_failover
 from plait.wire.errors import AlreadyExists, NotFound, OutcomeUnknown, PlaitError
 from replication.runtime.promise import Promise

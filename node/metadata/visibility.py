@@ -1,0 +1,63 @@
+"""Makes a change of the catalogue take effect on every node before its client gets the confirmation.
+
+A node can therefore trust what it finds in its own copy, without a read barrier, unless it may have been left out.
+A name that it does not find still needs the barrier: new topics and queues are not waited for.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+
+from cluster.catalogue.machine import Catalogue
+from cluster.model.account_commands import AccountCommand
+from cluster.model.commands import ChangeTopic, ResizeTopic
+from cluster.model.definition_commands import Definition
+from cluster.model.features import LEVEL_6
+from plait.wire.errors import BadRequest, PlaitError
+from replication.peers.channels import Response
+from replication.peers.peers import Peers
+from replication.runtime.promise import Promise, resolved
+
+CHANNEL = "catalogue-version"
+"""Peer channel whose request is [version]. Needs feature level 6."""
+CATCH_UP_MS = 5_000
+"""Time limit for a node's catalogue to catch up with a version."""
+
+ReadLocally = AccountCommand | Definition | ChangeTopic | ResizeTopic
+"""The commands that change what logins, declarations and Metadata read. A requested deletion is waited for too."""
+
+
+class CatalogueVisibility:
+    def __init__(self, peers: Peers, catalogue: Catalogue, reach_version: Callable[[int], Promise[None]]) -> None:
+        self._peers = peers
+        self._catalogue = catalogue
+        self._reach_version = reach_version
+        self._confirmed: dict[int, int] = {}  # the version that each node is known to have
+        self.awaited_version = 0
+        """The highest version for which a peer has waited here. The peer may have given up since."""
+        peers.serve(CHANNEL, self._serve)
+
+    async def wait(self) -> None:
+        """Wait for every connected node. One that fails to answer is skipped, so it cannot block the cluster."""
+        if self._catalogue.features < LEVEL_6:
+            return
+        version = self._catalogue.version
+        calls = {
+            node: self._peers.call(node, CHANNEL, [version], timeout_ms=CATCH_UP_MS)
+            for node in self._peers.nodes_up()
+            if self._confirmed.get(node, 0) < version
+        }
+        for node, call in calls.items():
+            with suppress(PlaitError):
+                await call.wait()
+                self._confirmed[node] = max(version, self._confirmed.get(node, 0))
+
+    def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
+        if len(head) != 1 or type(head[0]) is not int:
+            raise BadRequest(f"unknown request {head!r:.60} on channel {CHANNEL}; nothing was done")
+        if self._catalogue.version >= head[0]:
+            return resolved(([], []))
+        self.awaited_version = max(self.awaited_version, head[0])
+        return self._reach_version(head[0]).map(lambda _: ([], []))

@@ -1,0 +1,34 @@
+"""Saves ReadIndex its round of heartbeats when a follower forwards the read.
+
+ReadIndex needs a majority that was still in the leader's term after the read began. A follower that sends its term
+along with the read says exactly that, as its response to a heartbeat would. With three voters, the two are a
+majority. No clock is involved.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from replication.group.driver import Group
+from replication.raft.quorum import has_quorum
+
+
+class Witness(NamedTuple):
+    replica: int
+    term: int
+
+
+def witness_of(follower: Group | None) -> Witness | None:
+    """Call this only after the client's read has arrived."""
+    if follower is None or follower.failure or follower.stopped or not follower.leader_node:
+        return None
+    return Witness(follower.replica, follower.term)
+
+
+def is_confirmed_by(leader: Group | None, witness: Witness) -> bool:
+    """Return whether `leader` has applied everything that was committed when the witness was taken."""
+    if leader is None or not leader.ready or leader.term != witness.term:
+        return False
+    if leader.apply_lag or not leader.members_committed:
+        return False
+    return has_quorum(leader.membership.voter_sets(), lambda voter: voter in (leader.replica, witness.replica))
