@@ -160,6 +160,10 @@ class Transaction(Struct):
         """The transaction's outcome. Not valid while the transaction is ongoing."""
         return Decision(self.state in (COMMITTING, COMMITTED), self.reason, self.has_ended)
 
+    def finish(self) -> None:
+        self.state = COMMITTED if self.state == COMMITTING else ABORTED
+        self.groups = set()
+
 
 class TransactionTable:
     """The transactions of one coordinator partition, by transactional id."""
@@ -185,6 +189,16 @@ class TransactionTable:
     def names(self) -> list[str]:
         """Return all transactional ids, longest idle first."""
         return list(self._by_name)
+
+    def ongoing_with(self, name: str, producer: ProducerEpoch, group: int) -> Transaction | None:
+        """Return a Kafka producer's ongoing transaction if it includes a Raft group. Raises ProducerFenced."""
+        found = self._by_name.get(name)
+        if found is None or found.current.producer_id != producer.producer_id:
+            return None
+        if producer.epoch < found.current.epoch:
+            raise _fenced_error(name, found, producer.epoch)
+        is_included = found.current == producer and found.state == ONGOING and group in found.groups
+        return found if is_included else None
 
     def apply(self, command: TableCommand) -> ProducerEpoch | Decision | None:
         """Apply a command and return its result. Raises PlaitError if the command is rejected."""
@@ -290,8 +304,7 @@ class TransactionTable:
     def _finish(self, command: FinishTransaction) -> None:
         transaction = self._by_name.get(command.name)
         if transaction is not None and _same_epoch(transaction, command) and transaction.is_decided:
-            transaction.state = COMMITTED if transaction.state == COMMITTING else ABORTED
-            transaction.groups = set()
+            transaction.finish()
 
     # Kafka producers
 

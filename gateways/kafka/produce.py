@@ -17,7 +17,7 @@ from gateways.kafka.topics import Topics
 from gateways.kafka.transactions import ABORTABLE_SINCE, PROTOCOL_2_SINCE
 from node.broker import FlowControl, Published, TransactionKey
 from plait.wire.batch import BatchHeader, checksum, read_header
-from plait.wire.errors import BatchInvalid, NotFound, Overloaded, PlaitError, TransactionAborted
+from plait.wire.errors import BatchInvalid, NotFound, NotLeader, Overloaded, PlaitError, TransactionAborted
 from replication.runtime.promise import Promise, rejected
 
 _logger = structlog.get_logger("plait.gateways.kafka")
@@ -85,7 +85,7 @@ class _Produce:
             promise: Promise[Published] = rejected(error)
         else:
             publish: Publish = partial(self._publish, key, partition, batch, result)
-            if self._joins and header.is_transactional:
+            if self._request.body.transactional_id and header.is_transactional:
                 publish = partial(self._join, key, partition, header, publish)
             promise = self._producer.runs.submit((key, partition), header, publish)
         self.response.when_abandoned(promise.abandon)
@@ -101,27 +101,35 @@ class _Produce:
         return header
 
     def _join(self, key: str | bytes, partition: int, header: BatchHeader, publish: Publish) -> Promise[Published]:
-        """Add the partition to the producer's transaction, and then publish."""
+        """Prepare the partition for the producer's transaction, and then publish."""
         transaction = TransactionKey(
             self._request.body.transactional_id, header.producer_id, header.producer_epoch
         )
         try:
             topic = self._topics.find(key, "write")
             self._topics.check_leader(topic, partition)
-            joined = self._request.broker.producers.join_partition(transaction, topic.name, partition)
+            joined = self._request.broker.producers.join_partition(
+                transaction, topic.name, partition, is_added=not self._joins
+            )
         except (KafkaError, PlaitError) as error:
             return rejected(error)
         if joined is None:
             return publish()
         promise: Promise[Published] = Promise()
 
-        def on_joined(_: Promise[None]) -> None:
+        def on_published(published: Promise[Published]) -> None:
+            if joined.value and isinstance(published.error, TransactionAborted):  # the retry learns the truth
+                promise.reject(NotLeader("the transaction could not open here; nothing was stored; try again"))
+            else:
+                promise.complete_from(published)
+
+        def on_joined(_: Promise[bool]) -> None:
             if joined.error is not None:
                 promise.reject(joined.error)
             elif not promise.abandoned:
                 published = publish()
                 promise.when_abandoned(published.abandon)
-                published.then(promise.complete_from)
+                published.then(on_published)
 
         joined.then(on_joined)
         return promise

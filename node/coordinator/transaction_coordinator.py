@@ -1,13 +1,14 @@
 """The transaction coordinator: two-phase commit and transaction timeouts.
 
 Once a commit or abort is in the log, the leader sends a marker to every participant until all have confirmed, and
-then records the transaction as finished. A new leader resumes from the replicated transaction table. Markers are
-idempotent.
+then responds. The record that the transaction is finished shares the sync of the next command. A new leader
+resumes from the replicated transaction table. Markers are idempotent.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from copy import copy
 from functools import partial
 from typing import Any
 
@@ -41,6 +42,8 @@ from replication.runtime.promise import Promise
 
 FINISH_WAIT_MS = 3_000
 """How long the response to a commit or abort waits for the participants to apply it."""
+FINISH_DELAY_MS = 50
+"""How long the record that a transaction is finished waits for another command."""
 CLOCK_GRACE_MS = 60_000
 MARKER_RETRY_MS = 200
 """Delay before a failed marker or abort is retried."""
@@ -76,6 +79,9 @@ class TransactionCoordinator(Actor):
         self._waiting: dict[TransactionKey, list[tuple[Promise[Decision], Decision]]] = {}
         """Commit and abort requests that are waiting for the participants."""
         self._wait_deadlines: Deadlines[TransactionKey] = Deadlines()
+        self._unrecorded: list[TransactionKey] = []
+        """Finished transactions whose FinishTransaction is submitted by `_record_ns`."""
+        self._record_ns: int | None = None
 
     @property
     def group(self) -> Group | None:
@@ -149,8 +155,18 @@ class TransactionCoordinator(Actor):
     def describe(self, name: str) -> list[dict[str, Any]]:
         """Describe one transaction, or all unfinished ones if `name` is empty."""
         names = [name] if name else sorted(self._table.active)
-        found = ((each, self._table.get(each)) for each in names)
-        return [_describe(each, transaction) for each, transaction in found if transaction is not None]
+        found = [(each, transaction) for each in names if (transaction := self.latest(each))]
+        return [_describe(each, transaction) for each, transaction in found if name or not transaction.has_ended]
+
+    def latest(self, name: str) -> Transaction | None:
+        """Return an id's latest transaction. It has ended once its producer was told so."""
+        found = self._table.get(name)
+        if found is None or not found.is_decided:
+            return found
+        if self._unconfirmed.get((name, found.producer_id, found.serial)) == set():
+            found = copy(found)
+            found.finish()
+        return found
 
     # Events
 
@@ -165,6 +181,8 @@ class TransactionCoordinator(Actor):
         self._wait_deadlines.clear()
         self._unconfirmed.clear()
         self._retries.clear()
+        self._unrecorded.clear()
+        self._record_ns = None
         for key in list(self._waiting):
             self._respond(key)
         if self._replica.ready:
@@ -183,6 +201,8 @@ class TransactionCoordinator(Actor):
             self._abort_timed_out(name)
         for key in self._wait_deadlines.due(now_ns):
             self._respond(key)
+        if self._record_ns is not None and self._record_ns <= now_ns:
+            self._record_finished()
         retries, self._retries = self._retries, []
         for key, group in retries:
             self._notify(key, group)
@@ -191,7 +211,15 @@ class TransactionCoordinator(Actor):
     # Timeouts and markers
 
     def _submit(self, command: Any) -> Promise[Any]:
+        self._record_finished()
         return self._replica.submit(encode_transaction_command(command))
+
+    def _record_finished(self) -> None:
+        finished = self._unrecorded
+        self._unrecorded = []
+        self._record_ns = None
+        for key in finished:
+            self._notify(key, 0)
 
     def _reconcile(self, name: str, now_ns: int) -> None:
         transaction = self._table.get(name)
@@ -251,22 +279,29 @@ class TransactionCoordinator(Actor):
             self._set_alarm(self.host.clock.monotonic_ns() + MARKER_RETRY_MS * NS_PER_MS)
             return
         unconfirmed.discard(group)
-        if not group:  # respond now, before a new transaction with this id replaces the outcome
+        if not group:  # a repeated request may wait, and a new transaction with this id replaces the outcome
             del self._unconfirmed[key]
             self._respond(key)
         elif not unconfirmed:
-            self._notify(key, 0)
+            self._unrecorded.append(key)
+            if self._record_ns is None:
+                self._record_ns = self.host.clock.monotonic_ns() + FINISH_DELAY_MS * NS_PER_MS
+                self._set_alarm(self._record_ns)
+            self._respond(key)
 
     def _respond(self, key: TransactionKey) -> None:
         self._wait_deadlines.drop(key)
-        transaction = self._table.get(key[0])
-        is_latest = transaction is not None and (transaction.producer_id, transaction.serial) == key[1:]
-        finished = not is_latest or key[0] not in self._table.active  # only an ended transaction is replaced
+        transaction = self.latest(key[0])
+        finished = True  # only an ended transaction is replaced
+        if transaction is not None and (transaction.producer_id, transaction.serial) == key[1:]:
+            finished = transaction.has_ended
         for promise, decision in self._waiting.pop(key, ()):
             promise.resolve(decision._replace(finished=finished))
 
     def _schedule_next(self) -> None:
-        times = [at for at in (self._timeouts.next_ns, self._wait_deadlines.next_ns) if at is not None]
+        times = [
+            at for at in (self._timeouts.next_ns, self._wait_deadlines.next_ns, self._record_ns) if at is not None
+        ]
         if times:
             self._set_alarm(min(times))
 

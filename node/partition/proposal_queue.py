@@ -9,7 +9,7 @@ from typing import Any
 
 import structlog
 
-from cluster.model.features import FEATURES, LEVEL_5
+from cluster.model.features import FEATURES, LEVEL_5, LEVEL_9
 from node.dispatch.command_chunks import QueuedCommand, Waiter, enqueue, enqueue_all, ignore_result, pack_entries
 from node.dispatch.soft_leases import SOFT_RANGES_MAX, SoftLeases, worst_cost
 from node.partition.context import PartitionContext
@@ -76,11 +76,19 @@ class ProposalQueue:
     def flush(self, group: Group) -> bool:
         """Propose the admitted batches, then the queued commands. Return whether anything was appended.
 
-        This order lets the leases of new records commit in the same Raft round as the records.
+        This order lets the leases of new records commit in the same Raft round as the records. Only the commands
+        that open the batches' transactions come first.
         """
         publishes = self._publishes
         proposals: list[Proposal] = []
         waiters: list[list[Waiter]] = []
+        if publishes.openings is not None and publishes.openings.commands:
+            opening = publishes.openings.commands
+            base_offset = publishes.proposals[0][0].base_offset if publishes.proposals else publishes.proposed_next
+            payload = encode_commands(publishes.log_time_ms, [command for command, _ in opening], LEVEL_9)
+            proposals.append(Proposal(KIND_COMMANDS, base_offset, 0, payload))
+            waiters.append([waiter for _, waiter in opening])
+            opening.clear()
         for proposal, publish in publishes.proposals:
             proposals.append(proposal)
             waiters.append([partial(self._on_published, publish)])

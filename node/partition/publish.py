@@ -19,6 +19,7 @@ from cluster.model.features import FEATURES, LEVEL_6, LEVEL_7, LEVEL_8
 from cluster.model.topic_settings import QueueSettings
 from node.delivery.attributes import RecordAttributes
 from node.partition.counters import TrafficCounters
+from node.partition.kafka.openings import Openings
 from node.partition.length_limit import LengthLimit, LengthLimiter
 from node.partition.mailbox import Published
 from node.partition.redis.stream_ids import AppendRequest, IdAssigner
@@ -151,6 +152,7 @@ class PublishHandler:
         "may_drop_from",
         "needs_keys",
         "on_refused",
+        "openings",
         "proposals",
         "proposed_next",
         "read_index",
@@ -208,6 +210,8 @@ class PublishHandler:
         self._unleasable: list[int] = []  # by batch, the first offset that cannot be leased until applied
         self._newest_expiry_ms = 0  # the earliest in the last batch, if the queue has a length limit
         self.proposals: list[tuple[Proposal, Publish]] = []
+        self.openings: Openings | None = None
+        """Created for the term's first Kafka transaction."""
         self.stream_ids = IdAssigner(state)
         self.appends: dict[tuple[int, int], Promise[list[int]]] = {}
         """The outcomes of the stream append requests in flight, which their retries wait for."""
@@ -223,6 +227,7 @@ class PublishHandler:
         self._unleasable.clear()
         self.length.zero_ttl.truncate(0)
         self.stream_ids = IdAssigner(self._state)
+        self.openings = None
 
     @property
     def leasable_next(self) -> int:
@@ -557,7 +562,7 @@ class PublishHandler:
                 publish.promise.then(retry.complete_from)
             return False
         try:
-            if publish.header.is_transactional:
+            if publish.header.is_transactional and not self._opens_transaction(publish.header):
                 self._state.transactions.check(self._name, publish.header, len(publish.options))
             self._producers.begin(publish.header, self.proposed_next)
         except PlaitError as error:
@@ -565,6 +570,11 @@ class PublishHandler:
             return False
         self._in_flight[_key(publish.header)] = publish
         return True
+
+    def _opens_transaction(self, header: BatchHeader) -> bool:
+        if self.openings is None:
+            return False
+        return self.openings.open(self.log_time_ms, header.producer_id, header.producer_epoch)
 
     def _propose(self, publish: Publish, stamp: bytes = b"") -> None:
         header = publish.header

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from cluster.model.features import LEVEL_8
+from cluster.model.features import LEVEL_8, LEVEL_9
 from cluster.transactions.commands import (
     BeginAttempt,
     ExtendTransaction,
@@ -30,7 +30,7 @@ from node.rpc.encodings import HEADER, HEADER_NO_RESULT, Header
 from node.rpc.partition import IdempotentCommandRpc
 from node.state.commands import transactions
 from plait.wire.errors import PermissionDenied
-from replication.runtime.promise import Promise
+from replication.runtime.promise import Promise, resolved
 
 
 @rpc(40, Header(omits_default=True), idempotent=False)
@@ -160,6 +160,29 @@ class ExtendTransactionRpc(CoordinatorRpc[tuple[int, int]]):
         now_ms = coordinator.wall_ms()
         command = ExtendTransaction(self.name, self.producer_id, self.epoch, tuple(self.groups), now_ms)
         return coordinator.transactions.extend(command)
+
+
+@rpc(178, since=LEVEL_9, read_only=True)
+class VerifyParticipantRpc(CoordinatorRpc[tuple[int, int] | None]):
+    """Return the serial and deadline of a transaction in Kafka's protocol 1, if the producer has added `group`."""
+
+    name: str
+    producer_id: int
+    epoch: int
+    group: int
+    newest_serial: int
+    """The producer's newest that the partition knows."""
+
+    def execute(self, coordinator: Coordinator) -> Promise[tuple[int, int] | None]:
+        found = self._find(coordinator)
+        if found is not None and found[0] > self.newest_serial:
+            return resolved(found)  # if it is stale, the transaction's marker is yet to reach the partition
+        return coordinator.replica.when_current(lambda: self._find(coordinator))
+
+    def _find(self, coordinator: Coordinator) -> tuple[int, int] | None:
+        producer = ProducerEpoch(self.producer_id, self.epoch)
+        found = coordinator.state.transactions.table.ongoing_with(self.name, producer, self.group)
+        return None if found is None else (found.serial, found.until_ms)
 
 
 @rpc(45, HEADER)

@@ -203,17 +203,33 @@ class Transactions:
         existing = self.open.get(producer_id)
         if existing is not None and existing.epoch == epoch and existing.committed is None:
             return None
+        refused = self.check_begin(
+            log_time_ms, producer_id, epoch, until_ms, LIMITS if has_level_7 else LEVEL_6_LIMITS
+        )
+        if refused is None:
+            self.open[producer_id] = OpenTransaction(epoch, log_time_ms, until_ms, has_level_7)
+        return refused
+
+    def begin_checked(self, log_time_ms: int, producer_id: int, epoch: int, until_ms: int) -> None:
+        """Like `begin`, after the leader's `check_begin`. Only the transaction's end can prevent it.
+
+        Its first batch follows in the log, so any other refusal would lose records of a transaction that commits.
+        """
+        if producer_id not in self.open and epoch > self._fences.last_ended(producer_id):
+            self.open[producer_id] = OpenTransaction(epoch, log_time_ms, until_ms, has_level_7=True)
+
+    def check_begin(
+        self, log_time_ms: int, producer_id: int, epoch: int, until_ms: int, limits: Limits = LIMITS
+    ) -> PlaitError | None:
         refused = self._fences.check_open(log_time_ms, producer_id, epoch, until_ms)
         if refused is not None:
             return refused
-        if existing is not None:
+        if producer_id in self.open:
             return Overloaded(
                 "the producer's previous transaction is still ending in this partition; try again",
                 reason="transaction",
                 retry_after_ms=RETRY_MS,
             )
-        transaction = OpenTransaction(epoch, log_time_ms, until_ms, has_level_7)
-        limits = transaction.limits
         held_ranges = sum(each.range_count for each in self.open.values()) if limits.held_ranges else 0
         for used, limit, what in (
             (len(self.open), limits.open, "open transactions"),
@@ -228,7 +244,6 @@ class Transactions:
                     reason="transactions",
                     retry_after_ms=RETRY_MS,
                 )
-        self.open[producer_id] = transaction
         return None
 
     def ack(
@@ -289,7 +304,7 @@ class Transactions:
         """Check that a batch can be stored. Raises TransactionAborted, ProducerFenced or LimitReached."""
         transaction = self._find(header.producer_id, header.producer_epoch)
         if transaction is None:
-            if fences_epoch(self._newest_serial(header.producer_id), header.producer_epoch):
+            if fences_epoch(self.newest_serial(header.producer_id), header.producer_epoch):
                 raise ProducerFenced(
                     f"epoch {header.producer_epoch} of producer {header.producer_id} is fenced: its transaction "
                     "timed out or another producer took its id; the batch was not stored: create a new producer"
@@ -347,7 +362,7 @@ class Transactions:
             return None
         return transaction
 
-    def _newest_serial(self, producer_id: int) -> int:
+    def newest_serial(self, producer_id: int) -> int:
         transaction = self.open.get(producer_id)
         return max(self._fences.last_ended(producer_id), -1 if transaction is None else transaction.epoch)
 

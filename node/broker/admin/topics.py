@@ -97,7 +97,8 @@ class TopicAdmin(BrokerService):
 
         With `available`, a partition without a leader has a `failure`, instead of failing the request.
         """
-        await self._metadata.read_barrier(name)
+        if not (local and self._metadata.is_known_to_exist(self._catalogue.topic(name))):
+            await self._metadata.read_barrier(name)
         topic = self._resolver.find(name)
         await self._replicas.open_idle([topic])
         stats = await self._local_stats(topic) if local else await self._leader_stats(topic, available)

@@ -6,6 +6,7 @@ and any other node raises NotLeader. Everything that then travels between nodes 
 The methods run in the caller's task, so that a request is dropped with its connection.
 
 In protocol 2 (KIP-890) each transaction has its own epoch, and the node that gets a write adds the participant.
+In both, a partition opens the transaction together with its first batch (node/partition/kafka/openings.py).
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from typing import Any
 from msgspec import Struct
 from msgspec.structs import replace
 
-from cluster.model.features import LEVEL_6, LEVEL_8, check_features
+from cluster.model.features import LEVEL_6, LEVEL_8, LEVEL_9, check_features
 from cluster.model.names import check_subscription_name, check_transaction_name
 from cluster.transactions.commands import (
     CompleteTransaction,
@@ -33,13 +34,16 @@ from node.broker.transactions import BrokerTransactions, TransactionKey
 from node.coordinator.group_coordinator import Coordinator
 from node.coordinator.kafka.group_offsets import GroupOffset, encode_commits
 from node.coordinator.registry import coordinator_groups, coordinator_of
+from node.partition.kafka.openings import Openings
 from node.rpc.base import Rpc, no_replica_error
-from node.rpc.transactions import ExtendTransactionRpc, OpenOffsetsRpc
+from node.rpc.transactions import ExtendTransactionRpc, OpenOffsetsRpc, VerifyParticipantRpc
 from plait.wire.batch import BatchHeader
 from plait.wire.errors import NotLeader, SequenceOutOfOrder
 from replication.runtime.pacing import Pacer
-from replication.runtime.promise import Promise
+from replication.runtime.promise import Promise, resolved
 
+_UNKNOWN_SERIAL = 1 << 62
+"""Above every serial, so that the coordinator confirms its answer."""
 _Begin = Callable[[int, int], Rpc[Any]]
 """Builds the request that opens a transaction on a participant, from its serial and deadline."""
 
@@ -87,8 +91,10 @@ class TransactionalProducers(BrokerService):
     def __init__(self, context: BrokerContext, transactions: BrokerTransactions) -> None:
         super().__init__(context)
         self._transactions = transactions
-        self._joining: dict[tuple[TransactionKey, str | None], tuple[list[int], Promise[None]]] = {}
+        self._joining: dict[tuple[TransactionKey, str | None], tuple[list[int], Promise[bool]]] = {}
         """The Raft groups that a task which has not started yet will add to each transaction."""
+        self._pending: dict[tuple[TransactionKey, str | None, int], Promise[bool]] = {}
+        """The results of `join_partition` in flight. Later batches wait for the same, and so keep their order."""
 
     async def init(self, name: str, timeout_ms: int, held: ProducerEpoch, user: str) -> ProducerEpoch:
         """Fence the id's previous producer and return a new epoch. `held` is (-1, -1) for a new producer."""
@@ -102,35 +108,79 @@ class TransactionalProducers(BrokerService):
     async def add_partitions(self, key: TransactionKey, partitions: Sequence[tuple[str, int]]) -> None:
         """Let the producer publish to (name, partition) pairs, beginning a transaction if none is ongoing."""
         groups = [self._resolver.raft_group(name, number, "") for name, number in partitions]
-        await self._extend(key, groups, partial(self._transactions.begin_request, key.producer_id))
+        serial, until_ms = await self._extend(key, groups)
+        if self._catalogue.features < LEVEL_9:  # otherwise each partition asks when it gets a batch
+            await self._open_partitions(key, groups, serial, until_ms)
 
     async def add_group(self, key: TransactionKey, group: str) -> None:
         """Let the producer commit a group's offsets, beginning a transaction if none is ongoing."""
         groups = [coordinator_of(self._catalogue, check_subscription_name(group))]
-        await self._extend(key, groups, partial(OpenOffsetsRpc, key.producer_id))
+        await self._open(key, groups, partial(OpenOffsetsRpc, key.producer_id), *await self._extend(key, groups))
 
     def join_partition(
-        self, key: TransactionKey, name: str, number: int, owner: str | None
-    ) -> Promise[None] | None:
-        """Add a partition before a write in protocol 2, or return None if the transaction is open there.
+        self, key: TransactionKey, name: str, number: int, owner: str | None, is_added: bool = False
+    ) -> Promise[bool] | None:
+        """Prepare a partition for a write, or return None if the transaction is open there.
 
-        The partitions of one Produce request share a promise. See ExtendTransactionRpc for `owner`.
+        In protocol 1 the partition `is_added` already. See ExtendTransactionRpc for `owner`. The promise says
+        whether the write opens the transaction. If it then finds none, the leader has changed: send it again.
         """
         group = self._resolver.raft_group(name, number, "")
+        if (key, owner, group) in self._pending:
+            return self._pending[key, owner, group]
         partition = self._replicas.partition_of(group)
-        if partition is not None and partition.state.transactions.is_open(key.producer_id, key.epoch):
-            return None
+        if partition is not None:
+            if partition.state.transactions.is_open(key.producer_id, key.epoch):
+                return None
+            openings = partition.publishes.openings if partition.failure is None else None
+            if openings and openings.is_allowed(partition.publishes.log_time_ms, key.producer_id, key.epoch):
+                return resolved(True)
+        check_transaction_name(key.name)
+        joined = self._spawn("verify", self._verify(key, group)) if is_added else self._add(key, group, owner)
+        self._pending[key, owner, group] = joined
+        joined.then(lambda _: self._pending.__delitem__((key, owner, group)))
+        return joined
 
-        async def join() -> None:
+    def _add(self, key: TransactionKey, group: int, owner: str | None) -> Promise[bool]:
+        """The partitions of one Produce request share a promise."""
+
+        async def add() -> bool:
             groups, _ = self._joining.pop((key, owner))
-            await self._join(key, groups, partial(self._transactions.begin_request, key.producer_id), owner)
+            found = await self._join(key, groups, owner)
+            return found is not None and await self._open_partitions(key, groups, *found)
 
         if (key, owner) not in self._joining:
-            check_transaction_name(key.name)
-            self._joining[key, owner] = [], self._spawn("join", join())
-        groups, joined = self._joining[key, owner]
+            self._joining[key, owner] = [], self._spawn("join", add())
+        groups, added = self._joining[key, owner]
         groups.append(group)
-        return joined
+        return added
+
+    async def _verify(self, key: TransactionKey, group: int) -> bool:
+        """If the producer has not added the partition, the partition itself refuses the write."""
+        if not await self._has_level(LEVEL_9):
+            return False
+        partition = self._replicas.partition_of(group)
+        newest = _UNKNOWN_SERIAL
+        if partition is not None and partition.failure is None:
+            newest = partition.state.transactions.newest_serial(key.producer_id)
+        request = VerifyParticipantRpc(key.name, key.producer_id, key.epoch, group, newest)
+        found = await self._rpc.call(coordinator_of(self._catalogue, key.name), request).wait()
+        return found is not None and await self._open_partitions(key, [group], *found)
+
+    async def _open_partitions(self, key: TransactionKey, groups: list[int], serial: int, until_ms: int) -> bool:
+        """Open the transaction in registered participants. Return whether that was left to a write in any."""
+        others = [group for group in groups if not self._allow_opening(group, key.producer_id, serial, until_ms)]
+        await self._open(key, others, partial(self._transactions.begin_request, key.producer_id), serial, until_ms)
+        return len(others) < len(groups)
+
+    def _allow_opening(self, group: int, producer_id: int, serial: int, until_ms: int) -> bool:
+        partition = self._replicas.partition_of(group)
+        if partition is None or partition.failure is not None or self._catalogue.features < LEVEL_9:
+            return False
+        if partition.publishes.openings is None:
+            partition.publishes.openings = Openings(partition.state)
+        log_time_ms = partition.log_time_ms(self._clock.monotonic_ns())
+        return partition.publishes.openings.allow(log_time_ms, producer_id, serial, until_ms)
 
     def check_continues(self, header: BatchHeader, name: str, number: int) -> None:
         """Check a batch of protocol 2 whose sequence number is not 0. Raises SequenceOutOfOrder or NotLeader.
@@ -158,7 +208,8 @@ class TransactionalProducers(BrokerService):
         check_transaction_name(key.name)
         self._coordinator(check_subscription_name(group))
         groups = [coordinator_of(self._catalogue, group)]
-        await self._join(key, groups, partial(OpenOffsetsRpc, key.producer_id), owner)
+        if found := await self._join(key, groups, owner):
+            await self._open(key, groups, partial(OpenOffsetsRpc, key.producer_id), *found)
 
     async def commit(self, key: TransactionKey, committer: Committer, offsets: list[GroupOffset]) -> None:
         """Stage offsets on the group's coordinator. Raises StaleGeneration or TransactionAborted."""
@@ -179,7 +230,7 @@ class TransactionalProducers(BrokerService):
 
     async def end_epoch(self, key: TransactionKey, committed: bool, user: str) -> ProducerEpoch | None:
         """Like `end`, in protocol 2. Return the next transaction's id and epoch, or None if they are unchanged."""
-        if not await self._has_protocol_2():
+        if not await self._has_level(LEVEL_8):
             await self.end(key, committed)
             return None
         coordinator, held = self._coordinator(key.name), ProducerEpoch(key.producer_id, key.epoch)
@@ -193,23 +244,23 @@ class TransactionalProducers(BrokerService):
         return ProducerEpoch(key.producer_id, key.epoch + 1)  # it has been fenced since, and learns that later
 
     def describe(self, name: str) -> ProducerStatus | None:
-        found = self._coordinator(name).state.transactions.table.get(name)
+        found = self._coordinator(name).transactions.latest(name)
         return None if found is None else self._status(name, found)
 
     def owner(self, name: str) -> str | None:
         """Return the user of a transactional id, or None if it is unused or its native transaction has ended."""
-        found = self._coordinator(name).state.transactions.table.get(name)
+        found = self._coordinator(name).transactions.latest(name)
         return None if found is None or (found.has_ended and not found.number) else found.user
 
     async def led_here(self) -> list[ProducerStatus]:
         """List the transactional ids of the coordinators that this node leads."""
         found = map(self._replicas.coordinator, coordinator_groups(self._catalogue))
-        tables = [each.state.transactions.table for each in found if each is not None and each.replica.ready]
+        led = [each for each in found if each is not None and each.replica.ready]
         pacer = Pacer(self._clock)
         statuses = []
-        for table in tables:
-            async for name in pacer.each(list(table.names())):
-                if row := table.get(name):
+        for coordinator in led:
+            async for name in pacer.each(coordinator.state.transactions.table.names()):
+                if row := coordinator.transactions.latest(name):
                     statuses.append(self._status(name, row))
         return statuses
 
@@ -237,22 +288,24 @@ class TransactionalProducers(BrokerService):
             if (each := producers.get(producer_id))
         ]
 
-    async def _extend(self, key: TransactionKey, groups: list[int], begin: _Begin) -> None:
+    async def _extend(self, key: TransactionKey, groups: list[int]) -> tuple[int, int]:
+        """Register participants in protocol 1, and return the transaction's serial and deadline."""
         coordinator = self._coordinator(key.name)
         command = ExtendTransaction(key.name, key.producer_id, key.epoch, tuple(groups), coordinator.wall_ms())
-        await self._open(key, groups, begin, *await coordinator.transactions.extend(command).wait())
+        return await coordinator.transactions.extend(command).wait()
 
-    async def _join(self, key: TransactionKey, groups: list[int], begin: _Begin, owner: str | None) -> None:
-        if await self._has_protocol_2():
-            request = ExtendTransactionRpc(key.name, key.producer_id, key.epoch, groups, owner)
-            extended = self._rpc.call(coordinator_of(self._catalogue, key.name), request)
-            await self._open(key, groups, begin, *await extended.wait())
+    async def _join(self, key: TransactionKey, groups: list[int], owner: str | None) -> tuple[int, int] | None:
+        """Like `_extend`, in protocol 2. Returns None if the cluster does not have that yet."""
+        if not await self._has_level(LEVEL_8):
+            return None
+        request = ExtendTransactionRpc(key.name, key.producer_id, key.epoch, groups, owner)
+        return await self._rpc.call(coordinator_of(self._catalogue, key.name), request).wait()
 
-    async def _has_protocol_2(self) -> bool:
-        """The client may have learnt of the feature from a node whose catalogue is ahead of this one's."""
-        if self._catalogue.features < LEVEL_8:
+    async def _has_level(self, level: int) -> bool:
+        """The client may come from a node whose catalogue is ahead of this one's."""
+        if self._catalogue.features < level:
             await self._metadata.read_barrier()
-        return self._catalogue.features >= LEVEL_8
+        return self._catalogue.features >= level
 
     async def _open(
         self, key: TransactionKey, groups: list[int], begin: _Begin, serial: int, until_ms: int

@@ -26,6 +26,12 @@ def begin(
     return state.transactions.begin(log_time_ms, producer_id, epoch, until_ms, has_level_7)
 
 
+@command(330, since=9)
+def begin_checked(state: State, _: int, log_time_ms: int, producer_id: int, epoch: int, until_ms: int, /) -> None:
+    """Open a transaction for the batch that follows (node/partition/kafka/openings.py)."""
+    state.transactions.begin_checked(log_time_ms, producer_id, epoch, until_ms)
+
+
 def _ack_cost(costs: Costs, producer_id: int, epoch: int, subscription: str, items: list[list[int]]) -> int:
     return sum(costs(subscription, first, last) for _, first, last in items)
 

@@ -33,10 +33,12 @@ class SessionProducers(GuardedService):
     async def add_group(self, key: TransactionKey, group: str) -> None:
         await self._broker.producers.add_group(self._key(key), self._guard.used_group_key(group))
 
-    def join_partition(self, key: TransactionKey, name: str, number: int) -> Promise[None] | None:
+    def join_partition(
+        self, key: TransactionKey, name: str, number: int, is_added: bool = False
+    ) -> Promise[bool] | None:
         topic = self._guard.key("write", name)
         key, owner = self._remote_key(key)
-        return self._broker.producers.join_partition(key, topic, number, owner)
+        return self._broker.producers.join_partition(key, topic, number, owner, is_added)
 
     def check_continues(self, header: BatchHeader, name: str, number: int) -> None:
         self._broker.producers.check_continues(header, self._guard.key("write", name), number)
