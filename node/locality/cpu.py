@@ -33,15 +33,19 @@ class CpuUse:
         return self._full_windows >= OVERLOADED_WINDOWS
 
     def end_window(self) -> None:
-        now_ns = self._environment.clock.monotonic_ns()
-        used_ns = self._environment.cpu_ns()
-        self._percent = 100 * (used_ns - self._used_ns) // max(1, now_ns - self._sampled_ns)
-        self._sampled_ns = now_ns
-        self._used_ns = used_ns
+        self._percent = self._measure()
         if self._percent >= OVERLOADED_PERCENT:
             self._full_windows += 1
         else:
             self._full_windows = 0
+
+    def _measure(self) -> int:
+        """Return the percent of a core that was used since the last call."""
+        elapsed_ns = self._environment.clock.monotonic_ns() - self._sampled_ns
+        worked_ns = self._environment.cpu_ns() - self._used_ns
+        self._sampled_ns += elapsed_ns
+        self._used_ns += worked_ns
+        return 100 * worked_ns // max(1, elapsed_ns)
 
     async def has_spare(self, node: int) -> bool:
         """Ask a peer."""

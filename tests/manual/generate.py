@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.manual import commands, limits, metrics, readme, settings
+from tests.manual import commands, limits, metrics, readme, rounds, settings
 from tests.manual.markdown import replace_parts
 from tests.tidy.repository import ROOT, text_of
 
@@ -12,6 +12,7 @@ PAGES = {
     "docs/reference/limits.md": limits.parts,
     "docs/reference/metrics.md": metrics.parts,
     "docs/reference/settings.md": settings.parts,
+    "docs/reference/zones.md": rounds.parts,
 }
 """Each function returns the page's generated parts by the names in their markers."""
 

@@ -9,22 +9,22 @@ from tests.rounds import prepared
 from tests.rounds.measure import operation
 
 
-@operation("AMQP login with a password", other=(2, 0), authentication=True)
+@operation("AMQP login with a password", other=(0, 0), authentication=True)
 async def amqp_login(zones, case):
     return _login(zones, zones.amqp)
 
 
-@operation("Kafka login with a password", other=(2, 0), authentication=True)
+@operation("Kafka login with a password", other=(0, 0), authentication=True)
 async def kafka_login(zones, case):
     return _login(zones, zones.kafka)
 
 
-@operation("Redis login with a password", other=(2, 0), authentication=True)
+@operation("Redis login with a password", other=(0, 0), authentication=True)
 async def redis_login(zones, case):
     return _login(zones, zones.redis)
 
 
-@operation("SDK login with a password", other=(2, 0), authentication=True)
+@operation("SDK login with a password", other=(0, 0), authentication=True)
 async def sdk_login(zones, case):
     async def request():
         await zones.sdk(_catalogue_follower(zones))
@@ -32,17 +32,17 @@ async def sdk_login(zones, case):
     return request
 
 
-@operation("Kafka `Metadata` for one topic", other=(2, 0))
+@operation("Kafka `Metadata` for one topic", other=(0, 0))
 async def kafka_metadata(zones, case):
     return await _metadata(zones, case, topics=[{"name": case.name}])
 
 
-@operation("Kafka `Metadata` for all topics", other=(2, 0))
+@operation("Kafka `Metadata` for all topics", other=(1, 0))
 async def kafka_metadata_of_all(zones, case):
     return await _metadata(zones, case, topics=None)
 
 
-@operation("SDK: declare an existing queue", other=(2, 0))
+@operation("SDK: declare an existing queue", other=(0, 0))
 async def sdk_existing_queue(zones, case):
     client = await zones.sdk(await prepared.sdk_queue(zones, case))
 
@@ -52,7 +52,7 @@ async def sdk_existing_queue(zones, case):
     return request
 
 
-@operation("SQS: create an existing queue", other=(2, 0))
+@operation("SQS: create an existing queue", other=(0, 0))
 async def sqs_existing_queue(zones, case):
     node_id, _ = await prepared.sqs_queue(zones, case)
     sqs = await zones.sqs(node_id)
@@ -63,26 +63,25 @@ async def sqs_existing_queue(zones, case):
     return request
 
 
-@operation("AMQP: declare an existing queue", other=(4, 0))
+@operation("AMQP: declare an existing queue", other=(1, 0))
 async def amqp_existing_queue(zones, case):
     node_id = await prepared.amqp_queue(zones, case)
     return await _redeclare(zones, node_id, Queue.Declare(queue=case.name, durable=True))
 
 
-@operation("AMQP: declare an existing exchange", other=(2, 0))
+@operation("AMQP: declare an existing exchange", other=(0, 0))
 async def amqp_existing_exchange(zones, case):
     return await _redeclare(zones, _catalogue_follower(zones), Exchange.Declare(exchange=case.name, durable=True))
 
 
-@operation("AMQP: declare an existing binding", other=(2, 0))
+@operation("AMQP: declare an existing binding", other=(0, 0))
 async def amqp_existing_binding(zones, case):
     node_id = await prepared.amqp_queue(zones, case)
     return await _redeclare(zones, node_id, Queue.Bind(queue=case.name, exchange="amq.direct", routing_key="key"))
 
 
-@operation("AMQP: declare a new queue", other=(110, 110))
+@operation("AMQP: declare a new queue", other=(5, 5))
 async def amqp_new_queue(zones, case):
-    """The first election waits up to 100 ms at random, which adds up to 100 to each count."""
     amqp = await zones.amqp(_catalogue_follower(zones))
     numbers = count()
 

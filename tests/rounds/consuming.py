@@ -90,7 +90,7 @@ async def kafka_fetch(zones, case):
 async def kafka_offset_commit(zones, case):
     leader = await prepared.topic(zones, case)
     coordinator = zones.other_than(leader, zones.catalogue_leader())
-    group = prepared.name_coordinated_by(zones, coordinator, case.name)
+    group = zones.name_coordinated_by(coordinator, case.name)
     kafka = await zones.kafka(coordinator)
     offsets = count()
 

@@ -38,20 +38,21 @@ class Operation:
     caps: dict[str, Rounds]
     """By the node that the client uses: "leader" or "other"."""
     authentication: bool
+    delay_s: float
 
     @property
     def name(self):
         return self.prepare.__name__
 
 
-def operation(title, *, leader=None, other=None, authentication=False):
+def operation(title, *, leader=None, other=None, authentication=False, delay_s=DELAY_S):
     """Declare an operation, with caps of (round trips, syncs) through the leader's node and through another.
 
     The function takes the `Zones` and a `Case`, and returns an async function that makes one request. If only a
     part of that request counts, it returns the part's duration in seconds.
     """
     caps = {through: Rounds(*cap) for through, cap in (("leader", leader), ("other", other)) if cap}
-    return lambda prepare: Operation(title, prepare, caps, authentication)
+    return lambda prepare: Operation(title, prepare, caps, authentication, delay_s)
 
 
 class Case:
@@ -93,8 +94,8 @@ async def _measure_all(operations, zones):
     for each in operations:
         for through in each.caps:
             request = await each.prepare(zones, Case(zones, each.name, through))
-            round_trips = await _count(zones, request, round_trip_s=DELAY_S, sync_s=0)
-            syncs = await _count(zones, request, round_trip_s=0, sync_s=DELAY_S)
+            round_trips = await _count(zones, request, round_trip_s=each.delay_s, sync_s=0)
+            syncs = await _count(zones, request, round_trip_s=0, sync_s=each.delay_s)
             counts[each.name, through] = Rounds(round_trips, syncs)
     return counts
 
@@ -105,5 +106,5 @@ async def _count(zones, request, round_trip_s, sync_s):
     for _ in range(WARM_UPS):
         await request()
     durations_s = [await duration_s(request) for _ in range(REPEATS)]
-    count = round(median_high(durations_s) / DELAY_S, 2)
+    count = round(median_high(durations_s) / (round_trip_s + sync_s), 2)
     return math.ceil(count * 2) / 2  # a message in one direction is half a round trip

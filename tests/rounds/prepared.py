@@ -41,9 +41,3 @@ async def redis_stream(zones, case):
         await redis.call("XADD", case.name, "*", "data", "m")
     await redis.close()
     return await case.node()
-
-
-def name_coordinated_by(zones, node_id, prefix):
-    """Return a name for a consumer group or transaction whose coordinator is on that node."""
-    names = (f"{prefix}-{number}" for number in range(1_000))
-    return next(name for name in names if zones.coordinator(name) == node_id)

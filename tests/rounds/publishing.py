@@ -8,10 +8,12 @@ from gateways.kafka.schemas.produce import INIT_PRODUCER_ID, PRODUCE
 from plait.wire.batch import encode_batch
 from tests.integration.kafka.producing import produce_helpers
 from tests.rounds import prepared
-from tests.rounds.measure import DELAY_S, duration_s, operation
+from tests.rounds.measure import duration_s, operation
 from tests.sim.environment import EPOCH_MS
 
-GAP_S = DELAY_S / 10
+LONG_DELAY_S = 0.02
+"""Batches are pipelined only if a commit takes well over a millisecond."""
+GAP_S = LONG_DELAY_S / 10
 """Between two publishes: the first has left, and is far from confirmed."""
 
 
@@ -68,7 +70,7 @@ async def kafka_produce(zones, case):
     return request
 
 
-@operation("AMQP publish, with another in flight", leader=(2, 2), other=(4, 2))
+@operation("AMQP publish, with another in flight", leader=(1, 2), other=(2, 2), delay_s=LONG_DELAY_S)
 async def amqp_second_publish(zones, case):
     amqp = await zones.amqp(await prepared.amqp_queue(zones, case))
 
@@ -84,7 +86,7 @@ async def amqp_second_publish(zones, case):
     return request
 
 
-@operation("SQS `SendMessage`, with another in flight", leader=(2, 2), other=(4, 2))
+@operation("SQS `SendMessage`, with another in flight", leader=(1, 2), other=(2, 2), delay_s=LONG_DELAY_S)
 async def sqs_second_send(zones, case):
     node_id, url = await prepared.sqs_queue(zones, case)
     send_first = await _sqs_sender(zones, node_id, url)
@@ -99,7 +101,7 @@ async def sqs_second_send(zones, case):
     return request
 
 
-@operation("Redis `XADD`, with another in flight", leader=(2, 2), other=(4, 2))
+@operation("Redis `XADD`, with another in flight", leader=(1, 2), other=(2, 2), delay_s=LONG_DELAY_S)
 async def redis_second_xadd(zones, case):
     redis = await zones.redis(await prepared.redis_stream(zones, case))
 

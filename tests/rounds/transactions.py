@@ -1,39 +1,23 @@
 """Transactions of one record. The partition and the coordinators of transaction and group are on three nodes."""
 
-from gateways.kafka.schemas.produce import INIT_PRODUCER_ID, PRODUCE
-from gateways.kafka.schemas.transactions import (
-    ADD_OFFSETS_TO_TXN,
-    ADD_PARTITIONS_TO_TXN,
-    END_TXN,
-    TXN_OFFSET_COMMIT,
-)
-from plait.wire.batch import encode_batch
-from plait.wire.batch.header import transactional
-from tests.integration.kafka.producing import produce_helpers
+from tests.integration.zones.producer import start_producer
 from tests.rounds import prepared
 from tests.rounds.measure import operation
-from tests.sim.environment import EPOCH_MS
-
-VERSIONS = {
-    1: {PRODUCE: 9, TXN_OFFSET_COMMIT: 3, END_TXN: 3},
-    2: {PRODUCE: 12, TXN_OFFSET_COMMIT: 5, END_TXN: 5},
-}
-"""The request versions of each transaction protocol."""
 
 
-@operation("Kafka transaction, protocol 1", leader=(8, 6))
+@operation("Kafka transaction, protocol 1", leader=(6, 4))
 async def kafka_transaction_1(zones, case):
     producer = await _start_producer(zones, case, protocol=1)
 
     async def request():
         await producer.add_partition()
         await producer.produce()
-        await producer.commit()
+        await producer.end()
 
     return request
 
 
-@operation("Kafka transaction with offsets, protocol 1", leader=(12, 10))
+@operation("Kafka transaction with offsets, protocol 1", leader=(10, 8))
 async def kafka_transaction_1_with_offsets(zones, case):
     producer = await _start_producer(zones, case, protocol=1)
 
@@ -42,38 +26,38 @@ async def kafka_transaction_1_with_offsets(zones, case):
         await producer.produce()
         await producer.add_group()
         await producer.send_offset()
-        await producer.commit()
+        await producer.end()
 
     return request
 
 
-@operation("Kafka transaction, protocol 2", leader=(8, 6))
+@operation("Kafka transaction, protocol 2", leader=(6, 4))
 async def kafka_transaction_2(zones, case):
     producer = await _start_producer(zones, case, protocol=2)
 
     async def request():
         await producer.produce()
-        await producer.commit()
+        await producer.end()
 
     return request
 
 
-@operation("Kafka transaction with offsets, protocol 2", leader=(12, 10))
+@operation("Kafka transaction with offsets, protocol 2", leader=(10, 8))
 async def kafka_transaction_2_with_offsets(zones, case):
     producer = await _start_producer(zones, case, protocol=2)
 
     async def request():
         await producer.produce()
         await producer.send_offset()
-        await producer.commit()
+        await producer.end()
 
     return request
 
 
-@operation("SDK transaction", leader=(11, 7))
+@operation("SDK transaction", leader=(10, 6))
 async def sdk_transaction(zones, case):
     leader = await prepared.topic(zones, case)
-    name = prepared.name_coordinated_by(zones, zones.other_than(leader), case.name)
+    name = zones.name_coordinated_by(zones.other_than(leader), case.name)
     client = await zones.sdk(leader)
     topic = await client.topic(case.name)
 
@@ -86,76 +70,4 @@ async def sdk_transaction(zones, case):
 
 async def _start_producer(zones, case, protocol):
     await prepared.topic(zones, case)
-    clients = {node_id: await zones.kafka(node_id) for node_id in zones.nodes}
-    producer = Producer(zones, clients, case.name, protocol)
-    await producer.init()
-    return producer
-
-
-class Producer:
-    """Sends each request to the node that a Kafka client would. Any error fails, since clients back off on it."""
-
-    def __init__(self, zones, clients, topic, protocol):
-        leader = zones.leader(topic)
-        coordinator = zones.other_than(leader, zones.catalogue_leader())
-        group_coordinator = zones.other_than(leader, coordinator)
-        self._leader = clients[leader]
-        self._coordinator = clients[coordinator]
-        self._group_coordinator = clients[group_coordinator]
-        self._name = prepared.name_coordinated_by(zones, coordinator, topic)
-        self._group = prepared.name_coordinated_by(zones, group_coordinator, topic)
-        self._topic = topic
-        self._protocol = protocol
-        self._versions = VERSIONS[protocol]
-        self._identity = {"producer_id": -1, "producer_epoch": -1}
-        self._sequence = 0
-        self._offset = 0
-
-    async def init(self):
-        response = await self._call(self._coordinator, INIT_PRODUCER_ID, 4, transaction_timeout_ms=60_000)
-        assert response.error_code == 0
-        self._start_epoch(response)
-
-    async def add_partition(self):
-        response = await self._coordinator.call(
-            ADD_PARTITIONS_TO_TXN,
-            3,
-            v3_and_below_transactional_id=self._name,
-            v3_and_below_producer_id=self._identity["producer_id"],
-            v3_and_below_producer_epoch=self._identity["producer_epoch"],
-            v3_and_below_topics=[{"name": self._topic, "partitions": [0]}],
-        )
-        assert response.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code == 0
-
-    async def produce(self):
-        batch = encode_batch([b"m"], EPOCH_MS, base_sequence=self._sequence, **self._identity)
-        self._sequence += 1
-        fields = produce_helpers.request(self._topic, bytes(transactional(batch)))
-        response = await self._leader.call(PRODUCE, self._versions[PRODUCE], transactional_id=self._name, **fields)
-        assert produce_helpers.result(response).error_code == 0
-
-    async def add_group(self):
-        response = await self._call(self._coordinator, ADD_OFFSETS_TO_TXN, 3, group_id=self._group)
-        assert response.error_code == 0
-
-    async def send_offset(self):
-        self._offset += 1
-        topics = [{"name": self._topic, "partitions": [{"committed_offset": self._offset}]}]
-        version = self._versions[TXN_OFFSET_COMMIT]
-        response = await self._call(
-            self._group_coordinator, TXN_OFFSET_COMMIT, version, group_id=self._group, topics=topics
-        )
-        assert response.topics[0].partitions[0].error_code == 0
-
-    async def commit(self):
-        response = await self._call(self._coordinator, END_TXN, self._versions[END_TXN], committed=True)
-        assert response.error_code == 0
-        if self._protocol == 2:
-            self._start_epoch(response)
-
-    async def _call(self, client, api, version, **fields):
-        return await client.call(api, version, transactional_id=self._name, **self._identity, **fields)
-
-    def _start_epoch(self, response):
-        self._identity = {"producer_id": response.producer_id, "producer_epoch": response.producer_epoch}
-        self._sequence = 0
+    return await start_producer(zones, case.name, protocol)

@@ -1,6 +1,8 @@
 """Three simulated nodes in three zones, with every gateway. Only links between zones and syncs take time."""
 
+import inspect
 from dataclasses import replace
+from functools import partial, wraps
 from unittest.mock import patch
 
 import trio
@@ -92,6 +94,20 @@ class Zones(World):
         """Return the node that coordinates a consumer group or a transactional id."""
         return self._group_leader(coordinator_of(self.nodes[1].metadata.catalogue, name))
 
+    def name_coordinated_by(self, node_id, prefix):
+        """Return a name for a consumer group or transaction whose coordinator is on that node."""
+        names = (f"{prefix}-{number}" for number in range(1_000))
+        return next(name for name in names if self.coordinator(name) == node_id)
+
+    def replica(self, node_id, name):
+        """Return a node's replica of the first partition."""
+        node = self.nodes[node_id]
+        return node.replicas.partition_of(node.metadata.catalogue.topic(name).groups[0])
+
+    def transfer(self, name, node_id):
+        """Start to move the first partition's leadership. The balancer later moves it back."""
+        self.replica(self.leader(name), name).group.transfer(self.replica(node_id, name).group.replica)
+
     def other_than(self, *node_ids):
         return min(self.nodes.keys() - node_ids)
 
@@ -156,3 +172,17 @@ def simulate_zones(scenario, *, round_trip_s=0.0015, sync_s=0.002, authenticatio
 
     with patch("anyio.to_thread.run_sync", run_inline):  # virtual time would not wait for a thread
         return run_sim(seed, run)
+
+
+def in_zones(**options):
+    """Decorate an async test whose first parameter is `zones`. The options go to `simulate_zones`."""
+
+    def decorate(test):
+        @wraps(test)
+        def run(**arguments):
+            simulate_zones(partial(test, **arguments), **options)
+
+        run.__signature__ = inspect.Signature(list(inspect.signature(test).parameters.values())[1:])
+        return run
+
+    return decorate

@@ -1,0 +1,130 @@
+"""Readers that name their rack."""
+
+import trio
+
+from gateways.kafka.errors import Code
+from gateways.kafka.schemas.fetch import FETCH
+from tests.integration.kafka.fetching.fetch_helpers import body, values
+from tests.integration.simulated_cluster import CLIENT, HOSTS
+from tests.integration.zones.cluster import in_zones
+from tests.integration.zones.producer import start_producer
+
+NONE = -1
+
+
+async def prepare(zones):
+    """Return a topic with one record that node 1 leads, and Kafka clients of nodes 1 and 2."""
+    topic = await (await zones.sdk(1)).topic("events", leader_rack="a")
+    await topic.publish(b"first")
+    await zones.settle()
+    return topic, await zones.kafka(1), await zones.kafka(2)
+
+
+async def fetch(kafka, offset, rack="b", **fields):
+    response = await kafka.call(FETCH, 12, **body("events", offset, rack_id=rack, **fields))
+    return response.responses[0].partitions[0]
+
+
+@in_zones()
+async def test_the_leader_names_a_follower_at_once_which_then_serves(zones):
+    _, leader, follower = await prepare(zones)
+    with trio.fail_after(0.001):  # shorter than a round trip between racks
+        redirect = await fetch(leader, 1, max_wait_ms=5_000)
+        served = await fetch(follower, 0)
+    assert (redirect.error_code, redirect.preferred_read_replica) == (Code.NONE, 2)
+    assert (served.preferred_read_replica, values(served)) == (NONE, [b"first"])
+    for rack in ("", "a", "mistyped"):
+        assert values(await fetch(leader, 0, rack)) == [b"first"]
+    assert (await fetch(follower, 0, "")).error_code == Code.NOT_LEADER_OR_FOLLOWER
+    assert (await fetch(follower, 0, "c")).preferred_read_replica == 1
+    assert (await fetch(follower, 0, epoch=1)).error_code == Code.FENCED_LEADER_EPOCH
+
+
+@in_zones()
+async def test_a_follower_with_readers_needs_no_heartbeat_to_learn_of_a_commit(zones):
+    topic, _, follower = await prepare(zones)
+    await fetch(follower, 0)
+    for offset in range(1, 70):  # enough for the leader to choose a spare follower
+        await follower.send(FETCH, 12, **body("events", offset, rack_id="b", max_wait_ms=5_000))
+        await topic.publish(b"next")
+        with trio.fail_after(zones.round_trip_s):
+            response = await follower.receive(FETCH, 12)
+        assert values(response.responses[0].partitions[0]) == [b"next"]
+
+
+@in_zones()
+async def test_only_the_leader_says_that_an_offset_is_out_of_range(zones):
+    topic, leader, follower = await prepare(zones)
+    zones.nodes[2].peers.drops_entries = True
+    await topic.publish(b"second")
+    await topic.publish(b"third")
+    assert values(await fetch(follower, 2)) == [b"third"]
+    assert (await fetch(follower, 9)).error_code == Code.OFFSET_OUT_OF_RANGE
+    assert (await fetch(leader, 9)).error_code == Code.OFFSET_OUT_OF_RANGE
+
+
+@in_zones()
+async def test_a_lagging_follower_sends_its_readers_back_until_it_has_caught_up(zones):
+    topic, leader, follower = await prepare(zones)
+    zones.nodes[2].peers.drops_entries = True
+    await topic.publish(b"second")
+    with trio.fail_after(5):
+        while (await fetch(follower, 1, max_wait_ms=500)).preferred_read_replica != 1:
+            await trio.sleep(0.1)
+    assert values(await fetch(leader, 1)) == [b"second"]
+    zones.nodes[2].peers.drops_entries = False
+    await trio.sleep(2)
+    assert (await fetch(leader, 1)).preferred_read_replica == 2
+    assert values(await fetch(follower, 1)) == [b"second"]
+
+
+@in_zones()
+async def test_a_follower_that_is_cut_off_gets_and_keeps_no_readers(zones):
+    _, leader, follower = await prepare(zones)
+    zones.cut_off(2)
+    await trio.sleep(3)
+    assert values(await fetch(leader, 0)) == [b"first"]
+    assert (await fetch(follower, 0)).preferred_read_replica in (1, 3)
+
+
+@in_zones()
+async def test_a_follower_keeps_both_isolation_levels(zones):
+    _, _, follower = await prepare(zones)
+    producer = await start_producer(zones, "events", protocol=2)
+    for value in (b"aborted", b"committed"):
+        await producer.produce(value)
+        await producer.end(committed=value == b"committed")
+    await producer.produce(b"open")
+    await zones.settle()
+    assert values(await fetch(follower, 1, isolation_level=1)) == [b"committed"]
+    assert values(await fetch(follower, 1, isolation_level=0)) == [b"aborted", b"committed", b"open"]
+
+
+def connected_node(client):
+    return client._connection.welcome.node_id
+
+
+@in_zones()
+async def test_the_sdk_finds_its_rack_from_any_address_and_reads_there(zones):
+    topic, _, _ = await prepare(zones)
+    await topic.publish(bytes(500_000))
+    await zones.settle()
+    client = await zones.sdk(1, rack="b")
+    assert connected_node(client) == 2
+    _, before_bytes = zones.nodes[2].peers.bytes_total()
+    async with (await client.topic("events")).read(from_="start", to_end=True) as reader:
+        assert len([record async for record in reader]) == 2
+    _, after_bytes = zones.nodes[2].peers.bytes_total()
+    assert after_bytes - before_bytes < 5_000
+    assert connected_node(await zones.sdk(3, rack="mistyped")) == 3
+
+
+@in_zones()
+async def test_the_sdk_uses_another_rack_while_its_own_is_unreachable(zones):
+    zones.internet.cut(CLIENT, HOSTS[2])
+    client = await zones.sdk(1, rack="b")
+    assert connected_node(client) == 1
+    zones.internet.heal()
+    with trio.fail_after(60):
+        while connected_node(client) != 2:
+            await zones.settle()

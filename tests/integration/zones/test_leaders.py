@@ -1,0 +1,165 @@
+"""Where partitions are led."""
+
+from itertools import pairwise
+
+import pytest
+import trio
+from pamqp.commands import Queue
+
+from gateways.kafka.errors import Code
+from gateways.kafka.schemas.metadata import ELECT_LEADERS
+from node.locality.cpu import CpuUse
+from tests.integration.zones.cluster import RACKS, in_zones
+
+PAUSE_S = 0.05
+FOLLOW_S = 3
+"""Enough for a move, with `leader_locality_s` 1."""
+
+
+async def declare(zones, node_id, name, arguments=None):
+    amqp = await zones.amqp(node_id)
+    await amqp.call(Queue.Declare(queue=name, durable=True, arguments=arguments))
+    await zones.settle()
+
+
+async def quick_admin(zones):
+    client = await zones.sdk(1)
+    await client.change_cluster_settings({"leader_locality_s": 1})
+    return client
+
+
+async def sender(zones, node_id, name, protocol="amqp"):
+    client = await getattr(zones, protocol)(node_id)
+    if protocol == "sdk":
+        queue = await client.queue(name)
+        return lambda: queue.publish(b"m")
+    if protocol == "redis":
+        return lambda: client.call("XADD", name, "*", "data", "m")
+    if protocol == "sqs":
+        url = (await client.call("GetQueueUrl", QueueName=name))["QueueUrl"]
+        return lambda: client.call("SendMessage", QueueUrl=url, MessageBody="m")
+
+    async def send():
+        assert await client.confirmed(await client.publish(name))
+
+    return send
+
+
+async def run_for(duration_s, *senders):
+    until_s = trio.current_time() + duration_s
+    while trio.current_time() < until_s:
+        for send in senders:
+            await send()
+        await trio.sleep(PAUSE_S)
+
+
+@pytest.fixture
+def cpu_percent(monkeypatch):
+    """By node. Simulated nodes use no CPU."""
+    percents = {}
+    monkeypatch.setattr(CpuUse, "_measure", lambda self: percents.get(self._peers.identity.node_id, 0))
+    return percents
+
+
+@in_zones()
+async def test_a_queue_is_led_where_it_was_declared_unless_it_is_balanced(zones):
+    admin = await zones.sdk(1)
+    await admin.set_policy("spread", "^by-policy", {"queue-leader-locator": "balanced"})
+    amqp = await zones.amqp(2)
+    cases = {"local": {}, "by-argument": {"x-queue-leader-locator": "balanced"}, "by-policy": {}}
+    for prefix, arguments in cases.items():
+        for number in range(3):
+            await amqp.call(Queue.Declare(queue=f"{prefix}-{number}", durable=True, arguments=arguments))
+    await zones.settle()
+
+    def leaders(prefix):
+        return {zones.leader(f"{prefix}-{number}") for number in range(3)}
+
+    assert leaders("local") == {2}
+    assert leaders("by-argument") == leaders("by-policy") == {1, 2, 3}
+    await admin.change_cluster_settings({"leader_locality_s": None})
+    await zones.settle()
+    assert leaders("local") == {1, 2, 3}
+
+
+@pytest.mark.parametrize("protocol", ["amqp", "sdk", "sqs", "redis"])
+@in_zones()
+async def test_a_leader_follows_its_publishers_and_stays_when_they_stop(zones, protocol):
+    admin = await quick_admin(zones)
+    await (admin.topic if protocol == "redis" else admin.queue)("jobs")
+    await zones.settle()
+    distant = zones.other_than(zones.leader("jobs"))
+    await run_for(FOLLOW_S, await sender(zones, distant, "jobs", protocol))
+    assert zones.leader("jobs") == distant
+    await trio.sleep(FOLLOW_S)
+    assert zones.leader("jobs") == distant
+
+
+@in_zones()
+async def test_split_traffic_and_monitoring_move_nothing(zones):
+    await quick_admin(zones)
+    await declare(zones, 1, "jobs")
+    monitor = await zones.sdk(2)
+    await run_for(FOLLOW_S, lambda: monitor.describe("jobs"))
+    await run_for(FOLLOW_S, await sender(zones, 2, "jobs"), await sender(zones, 3, "jobs"))
+    assert zones.replica(1, "jobs").group.term == 2
+
+
+@pytest.mark.verify
+@in_zones()
+async def test_clients_that_keep_changing_racks_do_not_make_the_leader_flap(zones):
+    await quick_admin(zones)
+    await declare(zones, 1, "jobs")
+    leaders = [1]
+    for node_id in (2, 1) * 5:
+        await run_for(FOLLOW_S, await sender(zones, node_id, "jobs"))
+        leaders.append(zones.leader("jobs"))
+    assert sum(before != after for before, after in pairwise(leaders)) == 2
+
+
+@in_zones()
+async def test_a_busy_node_gets_no_leaderships_and_an_overloaded_one_gives_some_up(zones, cpu_percent):
+    await quick_admin(zones)
+    await declare(zones, 1, "distant")
+    names = ["a", "b", "c"]
+    for name in names:
+        await declare(zones, 2, name)
+    senders = [await sender(zones, 2, name) for name in ["distant", *names]]
+    cpu_percent[2] = 80
+    await run_for(FOLLOW_S, *senders)
+    assert [zones.leader(name) for name in ["distant", *names]] == [1, 2, 2, 2]
+    cpu_percent[2] = 95
+    await run_for(2 * FOLLOW_S, *senders)
+    assert {zones.leader(name) for name in names} == {1, 2, 3}
+
+
+@in_zones()
+async def test_a_pin_outranks_traffic_and_health_outranks_a_pin(zones):
+    admin = await quick_admin(zones)
+    await declare(zones, 1, "jobs")
+    await admin.set_policy("pin", "^jobs", {"leader_rack": RACKS[3]})
+    send = await sender(zones, 1, "jobs")
+    await run_for(FOLLOW_S, send)
+    assert zones.leader("jobs") == 3
+    zones.cut_off(3)
+    await run_for(4, send)
+    assert zones.leader("jobs") == 1
+    zones.internet.heal()
+    with trio.fail_after(60):
+        while zones.leader("jobs") != 3:
+            await zones.settle()
+
+
+@in_zones()
+async def test_a_pinned_topic_needs_no_election_and_a_mistyped_rack_is_reported(zones):
+    admin = await zones.sdk(1)
+    await admin.topic("events", partitions=3, leader_rack="b")
+    await zones.settle()
+    kafka = await zones.kafka(1)
+    wanted = [{"topic": "events", "partitions": [0, 1, 2]}]
+    response = await kafka.call(ELECT_LEADERS, 2, topic_partitions=wanted)
+    results = response.replica_election_results[0].partition_result
+    assert {each.error_code for each in results} == {Code.ELECTION_NOT_NEEDED}
+    assert zones.leader("events") == 2
+    changed = await admin.change("events", leader_rack="B")
+    assert "no host is in rack 'B'" in changed["warnings"][0]
