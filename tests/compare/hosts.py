@@ -64,6 +64,15 @@ class Cloud:
         finally:
             self._set_usual_delays()
 
+    @contextmanager
+    def fast_links(self) -> Iterator[None]:
+        for host, other in combinations(self.network.hosts, 2):
+            self.network.set_round_trip(host, other, 0)
+        try:
+            yield
+        finally:
+            self._set_usual_delays()
+
     def _set_usual_delays(self) -> None:
         for host, other in combinations(self.network.hosts, 2):
             round_trip_ms = self._profile.round_trip_ms

@@ -9,17 +9,17 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, nullcontext
 from functools import partial
 from itertools import cycle, islice
 from pathlib import Path
 
 from tests.chaos.cloud import profiles
 from tests.compare import brokers, install, table
-from tests.compare.hosts import LOOPBACK, running_cloud
+from tests.compare.hosts import LOOPBACK, Cloud, running_cloud
 from tests.compare.measure import measure, running_load
 from tests.compare.network import isolate
-from tests.compare.plan import PEERS, SHARDED, WORKLOADS, Peer
+from tests.compare.plan import LOOPBACK_WORKLOADS, PEERS, SHARDED, WORKLOADS, ZONES, Peer, Workload
 from tests.compare.processes import Processes, run_command
 
 SETTLE_S = 2.0
@@ -40,7 +40,7 @@ def parse_options() -> argparse.Namespace:
     add("--secure", action="store_true", help="compare Plait with TLS and authentication to plain Plait instead")
     add("--shards", type=int, default=1, metavar="N", help="compare Plait with N shards to plain Plait instead")
     add("--nodes", nargs="+", type=int, choices=(1, 3), default=[1, 3], help="default: both")
-    add("--workloads", nargs="+", choices=WORKLOADS, default=list(WORKLOADS), help="default: all")
+    add("--workloads", nargs="+", choices=WORKLOADS, help="default: zones-* with --profile, or else all others")
     add("--rounds", type=int, default=3, metavar="N", help="measured rounds per broker (default: 3)")
     add("--round-s", type=float, default=2, metavar="S", help="length of a round (default: 2)")
     add("--jvm-warm-up-s", type=float, default=120, metavar="S", help="0 skips it (default: 120)")
@@ -48,6 +48,9 @@ def parse_options() -> argparse.Namespace:
     add("--data", type=Path, metavar="DIR", help="where brokers store data (default: the cache)")
     profiles.add_options(parser)
     options = parser.parse_args()
+    if options.workloads is None:
+        across_zones = options.profile and options.shards == 1
+        options.workloads = list(ZONES if across_zones else LOOPBACK_WORKLOADS)
     options.profile = profiles.chosen(options)
     options.zones = options.profile != profiles.NO_DELAYS
     if options.zones and options.secure:
@@ -58,10 +61,19 @@ def parse_options() -> argparse.Namespace:
         parser.error(f"--wheel must be a file, got {options.wheel.absolute()}")
     if options.data and not options.data.is_dir():
         parser.error(f"--data must be an existing directory, got {options.data.absolute()}")
-    options.peers = [name for name in options.peers if set(PEERS[name].workloads) & set(options.workloads)]
+    options.peers = [
+        name for name in options.peers if any(chosen_workloads(PEERS[name], n, options) for n in options.nodes)
+    ]
     if not options.peers and not options.secure and options.shards == 1:
-        parser.error(f"the chosen peers run none of these workloads: {', '.join(options.workloads)}")
+        parser.error(
+            f"the chosen peers run none of these workloads with these --nodes: {', '.join(options.workloads)}"
+        )
     return options
+
+
+def chosen_workloads(peer: Peer, nodes: int, options: argparse.Namespace) -> list[Workload]:
+    named = (WORKLOADS[name] for name in peer.workloads if name in options.workloads)
+    return [workload for workload in named if nodes in workload.nodes]
 
 
 @contextmanager
@@ -79,6 +91,22 @@ def started(
         yield cluster, table.Startup(elapsed_s, processes.memory_bytes() / cluster.nodes)
 
 
+def warm_up(python: Path, peer: Peer, cluster: brokers.Cluster, nodes: int, options: argparse.Namespace) -> None:
+    print(f"warming up the JVM for {options.jvm_warm_up_s:g} s", file=sys.stderr)
+    chosen = chosen_workloads(peer, nodes, options)
+    topics = math.ceil(options.jvm_warm_up_s / WARM_UP_TOPIC_S)
+    workloads = []
+    if any(each in ZONES.values() for each in chosen):
+        workloads += peer.zones_warm_up
+        topics = max(topics, len(workloads))
+    if any(each in LOOPBACK_WORKLOADS.values() for each in chosen):
+        workloads += [WORKLOADS[name] for name in peer.warm_up]
+    with cluster.hosts.fast_links() if isinstance(cluster.hosts, Cloud) else nullcontext():
+        for workload in islice(cycle(workloads), topics):
+            with running_load(python, cluster, peer.protocol, workload) as load:
+                load.round(options.jvm_warm_up_s / topics)
+
+
 def compare(python: Path, peer: Peer, nodes: int, options: argparse.Namespace) -> tuple[list[str], str]:
     """Return the workload rows and the startup row for one peer and cluster size."""
     print(f"starting Plait and {peer.title} on {nodes} node(s)", file=sys.stderr)
@@ -89,15 +117,9 @@ def compare(python: Path, peer: Peer, nodes: int, options: argparse.Namespace) -
         started(peer.start, nodes, Path(folder, "peer"), options.profile) as (theirs, their_startup),
     ):
         if peer.warm_up and options.jvm_warm_up_s > 0:
-            print(f"warming up the JVM for {options.jvm_warm_up_s:g} s", file=sys.stderr)
-            topics = math.ceil(options.jvm_warm_up_s / WARM_UP_TOPIC_S)
-            for name in islice(cycle(peer.warm_up), topics):
-                with running_load(python, theirs, peer.protocol, WORKLOADS[name]) as load:
-                    load.round(options.jvm_warm_up_s / topics)
+            warm_up(python, peer, theirs, nodes, options)
         rows = []
-        for workload in (WORKLOADS[name] for name in peer.workloads if name in options.workloads):
-            if nodes not in workload.nodes:
-                continue
+        for workload in chosen_workloads(peer, nodes, options):
             sides = [(theirs, peer.protocol), (ours, peer.protocol if workload.same_client else "native")]
             baseline, result = measure(python, sides, workload, options.rounds, options.round_s)
             rows.append(table.workload_row(workload.title, nodes, result, baseline, zones=options.zones))
@@ -117,7 +139,7 @@ def compare_plait(python: Path, nodes: int, options: argparse.Namespace) -> list
         started(start, nodes, Path(folder, "plain"), options.profile) as (plain, _),
     ):
         for name, (protocol, workload) in (native if options.secure else SHARDED).items():
-            if name in options.workloads:
+            if name in options.workloads and nodes in workload.nodes:
                 sides = [(changed, protocol), (plain, protocol)]
                 results = measure(python, sides, workload, options.rounds, options.round_s)
                 rows.append(table.workload_row(workload.title, nodes, *results, zones=options.zones))
@@ -155,6 +177,8 @@ def main() -> None:
     for peer in (PEERS[name] for name in options.peers):
         lines = [table.workload_header(peer.title, zones=options.zones)]
         for nodes in options.nodes:
+            if not chosen_workloads(peer, nodes, options):
+                continue
             rows, startup = compare(python, peer, nodes, options)
             lines += rows
             startups.append(startup)

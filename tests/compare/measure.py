@@ -7,27 +7,36 @@ import os
 import select
 import statistics
 import subprocess
+import time
 import uuid
 from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from dataclasses import fields
 from pathlib import Path
 
-from tests.compare import redis_benchmark
+from tests.compare import install, redis_benchmark
 from tests.compare.brokers import Cluster
 from tests.compare.plan import Workload
 from tests.compare.processes import TIMEOUT_S, Processes
 from tests.compare.table import Result
 
+SETTLE_ROUND_S = 2.0
+
 
 class Load:
     """A running client process; see `load/__main__.py`."""
 
-    def __init__(self, cluster: Cluster, processes: Processes, process: subprocess.Popen[str]) -> None:
+    def __init__(
+        self, cluster: Cluster, processes: Processes, process: subprocess.Popen[str], catch_up_s: float
+    ) -> None:
         self._cluster, self._processes, self._process = cluster, processes, process
+        self._catch_up_s = catch_up_s
         self._reply(TIMEOUT_S)
 
     def round(self, duration_s: float) -> Result:
+        print("prepare", file=self._process.stdin, flush=True)
+        self._reply(TIMEOUT_S)
         brokers = self._cluster.processes
         os.sync()  # the other broker's unsynced data would be written during this round
         before_s = brokers.cpu_s()
@@ -35,6 +44,7 @@ class Load:
         print(duration_s, file=self._process.stdin, flush=True)
         reply = self._reply(duration_s + TIMEOUT_S)
         cpu_s = brokers.cpu_s() - before_s
+        time.sleep(self._catch_up_s)
         zone_bytes = self._cluster.hosts.bytes_between_zones() - before_bytes
         count = reply["count"]
         return Result(
@@ -70,15 +80,28 @@ def running_load(python: Path, cluster: Cluster, protocol: str, workload: Worklo
         "nodes": cluster.nodes,
         "name": name,
     }
-    argument = json.dumps(job | {"kind": workload.kind, "options": workload.options, "connect": cluster.connect})
+    options = _client_options(cluster, protocol, workload)
+    argument = json.dumps(job | {"kind": workload.kind, "options": options, "connect": cluster.connect})
     with Processes(cluster.processes.folder / f"{protocol}-{name}") as processes:
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
         process = processes.spawn(python, "-m", "load", argument, cwd=Path(__file__).parent, **pipes)
-        load = Load(cluster, processes, process)
+        load = Load(cluster, processes, process, workload.catch_up_s)
         queues = 0 if workload.kind == "idle" else workload.options.get("queues", 1)
         cluster.processes.wait_until(lambda: cluster.has_replicas(queues), f"{queues} replicas on every node")
         yield load
         load.finish()
+
+
+def _client_options(cluster: Cluster, protocol: str, workload: Workload) -> dict[str, object]:
+    options = dict(workload.options)
+    if workload.declare_on is not None:
+        member = cluster.members[workload.declare_on]
+        options["declare_at"] = (member.ip, member.ports[protocol])
+    if workload.java:
+        folder = install.kafka()
+        jars = [*folder.glob("kafka-clients-*.jar"), *folder.glob("slf4j-api-*.jar")]
+        options["classpath"] = os.pathsep.join(map(str, jars))
+    return options
 
 
 def measure(
@@ -94,11 +117,24 @@ def measure(
             )
             for cluster, protocol in sides
         ]
+        _settle(loads, workload.settle_s)
         results = {load: [] for load in loads}
         for number in range(1 + rounds):
             for load in reversed(loads) if number % 2 else loads:
                 results[load].append(load.round(round_s))
     return [_medians(each[1:]) for each in results.values()]
+
+
+def _settle(loads: Sequence[Load | redis_benchmark.Benchmark], duration_s: float) -> None:
+    """Run all loads at once. The rounds are short, because redis-benchmark only estimates their length."""
+    until_s = time.monotonic() + duration_s
+
+    def run(load: Load | redis_benchmark.Benchmark) -> None:
+        while time.monotonic() < until_s:
+            load.round(min(SETTLE_ROUND_S, duration_s))
+
+    with ThreadPoolExecutor(len(loads)) as threads:
+        list(threads.map(run, loads))
 
 
 def _medians(results: list[Result]) -> Result:

@@ -9,6 +9,8 @@ from itertools import product
 from tests.compare import brokers, install
 
 CODECS = ("none", "lz4")
+LEADER_MOVE_S = 20.0
+"""Enough steady traffic for Plait to move a leader to its clients' zone."""
 
 
 @dataclass(frozen=True)
@@ -21,6 +23,14 @@ class Workload:
     """Plait is measured through the peer's protocol instead of its own."""
     nodes: tuple[int, ...] = (1, 3)
     """The cluster sizes that it runs on."""
+    settle_s: float = 0
+    """How long it runs on all clusters at once before the first round."""
+    catch_up_s: float = 0
+    """How long after a round the bytes between zones still count, because a follower can lag."""
+    declare_on: int | None = None
+    """The node whose address it gets as the option `declare_at`."""
+    java: bool = False
+    """It gets the jars of Kafka's Java client as the option `classpath`."""
 
 
 @dataclass(frozen=True)
@@ -34,6 +44,8 @@ class Peer:
     """Selects a port of the cluster and a `load/*_client.py` module."""
     warm_up: tuple[str, ...] = ()
     """The workloads that warm up its JVM, in rotation."""
+    zones_warm_up: tuple[Workload, ...] = ()
+    """The same, before workloads of `ZONES`."""
 
 
 def _publish(title: str, connections: int, queues: int) -> Workload:
@@ -144,7 +156,84 @@ SHARDED = {
 }
 """The protocols and workloads of --shards. Kafka's client goes to the leaders; Redis's is forwarded."""
 
-WORKLOADS = {
+
+def _zones(title: str, kind: str, **options: object) -> Workload:
+    return Workload(title, kind, options, same_client=True, nodes=(3,))
+
+
+def _settled(workload: Workload) -> Workload:
+    return replace(workload, title=f"{workload.title}, settled", nodes=(3,), settle_s=LEADER_MOVE_S)
+
+
+def _on_channel(title: str, in_flight: int = 1, queues: int = 1, size_bytes: int = 100) -> Workload:
+    return _zones(
+        f"AMQP, {title}", "publish_on_channel", size_bytes=size_bytes, queues=queues, in_flight=in_flight
+    )
+
+
+def _ack_backlog(prefetch: int, backlog: int) -> Workload:
+    title = f"AMQP, consume and ack, prefetch {prefetch}"
+    return _zones(title, "ack_backlog", size_bytes=100, prefetch=prefetch, backlog=backlog)
+
+
+def _synced(title: str, kind: str, **options: object) -> Workload:
+    return _zones(f"{title}, `flush.messages=1`", kind, config={"flush.messages": "1"}, **options)
+
+
+def _unsynced(workload: Workload) -> Workload:
+    """A JVM compiles a method after a number of calls, which it reaches sooner without syncs."""
+    return replace(workload, options=workload.options | {"config": {}})
+
+
+def _transaction(client: str) -> Workload:
+    return _synced(f"{client}, transaction on 3 partitions", "transact", size_bytes=100, partitions=3)
+
+
+ZONES_RABBITMQ = {
+    "zones-amqp-own": _zones("AMQP, one at a time, own queue", "publish_in_series", size_bytes=100, queues=3),
+    "zones-amqp-elsewhere": replace(
+        _settled(_on_channel("one at a time, queue declared elsewhere")), declare_on=1
+    ),
+    "zones-amqp-50": _on_channel("50 in flight", in_flight=50),
+    "zones-amqp-queues": _on_channel("30 queues, one in flight each", queues=30),
+    "zones-amqp-100k": replace(
+        _on_channel("100 KB, 100 in flight", in_flight=100, size_bytes=100_000), catch_up_s=1
+    ),
+    "zones-amqp-prefetch-1": _ack_backlog(1, 1_000),
+    "zones-amqp-prefetch-20": _ack_backlog(20, 6_000),
+    "zones-amqp-declare-new": _zones("AMQP, declare a new queue", "declare", new=True),
+    "zones-amqp-declare-existing": _zones("AMQP, declare an existing queue", "declare", new=False),
+    "zones-sdk-1": _settled(_publish("SDK, one at a time", 1, 1)),
+    "zones-sdk-50": _settled(_publish("SDK, 50 connections", 50, 1)),
+}
+ZONES_KAFKA = {
+    "zones-kafka-1": _synced("Kafka client, produce one at a time", "produce_single", size_bytes=100),
+    "zones-kafka-bulk": _synced(
+        "Kafka client, produce 1 KB in bulk",
+        "produce",
+        size_bytes=1000,
+        compression="none",
+        settings={"queue.buffering.max.kbytes": 30_000},
+    ),
+    "zones-kafka-transaction": _transaction("Kafka client"),
+    "zones-kafka-transaction-java": replace(_transaction("Java client"), java=True),
+    "zones-kafka-consume": _synced(
+        "Kafka client, consume 1 KB with `client.rack`",
+        "consume_in_rack",
+        size_bytes=1000,
+        backlog=60_000,
+        rack="zone-0",
+    ),
+}
+ZONES = {
+    **ZONES_RABBITMQ,
+    **ZONES_KAFKA,
+    "zones-sqs-send": _settled(SQS_CLIENT["sqs-send"]),
+    "zones-redis-xadd": _settled(REDIS_CLIENT["redis-xadd-50"]),
+}
+"""The default workloads of --profile."""
+
+LOOPBACK_WORKLOADS = {
     **{name: workload for name, (_, workload) in SHARDED.items()},
     "single": _publish("1 connection", 1, 1),
     "shared": _publish("50 connections, one queue", 50, 1),
@@ -170,20 +259,30 @@ WORKLOADS = {
     **SQS_CLIENT,
     **REDIS_CLIENT,
 }
+WORKLOADS = LOOPBACK_WORKLOADS | ZONES
 
 PEERS = {
     "rabbitmq": Peer(
         f"RabbitMQ {install.RABBITMQ_VERSION}",
         install.rabbitmq,
         brokers.rabbitmq,
-        ("single", "shared", "spread", "ack", "ack-awaited", "worker", *(n for n in WORKLOADS if "amqp" in n)),
+        (
+            "single",
+            "shared",
+            "spread",
+            "ack",
+            "ack-awaited",
+            "worker",
+            *(n for n in LOOPBACK_WORKLOADS if "amqp" in n),
+            *ZONES_RABBITMQ,
+        ),
         "amqp",
     ),
     "kafka": Peer(
         f"Kafka {install.KAFKA_VERSION}",
         install.kafka,
         brokers.kafka,
-        ("batched-100", "batched-1k", *KAFKA_CLIENT),
+        ("batched-100", "batched-1k", *KAFKA_CLIENT, *ZONES_KAFKA),
         "kafka",
         warm_up=(
             "batched-100",
@@ -194,6 +293,7 @@ PEERS = {
             "kafka-latency",
             "kafka-share-10",
         ),
+        zones_warm_up=tuple(map(_unsynced, ZONES_KAFKA.values())),
     ),
     # Concurrent receives from one of moto's queues return the same message.
     "moto": Peer(
@@ -203,9 +303,16 @@ PEERS = {
         f"ElasticMQ {install.ELASTICMQ_VERSION}",
         install.elasticmq,
         brokers.elasticmq,
-        tuple(SQS_CLIENT),
+        (*SQS_CLIENT, "zones-sqs-send"),
         "sqs",
         warm_up=("sqs-shared", "sqs-batch"),
+        zones_warm_up=(SQS_CLIENT["sqs-send"],),
     ),
-    "redis": Peer(f"Redis {install.REDIS_VERSION}", install.redis, brokers.redis, tuple(REDIS_CLIENT), "redis"),
+    "redis": Peer(
+        f"Redis {install.REDIS_VERSION}",
+        install.redis,
+        brokers.redis,
+        (*REDIS_CLIENT, "zones-redis-xadd"),
+        "redis",
+    ),
 }

@@ -39,7 +39,7 @@ def workload_header(peer: str, ours: str = "Plait", *, zones: bool = False) -> s
 
 
 def workload_row(title: str, nodes: int, plait: Result, peer: Result, *, zones: bool = False) -> str:
-    zone_cells = [_pair(plait.zone_bytes, peer.zone_bytes)] if zones else []
+    zone_cells = [_pair(plait.zone_bytes, peer.zone_bytes, digits=3)] if zones else []
     return _row(
         title,
         str(nodes),
@@ -71,15 +71,15 @@ def startup_row(title: str, nodes: int, plait: Startup, peer: Startup) -> str:
     )
 
 
-def _pair(plait: float | None, peer: float | None, scale: float = 1) -> str:
+def _pair(plait: float | None, peer: float | None, scale: float = 1, digits: int = 2) -> str:
     if plait is None or peer is None:
         return "-"
-    return f"{_number(plait * scale)} / {_number(peer * scale)}"
+    return f"{_number(plait * scale, digits)} / {_number(peer * scale, digits)}"
 
 
-def _number(value: float) -> str:
-    """Round to two significant digits, because no more repeat between runs."""
-    return f"{Decimal(f'{value:.1e}'):,f}"
+def _number(value: float, digits: int = 2) -> str:
+    """Round to significant digits. No more than two of a timing repeat between runs."""
+    return f"{Decimal(f'{value:.{digits - 1}e}'):,f}"
 
 
 def _spread(plait: Result, peer: Result) -> str:

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.compare import brokers, install, table
+from tests.compare import brokers, install, main, table
 from tests.compare.measure import measure
-from tests.compare.plan import WORKLOADS
+from tests.compare.plan import WORKLOADS, ZONES
 from tests.compare.processes import Processes
 from tests.compare.table import Result
 
@@ -86,6 +86,37 @@ def test_idle_workload_reports_only_memory_and_cpu(cluster, protocol, options):
     row = table.workload_row("Idle", 3, result, result)
     assert row.startswith("| Idle | 3 | - | - | - | - | ")
     assert " % of a core | - | " in row
+
+
+@pytest.mark.parametrize(
+    ("protocol", "name", "options"),
+    [
+        ("amqp", "zones-amqp-own", {}),
+        ("amqp", "zones-amqp-elsewhere", {}),
+        ("amqp", "zones-amqp-prefetch-20", {"backlog": 30}),
+        ("amqp", "zones-amqp-declare-new", {}),
+        ("kafka", "zones-kafka-1", {}),
+        ("kafka", "zones-kafka-transaction", {}),
+        ("kafka", "zones-kafka-consume", {"backlog": 600}),
+    ],
+)
+def test_zones_workload_runs_on_plait(cluster, protocol, name, options):
+    workload = replace(ZONES[name], options=ZONES[name].options | options, settle_s=0.1)
+    (result,) = measure(PYTHON, [(cluster, protocol)], workload, rounds=1, round_s=0.2)
+    assert min(result.rate, result.cpu_s) > 0
+
+
+@pytest.mark.parametrize(
+    ("arguments", "zones"), [("", False), ("--profile regions", True), ("--profile zones --shards 2", False)]
+)
+def test_zones_workloads_are_the_default_of_a_profile(monkeypatch, arguments, zones):
+    monkeypatch.setattr(sys, "argv", ["compare", *arguments.split()])
+    assert {name.startswith("zones-") for name in main.parse_options().workloads} == {zones}
+
+
+def test_bytes_between_zones_have_three_digits():
+    result = Result(1, None, None, 1, 1, zone_bytes=204_321)
+    assert table.workload_row("One", 3, result, result, zones=True).endswith("| 204,000 / 204,000 |")
 
 
 def test_cpu_time_includes_grandchildren(tmp_path):

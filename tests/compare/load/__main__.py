@@ -1,4 +1,7 @@
-"""Set up the workload in the JSON argument, then run a round for each duration in seconds on standard input."""
+"""Set up the workload in the JSON argument, then run a round for each duration in seconds on standard input.
+
+The line "prepare" precedes each duration, for work that must not be measured.
+"""
 
 from __future__ import annotations
 
@@ -17,8 +20,16 @@ async def main(protocol, host, port, nodes, name, kind, options, connect):
     async with AsyncExitStack() as stack:
         client = module.Client(stack, host, port, nodes, **connect)
         run = await getattr(workloads, kind)(client, name, **options)
+        prepare = None
+        if isinstance(run, workloads.Prepared):
+            prepare, run = run
         print(json.dumps("ready"), flush=True)
         while line := await asyncio.to_thread(sys.stdin.readline):  # the loop keeps sending heartbeats
+            if line == "prepare\n":
+                if prepare:
+                    await prepare()
+                print(json.dumps("ready"), flush=True)
+                continue
             started_s = perf_counter()
             count, latencies = await run(started_s + float(line))
             result = {"count": count, "elapsed_s": perf_counter() - started_s}

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import aio_pika
 
 from .amqp_pipeline import Pipeline, Requester, open_channel
@@ -14,18 +16,30 @@ class Client:
         self._created = {}
 
     async def sender(self, name):
-        exchange = (await self._queue(name)).channel.default_exchange
-        persistent = aio_pika.DeliveryMode.PERSISTENT
-        return lambda body: exchange.publish(aio_pika.Message(body, delivery_mode=persistent), name)
+        return _sender((await self._queue(name)).channel, name)
+
+    async def channel_senders(self, names, declare_at=None):
+        """Return a sender for each queue, all on one channel. `declare_at` is another node's host and port."""
+        declaring = [await self._channel(declare_at) for _ in names]  # a channel declares one queue at a time
+        await asyncio.gather(*map(self._queue, names, declaring))
+        channel = await self._channel()
+        return [_sender(channel, name) for name in names]
+
+    async def declarer(self):
+        channel = await self._channel()
+        return lambda name: self._queue(name, channel)
+
+    async def subscribe(self, name, prefetch, on_message):
+        queue = await self._queue(name)
+        await queue.channel.set_qos(prefetch_count=prefetch)
+        await queue.consume(on_message)
 
     async def consume(self, name, prefetch, on_acked, style):
         async def on_message(message):
             await message.ack()  # AMQP has no response to wait for
             on_acked(message.body)
 
-        queue = await self._queue(name)
-        await queue.channel.set_qos(prefetch_count=prefetch)
-        await queue.consume(on_message)
+        await self.subscribe(name, prefetch, on_message)
 
     async def pipeline(self, name, prefetch):
         await self._queue(name)
@@ -47,14 +61,14 @@ class Client:
         await self._pika_channel()
 
     async def delete_all(self):
-        for queue in self._created.values():
-            await queue.delete(if_unused=False, if_empty=False)
+        await asyncio.gather(*(queue.delete(if_unused=False, if_empty=False) for queue in self._created.values()))
 
     async def _pika_channel(self):
         return await open_channel(self._host, self._port)
 
-    async def _channel(self):
-        connection = await aio_pika.connect(host=self._host, port=self._port)
+    async def _channel(self, address=None):
+        host, port = address or (self._host, self._port)
+        connection = await aio_pika.connect(host=host, port=port)
         await self._stack.enter_async_context(connection)
         return await connection.channel(publisher_confirms=True, on_return_raises=True)
 
@@ -63,3 +77,9 @@ class Client:
         arguments = {"x-queue-type": "quorum", "x-quorum-initial-group-size": self._nodes}
         queue = self._created[name] = await channel.declare_queue(name, durable=True, arguments=arguments)
         return queue
+
+
+def _sender(channel, name):
+    exchange = channel.default_exchange
+    persistent = aio_pika.DeliveryMode.PERSISTENT
+    return lambda body: exchange.publish(aio_pika.Message(body, delivery_mode=persistent), name)

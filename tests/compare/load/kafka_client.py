@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+from functools import partial
+from itertools import cycle
+from pathlib import Path
+from subprocess import PIPE, Popen
 from time import perf_counter
 
 from confluent_kafka import OFFSET_BEGINNING, Consumer, Message, Producer, ShareConsumer, TopicPartition
@@ -13,6 +17,8 @@ SENDS_PER_CLOCK_READ = 1000
 FULL_BUFFER_WAIT_S = 0.002
 NO_PAUSE = {"fetch.wait.max.ms": 10}
 """A share consumer asks one broker at a time, and would wait 500 ms at one whose partitions it has finished."""
+TRANSACTIONAL = {"linger.ms": 0, "retry.backoff.ms": 1}
+"""The default backoff would add a pause whenever the coordinator is still finishing the previous transaction."""
 
 
 class Client:
@@ -30,6 +36,51 @@ class Client:
 
     def writer(self, name, compression="none", settings=None):
         return Writer(name, self._settings | {"compression.type": compression} | (settings or {}))
+
+    def single_sender(self, name, partitions):
+        """Return a function that produces one record, to each partition in turn, and waits for the response."""
+        producer = Producer(self._settings | {"enable.idempotence": True, "linger.ms": 0})
+        numbers = cycle(range(partitions))
+
+        async def send(body):
+            reports = []
+            producer.produce(name, body, None, next(numbers), lambda error, _: reports.append(error))
+            while not reports:
+                producer.poll(TIMEOUT_S)
+            assert reports[0] is None, reports[0]
+
+        return send
+
+    def committers(self, name, partitions, ids):
+        """Return a function for each transactional id, which commits a record to each partition."""
+
+        async def commit(producer, body):
+            producer.begin_transaction()
+            for partition in range(partitions):
+                producer.produce(name, body, None, partition)
+            producer.commit_transaction(TIMEOUT_S)
+
+        producers = [Producer(self._settings | TRANSACTIONAL | {"transactional.id": each}) for each in ids]
+        for producer in producers:
+            producer.init_transactions(TIMEOUT_S)
+            producer.list_topics(name, TIMEOUT_S)  # or the first record can wait a second for the metadata
+        return [partial(commit, producer) for producer in producers]
+
+    def java_committers(self, name, partitions, ids, classpath):
+        """Like `committers`, with Kafka's Java client in a child process."""
+        settings = [f"{key}={value}" for key, value in (self._settings | TRANSACTIONAL).items()]
+        source = Path(__file__).with_name("Transactions.java")
+        command = ["java", "-cp", classpath, source, name, str(partitions), *settings]
+        java = self._stack.enter_context(
+            Popen(["setpriv", "--pdeathsig", "KILL", *command], stdin=PIPE, stdout=PIPE, text=True)
+        )
+
+        async def commit(transactional_id, body):
+            print(transactional_id, len(body), file=java.stdin, flush=True)
+            reply = java.stdout.readline()
+            assert reply == "committed\n", f"the Java client failed: {reply!r}"
+
+        return [partial(commit, each) for each in ids]
 
     def reader(self, name, partitions, settings):
         consumer = Consumer(self._settings | {"group.id": name, "enable.auto.commit": False} | settings)

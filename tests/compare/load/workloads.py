@@ -7,9 +7,12 @@ Each takes a client from a `*_client` module, sets up, and returns a function th
 from __future__ import annotations
 
 import asyncio
+import itertools
 import os
 import struct
+from collections.abc import Callable
 from time import perf_counter
+from typing import NamedTuple
 
 from .redis_client import encode
 
@@ -23,14 +26,79 @@ SHARE_GROUPS = 20
 PACE_S = 0.001
 LONG_POLL_S = 20
 XADDS_AT_ONCE = 1_000
+PUBLISHES_AT_ONCE = 1_000
+TRANSACTIONAL_IDS = ("compare-0", "compare-1", "compare-2")
 NO_PAUSES = {"fetch.queue.backoff.ms": 1, "fetch.wait.max.ms": 10}
 """By default, librdkafka pauses for 1 s when its buffer is full, and a rewind waits for a 500 ms long poll."""
+
+
+class Prepared(NamedTuple):
+    """What a workload returns if each round needs a step before it that is not measured."""
+
+    prepare: Callable
+    run: Callable
 
 
 async def publish(client, name, *, size_bytes, connections, queues):
     """Each connection publishes one message at a time and waits for its confirmation."""
     senders = [await client.sender(f"{name}-{n % queues}") for n in range(connections)]
     return _closed_loop(senders, os.urandom(size_bytes))
+
+
+async def publish_on_channel(client, name, *, size_bytes, queues, in_flight, declare_at=None):
+    """One AMQP channel keeps `in_flight` messages unconfirmed for each queue."""
+    senders = await client.channel_senders([f"{name}-{n}" for n in range(queues)], declare_at)
+    return _closed_loop(senders * in_flight, os.urandom(size_bytes))
+
+
+async def publish_in_series(client, name, *, size_bytes, queues):
+    """One AMQP channel publishes one message at a time, to one queue after another."""
+    senders = await client.channel_senders([f"{name}-{n}" for n in range(queues)])
+    return _in_series(senders, os.urandom(size_bytes))
+
+
+async def declare(client, name, *, new):
+    """One AMQP channel declares one queue at a time."""
+    declare_queue = await client.declarer()
+    await declare_queue(name)
+    names = (f"{name}-{n}" for n in itertools.count()) if new else itertools.repeat(name)
+    return _closed_loop([lambda _: declare_queue(next(names))], None)
+
+
+async def ack_backlog(client, name, *, size_bytes, prefetch, backlog):
+    """One AMQP consumer acks each message, until the time or the backlog ends.
+
+    It holds `prefetch` messages before and after a round, so a round has as many deliveries as acks.
+    """
+    send = await client.sender(name)
+    body = os.urandom(size_bytes)
+    delivered = asyncio.Queue()
+    await client.subscribe(name, prefetch, delivered.put)
+    missing = backlog + prefetch
+
+    async def wait_for_full_window():
+        held = [await delivered.get() for _ in range(prefetch)]
+        for message in held:
+            delivered.put_nowait(message)
+
+    async def refill():
+        nonlocal missing
+        while count := min(missing, PUBLISHES_AT_ONCE):
+            await asyncio.gather(*(send(body) for _ in range(count)))
+            missing -= count
+        await wait_for_full_window()
+
+    async def run(until_s):
+        nonlocal missing
+        async with asyncio.TaskGroup() as acks:  # a task per message, as aio-pika gives its callbacks
+            while missing < backlog and perf_counter() < until_s:
+                message = await delivered.get()
+                acks.create_task(message.ack())
+                missing += 1
+        await wait_for_full_window()
+        return missing, []
+
+    return Prepared(refill, run)
 
 
 async def fanout(client, name, *, size_bytes, queues, in_flight):
@@ -52,6 +120,26 @@ def _closed_loop(senders, body):
     async def run(until_s):
         latencies = []
         await asyncio.gather(*(send_until(send, until_s, latencies) for send in senders))
+        return len(latencies), latencies
+
+    return run
+
+
+def _in_series(senders, body):
+    """The first sender runs for its share of the round, and then each of the others as many times.
+
+    Alternating after every call would hide work that a broker does after its response.
+    """
+    run_first = _closed_loop(senders[:1], body)
+
+    async def run(until_s):
+        now_s = perf_counter()
+        count, latencies = await run_first(now_s + (until_s - now_s) / len(senders))
+        for send in senders[1:]:
+            for _ in range(count):
+                started_s = perf_counter()
+                await send(body)
+                latencies.append(perf_counter() - started_s)
         return len(latencies), latencies
 
     return run
@@ -143,15 +231,38 @@ async def batched(client, name, *, size_bytes):
     return run
 
 
-async def produce(client, name, *, size_bytes, compression, config=None):
+async def produce(client, name, *, size_bytes, compression, config=None, settings=None):
     """Like `batched`, for the Kafka client alone, with bodies that compress to about half their size."""
     client.create(name, PARTITIONS, config)
-    writer, bodies = client.writer(name, compression), _compressible(size_bytes)
+    writer, bodies = client.writer(name, compression, settings), _compressible(size_bytes)
 
     async def run(until_s):
         return writer.send_until(bodies, until_s), []
 
     return run
+
+
+async def produce_single(client, name, *, size_bytes, config):
+    """One Kafka producer sends one record at a time."""
+    client.create(name, PARTITIONS, config)
+    send = client.single_sender(name, PARTITIONS)
+    body = os.urandom(size_bytes)
+    for _ in range(PARTITIONS):  # connects to every leader
+        await send(body)
+    return _closed_loop([send], body)
+
+
+async def transact(client, name, *, size_bytes, partitions, config, classpath=None):
+    """Commit one transaction at a time, with several ids because the coordinator's zone matters."""
+    client.create(name, PARTITIONS, config)
+    if classpath:
+        committers = client.java_committers(name, partitions, TRANSACTIONAL_IDS, classpath)
+    else:
+        committers = client.committers(name, partitions, TRANSACTIONAL_IDS)
+    body = os.urandom(size_bytes)
+    for commit in committers:  # connects to the coordinator and the leaders
+        await commit(body)
+    return _in_series(committers, body)
 
 
 async def produce_spread(client, name, *, size_bytes, partitions, batch, in_flight):
@@ -187,6 +298,29 @@ async def consume(client, name, *, size_bytes, compression, backlog_bytes):
             reader.rewind()
             end = count + repeats * len(bodies)
             while count < end and (not count or perf_counter() < until_s):
+                count += len(reader.read(min(READ_AT_ONCE, end - count), 0.1))
+            reader.stop()
+        return count, []
+
+    return run
+
+
+async def consume_in_rack(client, name, *, size_bytes, backlog, rack, config):
+    """Like `consume`, but always to the end of the backlog, so that every fetched record is counted."""
+    client.create(name, PARTITIONS, config)
+    writer = client.writer(name)
+    bodies = [os.urandom(size_bytes)] * (backlog // PARTITIONS)
+    for partition in range(PARTITIONS):
+        writer.send(bodies, partition)
+    writer.flush()
+    reader = client.reader(name, PARTITIONS, NO_PAUSES | {"client.rack": rack})
+
+    async def run(until_s):
+        count = 0
+        while perf_counter() < until_s:
+            reader.rewind()
+            end = count + PARTITIONS * len(bodies)
+            while count < end:
                 count += len(reader.read(min(READ_AT_ONCE, end - count), 0.1))
             reader.stop()
         return count, []
