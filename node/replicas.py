@@ -311,7 +311,7 @@ class Replicas:
         partition = self._by_group.get(group_id)
         validator, client, check = self._context.validator, (group_id, publish.client), None
         if partition is not None and partition.failure is None:
-            entry_node = publish.via_node or self.groups.node_id
+            entry_node = publish.via_node or publish.entry_node or self.groups.node_id
             self.traffic[group_id, entry_node] += 1 + len(publish.batch) // BYTES_PER_REQUEST
             check = partition.publishes.validator(publish, queued=validator.has_queued(client))
         if partition is None or check is None:

@@ -53,7 +53,7 @@ class _ResponseQueue:
 class PublishPipeline:
     """The in-flight publishes of one connection."""
 
-    __slots__ = ("_client", "_queues", "_session", "in_flight_bytes", "leader_hints", "pending")
+    __slots__ = ("_client", "_queues", "_session", "entry_node", "in_flight_bytes", "leader_hints", "pending")
 
     def __init__(self, session: SessionContext, client: str) -> None:
         self._session = session
@@ -61,8 +61,13 @@ class PublishPipeline:
         self._queues: dict[tuple[str, int], _ResponseQueue] = {}
         self.in_flight_bytes = 0
         self.pending = 0
+        self.entry_node = 0
         self.leader_hints = False
         """Whether the client wants publish responses to name the partition's leader when that is another node."""
+
+    def set_entry_node(self, node: int) -> None:
+        self.entry_node = node
+        self._session.broker.publisher.set_entry_node(self._client, node)
 
     def publish(self, correlation: int, name: str, partition: int, batch: memoryview, wait_ms: int) -> None:
         """Pass a batch to the broker. `wait_ms` limits the wait under backpressure; -1 uses the default."""

@@ -232,7 +232,7 @@ class Session:
         self.has_requests = False
         self._pause.clear()
         self._frames = FrameReader(self.max_frame_bytes)  # free the unprocessed input
-        if self.publishing.pending:
+        if self.publishing.pending or self.publishing.entry_node:
             self.broker.publisher.client_gone(self.client)
         if self._has_queues:
             self.node.exclusives.end(self.client)

@@ -155,6 +155,7 @@ class Session(PipelinedSession[Parsed, Request]):
         self._is_parsing = False
         self._parsed_at_bytes = 0  # `bytes_received` when `_parse_next` last looked
         self._on_proceed: trio.Event | None = None
+        self._is_pipelining = False  # whether a command has had to wait for `_start_repeat`
         self._must_wait = False
         """Whether the first waiting command has been found not to overlap with the running ones."""
         self._overlap = Overlap(context, self.error_reply)
@@ -468,6 +469,8 @@ class Session(PipelinedSession[Parsed, Request]):
 
     def _start_repeat(self, repeat: Callable[[list[bytes]], bool]) -> bool:
         """Start the only command without dispatch. Later ones wait for it, because `Overlap` does not know it."""
+        if self._is_pipelining:
+            return False
         args, size_bytes = self._waiting[0]
         if size_bytes > limits.REPEAT_BYTES_MAX or self.write_buffer.full or self.replies_to_drop:
             return False
@@ -486,6 +489,8 @@ class Session(PipelinedSession[Parsed, Request]):
         """Start the first waiting command, unless it must wait for the running ones."""
         running = len(self._running)
         if running and self._must_wait:
+            if self.repeat is not None:
+                self._is_pipelining = True
             return False
         self._must_wait, self.repeat, self._awaited_pause = True, None, None
         request = Request(self, *self._waiting[0])

@@ -86,8 +86,14 @@ class Publisher(BrokerService):
         node = self._catalogue.node(leader) if leader not in (0, self._metadata.node_id) else None
         return (leader, node.native) if node is not None and node.native else (0, "")
 
+    def set_entry_node(self, client: str, node: int) -> None:
+        """Until `client_gone`, count the client's publishes as traffic of the node that sent it to this one."""
+        if self._catalogue.node(node) is not None:
+            self._merger.entry_nodes[client] = node
+
     def client_gone(self, client: str) -> None:
         """Drop the waiting publishes of a closed connection."""
+        self._merger.entry_nodes.pop(client, None)
         self._forwarder.client_gone(client)
 
     def _publish(

@@ -103,6 +103,8 @@ class Publish(Struct):
     kind: int = BatchKind.WHOLE
     producers: bytes = b""
     """If the batch merges several publishes, the producer of each record, as the log entry stores them."""
+    entry_node: int = 0
+    """For an SDK client that has connected here only to reach the leader, the node of its main connection."""
     permit: Permit | None = None
     throttle_ms: int = 0
     retries: list[tuple[Promise[Published], bool]] = field(default_factory=list)

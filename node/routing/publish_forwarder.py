@@ -87,6 +87,7 @@ class PendingPublish(Struct, eq=False):
     kind: BatchKind = BatchKind.WHOLE
     producers: bytes = b""
     """See `Publish.producers`."""
+    entry_node: int = 0
     on_stall: Callable[[PlaitError], None] | None = None
     """If set, a publish that may be stored keeps waiting for a leader, and each failed search is reported here."""
     stall_ms: int = STALL_MS_MAX
@@ -327,6 +328,7 @@ class PublishQueue(Actor):
                 after=after,
                 kind=pending.kind,
                 producers=pending.producers,
+                entry_node=pending.entry_node,
             )
             forwarder.replicas.store(self._group, publish)
             return

@@ -53,6 +53,8 @@ class PublishMerger(Actor):
         self._bytes_max = min(MERGED_BYTES_MAX, max_batch_bytes)
         self._partitions: dict[int, _Partition] = {}
         self._paused: set[int] = set()
+        self.entry_nodes: dict[str, int] = {}
+        """By client. See `Publish.entry_node`."""
 
     def publish(
         self, group: int, name: str, batch: Buffer, header: BatchHeader, client: str, wait_ms: int, is_alone: bool
@@ -60,6 +62,8 @@ class PublishMerger(Actor):
         """Send a validated batch. `is_alone` says that all earlier publishes of the client have ended."""
         forwarder, partition = self._forwarder, self._partitions.get(group)
         pending = PendingPublish(batch, len(batch), header, client, forwarder.now_ns(), wait_ms)
+        if client in self.entry_nodes:
+            pending.entry_node = self.entry_nodes[client]
         if partition is not None and client in partition.behind:
             partition.behind[client].append(pending)
         elif is_alone and (partition is not None or forwarder.is_busy(group)) and self._can_merge(group, pending):
@@ -147,4 +151,5 @@ def _merged(parts: list[PendingPublish], client: str) -> PendingPublish:
     batch = builder.build()
     merged = PendingPublish(batch, len(batch), read_header(batch), client, parts[-1].arrived_ns, wait_ms=0)
     merged.producers = b"".join(producers)
+    merged.entry_node = parts[len(parts) // 2].entry_node  # a sample is enough
     return merged

@@ -35,6 +35,7 @@ from plait.wire.native.features import (
     FEATURE_SEEN,
     FEATURE_SHA_512,
     FEATURE_WAIT,
+    OPTION_ENTRY,
     OPTION_HEARTBEAT,
     OPTION_LEADERS,
     OPTION_PENDING,
@@ -163,6 +164,8 @@ def _welcome(session: Session, request: core.Hello) -> None:
         limits["heartbeat_timeout_ms"] = round(session.heartbeat_timeout_s * 1_000)
     if isinstance(rack := request.options.get(OPTION_RACK), str):
         session.client_rack = rack
+    if isinstance(entry := request.options.get(OPTION_ENTRY), int):
+        session.publishing.set_entry_node(entry)
     if nearer := session.nearer_address():
         limits[responses.NEARER_HOST] = nearer
     session.write_buffer.append(

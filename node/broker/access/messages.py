@@ -59,6 +59,9 @@ class SessionPublisher(MeteredService):
         """Locate a partition after a publish to it. Never raises, since that publish may precede a revocation."""
         return self._broker.publisher.leader_elsewhere(self._guard.names.qualify(name), partition)
 
+    def set_entry_node(self, client: str, node: int) -> None:
+        self._broker.publisher.set_entry_node(client, node)
+
     def client_gone(self, client: str) -> None:
         self._broker.publisher.client_gone(client)
 

@@ -46,7 +46,7 @@ from plait.wire.errors import (
     cause_of,
 )
 from plait.wire.native.declaration import Request
-from plait.wire.native.features import FEATURE_DECLARATIONS, FEATURE_END_POLL
+from plait.wire.native.features import FEATURE_DECLARATIONS, FEATURE_END_POLL, OPTION_RACK
 from plait.wire.native.requests.core import EndPoll, Ping
 from plait.wire.native.requests.users import RenewToken
 from plait.wire.native.responses import NEARER_HOST, ConsumerGone, Deliver, Described, Ok, Welcome, read_result
@@ -402,7 +402,7 @@ class Connection:
                 token = await login.get() if isinstance(login, TokenLogin) else ""
                 client_first = exchange.client_first if exchange is not None else ""
                 core: ConnectionCore[Callback] = ConnectionCore(
-                    self.name, self.namespace, client_first, token, self.rack
+                    self.name, self.namespace, client_first, token, self._location()
                 )
                 with self._connect_timeout() as next_step:
                     stream = await self.environment.connect(*address)
@@ -430,6 +430,10 @@ class Connection:
                 forking.untrack(stream)
                 with anyio.move_on_after(CLOSE_S, shield=True):
                     await stream.aclose()
+
+    def _location(self) -> dict[str, Any]:
+        """Return the HELLO options that say where the client is."""
+        return {OPTION_RACK: self.rack} if self.rack else {}
 
     def _may_log_in_later(self) -> bool:
         """Return whether a refused password has another spelling, or a token that worked may be replaced."""

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
 from plait.wire import Buffer
 from plait.wire.errors import BadRequest, PlaitError
@@ -16,7 +16,6 @@ from plait.wire.native.features import (
     OPTION_HEARTBEAT,
     OPTION_LEADERS,
     OPTION_PENDING,
-    OPTION_RACK,
     VERSION_MAX,
     VERSION_MIN,
 )
@@ -73,7 +72,14 @@ Event = HostIsSlow | NearerHost | Welcome | Ok | ResponseReceived[T] | Deliver |
 class ConnectionCore(Generic[T]):
     """The client's side of the native protocol, version 1."""
 
-    def __init__(self, name: str, namespace: str, client_first: str = "", token: str = "", rack: str = "") -> None:
+    def __init__(
+        self,
+        name: str,
+        namespace: str,
+        client_first: str = "",
+        token: str = "",
+        location: dict[str, Any] | None = None,
+    ) -> None:
         """Queue HELLO as the first outgoing frame. With `client_first`, the login's responses are `Ok` events."""
         self._logs_in = bool(client_first)
         self.welcome: Welcome | None = None
@@ -85,7 +91,7 @@ class ConnectionCore(Generic[T]):
         self._correlation = 1
         options = {OPTION_LEADERS: True, OPTION_HEARTBEAT: True, OPTION_PENDING: True, OPTION_SCRAM: client_first}
         options |= {OPTION_TOKEN: token} if token else {}
-        options |= {OPTION_RACK: rack} if rack else {}
+        options |= location or {}
         self._send(Hello(1, client=name, namespace=namespace, options=options), ())
 
     @property

@@ -15,6 +15,7 @@ from plait.client.network.address import parse_addresses
 from plait.client.network.connection import Connection, Reply
 from plait.client.network.failover import Address
 from plait.wire.errors import BadRequest, Unavailable
+from plait.wire.native.features import OPTION_ENTRY
 from plait.wire.native.responses import Welcome
 
 LEADER_CONNECTIONS_MAX = 64
@@ -38,6 +39,9 @@ class LeaderConnection(Connection):
     def can_fail_over(self) -> bool:
         """Always true, because the main connection is a fallback."""
         return True
+
+    def _location(self) -> dict[str, Any]:
+        return {OPTION_ENTRY: self._main.welcome.node_id} if self._main.welcome is not None else {}
 
     async def run(self) -> None:
         """Connect once and serve the connection until it ends."""

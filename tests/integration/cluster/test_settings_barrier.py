@@ -44,7 +44,7 @@ async def led_from_behind(
         patch.setattr(world.nodes[behind].metadata.replica.group, "_catching_up", True)
         await change(world.nodes[leader].broker).wait()
         await trio.sleep(0.1)  # the partition follows
-        patch.setattr(LeaderBalancer, "_preferred", lambda *_: 0)  # leaders stay where they are
+        patch.setattr(LeaderBalancer, "_chosen", lambda *_: 0)  # leaders stay where they are
         successor = replica(world, behind, name)
         await replica(world, leader, name).group.transfer(successor.group.replica).wait()
         await until(lambda: successor.group.ready)
@@ -85,7 +85,7 @@ async def _catch_up(world: World) -> None:
 
 
 def test_leader_serves_once_its_catalogue_catches_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(LeaderBalancer, "_preferred", lambda *_: 0)  # also after the catalogue resumes
+    monkeypatch.setattr(LeaderBalancer, "_chosen", lambda *_: 0)  # also after the catalogue resumes
     simulate(0, _catch_up)
 
 
@@ -146,7 +146,7 @@ async def _grow_unheard(world: World) -> None:
         node = world.nodes[leader]
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(world.nodes[behind].metadata.replica.group, "_catching_up", True)
-            patch.setattr(LeaderBalancer, "_preferred", lambda *_: 0)
+            patch.setattr(LeaderBalancer, "_chosen", lambda *_: 0)
             await (
                 replica(world, leader, "jobs").group.transfer(replica(world, behind, "jobs").group.replica).wait()
             )
@@ -191,7 +191,7 @@ async def _end_unheard(world: World) -> None:
         ).wait()
         await trio.sleep(WHILE_S)
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(LeaderBalancer, "_preferred", lambda *_: 0)
+            patch.setattr(LeaderBalancer, "_chosen", lambda *_: 0)
             leader = replica(world, world.leader("jobs"), "jobs")
             if world.leader("jobs") == behind.node_id:
                 await leader.group.transfer(replica(world, node.node_id, "jobs").group.replica).wait()

@@ -31,6 +31,7 @@ async def syncs_of_round_trips(node, queue) -> int:
             message = await anext(consumer)
             assert message.text == str(number)
             await message.ack()
+            await trio.sleep(0.05)  # a busy group's spare follower syncs several messages at once
         return syncs(node) - before
 
 

@@ -4,6 +4,7 @@ import trio
 
 from gateways.kafka.errors import Code
 from gateways.kafka.schemas.fetch import FETCH
+from replication.raft.messages import Append
 from tests.integration.kafka.fetching.fetch_helpers import body, values
 from tests.integration.simulated_cluster import CLIENT, HOSTS
 from tests.integration.zones.cluster import in_zones
@@ -18,6 +19,17 @@ async def prepare(zones):
     await topic.publish(b"first")
     await zones.settle()
     return topic, await zones.kafka(1), await zones.kafka(2)
+
+
+def drop_entries(peers):
+    """Heartbeats still arrive, as on a node whose disk is full."""
+    deliver = peers.deliver
+
+    def without_entries(node, group, message):
+        if not isinstance(message, Append):
+            deliver(node, group, message)
+
+    peers.deliver = without_entries
 
 
 async def fetch(kafka, offset, rack="b", **fields):
@@ -55,7 +67,7 @@ async def test_a_follower_with_readers_needs_no_heartbeat_to_learn_of_a_commit(z
 @in_zones()
 async def test_only_the_leader_says_that_an_offset_is_out_of_range(zones):
     topic, leader, follower = await prepare(zones)
-    zones.nodes[2].peers.drops_entries = True
+    drop_entries(zones.nodes[2].peers)
     await topic.publish(b"second")
     await topic.publish(b"third")
     assert values(await fetch(follower, 2)) == [b"third"]
@@ -66,13 +78,12 @@ async def test_only_the_leader_says_that_an_offset_is_out_of_range(zones):
 @in_zones()
 async def test_a_lagging_follower_sends_its_readers_back_until_it_has_caught_up(zones):
     topic, leader, follower = await prepare(zones)
-    zones.nodes[2].peers.drops_entries = True
+    drop_entries(zones.nodes[2].peers)
     await topic.publish(b"second")
-    with trio.fail_after(5):
-        while (await fetch(follower, 1, max_wait_ms=500)).preferred_read_replica != 1:
-            await trio.sleep(0.1)
+    polls = [await fetch(follower, 1, max_wait_ms=500) for _ in range(8)]
+    assert polls[-1].preferred_read_replica == 1
     assert values(await fetch(leader, 1)) == [b"second"]
-    zones.nodes[2].peers.drops_entries = False
+    del zones.nodes[2].peers.deliver
     await trio.sleep(2)
     assert (await fetch(leader, 1)).preferred_read_replica == 2
     assert values(await fetch(follower, 1)) == [b"second"]
@@ -112,7 +123,7 @@ async def test_the_sdk_finds_its_rack_from_any_address_and_reads_there(zones):
     client = await zones.sdk(1, rack="b")
     assert connected_node(client) == 2
     _, before_bytes = zones.nodes[2].peers.bytes_total()
-    async with (await client.topic("events")).read(from_="start", to_end=True) as reader:
+    async with (await client.topic("events")).read(from_="beginning", to_end=True) as reader:
         assert len([record async for record in reader]) == 2
     _, after_bytes = zones.nodes[2].peers.bytes_total()
     assert after_bytes - before_bytes < 5_000

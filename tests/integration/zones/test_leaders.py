@@ -161,5 +161,5 @@ async def test_a_pinned_topic_needs_no_election_and_a_mistyped_rack_is_reported(
     results = response.replica_election_results[0].partition_result
     assert {each.error_code for each in results} == {Code.ELECTION_NOT_NEEDED}
     assert zones.leader("events") == 2
-    changed = await admin.change("events", leader_rack="B")
-    assert "no host is in rack 'B'" in changed["warnings"][0]
+    changed = await zones.nodes[1].broker.admin.change("events", {"leader_rack": "B"}).wait()
+    assert "no host is in rack 'B'" in changed.warnings[0]

@@ -68,7 +68,7 @@ async def test_a_declaration_counts_every_confirmed_message_and_recreates_a_dele
         assert (await declarer.call(declare)).message_count == count
     await admin.delete("jobs")
     assert (await declarer.call(declare)).message_count == 0
-    assert (await admin.describe("jobs"))["name"] == "jobs"
+    assert (await admin.describe("jobs")).name == "jobs"
 
 
 @in_zones()

@@ -23,13 +23,17 @@ class Writers:
 
     def take_turns(self, leader, turns):
         with leader.raw() as raw:
-            for start in range(0, turns, TURNS_PER_REQUEST):
+            for number in (0, 1):  # the first batch needs its transactional id, and a request has only one
+                self._produce(raw, [self._batch(number, 0)], f"{self._topic}-{number}")
+            for start in range(1, turns, TURNS_PER_REQUEST):
                 part = range(start, min(turns, start + TURNS_PER_REQUEST))
-                records = (self._batch(number, turn) for turn in part for number in (0, 1))
-                batches = [{"index": 0, "records": each} for each in records]
-                topics = [{"name": self._topic, "partition_data": batches}]
-                (response,) = raw.call(PRODUCE, 9, acks=-1, timeout_ms=25_000, topic_data=topics).responses
-                assert {each.error_code for each in response.partition_responses} == {Code.NONE}, response
+                self._produce(raw, [self._batch(number, turn) for turn in part for number in (0, 1)])
+
+    def _produce(self, raw, batches, transactional_id=None):
+        topics = [{"name": self._topic, "partition_data": [{"index": 0, "records": each} for each in batches]}]
+        fields = {"transactional_id": transactional_id, "acks": -1, "timeout_ms": 25_000, "topic_data": topics}
+        (response,) = raw.call(PRODUCE, 9, **fields).responses
+        assert {each.error_code for each in response.partition_responses} == {Code.NONE}, response
 
     def end(self, number, committed):
         """End a writer's transaction, and wait until the partition has applied that."""

@@ -61,4 +61,4 @@ async def test_write_cannot_join_the_transaction_of_another_user(site):
     with denied():  # the coordinator's check, for a producer id of an older release, which names no user
         await site.broker.producers.join_partition(key, "a", 0, "bob").wait()
     await alice.producers.join_partition(key, "a", 0).wait()
-    assert alice.producers.join_partition(key, "a", 0) is None
+    assert alice.producers.join_partition(key, "a", 0).done, "the coordinator is not asked again"

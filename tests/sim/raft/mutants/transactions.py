@@ -59,7 +59,7 @@ MUTANTS = (
         (
             edit(
                 TransactionalProducers.end_epoch,
-                ("if not await self._has_protocol_2():", "if True:"),
+                ("if not await self._has_level(LEVEL_8):", "if True:"),
                 ("            return None", "            return ProducerEpoch(key.producer_id, key.epoch)"),
             ),
         ),

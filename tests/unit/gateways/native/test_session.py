@@ -418,7 +418,7 @@ def test_namespace_is_added_to_request_names() -> None:
     assert [next(word for word in each.arguments if str(word).startswith("tests-7.")) for each in named] == [
         "tests-7.a"
     ] * 5 + ["tests-7.sub"] * 2 + ["tests-7.a"] * 3
-    assert named[0].arguments == ("queue", "tests-7.a", {"dead_letter": "tests-7.b", "partitions": 3}, "")
+    assert named[0].arguments == ("queue", "tests-7.a", {"dead_letter": "tests-7.b", "partitions": 3}, "", False)
     assert named[5].arguments == ("tests-7.sub", "tests-7.a", [(0, 5)], -1)
 
 

@@ -21,6 +21,7 @@ from node.rpc.transactions import (
     StageOffsetsRpc,
     TransactionalCommandRpc,
     TransactionMarkerRpc,
+    VerifyParticipantRpc,
 )
 from tests.partition_commands import Command
 
@@ -36,6 +37,8 @@ ASKED: list[tuple[Rpc[Any], Any, Any]] = [
     (TransactionalCommandRpc(TAKE), None, None),
     (OpenOffsetsRpc(7, 1 << 16, 80_000), None, None),
     (ExtendTransactionRpc("w", 7, 1, [3, 4], None), (1 << 16, 80_000), (1 << 16, 80_000)),
+    (VerifyParticipantRpc("w", 7, 1, 3, -1), (1 << 16, 80_000), (1 << 16, 80_000)),
+    (VerifyParticipantRpc("w", 7, 1, 3, -1), None, None),
     (TransactionMarkerRpc(7, 1, True, 80_000), None, None),
 ]
 
