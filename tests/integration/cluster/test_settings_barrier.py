@@ -49,6 +49,7 @@ async def led_from_behind(
         await replica(world, leader, name).group.transfer(successor.group.replica).wait()
         await until(lambda: successor.group.ready)
         yield successor
+    world.nodes[behind].metadata.replica.group._post_tick()  # as a real catch-up does when it ends
 
 
 async def _pause(world: World) -> None:
