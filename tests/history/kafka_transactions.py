@@ -1,4 +1,4 @@
-"""Producers that speak Kafka's transaction protocol 2, and the checker of their transactions and refusals.
+"""Producers that speak Kafka's transaction protocols, and the checker of their transactions and refusals.
 
 A producer withholds some of its requests, as a network outage would, and retries them on a new connection or
 aborts. The first copies arrive on the replaced connections during its later transactions.
@@ -38,7 +38,7 @@ FENCED = {Code.PRODUCER_FENCED, Code.INVALID_PRODUCER_EPOCH}
 
 @dataclass(frozen=True)
 class Request:
-    kind: Literal["init", "write", "stage", "commit", "abort"]
+    kind: Literal["init", "add", "write", "stage", "commit", "abort"]
     name: str
     producer_id: int = -1
     epoch: int = -1
@@ -114,7 +114,19 @@ class Ledger:
 class Producer:
     """The successive producers of one transactional id in one process."""
 
-    def __init__(self, name: str, partitions: int, ledger: Ledger, network: Network, random: Random) -> None:
+    protocol = 2
+    _withheld_kinds: tuple[str, ...] = ("write", "stage", "commit", "abort")
+
+    def __init__(
+        self,
+        name: str,
+        partitions: int,
+        ledger: Ledger,
+        network: Network,
+        random: Random,
+        retry_s: float = RETRY_S,
+    ) -> None:
+        self._retry_s = retry_s
         self._name, self._partitions = name, partitions
         self._ledger, self._network, self._random = ledger, network, random
         self._own: Request | None = None
@@ -122,6 +134,7 @@ class Producer:
         self._routes: dict[Hashable, Hashable] = {}
         self._connections: dict[Hashable, Connection] = {}
         self._withheld: list[tuple[Connection, Request]] = []
+        self._timeouts = 0
 
     def close(self) -> None:
         for connection in (*self._connections.values(), *(each for each, _ in self._withheld)):
@@ -193,7 +206,7 @@ class Producer:
             node = self._routes.setdefault(route, random.choice(self._network.nodes()))
             if node not in self._connections:
                 self._connections[node] = await self._network.connect(node)
-            if not is_init and random.random() < WITHHELD:
+            if request.kind in self._withheld_kinds and random.random() < WITHHELD:
                 self._withheld.append((self._connections.pop(node), request))
                 if request.kind in ("write", "stage") and random.random() < GIVEN_UP:
                     return NO_RESPONSE
@@ -204,9 +217,11 @@ class Producer:
                 self._ledger.unanswered_inits[self._name] -= is_init
             if response.code not in RETRIED:
                 return response
+            if response.code == NO_RESPONSE.code:
+                self._timeouts += 1
             del self._routes[route]
             self._connections.pop(node).close()
-            await trio.sleep(RETRY_S)
+            await trio.sleep(self._retry_s)
 
     async def _deliver_late(self) -> None:
         while self._withheld and self._random.random() < (DELIVERED_LATE if len(self._withheld) < 5 else 1):
@@ -215,3 +230,59 @@ class Producer:
                 self._ledger.reached("late Kafka request refused")
             self._withheld.remove(late)
             connection.close()
+
+
+class Protocol1Producer(Producer):
+    """Adds each partition before it writes there, and keeps its epoch from one transaction to the next.
+
+    No broker can tell which transaction a late end or a new write belongs to. So the producer takes a new epoch if
+    one may be on its way, and only copies of stored writes arrive during later transactions of an epoch.
+    """
+
+    protocol = 1
+    _withheld_kinds = ("write",)
+
+    async def init(self) -> None:
+        self._sequences = Counter[int]()
+        await super().init()
+
+    async def run_transaction(self) -> None:
+        if self._own is None:
+            await self.init()
+        if (own := self._own) is None:
+            return
+        self._ledger.transactions.append(transaction := Transaction(self._name))
+        if not await self._write(own, transaction):
+            await self.init()  # aborts
+            return
+        commits = self._random.random() >= ABORTED
+        timeouts = self._timeouts
+        transaction.committed = None if commits else False
+        has_ended = await self._succeeds(replace(own, kind="commit" if commits else "abort"))
+        if has_ended:
+            transaction.committed = commits
+        if not has_ended or self._timeouts > timeouts:
+            self._own = None
+
+    async def _write(self, own: Request, transaction: Transaction) -> bool:
+        number = len(self._ledger.transactions)
+        partitions = self._random.choices(range(self._partitions), k=self._random.randint(1, 3))
+        for step, partition in enumerate(partitions):
+            add = replace(own, kind="add", partition=partition)
+            if partition not in partitions[:step] and not await self._succeeds(add):
+                return False
+            transaction.writes.append(value := f"{self._name}.{number}.{step}")
+            write = replace(add, kind="write", value=value, sequence=self._sequences[partition])
+            if not await self._succeeds(write):
+                return False
+            self._sequences[partition] += 1
+        return True
+
+    async def _succeeds(self, request: Request) -> bool:
+        code = (await self._retry(request)).code
+        expected = {Code.NONE, NO_RESPONSE.code}
+        if request.timeout_ms == SHORT_TIMEOUT_MS or self._ledger.unanswered_inits[self._name]:
+            expected |= {*FENCED, Code.TRANSACTION_ABORTABLE}
+        if code not in expected:
+            self._refused(request, code)
+        return code == Code.NONE

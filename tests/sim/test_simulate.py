@@ -36,6 +36,8 @@ would_vote = elections._would_vote
         ("queues", [1]),
         ("gateways", [2]),
         ("tiering", [1]),
+        ("zones", [2]),
+        pytest.param("zones", [0, 1, 3, 4], marks=pytest.mark.verify),
         pytest.param("fairness", [0, 1, 2], marks=pytest.mark.verify),
         pytest.param("groups", [0, 1, 2], marks=pytest.mark.verify),
         pytest.param("gateways", [0, 1, 3, 28], marks=pytest.mark.verify),

@@ -118,10 +118,10 @@ class Plan:
         return cls(found["seed"], found["layer"], Shape(**shape), faults)
 
 
-LAYERS = ("groups", "brokers", "fleets", "queues", "gateways")
+LAYERS = ("groups", "brokers", "fleets", "queues", "gateways", "zones")
 """What can be simulated."""
 ALL = "all"
-"""All of them, seed by seed."""
+"""All of them but zones, seed by seed."""
 TIERING = "tiering"
 FAIRNESS = "fairness"
 SINGLE_WORKLOADS = (TIERING, FAIRNESS)
@@ -184,20 +184,21 @@ STALE_KINDS = ("paused leader", "unstable node")
 STALE_SHARE = 0.2
 SLOW_HOST_KINDS = ("capped disk", "slow host link", "starved CPU")
 """Faults that cloud.py adds, in any layer."""
+LOSSES = ("rot", "lost write", "misdirected write", "machine lost")
+"""What takes data away that was synced."""
 ABSENT: Mapping[str, tuple[str, ...]] = {
     "groups": (*CLIENT_KINDS, *FLEET_KINDS, *STALE_KINDS, "outage"),
     "brokers": (*GROUP_KINDS, *FLEET_KINDS, "outage"),
     "fleets": (*GROUP_KINDS, "outage"),
     "queues": (*GROUP_KINDS, *FLEET_KINDS, "outage"),
     "gateways": (*GROUP_KINDS, *FLEET_KINDS, *CLIENT_KINDS, "rot", "lost write", "misdirected write"),
+    "zones": (*GROUP_KINDS, *FLEET_KINDS, *CLIENT_KINDS, *LOSSES),
 }
 """By layer, what cannot be done to it."""
 KINDS: Mapping[str, tuple[str, ...]] = {
     layer: tuple(kind for kind in LONG_MS if kind not in ABSENT[layer]) for layer in LAYERS
 }
 """By layer, the faults that can strike there."""
-LOSSES = ("rot", "lost write", "misdirected write", "machine lost")
-"""What takes data away that was synced."""
 THINNING = ("other replicas", "drain", "remove")
 """What may leave a group with fewer than three voters."""
 WRONG_DISKS = ("old disk", "empty disk")
@@ -220,6 +221,15 @@ GATEWAY_WORKLOADS = (
     "redis groups",
     "merged publishes",
 )
+ZONE_WORKLOADS = (
+    "pipelined publishes",
+    "bounded publishes",
+    "pipelined appends",
+    "transaction protocol 1",
+    "transaction protocol 2",
+)
+ZONE_OUTAGE_SHARE = 0.3
+"""Of the plans of zones that draw outages, those that keep them. One doubles the cost of a run."""
 OVERFLOWS = ("refuse", "block", "drop-oldest", "dead-letter")
 _RARE = {"power cut everywhere": 0.4, "old disk": 0.4, "empty disk": 0.5, "rot": 0.7}
 """Weights of what should not be in every plan at full strength."""
@@ -244,6 +254,8 @@ def draw(seed: int, layer: str = "groups", *, kinds: tuple[str, ...] | None = No
     chosen = list(kinds if kinds is not None else usual)
     if kinds is None:
         chosen = [kind for kind in chosen if random.random() < 0.4] or ["kill", "partition"]
+        if layer == "zones" and random.random() >= ZONE_OUTAGE_SHARE:
+            chosen = [kind for kind in chosen if kind != "outage"]
         if layer == "fleets" and dealt in WRONG_DISKS:
             shape, chosen = _of_founders(shape, chosen)
         elif layer == "fleets" and (dealt in LOSSES or random.random() < LOSING_SHARE):
@@ -252,7 +264,7 @@ def draw(seed: int, layer: str = "groups", *, kinds: tuple[str, ...] | None = No
     faults += _faults(random, [kind for kind in chosen if kind in FLEET_KINDS], shape, (0.5, 1))
     if kinds is None:
         faults += _dealt(random, dealt, shape.safety_ms, layer)
-        share = 1 if shape.workload == "final answers" else STALE_SHARE
+        share = 1 if shape.workload in ("final answers", "pipelined publishes") else STALE_SHARE
         added = [kind for kind in KINDS[layer] if kind in STALE_KINDS and random.random() < share]
         faults += [_fault(random, kind, random.randrange(200, shape.safety_ms)) for kind in added]
     ends_ms = [fault.at_ms + fault.for_ms for fault in faults if fault.kind == "outage"]
@@ -265,6 +277,8 @@ def _with_depth(shape: Shape, layer: str, seed: int) -> Shape:
     """Drawn apart, so that a plan stays what it was."""
     if layer == "groups":
         return shape
+    if layer == "zones":
+        return replace(shape, workload=ZONE_WORKLOADS[seed % len(ZONE_WORKLOADS)])
     if layer == "gateways" and seed % 13 == 12:
         return replace(shape, workload="final answers")
     if layer == "gateways" and seed % 15 == 14:
@@ -458,12 +472,31 @@ def _queue_shape(random: Random) -> Shape:
     )
 
 
+def _zone_shape(random: Random) -> Shape:
+    """Commits take long enough for batches to overlap. With four nodes, one has no replica of a partition."""
+    nodes = random.choice((3, 3, 3, 3, 4))
+    return replace(
+        _queue_shape(random),
+        nodes=nodes,
+        voters=nodes,
+        racks=3,
+        think_ms=random.choice((300, 500)),
+        clients=0,
+        search_ms=None,
+        safety_ms=random.choice((2_500, 3_500, 4_500)),
+        clock_rates=tuple(random.choice((1.0, 1.0, 1.02, 0.98)) for _ in range(nodes)),
+        delay_us=random.choice(((600, 900), (1_000, 5_000), (8_000, 12_000))),
+        sync_us=random.choice((2_000, 2_000, 6_000)),
+    )
+
+
 _SHAPES: Mapping[str, Callable[[Random], Shape]] = {
     "groups": _shape,
     "brokers": _broker_shape,
     "fleets": _fleet_shape,
     "queues": _queue_shape,
     "gateways": lambda random: replace(_queue_shape(random), clients=0, search_ms=None),
+    "zones": _zone_shape,
 }
 
 

@@ -155,12 +155,31 @@ GATEWAY_STATES = (
     "partition given to a member",
     "stream entry claimed",
 )
+ZONE_STATES = (
+    "leader changed",
+    "log truncated",
+    "created with a home",
+    "home moved",
+    "leader followed its clients",
+    "leader moved to its pinned rack",
+    "publishes pipelined",
+    "publishes pipelined to a full queue",
+    "appends pipelined",
+    "queue counted through a follower",
+    "follower served read_committed",
+    "follower served read_uncommitted",
+    "follower skipped aborted records",
+    "batch opened its transaction in protocol 1",
+    "batch opened its transaction in protocol 2",
+    "opening batch sent again",
+)
 STATES = {
     "groups": GROUP_STATES,
     "brokers": BROKER_STATES,
     "fleets": FLEET_STATES,
     "queues": QUEUE_STATES,
     "gateways": GATEWAY_STATES,
+    "zones": ZONE_STATES,
     "fairness": ("backlog overtaken", "retry delayed", "tenant's message dead-lettered"),
     "tiering": (
         "archived record read",

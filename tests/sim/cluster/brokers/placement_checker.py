@@ -3,7 +3,7 @@
 - No node is leaving, dead or yet to start.
 - No group is being reassigned. Each has as many voters as possible, on eligible nodes.
 - Raft membership matches the catalogue and is not a joint configuration.
-- Each group has its preferred leader, and leaders are balanced.
+- Each group has the leader that its goals choose, and preferred leaders are balanced.
 - Groups are spread evenly over racks. Subject to that, nodes are balanced.
 - Voters are spread over racks too. The catalogue survives the loss of any rack if it can.
 - No disk holds data of a replica that is not assigned to it.
@@ -19,6 +19,7 @@ from dataclasses import dataclass
 
 from cluster.catalogue.machine import METADATA_GROUP, Catalogue
 from cluster.placement.assignment import Assignment
+from cluster.placement.leaders import choose_leader
 from replication.raft.membership import Membership
 
 USUAL_REPLICAS = 3
@@ -62,7 +63,7 @@ def unrest(
     whole = [node.node_id for node in nodes if node.state == "active" and not node.dead]
     for group, assignment in catalogue.assignments.items():
         yield from _group(catalogue, group, assignment, whole)
-        yield from _members(group, assignment, leaders.get(group), whole)
+        yield from _members(catalogue, group, assignment, leaders.get(group), whole)
     yield from _uneven(catalogue, whole)
     for node_id, logs in disks.items():
         for group, replica in logs:
@@ -121,7 +122,9 @@ def _crowded_voters(
             yield f"node {node} should vote in group {group}, whose voters are in the racks {dict(counts)}"
 
 
-def _members(group: int, assignment: Assignment, leader: Standing | None, whole: list[int]) -> Iterator[str]:
+def _members(
+    catalogue: Catalogue, group: int, assignment: Assignment, leader: Standing | None, whole: list[int]
+) -> Iterator[str]:
     if leader is None:
         yield f"nobody leads group {group}"
         return
@@ -130,8 +133,9 @@ def _members(group: int, assignment: Assignment, leader: Standing | None, whole:
         yield f"group {group} is in a joint step"
     if members.voters != assignment.voters or members.learners != assignment.learners:
         yield f"group {group} has the members {members}, and is to have {assignment.target}"
-    if group != METADATA_GROUP and leader.node != assignment.preferred and assignment.preferred in whole:
-        yield f"group {group} is led by node {leader.node}, not {assignment.preferred}"
+    goals = catalogue.leader_goals(group)
+    if goals is not None and leader.node != (wanted := choose_leader(goals, whole.__contains__, leader.node)):
+        yield f"group {group} is led by node {leader.node}, not {wanted}"
 
 
 def _uneven(catalogue: Catalogue, whole: list[int]) -> Iterator[str]:

@@ -237,7 +237,6 @@ class BrokerProcess:
             world.settings.storage, low_space_bytes=LOW_SPACE_BYTES, critical_space_bytes=CRITICAL_SPACE_BYTES
         )
         founders = world.boxes[: shape.nodes] if box.founds and shape.nodes > 1 else []
-        number = world.boxes.index(box)
         return NodeSettings(
             name=box.name,
             storage=storage,
@@ -247,7 +246,7 @@ class BrokerProcess:
             peer_listen=(box.name, PEER_PORT) if shape.nodes + shape.spares > 1 else None,
             peer=(box.name, PEER_PORT) if shape.nodes + shape.spares > 1 else None,
             native=(box.name, NATIVE_PORT),
-            rack=f"rack {max(number, 2 * (world.plan.seed % 2)) % shape.racks}" if shape.racks else "",
+            rack=world.rack_of(box),
             raft=world.settings.raft,
             peers=world.settings.peers,
             unstable_hold_ms=1_000,

@@ -152,6 +152,11 @@ class BrokerWorld(Cluster):
         catalogue = self.newest()
         return node_id > 0 and catalogue is not None and catalogue.node_was_removed(node_id)
 
+    def rack_of(self, box: BrokerBox) -> str:
+        """With odd seeds, the first three nodes share a rack."""
+        racks = self.plan.shape.racks
+        return f"rack {max(self.boxes.index(box), 2 * (self.plan.seed % 2)) % racks}" if racks else ""
+
     def join_addresses(self, box: BrokerBox) -> list[tuple[str, int]]:
         """Whom a machine asks that wants to join."""
         others = [(one.name, PEER_PORT) for one in self.boxes if one is not box and one.is_on]

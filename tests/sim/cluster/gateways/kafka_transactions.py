@@ -1,4 +1,4 @@
-"""Kafka producers in transaction protocol 2, whose requests can arrive late.
+"""Kafka producers in either transaction protocol, whose requests can arrive late.
 
 tests/history/kafka_transactions.py has the producers and the checker.
 """
@@ -16,9 +16,9 @@ from gateways.kafka.errors import Code, Scope, code_of
 from node.broker import ProducerEpoch, TransactionKey
 from node.broker.kafka.transactional_producers import Committer
 from node.coordinator.kafka.group_offsets import GroupOffset
-from plait.wire.errors import NotFound, Overloaded, PlaitError, TransactionAborted
+from plait.wire.errors import NotFound, NotLeader, Overloaded, PlaitError, TransactionAborted
 from replication.runtime.promise import Promise
-from tests.history.kafka_transactions import NO_RESPONSE, Ledger, Producer, Request, Response
+from tests.history.kafka_transactions import NO_RESPONSE, RETRY_S, Ledger, Producer, Request, Response
 from tests.sim.cluster.gateways.workload import ACKNOWLEDGED, Client, Workload, surely, until
 
 if TYPE_CHECKING:
@@ -49,8 +49,18 @@ class KafkaTransactions(Workload):
 
     clients_per_node = 1
 
-    def __init__(self, world: GatewayWorld) -> None:
+    def __init__(
+        self,
+        world: GatewayWorld,
+        producer: type[Producer] = Producer,
+        forwards: bool = True,
+        retry_s: float = RETRY_S,
+    ) -> None:
+        """A node that `forwards` accepts writes for other leaders, as if those had no Kafka listener."""
         super().__init__(world)
+        self._producer = producer
+        self._forwards = forwards
+        self._retry_s = retry_s
         self._ledger = Ledger(self.broken, self.reached)
         self._listeners: dict[Hashable, _Listener] = {}
         self._aborted: dict[str, set[int]] = {name: set() for name in TOPICS}
@@ -78,9 +88,12 @@ class KafkaTransactions(Workload):
         self._finished.discard(name)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._listen, client, listener, nursery)
-            producer = Producer(name, len(TOPICS), self._ledger, self, client.random)
+            producer = self._producer(name, len(TOPICS), self._ledger, self, client.random, self._retry_s)
             while not self.healed.is_set():
                 await producer.run_transaction()
+                if producer.protocol == 1:  # in the same epoch, while replicas may still have the last one open
+                    await producer.run_transaction()
+                    await client.think()
                 await client.think()
             await producer.init()  # aborts what an earlier run of the node has left open
             self._finished.add(name)
@@ -104,18 +117,36 @@ class KafkaTransactions(Workload):
         match request.kind:
             case "init":
                 return await broker.producers.init(request.name, request.timeout_ms, ProducerEpoch(-1, -1), "")
+            case "add":
+                await broker.producers.add_partitions(key, [(topic, 0)])
             case "write":
-                if joined := broker.producers.join_partition(key, topic, 0, None):
-                    await joined.wait()
-                await broker.publisher.publish(topic, 0, request.batch(), client.name, -1, ACKNOWLEDGED).wait()
+                await self._write(client, key, topic, request.batch())
             case "stage":
                 self._staged[request.value] = None
                 offset = GroupOffset(broker.keys.peek(topic).topic.topic_id, 0, 1)
                 await broker.producers.join_group(key, request.value, None)
                 await broker.producers.commit(key, Committer(request.value), [offset])
+            case _ if self._producer.protocol == 1:
+                await broker.producers.end(key, request.kind == "commit")
             case _:
                 return await broker.producers.end_epoch(key, request.kind == "commit", "")
         return None
+
+    async def _write(self, client: Client, key: TransactionKey, topic: str, batch: bytes) -> None:
+        if not (self._forwards or client.leads(topic)):
+            raise NotLeader(f"this node does not lead {topic}")
+        protocol = self._producer.protocol
+        joined = client.broker.producers.join_partition(key, topic, 0, None, is_added=protocol == 1)
+        opens = joined is not None and await joined.wait()
+        try:
+            await client.broker.publisher.publish(topic, 0, batch, client.name, -1, ACKNOWLEDGED).wait()
+        except TransactionAborted as error:
+            if not opens:
+                raise
+            self.reached("opening batch sent again")
+            raise NotLeader("the transaction could not open here") from error
+        if opens:
+            self.reached(f"batch opened its transaction in protocol {protocol}")
 
     def _on_aborted(self, topic: str, first: int, last: int) -> None:
         self._aborted[topic].update(range(first, last + 1))

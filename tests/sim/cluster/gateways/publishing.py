@@ -51,7 +51,7 @@ class Sent:
     """How many publishes all clients had sent when the error came."""
 
 
-class _Publishing(Workload):
+class Publishing(Workload):
     clients_per_node = 3
 
     def __init__(self, world: GatewayWorld) -> None:
@@ -100,7 +100,7 @@ class _Publishing(Workload):
                 self.broken(f"{name}: {sent.values[0]!r} is stored, but was refused with {error!r}")
 
 
-class Fanout(_Publishing):
+class Fanout(Publishing):
     """Each node has an AMQP publisher with confirms, one without, and an SNS publisher without flow control."""
 
     def __init__(self, world: GatewayWorld) -> None:
@@ -155,7 +155,7 @@ class Fanout(_Publishing):
             self.broken(f"full: it counts {full.discarded()} discards, but dropped {dropped + 3} messages")
 
 
-class WideFanout(_Publishing):
+class WideFanout(Publishing):
     """Like `Fanout`, with enough queues to share batches. Some messages take another route to the first queue."""
 
     def __init__(self, world: GatewayWorld) -> None:
@@ -178,7 +178,7 @@ class WideFanout(_Publishing):
             self.broken(f"publishes reported {counts} copies")
 
 
-class OrderedBatches(_Publishing):
+class OrderedBatches(Publishing):
     """Each node has two Kafka producers without idempotence and one with acks=0. All reconnect at times."""
 
     def __init__(self, world: GatewayWorld) -> None:
@@ -217,7 +217,7 @@ class OrderedBatches(_Publishing):
                         self.broken(f"events: {later.values[0]!r} overtook {sent.values[0]!r}: {sent.error!r}")
 
 
-class MergedPublishes(_Publishing):
+class MergedPublishes(Publishing):
     """Each node has five idempotent producers of single messages. They resend until they have a result."""
 
     clients_per_node = 5

@@ -43,6 +43,16 @@ class Client:
     def knows(self, name: str) -> bool:
         return self._catalogue.topic(name) is not None
 
+    def group_of(self, name: str) -> int:
+        return self._catalogue.topic(name).groups[0]
+
+    def leads(self, name: str) -> bool:
+        """Return whether this node takes itself for the leader of a topic or queue."""
+        return self.life.leads_group(self.group_of(name))
+
+    def follows(self, name: str) -> bool:
+        return self.group_of(name) in self.life.replicas and not self.leads(name)
+
     def next_value(self, text: str = "") -> bytes:
         self._sequence += 1
         return f"{self.name} {self._sequence} {text}".encode()

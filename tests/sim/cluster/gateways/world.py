@@ -10,6 +10,7 @@ import trio
 
 import node.dispatch.dispatcher
 import node.partition.actor
+from node.broker.facade import Broker
 from node.dispatch.dispatcher import Dispatcher
 from node.dispatch.lease_selector import LeaseSelector
 from node.partition.actor import Partition
@@ -73,9 +74,11 @@ WORKLOADS = {
 
 
 class GatewayWorld(BrokerWorld):
+    workloads = WORKLOADS
+
     def __init__(self, plan: Plan) -> None:
         super().__init__(plan)
-        self.load: Workload = WORKLOADS[plan.shape.workload](self)
+        self.load: Workload = self.workloads[plan.shape.workload](self)
 
     def process(self, box: Box, seed: int) -> BrokerProcess:
         assert isinstance(box, BrokerBox), "this world has no others"
@@ -94,15 +97,20 @@ class GatewayWorld(BrokerWorld):
         await until(lambda: len(self.lives()) == len(self.boxes))
         broker = Client(self.lives()[0], 0).broker
         await broker.cluster.change_settings(self.load.cluster_settings, ()).wait()
-        for name, settings in self.load.settings.items():
-            await broker.admin.create(
-                "queue" if self.load.logs[name].state.is_queue else "topic", name, settings
-            ).wait()
+        for name in self.load.settings:
+            await self.create(broker, "queue" if self.load.logs[name].state.is_queue else "topic", name)
         await self.load.prepare(broker)
         await super().live()
 
+    async def create(self, broker: Broker, kind: str, name: str) -> None:
+        await broker.admin.create(kind, name, self.load.settings[name]).wait()
+
+    def start_clients(self, life: BrokerProcess, nursery: trio.Nursery) -> None:
+        for number in range(self.load.clients_per_node):
+            nursery.start_soon(self.load.run, Client(life, number))
+
     def ending(self) -> Ending:
-        return _Ending(self)
+        return GatewayEnding(self)
 
 
 class _Process(BrokerProcess):
@@ -120,8 +128,7 @@ class _Process(BrokerProcess):
         load = self.world.load
         await until(lambda: self.started and all(map(Client(self, 0).knows, load.logs)))
         async with trio.open_nursery() as nursery:
-            for number in range(load.clients_per_node):
-                nursery.start_soon(load.run, Client(self, number))
+            self.world.start_clients(self, nursery)
         self.is_finished = True
 
 
@@ -139,7 +146,7 @@ class _Checker(ReplicaChecker):
         return False
 
 
-class _Ending(Ending):
+class GatewayEnding(Ending):
     _world: GatewayWorld
 
     async def _come_right(self) -> None:

@@ -1,0 +1,1 @@
+"""The zones layer: gateway workloads on nodes in three racks, whose clients and leaders move."""
