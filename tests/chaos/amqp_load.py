@@ -19,6 +19,7 @@ from pika.adapters.utils.connection_workflow import AMQPConnectorException
 from pika.exceptions import AMQPError, NackError
 
 from tests.chaos.events import Events
+from tests.chaos.zones import Moves
 
 PAUSE_S = 0.05
 """Between two publishes of a client, and before it reconnects."""
@@ -31,7 +32,7 @@ PERSISTENT = pika.BasicProperties(delivery_mode=2)
 
 
 class AmqpLoad:
-    def __init__(self, name: str, events: Events) -> None:
+    def __init__(self, name: str, events: Events, moves: Moves) -> None:
         self.name = name
         """Of the queue, and of the direct exchange that routes to it."""
         self.names = name, f"{name}-full", f"{name}-stream"
@@ -43,6 +44,7 @@ class AmqpLoad:
         self._streamed: list[bytes] = []
         self._addresses: Sequence[str] = ()
         self._events = events
+        self._moves = moves
         self._numbers = itertools.count()
         self._stop_publishing, self._stop_consuming = threading.Event(), threading.Event()
         self._publishers_ended: list[trio.Event] = []
@@ -50,10 +52,9 @@ class AmqpLoad:
     def start(self, nursery: trio.Nursery, addresses: Sequence[str]) -> None:
         self._addresses = addresses
         for first in range(len(addresses)):
-            rotated = [*addresses[first:], *addresses[:first]]
             self._publishers_ended.append(ended := trio.Event())
-            nursery.start_soon(self._run, self._publish, rotated, self._stop_publishing, ended)
-            nursery.start_soon(self._run, self._consume, rotated, self._stop_consuming, trio.Event())
+            nursery.start_soon(self._run, self._publish, first, self._stop_publishing, ended)
+            nursery.start_soon(self._run, self._consume, first, self._stop_consuming, trio.Event())
 
     async def check(self, tell: Callable[[str], None]) -> None:
         """Stop publishing, and wait until every confirmed message has been acked. `tell` gets the progress."""
@@ -71,7 +72,7 @@ class AmqpLoad:
             self._events.violation("no AMQP publish was confirmed")
         tell("the stream is read")
         done = threading.Event()
-        await self._run(partial(self._read_stream, done), self._addresses, done, trio.Event())
+        await self._run(partial(self._read_stream, done), 0, done, trio.Event())
         self._check_stream()
 
     def _check_stream(self) -> None:
@@ -88,13 +89,13 @@ class AmqpLoad:
     async def _run(
         self,
         work: Callable[[BlockingChannel], None],
-        addresses: Sequence[str],
+        first: int,
         stop: threading.Event,
         ended: trio.Event,
     ) -> None:
         """Run `work` in a thread, and move to the next node after an error."""
         try:
-            for address in itertools.cycle(addresses):
+            for address in self._moves.cycle(self._addresses, first):
                 if stop.is_set():
                     break
                 try:
@@ -135,7 +136,8 @@ class AmqpLoad:
                 self._nacked.add(body)
             return body
 
-        while not self._stop_publishing.wait(PAUSE_S):
+        move = self._moves.count
+        while not self._stop_publishing.wait(PAUSE_S) and move == self._moves.count:
             for _ in range(BURST):
                 send(unconfirmed, "full")
             send(channel, "full")
@@ -155,8 +157,9 @@ class AmqpLoad:
 
     def _consume(self, channel: BlockingChannel) -> None:
         channel.basic_qos(prefetch_count=PREFETCH)
+        move = self._moves.count
         for method, _, body in channel.consume(self.name, inactivity_timeout=PAUSE_S):
-            if self._stop_consuming.is_set():
+            if self._stop_consuming.is_set() or move != self._moves.count:
                 return
             if method is None:
                 continue

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import signal
 import socket
 import subprocess
@@ -237,6 +238,12 @@ class Box:
     def said(self) -> str:
         """The end of its log."""
         return self.log.read_text(errors="replace")[-SAID_BYTES:] if self.log.exists() else "nothing"
+
+    def locality_moves(self) -> int:
+        """Return how many leaderships it has decided to move to their clients' rack."""
+        lines = self.log.read_text(errors="replace").splitlines() if self.log.exists() else []
+        moves = [line for line in lines if "their clients are in another rack" in line]
+        return sum(int(count) for line in moves for count in re.findall(r"partitions\W+(\d+)", line))
 
     def complaints(self) -> list[str]:
         """Lines of its log that no fault explains: Python's tracebacks."""

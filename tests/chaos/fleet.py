@@ -24,6 +24,7 @@ from tests.chaos.disks import Shelf
 from tests.chaos.events import Events
 from tests.chaos.kafka_load import KAFKA_PARTITIONS
 from tests.chaos.wires import Wires
+from tests.chaos.zones import LEADER_LOCALITY_S, rack_of
 
 T = TypeVar("T")
 ASK_S = 90.0
@@ -43,6 +44,7 @@ class Fleet:
         self.events = events
         self.random = random
         self.shards = shards
+        self.has_racks = profile.round_trip_ms > 0
         self.wires = Wires(random, profile.round_trip_ms / 1_000)
         self.shelf = Shelf(folder, nodes + 1)
         self.boxes: list[Box] = []
@@ -87,11 +89,14 @@ class Fleet:
         for box in self.founders:
             await box.ready()
         nursery.start_soon(self._guard)
+        if self.has_racks:
+            await self.ask(lambda client: client.change_cluster_settings({"leader_locality_s": LEADER_LOCALITY_S}))
 
     def flags(self, box: Box) -> list[str]:
         """Return a node's command-line flags."""
         gateways = ["--amqp", box.amqp, "--kafka", box.kafka, "--sqs", box.sqs, "--redis", box.redis]
-        return [*self._flags, *self.extra_flags, "--http", box.http, *gateways]
+        rack = ["--rack", rack_of(self.boxes.index(box))] if self.has_racks else []
+        return [*self._flags, *self.extra_flags, *rack, "--http", box.http, *gateways]
 
     def launch(self, box: Box) -> None:
         """Start a node, and do not wait."""

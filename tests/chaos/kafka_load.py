@@ -8,6 +8,7 @@ them, at one offset.
 from __future__ import annotations
 
 import itertools
+import json
 import threading
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
@@ -27,6 +28,7 @@ from confluent_kafka import (
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource
 
 from tests.chaos.events import Events
+from tests.chaos.zones import SAMPLE_S, rack_of
 
 PAUSE_S = 0.05
 """Between two records."""
@@ -48,8 +50,26 @@ def _results(*futures: Future) -> list:
     return [each.result() for each in futures]
 
 
+class FollowerReads:
+    """Counts the records that a consumer got between two samples in which it fetched from a follower."""
+
+    def __init__(self) -> None:
+        self.records = 0
+        self._before: dict[str, int] = {}
+
+    def on_statistics(self, text: str) -> None:
+        now = {
+            number: each["rxmsgs"]
+            for topic in json.loads(text)["topics"].values()
+            for number, each in topic["partitions"].items()
+            if each["leader"] != -1 and each["broker"] not in (-1, each["leader"])
+        }
+        self.records += sum(now[number] - self._before[number] for number in now.keys() & self._before.keys())
+        self._before = now
+
+
 class KafkaLoad:
-    def __init__(self, name: str, events: Events) -> None:
+    def __init__(self, name: str, events: Events, has_racks: bool = False) -> None:
         self.name = name
         """Of the topic."""
         self.confirmed: dict[bytes, Position] = {}
@@ -58,6 +78,8 @@ class KafkaLoad:
         }
         self._failed: list[str] = []
         self._events = events
+        self._has_racks = has_racks
+        self.follower_reads = {protocol: FollowerReads() for protocol in PROTOCOLS}
         self._stop_producing, self._stop_consuming = threading.Event(), threading.Event()
         self._flushed = trio.Event()
 
@@ -143,6 +165,10 @@ class KafkaLoad:
         group = {"group.id": f"{self.name}-{protocol}", "group.protocol": protocol}
         group |= {"auto.offset.reset": "earliest", "allow.auto.create.topics": True}
         group["metadata.recovery.strategy"] = "none"  # librdkafka 2.16 can deadlock when it bootstraps again
+        if self._has_racks:
+            group["client.rack"] = rack_of(PROTOCOLS.index(protocol))
+            group["statistics.interval.ms"] = round(SAMPLE_S * 1_000)
+            group["stats_cb"] = self.follower_reads[protocol].on_statistics
         with closing(Consumer(settings | group)) as consumer:
             self._bootstrap(consumer)
             consumer.subscribe([self.name])

@@ -29,6 +29,7 @@ from tests.chaos.kafka_load import KafkaLoad
 from tests.chaos.redis_load import RedisLoad
 from tests.chaos.sqs_load import SqsLoad
 from tests.chaos.transaction_load import TransactionLoad
+from tests.chaos.zones import Moves, RackTailer, rack_of
 from tests.history.delivery_options import DELIVERY_PROGRAMS, DeliveryLedger
 from tests.history.group_ledger import Sharing
 from tests.history.ledger import Book
@@ -123,7 +124,7 @@ class Round:
     """The client load between two checks. See tests.history.programs.World."""
 
     def __init__(
-        self, number: int, seed: int, events: Events, succeeded: Callable[[tuple[str, int]], None]
+        self, number: int, seed: int, events: Events, succeeded: Callable[[tuple[str, int]], None], has_racks: bool
     ) -> None:
         self.number = number
         self.plan = Plan(seed, Shape())
@@ -132,11 +133,14 @@ class Round:
         self.queue = Book(f"jobs-{number}", events.violation)
         self.delivery_options = DeliveryLedger(f"options-{number}", events.violation)
         self.delivery_options.expired_dead_letters = number % 2 == 0
-        self.amqp = AmqpLoad(f"amqp-{number}", events)
-        self.sqs = SqsLoad(f"sqs-{number}", events)
-        self.kafka = KafkaLoad(f"kafka-{number}", events)
+        self.has_racks = has_racks
+        self.rack_tailers: list[RackTailer] = []
+        self._moves = Moves()
+        self.amqp = AmqpLoad(f"amqp-{number}", events, self._moves)
+        self.sqs = SqsLoad(f"sqs-{number}", events, self._moves)
+        self.kafka = KafkaLoad(f"kafka-{number}", events, has_racks)
         self.transactions = TransactionLoad(f"txn-{number}", seed, events)
-        self.redis = RedisLoad(f"redis-{number}", events)
+        self.redis = RedisLoad(f"redis-{number}", events, self._moves)
         self.processed: dict[int, int] = {}
         self.grown = 0
         self.sharing = Sharing(events.violation)
@@ -161,6 +165,8 @@ class Round:
             self.machines.append(ClientMachine(self, number, turned, probes=number > CLIENTS))
         for machine in self.machines:
             nursery.start_soon(machine.run)
+        if self.has_racks:
+            nursery.start_soon(self._moves.run)
 
 
 class ClientMachine:
@@ -176,6 +182,7 @@ class ClientMachine:
         self.random = Random(f"{world.plan.seed} {world.number} {self.name}")
         self._addresses = list(addresses)
         self._probes = probes
+        self._rack = rack_of(world.number + 1) if world.has_racks and number == 1 else ""
 
     async def run(self) -> None:
         """Until everything has arrived; connects again when the connection cannot be had."""
@@ -183,7 +190,11 @@ class ClientMachine:
             self.lives += 1
             try:
                 async with plait.connect(
-                    self._addresses, name=self.name, deadline_s=DEADLINE_S, connect_timeout_s=CONNECT_S
+                    self._addresses,
+                    name=self.name,
+                    deadline_s=DEADLINE_S,
+                    connect_timeout_s=CONNECT_S,
+                    rack=self._rack,
                 ) as client:
                     await self._work(client)
                 if self.world.emptied.is_set():
@@ -200,6 +211,9 @@ class ClientMachine:
 
     def _programs(self, client: Client) -> list[Program]:
         programs = programs_of(self, client)
+        if self._rack:
+            programs.append(tailer := RackTailer(self, client))
+            self.world.rack_tailers.append(tailer)
         workers = [Consumer(self, client) for _ in range(WORKERS)]
         for number, worker in enumerate(workers):
             worker.who += f".more.{number}"

@@ -17,6 +17,7 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from tests.chaos.events import Events
+from tests.chaos.zones import Moves
 
 PAUSE_S = 0.05
 """Between two entries of a writer, and before a client moves to the next node."""
@@ -33,7 +34,7 @@ Entry = tuple[tuple[int, ...], bytes]
 
 
 class RedisLoad:
-    def __init__(self, name: str, events: Events) -> None:
+    def __init__(self, name: str, events: Events, moves: Moves) -> None:
         self.name = name
         """The stream's key."""
         self.confirmed: set[Entry] = set()
@@ -44,6 +45,7 @@ class RedisLoad:
         self._last_read_id = b"0"
         self._numbers = itertools.count()
         self._events = events
+        self._moves = moves
         self._addresses: Sequence[str] = ()
         self._stop_writing, self._stop = threading.Event(), threading.Event()
         self._writers_ended = [trio.Event(), trio.Event()]
@@ -100,7 +102,7 @@ class RedisLoad:
     ) -> None:
         """Run `work` in a thread, and move to the next node after an error."""
         try:
-            for address in itertools.islice(itertools.cycle(self._addresses), first, None):
+            for address in self._moves.cycle(self._addresses, first):
                 if stop.is_set():
                     break
                 try:
@@ -117,14 +119,16 @@ class RedisLoad:
             ended.set()
 
     def _write(self, client: redis.Redis) -> None:
-        while not self._stop_writing.wait(PAUSE_S):
+        move = self._moves.count
+        while not self._stop_writing.wait(PAUSE_S) and move == self._moves.count:
             value = f"{self.name}/{next(self._numbers)}".encode()
             self._sent.add(value)
             fields = {b"value": value}
             self.confirmed.add(_entry(client.xadd(self.name, fields), fields))
 
     def _follow(self, client: redis.Redis) -> None:
-        while not self._stop.is_set():
+        move = self._moves.count
+        while not self._stop.is_set() and move == self._moves.count:
             for _, entries in client.xread({self.name: self._last_read_id}, block=BLOCK_MS):
                 self._read += itertools.starmap(_entry, entries)
                 self._last_read_id = entries[-1][0]
@@ -135,7 +139,8 @@ class RedisLoad:
         except redis.ResponseError as error:
             if not str(error).startswith("BUSYGROUP"):
                 raise
-        while not self._stop.is_set():
+        move = self._moves.count
+        while not self._stop.is_set() and move == self._moves.count:
             acked_before = self._acked.copy()
             _, entries, _ = client.xautoclaim(self.name, GROUP, consumer, CLAIM_IDLE_MS)
             for _, new in client.xreadgroup(GROUP, consumer, {self.name: ">"}, count=10, block=BLOCK_MS):

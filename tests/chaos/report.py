@@ -13,6 +13,20 @@ QUIET = "(none)"
 
 
 @dataclass(slots=True)
+class Locality:
+    moves: int = 0
+    kafka_follower_reads: int = 0
+    sdk_follower_reads: int = 0
+
+    def rows(self) -> list[tuple[str, int]]:
+        return [
+            ("leaderships moved for locality", self.moves),
+            ("Kafka records read from followers", self.kafka_follower_reads),
+            ("SDK records read on followers", self.sdk_follower_reads),
+        ]
+
+
+@dataclass(slots=True)
 class Report:
     seed: int
     nodes: int
@@ -30,6 +44,8 @@ class Report:
     kafka_transactions: int = 0
     sqs_confirmed: int = 0
     redis_confirmed: int = 0
+    locality: Locality | None = None
+    """None if the nodes have no racks."""
     skipped: dict[str, str] = field(default_factory=dict)
     """Kinds of faults that cannot be done here, and why not."""
     seconds: float = 0.0
@@ -62,6 +78,7 @@ class Report:
             ("Kafka transactions committed", self.kafka_transactions),
             ("SQS messages sent and received", self.sqs_confirmed),
             ("Redis entries added and acked", self.redis_confirmed),
+            *(self.locality.rows() if self.locality else ()),
             ("lost", sum("is lost" in one or "is gone" in one for one in broken)),
             ("duplicated", sum("is stored at" in one for one in broken)),
             ("other violations", sum("is lost" not in one and "is stored at" not in one for one in broken)),

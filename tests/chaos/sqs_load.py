@@ -17,6 +17,7 @@ from botocore.config import Config
 from botocore.exceptions import ClientError, ConnectionError, HTTPClientError
 
 from tests.chaos.events import Events
+from tests.chaos.zones import Moves
 
 PAUSE_S = 0.1
 """Between two sends of a client, and before a retry."""
@@ -32,12 +33,13 @@ class Stopped(Exception):
 
 
 class SqsLoad:
-    def __init__(self, name: str, events: Events) -> None:
+    def __init__(self, name: str, events: Events, moves: Moves) -> None:
         self.names = name, f"{name}.fifo"
         self.confirmed: set[tuple[str, int]] = set()
         """Each message as its queue and its number, which is the body."""
         self._received: set[tuple[str, int]] = set()
         self._events = events
+        self._moves = moves
         self._stop_sending, self._stop = threading.Event(), threading.Event()
         self._senders_ended: list[trio.Event] = []
         self._receivers_ended: list[trio.Event] = []
@@ -65,10 +67,10 @@ class SqsLoad:
     async def _start(self, nursery: trio.Nursery, addresses: Sequence[str]) -> None:
         clients = await trio.to_thread.run_sync(_connect, addresses)
         for first, (name, work) in enumerate(itertools.product(self.names, (self._send, self._receive))):
-            nodes = itertools.islice(itertools.cycle(clients), first, None)
+            call = _Caller(self._moves.cycle(clients, first), self._moves, self._events, self._stop)
             ended = trio.Event()
             (self._senders_ended if work == self._send else self._receivers_ended).append(ended)
-            nursery.start_soon(self._run, work, _Caller(nodes, self._events, self._stop), name, ended)
+            nursery.start_soon(self._run, work, call, name, ended)
 
     async def _run(self, work: Callable[..., None], call: _Caller, name: str, ended: trio.Event) -> None:
         try:
@@ -115,13 +117,18 @@ class SqsLoad:
 class _Caller:
     """Repeats a request on the next node until it succeeds, as an SDK behind a load balancer would."""
 
-    def __init__(self, nodes: Any, events: Events, stop: threading.Event) -> None:
+    def __init__(self, nodes: Any, moves: Moves, events: Events, stop: threading.Event) -> None:
         self._nodes = nodes
+        self._moves = moves
+        self._move = moves.count
         self._client = next(nodes)
         self._events = events
         self._stop = stop
 
     def __call__(self, action: str, **parameters: Any) -> Any:
+        if self._move != self._moves.count:
+            self._move = self._moves.count
+            self._client = next(self._nodes)
         while not self._stop.is_set():
             try:
                 return getattr(self._client, action)(**parameters)

@@ -34,7 +34,7 @@ from tests.chaos.faults import Kind, possible
 from tests.chaos.fleet import Fleet
 from tests.chaos.judging import Judge, remove, replicas_are_equal
 from tests.chaos.load import Round
-from tests.chaos.report import QUIET, Report
+from tests.chaos.report import QUIET, Locality, Report
 from tests.chaos.reservations import NotNow
 
 ROUND_FAULTS = 25
@@ -101,6 +101,8 @@ class Chaos:
         self.report = Report(self._seed, self._nodes, events)
         fleet = self._fleet = Fleet(self._folder, self._nodes, self._random, events, self._shards, self._profile)
         self._possible, self.report.skipped = possible(fleet)
+        if fleet.has_racks:
+            self.report.locality = Locality()
         archive, servers = ArchiveLoad(self._folder, fleet) if self._archive else None, ExitStack()
         try:
             if archive:
@@ -142,7 +144,7 @@ class Chaos:
     async def _round(self) -> None:
         report, fleet, events = self.report, self._fleet, self.report.events
         report.rounds += 1
-        world = Round(report.rounds, self._seed, events, self._succeeded)
+        world = Round(report.rounds, self._seed, events, self._succeeded, fleet.has_racks)
         partitions: list[Hashable] = list(world.partitions)
         report.outages.begin(partitions, trio.current_time())
         async with trio.open_nursery() as clients:
@@ -177,6 +179,10 @@ class Chaos:
         report.redis_confirmed += len(world.redis.confirmed)
         report.processed += len(world.queue._done)
         report.operations += values + len(world.queue._done)
+        if locality := report.locality:
+            locality.moves = sum(box.locality_moves() for box in self._fleet.boxes)
+            locality.kafka_follower_reads += sum(each.records for each in world.kafka.follower_reads.values())
+            locality.sdk_follower_reads += sum(each.follower_reads for each in world.rack_tailers)
 
     # faults
 

@@ -306,10 +306,14 @@ class Tailer(Program):
 
     name = "tailer"
 
+    def __init__(self, machine: Machine, client: Client) -> None:
+        super().__init__(machine, client)
+        self.positions: dict[int, int] = {}
+
     async def run(self) -> None:
         """Until everything has arrived."""
         topic = await self.topic()
-        at = dict.fromkeys(range(topic.partitions), 0)
+        at = self.positions = dict.fromkeys(range(topic.partitions), 0)
         while not self.world.emptied.is_set():
             try:
                 async with topic.read(from_=dict(at)) as reader:
