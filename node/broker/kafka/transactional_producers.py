@@ -123,15 +123,15 @@ class TransactionalProducers(BrokerService):
         """Prepare a partition for a write, or return None if the transaction is open there.
 
         In protocol 1 the partition `is_added` already. See ExtendTransactionRpc for `owner`. The promise says
-        whether the write opens the transaction. If it then finds none, the leader has changed: send it again.
+        whether the write must be sent again if it finds no transaction, as after a change of leader.
         """
         group = self._resolver.raft_group(name, number, "")
         if (key, owner, group) in self._pending:
-            return self._pending[key, owner, group]
+            return self._pending[key, owner, group].map(lambda _: True)  # its answer may predate this write
         partition = self._replicas.partition_of(group)
         if partition is not None:
             if partition.state.transactions.is_open(key.producer_id, key.epoch):
-                return None
+                return resolved(True) if is_added else None  # a stale replica may show the epoch's previous one
             openings = partition.publishes.openings if partition.failure is None else None
             if openings and openings.is_allowed(partition.publishes.log_time_ms, key.producer_id, key.epoch):
                 return resolved(True)

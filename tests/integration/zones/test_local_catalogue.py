@@ -6,6 +6,7 @@ from pamqp.commands import Queue
 
 from gateways.kafka.errors import Code
 from gateways.kafka.schemas.metadata import METADATA
+from replication.group.witness import is_confirmed_by, witness_of
 from tests.integration.zones.clients import Refused
 from tests.integration.zones.cluster import in_zones
 
@@ -84,3 +85,17 @@ async def test_a_node_that_was_left_out_does_not_trust_its_copy(zones):
         if step == 100:
             zones.internet.heal()
         await trio.sleep(0.01)
+
+
+@in_zones()
+async def test_a_follower_does_not_confirm_a_deposed_leader(zones):
+    await (await zones.amqp(1)).call(Queue.Declare(queue="jobs", durable=True))
+    await zones.settle()
+    deposed, follower = zones.replica(1, "jobs").group, zones.replica(2, "jobs").group
+    assert is_confirmed_by(deposed, witness_of(follower))
+    assert not is_confirmed_by(deposed, witness_of(deposed))
+    zones.transfer("jobs", 3)
+    zones.nodes[1].peers.deliver = lambda *message: None
+    await trio.sleep(0.1)
+    assert (deposed.ready, zones.leader("jobs")) == (True, 3)
+    assert not is_confirmed_by(deposed, witness_of(follower))
