@@ -20,6 +20,7 @@ from msgspec import Struct, field
 
 from replication.runtime.environment import DISK_FULL, Buffer, Environment, File
 from replication.runtime.turn import Stage
+from replication.storage.commit_delay import CommitDelay
 from replication.storage.damage import WAL_CLOSED, StorageFailed
 from replication.storage.kept_wal import Block, WalLayout
 from replication.storage.settings import StorageSettings
@@ -146,6 +147,7 @@ class Wal:
         self._idle = False  # whether `run` is waiting, so that a turn may start a write
         self._writing = False  # whether a write is in flight or deferred to the end of the turn
         self._written_ns = 0
+        self._delay = CommitDelay()
         self._zeros_from = 0  # only a block that ends after this position is followed by zeros
         self._sealed = True  # no block needs a seal yet
         self._file: File | None = None
@@ -205,6 +207,9 @@ class Wal:
             if item.done is not None:
                 item.done(self.failed)
             return
+        if self._delay.is_on and item.log is not None:
+            is_disk_idle = not (self._writing or self._pending)
+            self._delay.on_append(item.log.group, self._environment.clock.monotonic_ns(), is_disk_idle)
         if self._deferred:
             self._pending += self._deferred
             self._deferred.clear()
@@ -311,7 +316,8 @@ class Wal:
         clock, seal_after_ns = self._environment.clock, self._settings.seal_after_ms * 1_000_000
         while True:
             seal_in_ns = seal_after_ns
-            if not self._writing:
+            delay_ns = self._delay.until_ns - clock.monotonic_ns() if self._delay.until_ns else 0
+            if delay_ns <= 0 and not self._writing:
                 if self.failed is not None:
                     raise self.failed
                 if self._pending or self._rotation_due():
@@ -321,10 +327,13 @@ class Wal:
                 seal_in_ns += self._written_ns - clock.monotonic_ns()
                 if seal_in_ns <= 0 and not self._sealed:
                     return True
+            wait_ns = math.inf if self._sealed else seal_in_ns
+            if delay_ns > 0:
+                wait_ns = delay_ns
             self._wake = trio.Event()
             self._idle = True
             try:
-                with trio.move_on_after(math.inf if self._sealed else seal_in_ns / 1e9):
+                with trio.move_on_after(wait_ns / 1e9):
                     await self._wake.wait()
             finally:
                 self._idle = False
@@ -337,7 +346,7 @@ class Wal:
 
     def _write_deferred(self) -> None:
         self._writing = False
-        if self.failed is not None or not self._start_write():
+        if self.failed is not None or self._delay.until_ns or not self._start_write():
             self._wake.set()
 
     def _rotation_due(self) -> bool:
@@ -468,6 +477,7 @@ class Wal:
         self.bytes_written += size_bytes
         self.blocks_written += 1
         self.sync_ns += took_ns
+        self._delay.on_synced(took_ns)
         self.sync_began_ns = 0
         if took_ns >= SLOW_SYNC_MS * 1_000_000:
             self.slow_syncs += 1

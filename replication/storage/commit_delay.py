@@ -1,0 +1,58 @@
+"""Lets appends that usually arrive together share one sync of a slow disk.
+
+A request to several partitions reaches a node directly for those that it leads, and a moment later from the other
+leaders. The later appends would wait for the first one's sync, and then for their own. So a write to an idle disk
+waits for the burst of appends that its Raft group usually begins, for at most half a sync.
+"""
+
+from __future__ import annotations
+
+from replication.runtime.environment import NS_PER_MS
+
+SYNC_NS_MIN = 5 * NS_PER_MS
+"""Nothing waits for a quicker disk, because timers are not precise enough."""
+DELAY_NS_MAX = 10 * NS_PER_MS
+GROUPS_KEPT = 4_096
+RISE_SYNCS = 16
+"""The estimate of a sync falls at once, and rises over about this many."""
+_NO_BURSTS = (0, 0, 0, 0)
+
+
+class CommitDelay:
+    def __init__(self) -> None:
+        self.is_on = False
+        self.until_ns = 0
+        """The next write waits until then, or 0."""
+        self._sync_ns = 0
+        self._burst_sizes: dict[int, tuple[int, ...]] = {}  # oldest first, by the group that began the bursts
+        self._first_group = 0
+        self._burst_ends_ns = 0
+        self._appends = 0
+        self._expected = 0
+
+    def on_synced(self, took_ns: int) -> None:
+        """Track the disk's quickest recent syncs, so that a stall or a large write does not count."""
+        longest_ns = min(took_ns, 2 * DELAY_NS_MAX)
+        self._sync_ns = min(longest_ns, self._sync_ns + (longest_ns - self._sync_ns) // RISE_SYNCS)
+        self.is_on = self._sync_ns >= SYNC_NS_MIN
+        self.until_ns = 0
+
+    def on_append(self, group: int, now_ns: int, is_disk_idle: bool) -> None:
+        if now_ns < self._burst_ends_ns:
+            self._appends += 1
+        elif is_disk_idle:
+            self._begin_burst(group, now_ns)
+        is_awaiting_more = now_ns < self._burst_ends_ns and self._appends < self._expected
+        self.until_ns = self._burst_ends_ns if is_awaiting_more else 0
+
+    def _begin_burst(self, group: int, now_ns: int) -> None:
+        if len(self._burst_sizes) >= GROUPS_KEPT:
+            self._burst_sizes.clear()
+        earlier = self._burst_sizes.get(self._first_group, _NO_BURSTS)
+        self._burst_sizes[self._first_group] = (*earlier[1:], self._appends)
+        self._first_group = group
+        self._burst_ends_ns = now_ns + self._sync_ns // 2
+        self._appends = 1
+        # Two kinds of burst often alternate, such as a transaction's partitions and its commit.
+        fourth_last, _, second_last, _ = self._burst_sizes.get(group, _NO_BURSTS)
+        self._expected = min(fourth_last, second_last)
