@@ -7,6 +7,7 @@ from typing import Any
 from plait.wire.errors import PlaitError
 from replication.peers.channels import Response
 from replication.peers.peers import Peers
+from replication.runtime.environment import Environment
 from replication.runtime.promise import Promise, resolved
 
 CHANNEL = "cpu-use"
@@ -18,12 +19,27 @@ OVERLOADED_PERCENT = 90
 OVERLOADED_WINDOWS = 6
 
 
+class CpuMeter:
+    def __init__(self, environment: Environment) -> None:
+        self._environment = environment
+        self.sampled_ns = environment.clock.monotonic_ns()
+        self._used_ns = environment.cpu_ns()
+
+    def take_percent(self) -> int:
+        """Return how much of a core this node has used since the last call."""
+        elapsed_ns = self._environment.clock.monotonic_ns() - self.sampled_ns
+        worked_ns = self._environment.cpu_ns() - self._used_ns
+        self.sampled_ns += elapsed_ns
+        self._used_ns += worked_ns
+        return 100 * worked_ns // max(1, elapsed_ns)
+
+
 class CpuUse:
+    """This node's use in the last window, and that of its peers."""
+
     def __init__(self, peers: Peers) -> None:
         self._peers = peers
-        self._environment = peers.environment
-        self._sampled_ns = self._environment.clock.monotonic_ns()
-        self._used_ns = self._environment.cpu_ns()
+        self._meter = CpuMeter(peers.environment)
         self._percent = 0
         self._full_windows = 0
         peers.serve(CHANNEL, self._serve)
@@ -33,19 +49,11 @@ class CpuUse:
         return self._full_windows >= OVERLOADED_WINDOWS
 
     def end_window(self) -> None:
-        self._percent = self._measure()
+        self._percent = self._meter.take_percent()
         if self._percent >= OVERLOADED_PERCENT:
             self._full_windows += 1
         else:
             self._full_windows = 0
-
-    def _measure(self) -> int:
-        """Return the percent of a core that was used since the last call."""
-        elapsed_ns = self._environment.clock.monotonic_ns() - self._sampled_ns
-        worked_ns = self._environment.cpu_ns() - self._used_ns
-        self._sampled_ns += elapsed_ns
-        self._used_ns += worked_ns
-        return 100 * worked_ns // max(1, elapsed_ns)
 
     async def has_spare(self, node: int) -> bool:
         """Ask a peer."""

@@ -27,7 +27,7 @@ from node.partition.mailbox import Published
 from node.partition.publish import PUBLISH_WAIT_MS, BatchKind
 from node.raft_groups.final_answers import LASTING_REASONS
 from node.routing.drop_counter import DropCounter
-from node.routing.pipelining import BATCH_BYTES, BATCH_RECORDS, next_batch_ns
+from node.routing.pipelining import BATCH_BYTES, BATCH_RECORDS
 from node.routing.publish_forwarder import (
     FlowControl,
     PendingPublish,
@@ -179,7 +179,8 @@ class Accumulator(Actor):
         if self._has_failed or not self._may_pipeline:
             return None
         size_bytes = sum([each.pending.size_bytes for each in self._sent])
-        return next_batch_ns(len(self._sent), size_bytes, self._sent[-1].pending.arrived_ns)
+        pipelining = self._owner.forwarder.pipelining
+        return pipelining.next_batch_ns(len(self._sent), size_bytes, self._sent[-1].pending.arrived_ns)
 
     def _send(
         self, batch: bytes, header: BatchHeader, messages: list[WaitingMessage], shared: SharedBatch | None = None

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable, Iterator
-from functools import partial
+from functools import cached_property, partial
 from typing import Any, NamedTuple
 
 from msgspec import Struct, field
@@ -21,6 +21,7 @@ from node.partition.mailbox import ClientGone, Published
 from node.partition.publish import PUBLISH_WAIT_MS, BatchKind, Publish, behind_refused_error
 from node.raft_groups.leader_cache import LeaderCache
 from node.replicas import Replicas
+from node.routing.pipelining import Pipelining
 from node.routing.rpc_client import is_transient, no_leader_error, search_timeout_error
 from node.routing.rpc_server import CHANNEL, CLIENT_GONE, END_STREAM, PUBLISH, remote_client_id
 from node.state.forward_dedup import FORWARD_WINDOW, SENDER_IDLE_MS_MAX
@@ -552,6 +553,10 @@ class PublishForwarder:
                 return
             queue = self._queues[group] = PublishQueue(self, group, name)
         queue.enqueue(pending)
+
+    @cached_property
+    def pipelining(self) -> Pipelining:
+        return Pipelining(self.peers.environment)
 
     def is_busy(self, group: int) -> bool:
         """Return whether a publish to the partition is queued or awaiting a response."""

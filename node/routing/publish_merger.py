@@ -11,8 +11,6 @@ from collections import deque
 from functools import partial
 from typing import Any
 
-from msgspec import Struct, field
-
 from cluster.model.features import LEVEL_7
 from node.partition.mailbox import Published
 from node.records.entries import PRODUCER
@@ -34,22 +32,37 @@ FIRST_RECORD_DELTAS = b"\0\0\0"
 """The attributes, timestamp delta and offset delta that follow the length of a batch's first record."""
 
 
-class _Partition(Struct, eq=False):
-    """A partition with collected publishes or a merged batch in flight."""
+class _Partition(Actor):
+    """A partition with collected publishes or merged batches in flight."""
 
-    group: int
-    name: str
-    collected: deque[PendingPublish] = field(default_factory=deque)
-    behind: dict[str, list[PendingPublish]] = field(default_factory=dict)
-    """For each client with a collected or merged publish, its later ones, which must not overtake that."""
+    def __init__(self, merger: PublishMerger, group: int, name: str) -> None:
+        super().__init__(merger.host, name)
+        self._merger = merger
+        self.group = group
+        self.collected: deque[PendingPublish] = deque()
+        self.behind: dict[str, list[PendingPublish]] = {}
+        """For each client with a collected or merged publish, its later ones, which must not overtake that."""
+        self.in_flight: list[PendingPublish] = []
+
+    def handle(self, messages: list[Any]) -> None:
+        if self.in_flight:
+            size_bytes = sum([each.size_bytes for each in self.in_flight])
+            pipelining = self._merger.forwarder.pipelining
+            due_ns = pipelining.next_batch_ns(len(self.in_flight), size_bytes, self.in_flight[-1].arrived_ns)
+            if due_ns is None or not self.collected:
+                return
+            if self.host.clock.monotonic_ns() < due_ns:
+                self.host.alarm(due_ns, self, None)
+                return
+        self._merger.send_next(self)
 
 
 class PublishMerger(Actor):
-    """Stands before the forwarder. Keeps at most one merged batch per partition in flight."""
+    """Stands before the forwarder. A client has at most one publish in the merged batches that are in flight."""
 
     def __init__(self, forwarder: PublishForwarder, max_batch_bytes: int) -> None:
         super().__init__(forwarder.host, "publish merger")
-        self._forwarder = forwarder
+        self.forwarder = forwarder
         self._bytes_max = min(MERGED_BYTES_MAX, max_batch_bytes)
         self._partitions: dict[int, _Partition] = {}
         self._paused: set[int] = set()
@@ -60,7 +73,7 @@ class PublishMerger(Actor):
         self, group: int, name: str, batch: Buffer, header: BatchHeader, client: str, wait_ms: int, is_alone: bool
     ) -> Promise[Published]:
         """Send a validated batch. `is_alone` says that all earlier publishes of the client have ended."""
-        forwarder, partition = self._forwarder, self._partitions.get(group)
+        forwarder, partition = self.forwarder, self._partitions.get(group)
         pending = PendingPublish(batch, len(batch), header, client, forwarder.now_ns(), wait_ms)
         if client in self.entry_nodes:
             pending.entry_node = self.entry_nodes[client]
@@ -68,8 +81,9 @@ class PublishMerger(Actor):
             partition.behind[client].append(pending)
         elif is_alone and (partition is not None or forwarder.is_busy(group)) and self._can_merge(group, pending):
             if partition is None:
-                partition = self._partitions[group] = _Partition(group, name)
-                self.post(partition, always=True)
+                partition = self._partitions[group] = _Partition(self, group, name)
+            if not partition.collected:
+                partition.post(None, always=True)
             partition.collected.append(pending)
             partition.behind[client] = []
         else:
@@ -80,19 +94,16 @@ class PublishMerger(Actor):
         header = pending.header
         if header.count > 1 or header.attributes or header.producer_id < 0 or pending.size_bytes > PART_BYTES_MAX:
             return False
-        if group in self._paused or self._forwarder.features() < LEVEL_7:
+        if group in self._paused or self.forwarder.features() < LEVEL_7:
             return False
         pending.batch = batch = bytes(pending.batch)
         return batch.startswith(FIRST_RECORD_DELTAS, read_varint(batch, HEADER_BYTES)[1])
 
     def handle(self, messages: list[Any]) -> None:
-        for partition in messages:
-            if partition is None:  # the alarm
-                self._paused.clear()
-            else:
-                self._send_next(partition)
+        """End the pause."""
+        self._paused.clear()
 
-    def _send_next(self, partition: _Partition) -> None:
+    def send_next(self, partition: _Partition) -> None:
         parts: list[PendingPublish] = []
         collected, room_bytes = partition.collected, 0 if partition.group in self._paused else self._bytes_max
         while collected and len(parts) < MERGED_RECORDS_MAX and collected[0].size_bytes <= room_bytes:
@@ -103,21 +114,29 @@ class PublishMerger(Actor):
                 room_bytes -= part.size_bytes
         if len(parts) > 1:
             merged = _merged(parts, f"merged/{partition.group}")
-            self._forwarder.send(partition.group, partition.name, merged)
-            merged.promise.then(partial(self._on_result, partition, parts))
+            partition.in_flight.append(merged)
+            if collected:
+                partition.post(None, always=True)
+            self.forwarder.send(partition.group, partition.name, merged)
+            merged.promise.then(partial(self._on_result, partition, merged, parts))
             return
         collected.extendleft(parts)
         while collected:
             self._send_singly(partition, collected.popleft())
-        del self._partitions[partition.group]
+        if not partition.in_flight:
+            del self._partitions[partition.group]
+            partition.stop()
 
-    def _on_result(self, partition: _Partition, parts: list[PendingPublish], sent: Promise[Published]) -> None:
-        self.post(partition, always=True)
+    def _on_result(
+        self, partition: _Partition, merged: PendingPublish, parts: list[PendingPublish], sent: Promise[Published]
+    ) -> None:
+        partition.in_flight.remove(merged)
+        partition.post(None, always=True)
         error = sent.error
         if isinstance(error, PlaitError) and not (error.unknown or isinstance(error, NotLeader | NotFound)):
             self._paused.add(partition.group)
             if self.alarm_ns is None:
-                self.host.alarm(self._forwarder.now_ns() + PAUSE_MS * NS_PER_MS, self, None)
+                self.host.alarm(self.forwarder.now_ns() + PAUSE_MS * NS_PER_MS, self, None)
             for part in parts:
                 self._send_singly(partition, part)
             return
@@ -137,7 +156,7 @@ class PublishMerger(Actor):
         if pending.promise.abandoned:
             pending.promise.reject(disconnected_error())
         else:
-            self._forwarder.send(partition.group, partition.name, pending)
+            self.forwarder.send(partition.group, partition.name, pending)
 
 
 def _merged(parts: list[PendingPublish], client: str) -> PendingPublish:

@@ -14,7 +14,6 @@ from typing import Any
 import structlog
 from msgspec import Struct
 
-from cluster.catalogue.machine import Catalogue
 from node.partition.publish import PUBLISH_WAIT_MS
 from node.records.redis.stream_ids import Append
 from node.routing.accumulator import (
@@ -23,12 +22,12 @@ from node.routing.accumulator import (
     WAITING_BYTES_MAX,
     WAITING_MESSAGE_BYTES,
 )
-from node.routing.pipelining import BATCH_BYTES, BATCH_RECORDS, next_batch_ns
-from node.routing.publish_forwarder import retry_delay_ns
+from node.routing.pipelining import BATCH_BYTES, BATCH_RECORDS
+from node.routing.publish_forwarder import PublishForwarder, retry_delay_ns
 from node.routing.rpc_client import RpcClient
 from node.rpc.redis.streams import AppendRpc, PipelinedAppendRpc
 from plait.wire.errors import Overloaded
-from replication.runtime.actor import Actor, Host
+from replication.runtime.actor import Actor
 from replication.runtime.environment import NS_PER_MS, Tasks
 from replication.runtime.promise import Promise
 
@@ -52,20 +51,10 @@ class _Sent(Struct):
 class StreamAppenders:
     """This node's appenders, by Raft group. An appender exists while it has unfinished appends."""
 
-    def __init__(
-        self,
-        host: Host,
-        tasks: Tasks,
-        rpc: RpcClient,
-        catalogue: Catalogue,
-        incarnation: int,
-        max_batch_bytes: int,
-    ) -> None:
-        self.host = host
+    def __init__(self, forwarder: PublishForwarder, tasks: Tasks, rpc: RpcClient, max_batch_bytes: int) -> None:
+        self.forwarder = forwarder
         self.tasks = tasks
         self.rpc = rpc
-        self.catalogue = catalogue
-        self.incarnation = incarnation
         self.batch_bytes = min(BATCH_BYTES, max_batch_bytes)
         self.next_number: Callable[[], int] = count(1).__next__
         self.by_group: dict[int, _Appender] = {}
@@ -89,7 +78,7 @@ class StreamAppenders:
 
 class _Appender(Actor):
     def __init__(self, owner: StreamAppenders, group: int) -> None:
-        super().__init__(owner.host, "stream-appender")
+        super().__init__(owner.forwarder.host, "stream-appender")
         self._owner = owner
         self._group = group
         self.waiting: deque[_Waiting] = deque()
@@ -115,10 +104,10 @@ class _Appender(Actor):
             self.post(None, always=True)
 
     def _next_in_pipeline_ns(self) -> int | None:
-        if self.is_failing or self._is_resending or self._owner.catalogue.features < PipelinedAppendRpc.SINCE:
+        if self.is_failing or self._is_resending or self._owner.forwarder.features() < PipelinedAppendRpc.SINCE:
             return None
         size_bytes = sum([each.size_bytes for each in self._sent])
-        return next_batch_ns(len(self._sent), size_bytes, self._sent[-1].sent_ns)
+        return self._owner.forwarder.pipelining.next_batch_ns(len(self._sent), size_bytes, self._sent[-1].sent_ns)
 
     def _send_next(self, now_ns: int) -> None:
         owner = self._owner
@@ -131,7 +120,7 @@ class _Appender(Actor):
             size_bytes += append_bytes + RECORD_OVERHEAD_BYTES
             self.waiting_bytes -= append_bytes
             taken.append(self.waiting.popleft())
-        alone = AppendRpc(owner.incarnation, owner.next_number(), [append for append, _, _ in taken])
+        alone = AppendRpc(owner.forwarder.incarnation, owner.next_number(), [append for append, _, _ in taken])
         request = alone
         if self._sent:
             after = self._sent[-1].request.number

@@ -8,7 +8,7 @@ from pamqp.commands import Queue
 
 from gateways.kafka.errors import Code
 from gateways.kafka.schemas.metadata import ELECT_LEADERS
-from node.locality.cpu import CpuUse
+from node.locality.cpu import CpuMeter
 from tests.integration.zones.cluster import RACKS, in_zones
 
 PAUSE_S = 0.05
@@ -53,12 +53,10 @@ async def run_for(duration_s, *senders):
         await trio.sleep(PAUSE_S)
 
 
-@pytest.fixture
-def cpu_percent(monkeypatch):
-    """By node. Simulated nodes use no CPU."""
-    percents = {}
-    monkeypatch.setattr(CpuUse, "_measure", lambda self: percents.get(self._peers.identity.node_id, 0))
-    return percents
+def set_cpu_use(monkeypatch, node, percent):
+    """Simulated nodes use no CPU."""
+    clock = node.clock
+    monkeypatch.setattr(CpuMeter, "take_percent", lambda self: percent if self._environment.clock is clock else 0)
 
 
 @in_zones()
@@ -118,17 +116,17 @@ async def test_clients_that_keep_changing_racks_do_not_make_the_leader_flap(zone
 
 
 @in_zones()
-async def test_a_busy_node_gets_no_leaderships_and_an_overloaded_one_gives_some_up(zones, cpu_percent):
+async def test_a_busy_node_gets_no_leaderships_and_an_overloaded_one_gives_some_up(zones, monkeypatch):
     await quick_admin(zones)
     await declare(zones, 1, "distant")
     names = ["a", "b", "c"]
     for name in names:
         await declare(zones, 2, name)
     senders = [await sender(zones, 2, name) for name in ["distant", *names]]
-    cpu_percent[2] = 80
+    set_cpu_use(monkeypatch, zones.nodes[2], 80)
     await run_for(FOLLOW_S, *senders)
     assert [zones.leader(name) for name in ["distant", *names]] == [1, 2, 2, 2]
-    cpu_percent[2] = 95
+    set_cpu_use(monkeypatch, zones.nodes[2], 95)
     await run_for(2 * FOLLOW_S, *senders)
     assert {zones.leader(name) for name in names} == {1, 2, 3}
 
