@@ -224,9 +224,15 @@ class Catalogue:
         if topic is None or assignment is None:
             return None
         voters = [node for each in assignment.target if each.votes and (node := self._members.get(each.node))]
-        has_locality = self.settings.leader_locality_s is not None
-        home = self._members.get(assignment.home) if has_locality else None
+        home = self._members.get(self.home_of(group))
         return LeaderGoals(voters, topic.settings.leader_rack, home, assignment.preferred)
+
+    def home_of(self, group: int) -> int:
+        """Return the host near a partition's clients, or 0 if none is in effect."""
+        assignment = self._assignments.get(group)
+        if assignment is None or self.settings.leader_locality_s is None:
+            return 0
+        return assignment.home
 
     def is_led_where_declared(self, name: str, declared: Settings) -> bool:
         """Return whether a new AMQP queue should have the declaring host as its home."""

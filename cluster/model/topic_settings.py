@@ -163,7 +163,9 @@ def check_fair_by(name: str, value: Any) -> Any:
     return value
 
 
-def _optional_rack(name: str, value: Any) -> Any:
+def check_rack(name: str, value: Any) -> Any:
+    if type(value) is int and 0 <= value <= QUANTITY_MAX:  # some clouds number their zones
+        return str(value)
     if value is not None and (type(value) is not str or not 1 <= len(value) <= RACK_CHARACTERS_MAX):
         raise SettingInvalid(
             f"setting {name} must be a rack's name, as text of 1 to {RACK_CHARACTERS_MAX} characters, "
@@ -235,7 +237,7 @@ class TopicSettings(_WithRules):
     """Publish rate limit per partition."""
     timestamps: Timestamps = _setting("create", _one_of(TIMESTAMPS), LEVEL_6)  # noqa: RUF009 - returns a field()
     """Whether records keep the producer's timestamp ("create") or get the time they are stored ("append")."""
-    leader_rack: str | None = _setting(None, _optional_rack, LEVEL_9)
+    leader_rack: str | None = _setting(None, check_rack, LEVEL_9)
     """The rack that leads the partitions, while it has a healthy replica."""
     attributes: Attributes | None = _setting(None, _attributes, LEVEL_6, policy=None)  # noqa: RUF009
     """The declaration, as a gateway records it. `rules` has what follows from it."""
@@ -313,7 +315,7 @@ class QueueSettings(_WithRules):
     """Where a message names its tenant: "key" or "header:NAME". Tenants then take turns."""
     strict_priorities: bool = _setting(False, check_boolean, LEVEL_9)
     """Give an AMQP quorum queue the 32 strict priorities of RabbitMQ 4.3, instead of two that take turns."""
-    leader_rack: str | None = _setting(None, _optional_rack, LEVEL_9)
+    leader_rack: str | None = _setting(None, check_rack, LEVEL_9)
     """The rack that leads the partitions, while it has a healthy replica."""
     attributes: Attributes | None = _setting(None, _attributes, LEVEL_6, policy=None)  # noqa: RUF009
     """The declaration, as a gateway records it. `rules` has what follows from it."""

@@ -42,3 +42,11 @@ def choose_leader(goals: LeaderGoals, is_healthy: Callable[[int], bool], current
     if goals.preferred in nodes:
         return goals.preferred
     return current if current in nodes else nodes[0]
+
+
+def unknown_rack_warnings(rack: object, hosts: Sequence[Node]) -> list[str]:
+    """Warn of a `leader_rack` that no host has. It is not refused, because a restore or a new rack needs it."""
+    racks = sorted({each.rack for each in hosts if each.rack})
+    if rack is None or str(rack) in racks:
+        return []
+    return [f"leader_rack has no effect: no host is in rack {rack!r}; the racks are {racks}"]

@@ -16,6 +16,7 @@ from cluster.model.topic_settings import (
     OVERFLOWS,
     QueueSettings,
     Settings,
+    check_rack,
     has_dead_letter_target,
 )
 from cluster.policies.policy import NATIVE, RETRY_KEYS, AppliedPolicies, Target, lower, native_settings
@@ -86,6 +87,8 @@ def _native_values(declared: Settings, policies: AppliedPolicies, dead_letter: s
         is_lower = field.metadata["policy"] == "lower" and own is not MISSING and lower(value, own) == value
         if own == field.default or is_lower:
             values[name] = dead_letter if name == "dead_letter" else value
+    if "leader_rack" in values:
+        values["leader_rack"] = check_rack("leader_rack", values["leader_rack"])
     if not values or not isinstance(declared, QueueSettings):
         return values
     if declared.dead_letter_exchange is not None:

@@ -10,6 +10,7 @@ from difflib import get_close_matches
 from cluster.auth.acls import parse_acl
 from cluster.auth.issuer_changes import reach_warnings
 from cluster.auth.patterns import REGEX_PREFIX, compile_rules, split_rules
+from cluster.placement.leaders import unknown_rack_warnings
 from gateways.definitions.commands.logins import can_compare, parse_user
 from gateways.definitions.export import Item
 from gateways.definitions.places import Note, Place
@@ -21,6 +22,7 @@ from plait.backup_protocol.entries import (
     BindingEntry,
     IssuerEntry,
     PermissionEntry,
+    PolicyEntry,
     SubscriptionEntry,
     TopicEntry,
     UserEntry,
@@ -70,6 +72,9 @@ def _check_item(plan: Plan, place: Place, item: Item) -> Iterator[str]:
                 yield f"its dead-letter queue {target!r} does not exist"
             for name in item.body.get("amqp", ()):
                 yield from _misspelled("argument", name, ARGUMENTS)
+            yield from unknown_rack_warnings(entry.settings.get("leader_rack"), catalogue.hosts())
+        case PolicyEntry() if "leader_rack" in entry.definition:
+            yield from unknown_rack_warnings(entry.definition["leader_rack"], catalogue.hosts())
         case BindingEntry() if entry.attributes and catalogue.topic(entry.destination) is None:
             yield "its queue does not exist"
         case UserEntry():

@@ -71,7 +71,9 @@ class TopicInfo(Struct, frozen=True):
     dead_letter_missing: bool | UnsetType = UNSET
     stuck: list[Stuck] | UnsetType = UNSET
     warnings: list[str] | UnsetType = UNSET
-    """About a requested replication factor, or the partitions that a change has not reached."""
+    """About the replication factor, `leader_rack`, or the partitions that a change has not reached."""
+    homes: list[int] | UnsetType = UNSET
+    """For each partition, the host near its clients, or 0."""
     policy: str | UnsetType = UNSET
     operator_policy: str | UnsetType = UNSET
     setting_sources: dict[str, str] | UnsetType = UNSET

@@ -14,6 +14,7 @@ from cluster.catalogue.replica_plans import ReplicaPlans, describe_down
 from cluster.catalogue.topics import Expected, Topic
 from cluster.model.features import LEVEL_6, LEVEL_7
 from cluster.model.topic_settings import QueueSettings, settings_from
+from cluster.placement.leaders import unknown_rack_warnings
 from node.broker.consume.subscriptions import TopicSubscriptions
 from node.broker.overview.collector import ClusterOverview
 from node.broker.overview.stuck import MAY_DELAY, explain, explain_stats, with_purpose
@@ -113,6 +114,8 @@ class TopicAdmin(BrokerService):
         unavailable = left_out if available else self._unavailable(topic)
         time_ms = self._clock.wall_ms() if unavailable and self._catalogue.features >= LEVEL_7 else UNSET
         warnings = self._rack_warnings(topic) or UNSET
+        if any(homes := [self._catalogue.home_of(group) for group in topic.groups]):
+            info = replace(info, homes=homes)
         return replace(
             info, stuck=stuck or UNSET, unavailable=unavailable or UNSET, time_ms=time_ms, warnings=warnings
         )
@@ -289,9 +292,8 @@ class TopicAdmin(BrokerService):
         rack = topic.settings.leader_rack
         if rack is None:
             return []
-        racks = sorted({each.rack for each in self._catalogue.hosts() if each.rack})
-        if rack not in racks:
-            return [f"leader_rack has no effect: no host is in rack {rack!r}; the racks are {racks}"]
+        if unknown := unknown_rack_warnings(rack, self._catalogue.hosts()):
+            return unknown
         nodes_of = self._metadata.leader_hints.nodes_of
         elsewhere = [group for group in topic.groups if rack not in map(self._catalogue.rack_of, nodes_of(group))]
         if elsewhere:

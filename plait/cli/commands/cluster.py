@@ -38,7 +38,8 @@ async def status(client: Client, *, options: Options = DEFAULT_OPTIONS) -> None:
     nodes = found["nodes"]
     leader = f"led by node {found['catalogue_leader']}" if found["catalogue_leader"] else "has no leader"
     title = f"cluster {found['cluster_id']}, catalogue {leader}"
-    print_table([_node_row(node) for node in nodes], COLUMNS, title)
+    columns = (*COLUMNS, "rack") if any(node.get("rack") for node in nodes) else COLUMNS
+    print_table([_node_row(node) for node in nodes], columns, title)
     for node in nodes:
         if shards := node.get("shards"):
             print_line(f"node {node['node']} has shards: {', '.join(map(_describe_shard, shards))}")
@@ -166,6 +167,7 @@ def _node_row(node: Mapping[str, Any]) -> dict[str, Any]:
         "starts": node["incarnation"],
         "uptime": _format_uptime(node.get("uptime_s")),
         "version": node.get("version"),
+        "rack": node.get("rack") or None,
     }
 
 

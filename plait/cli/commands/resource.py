@@ -18,7 +18,7 @@ from plait.cli.common.options import DEFAULT_OPTIONS, NOT_GIVEN, Options
 from plait.cli.common.output import emit, print_json, print_line, print_table
 from plait.cli.common.session import connected, usage_error, with_client
 from plait.cli.common.stuck import print_stuck, require_quorum
-from plait.client.settings import broker_logger, dead_letter_logger
+from plait.client.settings import broker_logger, dead_letter_logger, log_warnings
 from plait.config.exit_codes import print_error
 from plait.config.values import BOOLEANS, format_duration, format_size, is_none, parse_duration_ms, parse_size
 from plait.wire.native.requests.core import Change
@@ -106,6 +106,7 @@ async def describe(client: Client, options: Options, kind: Kind, name: str) -> N
     if found.details.get("dead_letter_missing"):
         warnings.warn_missing_target(found.settings["dead_letter"], f"queue {name}")
     warnings.warn_missing_targets(subscriptions)
+    log_warnings(found.details)
     if options.json:
         print_json({**found.details, "subscriptions": subscriptions})
         return
@@ -129,7 +130,7 @@ async def describe(client: Client, options: Options, kind: Kind, name: str) -> N
         ]
         print_table(rows, ("argument", "declared"), "AMQP declaration")
         print()
-    print_table(partitions := _partitions(found), PARTITION_COLUMNS[kind])
+    print_table(partitions := _partitions(found), _partition_columns(kind, found))
     if tiered := [each for each in partitions if "archived_bytes" in each]:
         print()
         print_table(tiered, ("partition", "local_start", "local_bytes", "archived_bytes"))
@@ -209,11 +210,20 @@ def _row(found: Description) -> dict[str, Any]:
     }
 
 
+def _partition_columns(kind: Kind, found: Description) -> list[str]:
+    columns = list(PARTITION_COLUMNS[kind])
+    if "homes" in found.details:
+        columns.insert(columns.index("leader") + 1, "home")
+    return columns
+
+
 def _partitions(found: Description) -> list[dict[str, Any]]:
     details: list[dict[str, Any]] = found.details.get("partitions_detail", [])
+    homes = dict(enumerate(found.details.get("homes", ())))
     return [
         {
             **each,
+            "home": homes.get(each["partition"]) or None,
             **(_DAMAGED_FIGURES if each.get("failure") else {}),
             **(_UNKNOWN_FIGURES if each["partition"] in found.unavailable else {}),
             "failure": each.get("failure") or None,

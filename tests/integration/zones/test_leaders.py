@@ -74,6 +74,7 @@ async def test_a_queue_is_led_where_it_was_declared_unless_it_is_balanced(zones)
         return {zones.leader(f"{prefix}-{number}") for number in range(3)}
 
     assert leaders("local") == {2}
+    assert (await admin.describe("local-0")).details["homes"] == [2]
     assert leaders("by-argument") == leaders("by-policy") == {1, 2, 3}
     await admin.change_cluster_settings({"leader_locality_s": None})
     await zones.settle()
