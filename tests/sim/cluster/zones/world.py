@@ -85,7 +85,8 @@ class _Ending(GatewayEnding):
         await super()._come_right()
         self._stage = "consumers do not reach the end"
         await world.reads.finish([Client(life, READER) for life in self._whole()])
-        if any(fault.kind in SLOW_HOST_KINDS for fault in world.plan.faults):
+        is_any_aside = any(life.node.slow_hosts.own() for life in self._whole())  # brief disk faults can add up
+        if is_any_aside or any(fault.kind in SLOW_HOST_KINDS for fault in world.plan.faults):
             self._live_limit.deadline += SLOW_HOST_RETURN_S
         self._stage = "leaders are not where their goals put them"
         await until(lambda: world.moves.are_leaders_placed() and not any(self._unequal()))
