@@ -162,3 +162,32 @@ async def test_a_pinned_topic_needs_no_election_and_a_mistyped_rack_is_reported(
     assert zones.leader("events") == 2
     changed = await zones.nodes[1].broker.admin.change("events", {"leader_rack": "B"}).wait()
     assert "no host is in rack 'B'" in changed.warnings[0]
+
+
+@pytest.mark.parametrize("transfer_at", [9, 12])
+@in_zones(round_trip_s=0.02)
+async def test_a_consumer_keeps_the_order_while_it_and_the_leader_move(zones, transfer_at):
+    await declare(zones, 1, "jobs")
+    amqp = await zones.amqp(3)
+    client = await zones.sdk(1, 2)
+    queue = await client.queue("jobs")
+    bodies = [b"%d" % number for number in range(40)]
+    received = []
+
+    async def publish():
+        for number, body in enumerate(bodies):
+            await amqp.publish("jobs", body)
+            if number == 10:
+                zones.gateways[1].suggest_other_hosts()
+            if number == transfer_at:
+                zones.transfer("jobs", 2)
+            await trio.sleep(0.015)
+
+    async with queue.consume() as consumer, trio.open_nursery() as nursery:
+        nursery.start_soon(publish)
+        for _ in bodies:
+            message = await anext(consumer)
+            received.append(message.value)
+            await message.ack()
+    assert received == bodies
+    assert client._connection.welcome.node_id == 2
