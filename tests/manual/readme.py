@@ -10,11 +10,18 @@ from tests.manual.markdown import cells, table
 from tests.tidy.repository import text_of
 
 BENCHMARKS = "docs/reference/benchmarks.md"
-CHOSEN = {
-    "RabbitMQ": [("AMQP, confirm and ack, 500 in flight", 3), ("50 connections, one queue", 3)],
-    "Kafka": [("Kafka client, consume, 100 B", 3), ("Kafka client, produce, 100 B", 3)],
-    "ElasticMQ": [("SQS send, receive and delete, 10 connections, 10 queues", 1)],
-    "Redis": [("XADD, 50 clients", 1)],
+CLOUD_BENCHMARKS = "docs/reference/benchmarks-cloud.md"
+CHOSEN_IN_ZONES = {
+    "RabbitMQ": [("AMQP, 50 in flight", 3), ("AMQP, consume and ack, prefetch 1", 3)],
+    "Kafka": [("Kafka client, produce one at a time, `flush.messages=1`", 3)],
+    "ElasticMQ": [],
+    "Redis": [],
+}
+CHOSEN_ON_LOOPBACK = {
+    "RabbitMQ": [("AMQP, confirm and ack, 500 in flight", 3)],
+    "Kafka": [],
+    "ElasticMQ": [],
+    "Redis": [],
 }
 """The workloads and node counts shown beside each peer's lowest ratio. moto is left out, because it is a mock."""
 SINGLE_PROCESS_PEERS = ("ElasticMQ", "Redis")
@@ -71,9 +78,21 @@ def describe_peer(peer: str, workload: str) -> str:
     return peer if peer == "RabbitMQ" or ", consume," in workload else f"{peer}, which does not sync"
 
 
-def performance(rates: Rates) -> str:
+def performance(in_zones: Rates, on_loopback: Rates) -> str:
+    rows = [("Zones", *row) for row in headlines(in_zones, CHOSEN_IN_ZONES)]
+    rows += [("Loopback", *row) for row in headlines(on_loopback, CHOSEN_ON_LOOPBACK)]
+    titles = ("Network", "Workload", "Peer", "Nodes, Plait / peer", "Plait's rate ÷ the peer's")
+    return table(titles, rows, numeric_columns=2)
+
+
+def zone_rates() -> Rates:
+    sections = text_of(CLOUD_BENCHMARKS).split("\n## ")
+    return read_rates(next(each for each in sections if each.startswith("Zones")))
+
+
+def headlines(rates: Rates, chosen_by_peer: dict[str, list[tuple[str, int]]]) -> list[tuple[str, ...]]:
     rows = []
-    for peer, chosen in CHOSEN.items():
+    for peer, chosen in chosen_by_peer.items():
         lowest = min(rates[peer], key=rates[peer].__getitem__)
         for workload, nodes in dict.fromkeys([*chosen, lowest]):
             rate = rates[peer][workload, nodes]
@@ -81,7 +100,7 @@ def performance(rates: Rates) -> str:
             sizes = f"{nodes} / {1 if peer in SINGLE_PROCESS_PEERS else nodes}"
             ratio = f"{rate.shown}, a tie" if rate.low <= 1 <= rate.high else rate.shown
             rows.append((label, describe_peer(peer, workload), sizes, ratio))
-    return table(("Workload", "Peer", "Nodes, Plait / peer", "Plait's rate ÷ the peer's"), rows, numeric_columns=2)
+    return rows
 
 
 def span(pairs: Sequence[str], digits: int) -> str:
@@ -103,8 +122,8 @@ def parts() -> dict[str, str]:
     empty = [row for _, row in rows_under("Empty cluster", page)]
     return {
         "events": f"{demo_events():,}",
-        "performance": performance(rates),
-        "counts": f"{len(rabbitmq)} rates compared with RabbitMQ, Plait's is higher in {higher} "
+        "performance": performance(zone_rates(), rates),
+        "counts": f"{len(rabbitmq)} loopback rates compared with RabbitMQ, Plait's is higher in {higher} "
         f"and lower in {lower}",
         "memory": span([row["Idle MB per node"] for row in empty], 0),
         "start": span([row["Start time, s"] for row in empty if row["Nodes"] == "1"], 1),

@@ -33,4 +33,4 @@ def test_constants_that_share_a_cell_must_be_equal(monkeypatch):
 def test_the_readme_shows_a_new_lowest_ratio():
     added = "\n\n| Plait / Redis 9 | Nodes | Rate ratio |\n|-|-|-|\n| XTRIM | 3 | **0.001** (0.001 to 1.0) |\n"
     rates = readme.read_rates(text_of(readme.BENCHMARKS) + added)
-    assert "| `XTRIM` | Redis, syncing | 3 / 1 | 0.001, a tie |" in readme.performance(rates)
+    assert "| `XTRIM` | Redis, syncing | 3 / 1 | 0.001, a tie |" in readme.performance(readme.zone_rates(), rates)
