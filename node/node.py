@@ -201,6 +201,10 @@ class Node:
         self._leader_balancer.stop()
         await self.handover.run()
 
+    def has_successor(self) -> bool:
+        """Return whether another host can serve this node's clients after it has stopped."""
+        return bool(self._other_hosts(filter(self.handover.may_lead, self.peers.nodes_up())))
+
     async def close(self) -> None:
         """Fail pending requests, disconnect from peers and close the storage."""
         self.rpc.stop()

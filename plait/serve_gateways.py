@@ -72,6 +72,11 @@ class Gateways:
         nursery.start_soon(self._move_clients_while_slow, health)
         return listening
 
+    async def send_consumers_away(self) -> None:
+        for each in self.listeners:
+            if isinstance(each, NativeGateway):
+                await each.send_consumers_away()
+
     async def _move_clients_while_slow(self, health: Health) -> None:
         while True:
             await trio.sleep(SUGGEST_INTERVAL_S)

@@ -130,6 +130,8 @@ async def _shut_down(
     if link is None:
         remove_ready_file(settings)
     await node.hand_over()
+    if node.has_successor():
+        await gateways.send_consumers_away()
     routes.broker = None
     async with trio.open_nursery() as stopping:
         for each in gateways.listeners:

@@ -150,11 +150,13 @@ class Listener(ABC):
         if connection is not None and connection.connected_ms == connected_ms:
             connection.shut_down(Unavailable(reason))
 
+    def established_sessions(self) -> list[Any]:
+        sessions = [connection.session for connection in self._connections.values()]
+        return [each for each in sessions if each is not None and each.established and not each.closing]
+
     def suggest_other_hosts(self) -> None:
-        for connection in list(self._connections.values()):
-            session = connection.session
-            if session is not None and session.established and not session.closing:
-                self.suggest_other_host(session)
+        for session in self.established_sessions():
+            self.suggest_other_host(session)
 
     def suggest_other_host(self, session: Any) -> None:
         """Ask a client to reconnect because this host is slow, if its protocol can do that without an error."""

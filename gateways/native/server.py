@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import trio
+
 from gateways.common.connection import Connection
 from gateways.common.listener import Listener
 from gateways.native.counters import Counters
@@ -12,6 +14,10 @@ from node.broker import Broker
 from node.broker.overview.results import ConsumerInfo
 from plait.wire.errors import PlaitError
 from replication.runtime.environment import Environment
+
+LEAVE_S = 2.0
+"""How long a stopping node waits for consumers to move."""
+LEAVE_POLL_S = 0.02
 
 
 class NativeGateway(Listener):
@@ -41,6 +47,16 @@ class NativeGateway(Listener):
 
     def suggest_other_host(self, session: Session) -> None:
         session.suggest_other_host()
+
+    async def send_consumers_away(self) -> None:
+        """Let consumers settle and move before this node stops, so that no message is delivered again."""
+        sessions = [each for each in self.established_sessions() if self.consumers_of(each) and each.may_move()]
+        for session in sessions:
+            session.suggest_other_host()
+        with trio.move_on_after(LEAVE_S):
+            for session in sessions:
+                while not session.closed:  # noqa: ASYNC110 - a session has no event for this
+                    await trio.sleep(LEAVE_POLL_S)
 
     def encode_refusal(self, error: PlaitError) -> bytes:
         return b"".join(connection_error(error))

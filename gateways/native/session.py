@@ -191,11 +191,14 @@ class Session:
     def nearer_address(self) -> str:
         return self.broker.topology.nearer_address(self.client_rack, self.client) if self.client_rack else ""
 
+    def may_move(self) -> bool:
+        """Return whether the client can be asked to use another host."""
+        if self._has_queues or not self.consumers.may_reattach():  # a reconnect could delete a queue
+            return False
+        return bool(self.heartbeat_timeout_s)  # only then does the client expect a pushed OK
+
     def _suggest_move(self, *fields: str) -> None:
-        """Ask the client to use another host, unless a reconnect could delete one of its queues."""
-        if self._has_queues or not self.consumers.may_reattach():
-            return
-        if self.heartbeat_timeout_s:  # only then does the client expect a pushed OK
+        if self.may_move():
             self.write_buffer.append(responses.ok(0, *fields))
 
     def take_throttle_ms(self) -> int:

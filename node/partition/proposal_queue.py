@@ -154,7 +154,7 @@ class ProposalQueue:
         in_flight, self.in_flight = self.in_flight, []
         unknown = OutcomeUnknown(
             f"{self._name} lost its leadership while the request was in flight, so the request may or may not "
-            "have been applied; an idempotent producer can retry safely"
+            "have been applied; an idempotent producer can retry safely, and a consumer may get the message again"
         )
         self.notify((waiter, unknown) for _, waiters in in_flight for waiter in waiters)
 

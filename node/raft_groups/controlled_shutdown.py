@@ -74,6 +74,7 @@ class ControlledShutdown:
             group.retire()
         led = len(self._led_groups())
         if not led:
+            await self._announce()  # peers must not send clients here either
             return
         started_ns = self._clock.monotonic_ns()
         left = led

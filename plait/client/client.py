@@ -185,7 +185,9 @@ class Client:
         Raises SettingInvalid, PermissionDenied, or NotFound if the client's namespace is not registered.
         """
         request = SetPolicy(0, name, pattern, apply_to, priority, definition, operator)
-        return bool((await self._connection.request(lambda: request, Described)).description["created"])
+        result = await self._connection.request(lambda: request, Described)
+        log_warnings(result.description)
+        return bool(result.description["created"])
 
     async def policies(self) -> Sequence[dict[str, Any]]:
         """List the policies and operator policies of the namespace, with the arguments of `set_policy`."""

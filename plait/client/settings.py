@@ -52,6 +52,6 @@ def warn_if_missing(response: Mapping[str, Any], source: str, settings: Mapping[
 
 
 def log_warnings(response: Mapping[str, Any]) -> None:
-    """Log the warnings in the response to creating, changing or resizing a topic or queue."""
+    """Log the warnings in the response to a change of a topic, queue or policy."""
     for warning in response.get("warnings", ()):
         broker_logger.warning("%s %s: %s", response["kind"], response["name"], warning)

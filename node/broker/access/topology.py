@@ -23,6 +23,7 @@ from cluster.model.topic_settings import (
     settings_from,
 )
 from cluster.placement.leader_lookup import Leader
+from cluster.placement.leaders import unknown_rack_warnings
 from node.broker.access.guard import GuardedService
 from node.broker.auth.access_control import RIGHTS
 from node.broker.auth.rights import Right
@@ -201,6 +202,9 @@ class SessionTopology(GuardedService):
 
     def wanted_leader(self, topic: TopicView, partition: int) -> int:
         return self._broker.topology.wanted_leader(topic.groups[partition])
+
+    def rack_warnings(self, leader_rack: object) -> list[str]:
+        return unknown_rack_warnings(leader_rack, self._guard.catalogue.hosts())
 
     def is_in_rack(self, rack: str) -> bool:
         return self._broker.topology.is_in_rack(rack)

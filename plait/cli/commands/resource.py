@@ -21,6 +21,7 @@ from plait.cli.common.stuck import print_stuck, require_quorum
 from plait.client.settings import broker_logger, dead_letter_logger, log_warnings
 from plait.config.exit_codes import print_error
 from plait.config.values import BOOLEANS, format_duration, format_size, is_none, parse_duration_ms, parse_size
+from plait.wire.errors import PlaitError
 from plait.wire.native.requests.core import Change
 from plait.wire.plural import plural
 from plait.wire.queue_arguments import given_arguments, inexact_settings
@@ -90,7 +91,10 @@ async def list_all(client: Client, options: Options, kind: Kind) -> None:
     if options.json:
         print_json([each.details for each in found])
     elif found:
-        print_table([_row(each) for each in found], LIST_COLUMNS[kind])
+        rows = [_row(each) for each in found]
+        if kind == "queue" and any(len(part["replicas"]) > 1 for each in found for part in _partitions(each)):
+            await _add_consumers(client, rows)
+        print_table(rows, LIST_COLUMNS[kind])
     else:
         print(f"no {kind}s; create one with: plait {kind} create NAME")
     warnings.warn_failures(partition for each in found for partition in _partitions(each))
@@ -191,6 +195,17 @@ async def open_existing(client: Client, kind: Kind, name: str) -> Queue | Topic:
     if found_kind != kind:
         raise WrongKind(f"{name} is a {found_kind}, not a {kind}; use: plait {found_kind} ...")
     return found
+
+
+async def _add_consumers(client: Client, rows: list[dict[str, Any]]) -> None:
+    """A list may come from followers, and only the leaders know the consumers."""
+    try:
+        consumers = {each["name"]: each["consumers"] for each in await client.overview("queue")}
+    except PlaitError:  # an older broker has no overview
+        return
+    for row in rows:
+        if consumers.get(row["name"]):
+            row["consumers"] = consumers[row["name"]]
 
 
 def _row(found: Description) -> dict[str, Any]:

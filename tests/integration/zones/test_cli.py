@@ -28,3 +28,5 @@ def test_a_rack_may_be_a_number_and_a_mistyped_one_is_reported(cli, tmp_path):
     assert "no host is in rack 71" in cli.run("apply", str(file)) + cli.aside
     cli.run("queue", "describe", "jobs")
     assert "no host is in rack '71'; the racks are ['17']" in cli.aside
+    cli.run("policy", "set", "typo", "^other", "leader_rack=east")
+    assert "no host is in rack 'east'" in cli.aside

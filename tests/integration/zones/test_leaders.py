@@ -191,3 +191,29 @@ async def test_a_consumer_keeps_the_order_while_it_and_the_leader_move(zones, tr
             await message.ack()
     assert received == bodies
     assert client._connection.welcome.node_id == 2
+
+
+@in_zones(round_trip_s=0.02)
+async def test_a_consumer_gets_each_message_once_and_in_order_while_its_node_stops(zones):
+    await declare(zones, 1, "jobs")
+    amqp = await zones.amqp(3)
+    queue = await (await zones.sdk(1, 2, rack="a")).queue("jobs")
+    bodies = [b"%d" % number for number in range(40)]
+    received = []
+    for body in bodies:
+        await amqp.publish("jobs", body)
+
+    async def stop():
+        await trio.sleep(0.2)
+        await zones.nodes[1].hand_over()
+        await zones.gateways[1].send_consumers_away()
+        await zones.gateways[1].stop()
+
+    async with queue.consume(prefetch=5) as consumer, trio.open_nursery() as nursery:
+        nursery.start_soon(stop)
+        for _ in bodies:
+            message = await anext(consumer)
+            received.append((message.value, message.deliveries))
+            await trio.sleep(0.02)
+            await message.ack()
+    assert received == [(body, 1) for body in bodies]
