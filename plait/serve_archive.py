@@ -92,7 +92,10 @@ class ArchiverSupervisor:
 
     async def _is_responsible(self) -> bool:
         peers = self._node.peers
-        for other in sorted(each for each in peers.nodes_up() if each < self._node.node_id):
+        earlier = [each for each in peers.nodes_up() if each < self._node.node_id]
+        if peers.hosts.first_shard in earlier:  # its answer is nearly always enough, and stays on this host
+            earlier.insert(0, peers.hosts.first_shard)
+        for other in earlier:
             with suppress(PlaitError):
                 if (await peers.call(other, CHANNEL, [], timeout_ms=ASK_MS).wait())[0] == [self._settings.url]:
                     return False

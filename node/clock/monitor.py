@@ -79,8 +79,22 @@ class ClockMonitor:
             await self._sleep(CHECK_MS)
             is_due = self._clock.monotonic_ns() - compared_ns >= COMPARE_MS * NS_PER_MS
             if is_due or self.error_ms or not self._clock.status.is_agreed:
-                await self.compare()
+                if not await self._agrees_with_first_shard():
+                    await self.compare()
                 compared_ns = self._clock.monotonic_ns()
+
+    async def _agrees_with_first_shard(self) -> bool:
+        """Shards share a clock, so one comparison for each host is enough while nothing is wrong."""
+        first_shard = self._peers.hosts.first_shard
+        if first_shard == self._peers.identity.node_id or self.error_ms or not self._clock.status.is_agreed:
+            return False
+        answer = await self._ask(first_shard).wait()
+        if answer is None or not answer.is_agreed or self._is_wrong:
+            return False
+        if not agree(answer.after(self._clock.monotonic_ns() // NS_PER_MS).cluster_ms, self._clock.wall_ms()):
+            return False
+        self._save_if_due()
+        return True
 
     async def compare(self) -> None:
         clock, status = self._clock, self._clock.status
@@ -97,6 +111,10 @@ class ClockMonitor:
             self._on_jump(own.cluster_ms, time_ms, others)
         self._is_first = False
         self._report_error()
+        self._save_if_due()
+
+    def _save_if_due(self) -> None:
+        clock = self._clock
         if clock.monotonic_ns() >= self._next_save_ns and not self._is_saving and not self._is_guess:
             self._is_saving, self._next_save_ns = True, clock.monotonic_ns() + SAVE_MS * NS_PER_MS
             self._environment.tasks.spawn("clock/save", self._save)

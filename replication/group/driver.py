@@ -416,10 +416,16 @@ class Group(Actor):
         self.post(message)
 
     def node_down(self, node_id: int) -> None:
-        self.post((self._on_node_down, node_id))
+        if self.core is None or self._transport.has_used(node_id):
+            self.post((self._on_node_down, node_id))
+        else:  # as for most nodes of a large cluster; it matters only if a replica moves there
+            self.core.down[node_id] = None
 
     def node_up(self, node_id: int) -> None:
-        self.post((self._on_node_up, node_id))
+        if self.core is None or self._transport.has_used(node_id):
+            self.post((self._on_node_up, node_id))
+        else:
+            self.core.down.pop(node_id, None)
 
     def wake(self) -> None:
         """Resume this idle replica's heartbeats and timers, because a peer does not consider the group idle."""

@@ -95,6 +95,10 @@ class GroupTransport:
         """Return the node that hosts `replica`, or 0 if unknown."""
         return self._nodes.get(replica, 0)
 
+    def has_used(self, node: int) -> bool:
+        """Return whether a current or former replica is known on a node."""
+        return node in self._nodes.values()
+
     def replicas_on(self, node: int) -> Iterator[int]:
         return (replica for replica, node_id in list(self._nodes.items()) if node_id == node)
 

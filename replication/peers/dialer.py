@@ -80,6 +80,8 @@ class DialerOwner(Protocol):
     def awaits_confirm(self, node: int, kind: str) -> bool:
         """Return whether the node is already connecting to this one, with only the last handshake message left."""
 
+    def backoff_max_ms(self, node: int) -> int: ...
+
     def on_refusal(self, node: int, refusal: Refusal) -> None:
         """Record a handshake that either side refused."""
 
@@ -115,6 +117,9 @@ class Dialer:
         """Recheck whether a connection is needed."""
         self._wanted.set()
 
+    def end_backoff(self) -> None:
+        self._backoff_scope.cancel()
+
     def on_closed(self, lasted: bool) -> None:
         """Update the backoff after a connection closed. A short-lived connection counts as a failure."""
         self._failures = 0 if lasted else self._failures + 1
@@ -148,7 +153,8 @@ class Dialer:
 
     async def _back_off(self) -> None:
         settings = self._owner.settings
-        max_ms = min(settings.backoff_min_ms << min(self._failures, DOUBLINGS_MAX), settings.backoff_max_ms)
+        doubled_ms = settings.backoff_min_ms << min(self._failures, DOUBLINGS_MAX)
+        max_ms = min(doubled_ms, self._owner.backoff_max_ms(self._link.node))
         min_ms = max_ms / 2 if self._failures else 0
         clock, random = self._owner.environment.clock, self._owner.environment.random
         with trio.CancelScope() as self._backoff_scope:

@@ -34,7 +34,7 @@ def _finalise(z: int) -> int:
 
 
 class NodeHeartbeat(Struct, frozen=True):
-    """The heartbeat that a node sends to each peer every `beat_ms`."""
+    """The heartbeat that a node sends on each link that is not quiet, every `beat_ms`."""
 
     sequence: int
     """Consecutive number, starting at 1 on each connection."""
@@ -46,18 +46,27 @@ class NodeHeartbeat(Struct, frozen=True):
     """Hash buckets in which the nodes disagree about idle groups. The receiver wakes those it leads in them."""
     quiesced: list[int]
     """Summary of the idle Raft groups that the sender leads, as flattened (hash bucket, count, digest) triples."""
+    wants_heartbeats: bool = True
+    """A link goes quiet once neither side does."""
+    doubts: list[int] | None = None
+    """See host_watch.py. None leaves out this field and the one before, which need feature level 9."""
 
     def to_fields(self) -> list[Any]:
-        return [self.sequence, self.full, self.needs_full, self.wake, self.quiesced]
+        fields = [self.sequence, self.full, self.needs_full, self.wake, self.quiesced]
+        return fields if self.doubts is None else [*fields, self.wants_heartbeats, self.doubts]
 
 
 def read_heartbeat(fields: Any) -> NodeHeartbeat:
     """Decode a heartbeat from a control frame. Raises BadRequest."""
     match fields:
-        case [int(sequence), bool(full), bool(needs_full), [*wake], [*quiesced]]:
+        case [int(sequence), bool(full), bool(needs_full), [*wake], [*quiesced], *rest]:
             valid = _numbers([sequence, *wake, *quiesced]) and len(quiesced) % 3 == 0
             if valid and all(bucket < BUCKETS for bucket in [*wake, *quiesced[::3]]):
-                return NodeHeartbeat(sequence, full, needs_full, wake, quiesced)
+                match rest:
+                    case []:
+                        return NodeHeartbeat(sequence, full, needs_full, wake, quiesced)
+                    case [bool(wants_heartbeats), [*doubts]] if set(map(type, doubts)) <= {int}:
+                        return NodeHeartbeat(sequence, full, needs_full, wake, quiesced, wants_heartbeats, doubts)
     raise BadRequest("a peer's heartbeat cannot be read; the connection ends")
 
 
@@ -68,9 +77,10 @@ def _numbers(found: list[Any]) -> bool:
 class QuiescedGroups:
     """A set of idle Raft groups, summarized as a count and digest per hash bucket for comparison with a peer."""
 
-    __slots__ = ("changes", "counts", "digests", "terms")
+    __slots__ = ("changes", "counts", "digests", "peer", "terms")
 
-    def __init__(self) -> None:
+    def __init__(self, peer: int = 0) -> None:
+        self.peer = peer
         self.terms: dict[int, int] = {}
         self.changes = 0
         """Change counter, used to skip comparisons when nothing changed."""
@@ -118,14 +128,21 @@ class HeartbeatState:
         self._led_changes = self._followed_changes = -1  # as of the last full scan
         self._wake_buckets: list[int] = []
 
-    def next_heartbeat(self) -> NodeHeartbeat:
+    @property
+    def is_settled(self) -> bool:
+        """Whether the nodes agree about their idle groups, and nothing has changed since they compared them."""
+        if self._send_full or self._needs_full or self._wake_buckets or self._mine != self._theirs:
+            return False
+        return self._led_changes == self._led.changes and self._followed_changes == self._followed.changes
+
+    def next_heartbeat(self, wants_heartbeats: bool = True, doubts: list[int] | None = None) -> NodeHeartbeat:
         self._sequence += 1
         full, self._send_full = self._send_full, False
         if full:
             self._sent = [(0, 0)] * BUCKETS
         quiesced = self._changed_buckets() if full or self._led_changes != self._led.changes else []
         wake, self._wake_buckets = self._wake_buckets, []
-        return NodeHeartbeat(self._sequence, full, self._needs_full, wake, quiesced)
+        return NodeHeartbeat(self._sequence, full, self._needs_full, wake, quiesced, wants_heartbeats, doubts)
 
     def _changed_buckets(self) -> list[int]:
         self._led_changes = self._led.changes

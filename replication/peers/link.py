@@ -7,6 +7,9 @@ then ignored. This is safe because a node dials only after abandoning its previo
 A peer is down if its control connection is silent for `silence_ms` or its address refuses connections. A restarted
 peer is reported down, then up. A broken connection alone only causes a reconnect: queued Raft messages are kept,
 and groups that recently sent appends are notified that those may be lost.
+
+An idle link between shards can be *quiet*: it has no heartbeats, and silence means nothing. They resume with a
+Raft message, a request that gets no prompt response, a broken connection, or a doubt (host_watch.py).
 """
 
 from __future__ import annotations
@@ -23,7 +26,8 @@ from replication.peers.codec import decode_messages, encode_message
 from replication.peers.connection import Connection
 from replication.peers.counters import Counters
 from replication.peers.dialer import Dialer, DialerOwner
-from replication.peers.heartbeats import HeartbeatState, QuiescedGroups, read_heartbeat
+from replication.peers.heartbeats import HeartbeatState, NodeHeartbeat, QuiescedGroups, read_heartbeat
+from replication.peers.host_watch import HostWatch
 from replication.peers.incarnations import Incarnation
 from replication.peers.protocol import (
     BULK,
@@ -57,6 +61,7 @@ class LinkOwner(DialerOwner, Protocol):
     """The part of `Peers` that a link and its dialers use."""
 
     counters: Counters
+    hosts: HostWatch
 
     def on_connected(self, node: int, incarnation: Incarnation) -> None:
         """Record that the node has connected, and which of its startups it is running."""
@@ -90,6 +95,8 @@ class PeerLink(Actor):
         """Whether the peer's address has refused a connection, or vanished with it, since it was last up."""
         self.address: tuple[str, int] | None = None
         self.connections: dict[str, Connection | None] = dict.fromkeys(KINDS)
+        self.bulk_connections = 0
+        """How many there have been. Requests keep their order only within one."""
         self._owner = owner
         self._settings = owner.settings
         self._clock = owner.environment.clock
@@ -100,7 +107,8 @@ class PeerLink(Actor):
         self.dialers = {kind: Dialer(self, kind, owner) for kind in KINDS}
         self._heard_ns = 0  # last receive time of the previous control connection
         self._hung_up_ns: int | None = None  # when the peer closed it, unless its address has answered since
-        self._interrupted_ns = 0  # when the control connection was last replaced, or this process paused
+        self._interrupted_ns = 0  # when the control connection was last replaced
+        self._paused_ns = 0
         self._busy_until_ns = 0  # the peer has announced that it may be silent until then
         self._heartbeats_received_ns = deque([0] * PROMPT_HEARTBEATS, PROMPT_HEARTBEATS)
         self._peer_process: tuple[Incarnation, int] | None = None  # (incarnation, process) that last connected
@@ -112,6 +120,12 @@ class PeerLink(Actor):
         # Groups that sent appends in the current period and in the previous one.
         self._recent_senders: tuple[dict[int, None], dict[int, None]] = {}, {}
         self._heartbeats_until_rotation = RECENT_SENDER_HEARTBEATS
+        self.is_quiet = False
+        self._wants_heartbeats = True  # as last told to the peer
+        self._peer_wants_heartbeats = True
+        self._watched_until_ns = 0  # the link is not quiet before a heartbeat has arrived after this time
+        self._has_sent_messages = False  # since the last heartbeat
+        self._called_ns = 0  # the first request since the last bulk frame arrived, or 0
 
     # sending
 
@@ -120,6 +134,8 @@ class PeerLink(Actor):
         if not self.up:
             self._owner.counters.dropped_down += 1
         elif self._send_queue.post(group, message):
+            if self.is_quiet:
+                self.watch()
             connection = self.connections[CONTROL]
             if connection is not None:
                 connection.notify()
@@ -139,11 +155,16 @@ class PeerLink(Actor):
         connection = self.connections[BULK]
         if connection is None:
             return rejected(Unavailable(f"node {self.node} is not connected; nothing was done; try again"))
-        deadline_ns = self._clock.monotonic_ns() + timeout_ms * NS_PER_MS
+        now_ns = self._clock.monotonic_ns()
+        deadline_ns = now_ns + timeout_ms * NS_PER_MS
         promise = self._channels.call(channel, head, payload, deadline_ns)
         if not promise.done:
             connection.notify()
             promise.when_abandoned(self._notify_bulk)
+            if not self._called_ns:
+                self._called_ns = now_ns
+            if self.is_quiet:
+                deadline_ns = min(deadline_ns, self._response_due_ns())
             if self.alarm_ns is None or deadline_ns < self.alarm_ns:
                 self._set_alarm()
         return promise
@@ -170,6 +191,7 @@ class PeerLink(Actor):
 
         They share a connection with Raft messages, so a backlog or a stall on either node delays both alike.
         """
+        self.watch(self._settings.silence_ms)
         return self.connections[CONTROL] is not None and self._heartbeats_received_ns[0] <= since_ns
 
     def expect_silence(self) -> None:
@@ -177,8 +199,14 @@ class PeerLink(Actor):
 
     def interrupted_ns(self) -> int:
         """Return the last time at which the peer may have taken this node to be down, and left it out."""
+        if self.connections[CONTROL] is None:
+            return self._clock.monotonic_ns()
+        return max(self._interrupted_ns, self.paused_ns())
+
+    def paused_ns(self) -> int:
+        """Return when this process last missed enough heartbeats to seem down."""
         now_ns = self._clock.monotonic_ns()
-        return now_ns if self.connections[CONTROL] is None or self._was_paused(now_ns) else self._interrupted_ns
+        return now_ns if self._was_paused(now_ns) else self._paused_ns
 
     def _was_paused(self, now_ns: int) -> bool:
         settings = self._settings
@@ -201,12 +229,14 @@ class PeerLink(Actor):
         if kind == CONTROL:
             self._heartbeats = HeartbeatState(*self._quiesced, self._settings.mismatch_beats)
             self._heartbeat_due_ns = self._interrupted_ns = now_ns
+            self._wants_heartbeats = self._peer_wants_heartbeats = True
             if not self.up:
                 self.up, self.has_exited = True, False
                 _logger.info("node is up", node=self.node, life=identity.incarnation.number)
                 self._owner.node_changed(self.node, True)
         else:
             self._bulk_heartbeat_due_ns = now_ns
+            self.bulk_connections += 1
         self._set_alarm()
 
     async def run(self, connection: Connection) -> None:
@@ -227,6 +257,7 @@ class PeerLink(Actor):
         connection = self.connections[kind]
         if connection is None:
             return
+        self.watch()
         self.connections[kind] = None
         counters = self._owner.counters
         counters.connections_lost += 1
@@ -234,6 +265,7 @@ class PeerLink(Actor):
         counters.bytes_received += connection.bytes_received
         connection.close()
         if kind == BULK:
+            self._called_ns = 0
             self._channels.reset()
         else:
             self._heard_ns = connection.received_ns
@@ -281,9 +313,14 @@ class PeerLink(Actor):
     def _control_frame(self, heartbeat: bool) -> Buffer | None:
         if not heartbeat and not self._send_queue:
             return None
-        batch = self._send_queue.take()
         owner = self._owner
-        fields: list[Any] = [self._heartbeats.next_heartbeat().to_fields() if heartbeat else None]
+        if heartbeat and owner.hosts.is_on and not self._peer_wants_heartbeats:
+            batch = []  # a quiet peer must not have to read a large append before it resumes its heartbeats
+        else:
+            batch = self._send_queue.take()
+        if batch:
+            self._has_sent_messages = True
+        fields: list[Any] = [self._next_heartbeat().to_fields() if heartbeat else None]
         parts: list[Buffer] = []
         for group, message in batch:
             try:
@@ -297,6 +334,12 @@ class PeerLink(Actor):
         counters.messages_sent += len(batch)
         return seal(CONTROL_FRAME, fields, parts)
 
+    def _next_heartbeat(self) -> NodeHeartbeat:
+        hosts = self._owner.hosts
+        if not hosts.is_on:
+            return self._heartbeats.next_heartbeat()
+        return self._heartbeats.next_heartbeat(self._wants_heartbeats, hosts.doubts_for(self.node))
+
     def on_frame(self, connection: Connection, head: list[Any], payload: memoryview) -> None:
         if self.connections[connection.kind] is not connection:
             self._owner.counters.frames_ignored += 1
@@ -305,6 +348,7 @@ class PeerLink(Actor):
         if kind == CONTROL_FRAME and connection.kind == CONTROL and fields:
             self._on_control_frame(fields, raw)
         elif kind == BULK_FRAME and connection.kind == BULK:
+            self._called_ns = 0
             self._channels.receive(fields, raw)
             connection.notify()
         else:
@@ -317,20 +361,68 @@ class PeerLink(Actor):
         batch = decode_messages(fields[1:], raw)
         owner = self._owner
         if heartbeat is not None:
-            owner.counters.beats_heard += 1
-            self._heartbeats_received_ns.append(self._clock.monotonic_ns())
-            groups = self._heartbeats.receive(heartbeat)
-            if groups:
-                owner.counters.mismatches += 1
-                owner.wake(self.node, groups)
+            self._on_heartbeat(heartbeat)
         owner.counters.messages_received += len(batch)
         for group, message in batch:
             owner.deliver(self.node, group, message)
+
+    def _on_heartbeat(self, heartbeat: NodeHeartbeat) -> None:
+        owner = self._owner
+        owner.counters.beats_heard += 1
+        self._heartbeats_received_ns.append(self._clock.monotonic_ns())
+        groups = self._heartbeats.receive(heartbeat)
+        if groups:
+            owner.counters.mismatches += 1
+            owner.wake(self.node, groups)
+        self._peer_wants_heartbeats = heartbeat.wants_heartbeats
+        if owner.hosts.is_on:
+            owner.hosts.on_doubts(self.node, heartbeat.doubts)
+        if self.is_quiet and (heartbeat.wants_heartbeats or not self._heartbeats.is_settled):
+            self._resume_heartbeats()
 
     def _serve(self, channel: str, head: list[Any], payload: memoryview) -> Promise[Response]:
         promise = self._owner.handle_request(self.node, channel, head, payload)
         promise.then(lambda _: self._notify_bulk())
         return promise
+
+    # quiet links
+
+    def watch(self, for_ms: int = 0) -> None:
+        """Exchange heartbeats, at least until one has arrived after this time."""
+        until_ns = self._clock.monotonic_ns() + for_ms * NS_PER_MS
+        self._watched_until_ns = max(self._watched_until_ns, until_ns)
+        if self.is_quiet:
+            self._resume_heartbeats()
+
+    def _resume_heartbeats(self) -> None:
+        now_ns = self._clock.monotonic_ns()
+        self.is_quiet = False
+        for connection in self.connections.values():
+            if connection is not None:
+                connection.received_ns = now_ns
+        self._heartbeat_due_ns = now_ns
+        self._bulk_heartbeat_due_ns = now_ns + self._settings.bulk_beat_ms * NS_PER_MS
+        self._schedule_heartbeats(now_ns)
+        self._set_alarm()
+
+    def _review_heartbeats(self, now_ns: int, control: Connection) -> None:
+        """Go quiet if both sides have said that they want no heartbeats, and that still holds here."""
+        is_late = now_ns - control.received_ns >= self._settings.silence_ms * NS_PER_MS // 2
+        self._owner.hosts.set_late(self.node, is_late)
+        if self._has_sent_messages:
+            self._has_sent_messages = False
+            self._watched_until_ns = max(self._watched_until_ns, now_ns)
+        has_said_so = not self._wants_heartbeats and not self._heartbeats_to_send[CONTROL]
+        self._wants_heartbeats = self._owner.hosts.must_watch(self.node) or self._is_in_use()
+        self.is_quiet = has_said_so and not self._wants_heartbeats and not self._peer_wants_heartbeats
+
+    def _is_in_use(self) -> bool:
+        if self._called_ns or self.connections[BULK] is None or not self._heartbeats.is_settled:
+            return True
+        return self._heartbeats_received_ns[-1] <= self._watched_until_ns
+
+    def _response_due_ns(self) -> int:
+        return self._called_ns + self._settings.beat_ms * NS_PER_MS
 
     # timers
 
@@ -341,8 +433,11 @@ class PeerLink(Actor):
             self._owner.unreachable(self.node, groups)
         now_ns = self._clock.monotonic_ns()
         self._discount_local_pause(now_ns)
-        self._check_silence(now_ns)
-        self._schedule_heartbeats(now_ns)
+        if not self.is_quiet:
+            self._check_silence(now_ns)
+            self._schedule_heartbeats(now_ns)
+        elif self._called_ns and now_ns >= self._response_due_ns():
+            self.watch()
         self._channels.expire(now_ns)
         self._set_alarm()
 
@@ -352,7 +447,7 @@ class PeerLink(Actor):
         if late_ns > self._settings.silence_ms * NS_PER_MS // 4:
             self._hung_up_ns = None  # it had no chance to dial
             if self._was_paused(now_ns):
-                self._interrupted_ns = now_ns
+                self._paused_ns = now_ns
             for connection in self.connections.values():
                 if connection is not None:
                     connection.received_ns = min(connection.received_ns + late_ns, now_ns)
@@ -377,6 +472,10 @@ class PeerLink(Actor):
     def _schedule_heartbeats(self, now_ns: int) -> None:
         control, bulk = self.connections[CONTROL], self.connections[BULK]
         if control is not None and now_ns >= self._heartbeat_due_ns:
+            if self._owner.hosts.is_on:
+                self._review_heartbeats(now_ns, control)
+            if self.is_quiet:
+                return
             self._heartbeat_due_ns = _next_aligned_ns(now_ns, self._settings.beat_ms)
             self._heartbeats_to_send[CONTROL] = True
             control.notify()
@@ -391,11 +490,14 @@ class PeerLink(Actor):
 
     def _set_alarm(self) -> None:
         due: list[int] = []
-        if self.connections[CONTROL] is not None:
+        if self.is_quiet:
+            if self._called_ns:
+                due.append(self._response_due_ns())
+        elif self.connections[CONTROL] is not None:
             due.append(self._heartbeat_due_ns)
         elif self.up:
             due.append(self._heard_ns + self._settings.silence_ms * NS_PER_MS)
-        if self.connections[BULK] is not None:
+        if self.connections[BULK] is not None and not self.is_quiet:
             due.append(self._bulk_heartbeat_due_ns)
         deadline_ns = self._channels.next_deadline_ns()
         if deadline_ns is not None:

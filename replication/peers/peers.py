@@ -18,6 +18,7 @@ from replication.peers.channels import ReceivedResponse, Response
 from replication.peers.connection import Connection, receive_handshake, send_handshake, send_refusal
 from replication.peers.counters import Counters
 from replication.peers.heartbeats import QuiescedGroups
+from replication.peers.host_watch import HostWatch
 from replication.peers.incarnations import Incarnation
 from replication.peers.join import Join, Joined, challenge_header, is_join, read_join
 from replication.peers.link import PeerLink
@@ -101,6 +102,8 @@ class Peers:
         self._key = key
         self._host = host
         self._links: dict[int, PeerLink] = {}
+        self.hosts = HostWatch(identity.node_id, self._watch)
+        self._up: set[int] = set()
         self._members: dict[int, GroupMember] = {}
         self._early_votes: OrderedDict[int, tuple[int, VoteRequest]] = OrderedDict()  # with its sender, by group
         self._events = NodeEvents(host, self._members)
@@ -162,6 +165,12 @@ class Peers:
         link = self._links.pop(node, None)
         if link is not None:
             link.stop()
+        self.hosts.set_late(node, False)
+
+    def _watch(self, node: int) -> None:
+        link = self._links.get(node)
+        if link is not None and link.is_quiet:
+            link.watch()
 
     @property
     def silence_ms(self) -> int:
@@ -197,8 +206,12 @@ class Peers:
 
     def interrupted_ns(self, node_id: int) -> int:
         """Return when this node was last out of touch with a peer, or for its own id, with all of them."""
-        links = [self._links[node_id]] if node_id in self._links else self._links.values()
-        return min((link.interrupted_ns() for link in links), default=0)
+        if node_id not in self._links:
+            watched = [link for node, link in self._links.items() if self.hosts.always_watches(node)]
+            return min((link.interrupted_ns() for link in watched), default=0)
+        first_shard = self._links.get(self.hosts.first_shard)  # a quiet link does not notice this node's pauses
+        paused_ns = first_shard.paused_ns() if first_shard is not None else 0
+        return max(self._links[node_id].interrupted_ns(), paused_ns)
 
     def is_connected(self, node_id: int) -> bool:
         """Return whether the control connection is open. A crash closes it a moment before `is_up` changes."""
@@ -240,7 +253,10 @@ class Peers:
 
     def nodes_up(self) -> list[int]:
         """Return the sorted ids of the live peers, excluding this node."""
-        return sorted(node for node, link in self._links.items() if link.up)
+        return sorted(self._up)
+
+    def down_among(self, nodes: Iterable[int]) -> list[int]:
+        return sorted(set(nodes) - self._up - {self.identity.node_id})
 
     def nodes_connected(self) -> list[int]:
         """Like `nodes_up`. A killed node loses its connections before it is marked down; a slow one keeps them."""
@@ -267,8 +283,9 @@ class Peers:
     def add(self, member: GroupMember) -> None:
         """Register a replica to receive its group's messages, and tell it which nodes are down."""
         self._members[member.group] = member
+        any_excluded = self.withdrawn or self._unsaved
         for node in self._links:
-            if not self._replicates_with(node):
+            if node not in self._up or (any_excluded and self._is_excluded(node)):
                 member.node_down(node)
         if member.group in self._early_votes:
             sender, request = self._early_votes.pop(member.group)
@@ -302,12 +319,16 @@ class Peers:
             sets = [self._quiesced_with(leader_node)[1]]
         for quiesced in sets:
             quiesced.add(group, term)
+            if self.hosts.is_on:
+                self._watch(quiesced.peer)
         self._quiesced_by_group[group] = sets
 
     def on_woken(self, group: int) -> None:
         """Record that an idle replica resumed its heartbeats and timers. Must be called on every wake-up."""
         for quiesced in self._quiesced_by_group.pop(group, ()):
             quiesced.discard(group)
+            if self.hosts.is_on:
+                self._watch(quiesced.peer)
 
     def may_campaign(self, group: int, on_granted: Callable[[], None], urgent: bool = False) -> bool:
         """Return whether the group may start an election now. If too many are running, call `on_granted` later.
@@ -391,7 +412,27 @@ class Peers:
         self.refusals.pop(node, None)
         self.incarnations[node] = incarnation
 
+    def backoff_max_ms(self, node: int) -> int:
+        """The further shards of a host that is down share the attempts of one."""
+        shards = self.hosts.shards_beside(node)
+        if self.hosts.is_first_shard(node) or not self._up.isdisjoint(shards):
+            return self.settings.backoff_max_ms
+        return self.settings.backoff_max_ms * (len(shards) - 1)
+
+    def _on_host_returned(self, node: int) -> None:
+        for shard in self.hosts.shards_beside(node):
+            if shard in self._links and not self.hosts.is_first_shard(shard):
+                for dialer in self._links[shard].dialers.values():
+                    dialer.end_backoff()
+
     def node_changed(self, node: int, up: bool) -> None:
+        if up:
+            if self._up.isdisjoint(self.hosts.shards_beside(node)):
+                self._on_host_returned(node)
+            self._up.add(node)
+        else:
+            self._up.discard(node)
+        self.hosts.set_late(node, not up)
         self.withdrawn.discard(node)  # the node reports its state on each new connection
         if not (up and self._is_excluded(node)):
             self._events.node_changed(node, up)
@@ -578,6 +619,7 @@ class Peers:
 
     def _new_link(self, node: int) -> PeerLink:
         link = self._links[node] = PeerLink(self._host, node, self, *self._quiesced_with(node))
+        self.hosts.set_late(node, True)
         return link
 
     def _link_unknown_node(self, node: int) -> PeerLink:
@@ -587,6 +629,7 @@ class Peers:
                 if link.address is None and not link.up:
                     del self._links[other]
                     link.stop()
+                    self.hosts.set_late(other, False)
                     if not any(quiesced.terms for quiesced in self._quiesced_by_node[other]):
                         del self._quiesced_by_node[other]
         if len(self._links) >= self.settings.peers_max:
@@ -596,7 +639,7 @@ class Peers:
     def _quiesced_with(self, node: int) -> tuple[QuiescedGroups, QuiescedGroups]:
         found = self._quiesced_by_node.get(node)
         if found is None:
-            found = self._quiesced_by_node[node] = (QuiescedGroups(), QuiescedGroups())
+            found = self._quiesced_by_node[node] = (QuiescedGroups(node), QuiescedGroups(node))
         return found
 
 

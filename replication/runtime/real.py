@@ -29,7 +29,7 @@ Reserved = Mapping[tuple[str, int], Sequence[socket.socket]]
 LISTEN_BACKLOG_CONNECTIONS = 1024
 """Size of a listener's accept backlog in the kernel."""
 KEEPALIVE_IDLE_S = 30
-"""Idle time of an accepted connection before the first TCP keepalive probe."""
+"""Idle time of a connection before the first TCP keepalive probe."""
 KEEPALIVE_INTERVAL_S = 10
 KEEPALIVE_PROBES_MAX = 3
 """Unanswered keepalive probes after which the kernel closes the connection."""
@@ -230,6 +230,11 @@ class RealNetwork:
     async def connect(self, host: str, port: int) -> Stream:
         stream = await trio.open_tcp_stream(host, port)
         stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        stream.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)  # a quiet peer link sends nothing else
+        for option, value in portable.keepalive_options(
+            KEEPALIVE_IDLE_S, KEEPALIVE_INTERVAL_S, KEEPALIVE_PROBES_MAX
+        ):
+            stream.setsockopt(socket.IPPROTO_TCP, option, value)
         return PolledStream(stream, self._poller)
 
     def address_of(self, listener: trio.abc.Listener[Stream]) -> tuple[str, int]:
