@@ -27,7 +27,9 @@ class Subscriber:
     def subscribe(self, kind: SubscriptionKind, names: list[bytes]) -> Reply:
         counts = self._session.broker.pubsub.subscribe(kind, names, self._deliver)
         self._session.subscribed = True
-        return Several(self._event(kind, b"subscribe", *each) for each in zip(names, counts, strict=True))
+        events = Several(self._event(kind, b"subscribe", *each) for each in zip(names, counts, strict=True))
+        subscribed = self._session.broker.pubsub.when_subscribed()
+        return events if subscribed is None else subscribed.map(lambda _: events)
 
     def unsubscribe(self, kind: SubscriptionKind, names: list[bytes]) -> Reply:
         """Without names, end all subscriptions of the kind."""

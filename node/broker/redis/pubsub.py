@@ -1,7 +1,7 @@
 """Pub/sub channels: a message goes to the clients that are subscribed at that moment, on every node.
 
-Messages are not stored, so each is delivered at most once. A node knows only its own subscribers, and sends each
-publish and query to all connected nodes.
+Messages are not stored, so each is delivered at most once. A node knows only its own subscribers. It sends a query
+to all connected nodes, and a publish to those that may have a subscriber (interest.py).
 """
 
 from __future__ import annotations
@@ -10,12 +10,14 @@ import re
 from collections import Counter
 from collections.abc import Callable, Sequence
 from enum import IntEnum
+from functools import partial
 from typing import Any
 
 from msgspec import msgpack
 
-from cluster.model.features import LEVEL_6, check_features
+from cluster.model.features import LEVEL_6, LEVEL_9, check_features
 from node.broker.redis.glob import compile_glob
+from node.broker.redis.interest import Interest, bit_of
 from node.broker.service import BrokerContext, BrokerService
 from plait.wire.errors import BadRequest, LimitReached, OutcomeUnknown, PlaitError, Unavailable, cause_of
 from replication.peers.channels import ReceivedResponse, Response
@@ -51,6 +53,7 @@ class PubSub(BrokerService):
         super().__init__(context)
         self._subscribers: dict[tuple[str, SubscriptionKind], dict[bytes, dict[Deliver, None]]] = {}
         self._patterns: dict[tuple[str, bytes], re.Pattern[bytes]] = {}
+        self.interest = Interest(context.peers)
         context.peers.serve(CHANNEL, self._serve)
 
     def subscribe(self, namespace: str, kind: SubscriptionKind, name: bytes, deliver: Deliver) -> None:
@@ -63,7 +66,10 @@ class PubSub(BrokerService):
                     reason="pubsub_patterns",
                 )
             self._patterns[namespace, name] = compile_glob(name)
-        self._subscribers.setdefault((namespace, kind), {}).setdefault(name, {})[deliver] = None
+        by_name = self._subscribers.setdefault((namespace, kind), {})
+        if name not in by_name:
+            self.interest.add(_bit(namespace, kind, name))
+        by_name.setdefault(name, {})[deliver] = None
 
     def unsubscribe(self, namespace: str, kind: SubscriptionKind, name: bytes, deliver: Deliver) -> None:
         """End a subscription that exists."""
@@ -71,6 +77,7 @@ class PubSub(BrokerService):
         del by_name[name][deliver]
         if not by_name[name]:
             del by_name[name]
+            self.interest.remove(_bit(namespace, kind, name))
             if kind is SubscriptionKind.PATTERN:
                 del self._patterns[namespace, name]
         if not by_name:
@@ -79,7 +86,10 @@ class PubSub(BrokerService):
     def publish(self, namespace: str, kind: SubscriptionKind, channel: bytes, message: bytes) -> Promise[int]:
         """Resolve with the number of confirmed deliveries. To keep order, await it above ORDERED_BYTES_MAX."""
         check_name(channel)
-        calls = self._call_peers(["publish", namespace, int(kind), channel], message)
+        nodes = self.interest.peers_for(bit_of(namespace, channel), bit_of(namespace, None))
+        calls = self._call_peers(nodes, ["publish", namespace, int(kind), channel], message)
+        for node, call in zip(nodes, calls, strict=True):
+            call.then(partial(self._on_published, node))
         local = self._deliver(namespace, kind, channel, message)
 
         async def total() -> int:
@@ -91,7 +101,7 @@ class PubSub(BrokerService):
         self, namespace: str, kind: SubscriptionKind, names: Sequence[bytes] | None
     ) -> Promise[Counter[bytes]]:
         """Count the subscribers of `names`, or of all names, on all nodes. Names without any are left out."""
-        calls = self._call_peers(["count", namespace, int(kind)], msgpack.encode(names))
+        calls = self._call_peers(self._peers.nodes_up(), ["count", namespace, int(kind)], msgpack.encode(names))
         counts = Counter(self._count(namespace, kind, names))
 
         async def total() -> Counter[bytes]:
@@ -101,15 +111,20 @@ class PubSub(BrokerService):
 
         return self._spawn("pubsub count", total())
 
-    def _call_peers(self, head: list[Any], payload: bytes) -> list[Promise[ReceivedResponse]]:
+    def _call_peers(self, nodes: list[int], head: list[Any], payload: bytes) -> list[Promise[ReceivedResponse]]:
         check_features(LEVEL_6, self._catalogue.features)
-        return [
-            self._peers.call(node, CHANNEL, head, [payload], PEER_TIMEOUT_MS) for node in self._peers.nodes_up()
-        ]
+        return [self._peers.call(node, CHANNEL, head, [payload], PEER_TIMEOUT_MS) for node in nodes]
+
+    def _on_published(self, node: int, response: Promise[ReceivedResponse]) -> None:
+        if response.error is None and (bitmap := response.result()[1]):
+            self.interest.remember(node, bytes(bitmap))
 
     def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
         match head:
             case ["publish", str(namespace), 0 | 2 as kind, bytes(channel)]:
+                is_wanted = self.interest.has_any(bit_of(namespace, channel), bit_of(namespace, None))
+                if not is_wanted and self._catalogue.features >= LEVEL_9:
+                    return resolved(([0], [self.interest.bitmap_for(node)]))
                 return resolved(([self._deliver(namespace, SubscriptionKind(kind), channel, bytes(payload))], ()))
             case ["count", str(namespace), 0 | 1 | 2 as kind]:
                 counts = self._count(namespace, SubscriptionKind(kind), msgpack.decode(payload))
@@ -128,6 +143,10 @@ class PubSub(BrokerService):
     def _count(self, namespace: str, kind: SubscriptionKind, names: Sequence[bytes] | None) -> dict[bytes, int]:
         by_name = self._subscribers.get((namespace, kind), {})
         return {name: len(by_name[name]) for name in (by_name if names is None else names) if name in by_name}
+
+
+def _bit(namespace: str, kind: SubscriptionKind, name: bytes) -> int:
+    return bit_of(namespace, None if kind is SubscriptionKind.PATTERN else name)
 
 
 def check_name(name: bytes) -> None:

@@ -55,6 +55,10 @@ class SessionPubSub(MeteredService):
             raise
         return counts
 
+    def when_subscribed(self) -> Promise[None] | None:
+        """Resolve once the publishes through every node reach the subscriptions. Return None if they do."""
+        return self._broker.pubsub.interest.when_known()
+
     def unsubscribe(self, kind: SubscriptionKind, name: bytes) -> None:
         if name in self.subscriptions[kind]:
             del self.subscriptions[kind][name]

@@ -1,0 +1,102 @@
+"""Lets a PUBLISH skip the nodes that have no subscriber for it.
+
+A node that has no use for a message responds with its *interest*: a bitmap of the hashes of its channels. The
+publisher's node skips it while that lacks the channel. Before a node confirms a subscription that sets a new bit,
+it makes those nodes forget its interest. They also forget it with the connection on which it arrived. So a publish
+that begins after a subscription was confirmed reaches it.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import Any
+from zlib import crc32
+
+from plait.wire.errors import Overloaded, PlaitError
+from replication.peers.channels import Response
+from replication.peers.peers import Peers
+from replication.runtime.promise import Promise, all_of, resolved, spawn
+
+CHANNEL = "pubsub-interest"
+"""Peer channel on which [] makes a node forget the sender's interest. Needs feature level 9."""
+BITS = 16_384
+TIMEOUT_MS = 10_000
+RETRY_MS = 100
+
+
+def bit_of(namespace: str, channel: bytes | None) -> int:
+    """None stands for all patterns of the namespace."""
+    return crc32(channel or b"", crc32(namespace.encode())) % BITS
+
+
+class Interest:
+    """This node's interest, and what it knows of its peers'."""
+
+    def __init__(self, peers: Peers) -> None:
+        self._peers = peers
+        self._names: Counter[int] = Counter()  # subscribed, by bit
+        self._bitmap = bytearray(BITS // 8)
+        self._informed: set[int] = set()  # the peers that may have a copy
+        self._revoking: dict[Promise[None], None] = {}
+        self._known: dict[int, tuple[int, bytes]] = {}  # by peer: the connection's number, and the bitmap
+        peers.serve(CHANNEL, self._serve)
+
+    def add(self, bit: int) -> None:
+        self._names[bit] += 1
+        if self._names[bit] > 1:
+            return
+        self._bitmap[bit // 8] |= 1 << bit % 8
+        for node in sorted(self._informed):
+            revoked = spawn(self._peers.environment.tasks, "pubsub interest", self._revoke(node))
+            self._revoking[revoked] = None
+            revoked.then(self._revoking.__delitem__)
+        self._informed.clear()
+
+    def remove(self, bit: int) -> None:
+        self._names[bit] -= 1
+        if not self._names[bit]:
+            del self._names[bit]
+            self._bitmap[bit // 8] &= ~(1 << bit % 8)
+
+    def when_known(self) -> Promise[None] | None:
+        """Resolve once no peer skips what was added so far. Return None if none does."""
+        return all_of(self._revoking) if self._revoking else None
+
+    def has_any(self, *bits: int) -> bool:
+        return any(bit in self._names for bit in bits)
+
+    def bitmap_for(self, node: int) -> bytes:
+        self._informed.add(node)
+        return bytes(self._bitmap)
+
+    def remember(self, node: int, bitmap: bytes) -> None:
+        self._known[node] = self._peers.link(node).bulk_connections, bitmap
+
+    def peers_for(self, channel_bit: int, pattern_bit: int) -> list[int]:
+        """Return the peers that may have a subscriber."""
+        found = []
+        for node in self._peers.nodes_up():
+            connection, bitmap = self._known.get(node, (-1, b""))
+            is_current = connection == self._peers.link(node).bulk_connections
+            if not is_current or _is_set(bitmap, channel_bit) or _is_set(bitmap, pattern_bit):
+                found.append(node)
+        return found
+
+    async def _revoke(self, node: int) -> None:
+        while True:
+            try:
+                await self._peers.call(node, CHANNEL, [], timeout_ms=TIMEOUT_MS).wait()
+            except Overloaded:
+                await self._peers.environment.clock.sleep_ms(RETRY_MS)
+            except PlaitError:  # the connection is lost, and the copy with it
+                return
+            else:
+                return
+
+    def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
+        self._known.pop(node, None)
+        return resolved(([], ()))
+
+
+def _is_set(bitmap: bytes, bit: int) -> bool:
+    return bool(bitmap[bit // 8] & 1 << bit % 8)
