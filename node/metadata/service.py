@@ -53,6 +53,7 @@ from node.metadata.copier import CatalogueCopier
 from node.metadata.quorum import Quorum, quorum_of
 from node.metadata.rpc import CatalogueRpc
 from node.metadata.visibility import CATCH_UP_MS, CatalogueVisibility, ReadLocally
+from node.metadata.voter_reads import VoterReads
 from node.raft_groups.command_replica import CommandReplica
 from node.raft_groups.leader_hints import LeaderHints
 from node.raft_groups.outages import Outages
@@ -108,6 +109,7 @@ class Metadata:
         self._tasks = environment.tasks
         self._peers = peers
         self._rpc = CatalogueRpc(peers, self.replica.submit, self._confirmed_version, self._confirmed_quorum)
+        self._voter_reads = VoterReads(peers, self.replica)
         self.copier = CatalogueCopier(
             environment, peers, self.catalogue, self._raft_leader, self.apply_command, self.restore
         )
@@ -287,7 +289,10 @@ class Metadata:
         if name:
             await self.create_deferred(name)
         began_ns = self._clock.monotonic_ns()
-        await (self._catch_up(leader) if (leader := self._remote_leader()) else self.replica.read_index().wait())
+        if leader := self._remote_leader():
+            await self._catch_up(leader)
+        elif not (self.catalogue.features >= LEVEL_9 and await self._voter_reads.confirm().wait()):
+            await self.replica.read_index().wait()
         self._current_ns = max(self._current_ns, began_ns)
 
     def has_confirmed_changes(self) -> bool:
@@ -368,6 +373,7 @@ class Metadata:
         self.copier.on_applied(index, command)
         if result.changed:
             self._wake_waiters()
+            self.visibility.on_applied(result.command)
             self.on_change(result)
         return result
 
@@ -388,6 +394,7 @@ class Metadata:
             copier.copied_index = self.catalogue.applied_index  # Raft applies the log again from the snapshot
             return
         copier.on_installed()
+        self.visibility.on_applied(None)
         self._wake_waiters()
         self.on_change(None)
 
@@ -435,6 +442,13 @@ class Metadata:
     def _confirmed_version(self, witness: Witness | None) -> Promise[int]:
         """Confirm leadership and return the catalogue version that a linearizable read must see."""
         if witness is not None and is_confirmed_by(self.replica.group, witness):
+            return resolved(self.catalogue.version)
+        if self.catalogue.features < LEVEL_9:
+            return self._version_if(is_confirmed=False)
+        return self._voter_reads.confirm().and_then(self._version_if)
+
+    def _version_if(self, is_confirmed: bool) -> Promise[int]:
+        if is_confirmed:
             return resolved(self.catalogue.version)
         return self.replica.when_current(lambda: self.catalogue.version)
 

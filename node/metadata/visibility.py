@@ -6,18 +6,20 @@ A name that it does not find still needs the barrier: new topics and queues are 
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
 from cluster.catalogue.machine import Catalogue
 from cluster.model.account_commands import AccountCommand
-from cluster.model.commands import ChangeTopic, ResizeTopic
-from cluster.model.definition_commands import Definition
+from cluster.model.commands import ChangeTopic, Command, ResizeTopic
+from cluster.model.definition_commands import Bind, DeclareExchange, Definition
 from cluster.model.features import LEVEL_6
 from plait.wire.errors import BadRequest, PlaitError
 from replication.peers.channels import Response
 from replication.peers.peers import Peers
+from replication.runtime.environment import NS_PER_MS
 from replication.runtime.promise import Promise, resolved
 
 CHANNEL = "catalogue-version"
@@ -37,7 +39,36 @@ class CatalogueVisibility:
         self._confirmed: dict[int, int] = {}  # the version that each node is known to have
         self.awaited_version = 0
         """The highest version for which a peer has waited here. The peer may have given up since."""
+        self._declared_ns: OrderedDict[str | None, int] = OrderedDict()
+        """When each exchange, or a binding to each destination, was recently declared. None stands for all."""
         peers.serve(CHANNEL, self._serve)
+
+    def on_applied(self, command: Command | None) -> None:
+        """None is a snapshot."""
+        match command:
+            case DeclareExchange():
+                self._note_declared(command.name)
+            case Bind():
+                self._note_declared(command.destination)
+            case None:
+                self._note_declared(None)
+
+    async def wait_if_recent(self, name: str) -> None:
+        """Wait for a declaration that changes nothing, if another client's equal one may still be on its way."""
+        self._forget_old()
+        if name in self._declared_ns or None in self._declared_ns:
+            await self.wait()
+
+    def _note_declared(self, name: str | None) -> None:
+        self._declared_ns[name] = self._peers.environment.clock.monotonic_ns()
+        self._declared_ns.move_to_end(name)
+        self._forget_old()
+
+    def _forget_old(self) -> None:
+        """By then the first client's wait has ended."""
+        before_ns = self._peers.environment.clock.monotonic_ns() - CATCH_UP_MS * NS_PER_MS
+        while self._declared_ns and next(iter(self._declared_ns.values())) < before_ns:
+            self._declared_ns.popitem(last=False)
 
     async def wait(self) -> None:
         """Wait for every connected node. One that fails to answer is skipped, so it cannot block the cluster."""

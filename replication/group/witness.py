@@ -25,10 +25,9 @@ def witness_of(follower: Group | None) -> Witness | None:
     return Witness(follower.replica, follower.term)
 
 
-def is_confirmed_by(leader: Group | None, witness: Witness) -> bool:
-    """Return whether `leader` has applied everything that was committed when the witness was taken."""
-    if leader is None or not leader.ready or leader.term != witness.term:
+def is_confirmed_by(leader: Group | None, *witnesses: Witness) -> bool:
+    """Return whether `leader` has applied everything that was committed when the first witness was taken."""
+    if leader is None or not leader.ready or leader.apply_lag or not leader.members_committed:
         return False
-    if leader.apply_lag or not leader.members_committed:
-        return False
-    return has_quorum(leader.membership.voter_sets(), lambda voter: voter in (leader.replica, witness.replica))
+    agreeing = {leader.replica, *(each.replica for each in witnesses if each.term == leader.term)}
+    return has_quorum(leader.membership.voter_sets(), agreeing.__contains__)

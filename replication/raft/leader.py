@@ -218,7 +218,8 @@ def flush(core: RaftCore) -> None:
     if core.reads.queued and core.commit >= core.first_of_term:
         core.reads.begin(core.commit)
         for progress in core.progress.values():
-            _send_heartbeat(core, progress)
+            if core.membership.is_voter(progress.replica):
+                _send_heartbeat(core, progress)
         _confirm_reads(core)
     if core.dirty:
         core.dirty = False

@@ -18,7 +18,7 @@ from cluster.model.definition_commands import (
     DeleteExchange,
     Unbind,
 )
-from cluster.model.features import LEVEL_6, check_features
+from cluster.model.features import LEVEL_6, LEVEL_9, check_features
 from cluster.model.field_tables import check_short_text, encode_arguments
 from node.broker.auto_delete.exclusive_queues import ExclusiveQueues
 from node.broker.service import BrokerContext, BrokerService, spawned
@@ -71,7 +71,9 @@ class ExchangeAdmin(BrokerService):
             return DeclareExchange(host, exchange.name, exchange.type, *flags, exchange.arguments, 0)
 
         is_lasting = not exchange.auto_delete
-        return self._spawn("declare exchange", self._change(namespace, command, is_lasting=is_lasting))
+        return self._spawn(
+            "declare exchange", self._change(namespace, command, exchange=exchange.name, is_lasting=is_lasting)
+        )
 
     def delete(self, namespace: str, name: str, if_unused: bool) -> Promise[None]:
         """Delete an exchange, if it exists, and its bindings. Fails with NameInvalid or InUse."""
@@ -171,6 +173,7 @@ class ExchangeAdmin(BrokerService):
         namespace: str,
         command_for: Callable[[str], Definition | None],
         queue: str = "",
+        exchange: str = "",
         is_lasting: bool = False,
     ) -> None:
         """`command_for` returns None if nothing would change, so that redeclaring writes no log entry.
@@ -179,14 +182,17 @@ class ExchangeAdmin(BrokerService):
         """
         trusts_own_copy = is_lasting and self._metadata.has_confirmed_changes()
         if trusts_own_copy and command_for(await self._host(namespace, local=True)) is None:
-            await self._visibility.wait()  # another client's declaration may still be on its way
+            await self._visibility.wait_if_recent(queue or exchange)
             return
         await self._metadata.create_deferred(queue)
         command = command_for(await self._host(namespace))
         check_features(LEVEL_6, self._catalogue.features)
-        if command is not None:
-            await self._metadata.submit_nowait(command).wait()
-        await self._visibility.wait()
+        if command is None:
+            await self._visibility.wait_if_recent(queue or exchange)
+            return
+        await self._metadata.submit_nowait(command).wait()
+        if self._catalogue.features < LEVEL_9:  # from then on, submitting waits
+            await self._visibility.wait()
 
     async def _remove(
         self, namespace: str, command_for: Callable[[str], DeleteExchange | Unbind], queue: str = ""

@@ -1,0 +1,56 @@
+"""Confirms the catalogue's leadership for a read by asking only its voters.
+
+Raft's own ReadIndex wakes an idle group, and putting it to sleep again takes a message to every shard of the
+cluster. Here the voters give their terms (replication/group/witness.py), and the group stays asleep.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any
+
+from node.raft_groups.command_replica import CommandReplica
+from replication.group.driver import Group
+from replication.group.witness import Witness, is_confirmed_by, witness_of
+from replication.peers.channels import ReceivedResponse, Response
+from replication.peers.peers import Peers
+from replication.runtime.promise import Promise, all_of, resolved
+
+CHANNEL = "catalogue-term"
+"""Peer channel whose request is [], and whose response is [replica, term] or []. Needs feature level 9."""
+TIMEOUT_MS = 500
+
+
+class VoterReads:
+    def __init__(self, peers: Peers, replica: CommandReplica) -> None:
+        self._peers = peers
+        self._replica = replica
+        peers.serve(CHANNEL, self._serve)
+
+    def confirm(self) -> Promise[bool]:
+        """Resolve to whether this node has applied all that was committed. If not, ReadIndex has to decide."""
+        group = self._replica.group
+        if group is None or not (group.ready and group.membership.learners):
+            return resolved(False)
+        if is_confirmed_by(group):  # the only voter
+            return resolved(True)
+        confirmed: Promise[bool] = Promise()
+        witnesses: list[Witness] = []
+        others = [node for replica, node in group.membership.voters.items() if replica != group.replica]
+        calls = [self._peers.call(node, CHANNEL, [], timeout_ms=TIMEOUT_MS) for node in others]
+        for call in calls:
+            call.then(partial(_on_answer, group, witnesses, confirmed))
+        all_of(calls).then(lambda _: confirmed.resolve(False))
+        return confirmed
+
+    def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
+        return resolved((list(witness_of(self._replica.group) or ()), ()))
+
+
+def _on_answer(
+    group: Group, witnesses: list[Witness], confirmed: Promise[bool], answer: Promise[ReceivedResponse]
+) -> None:
+    if answer.error is None and (fields := answer.result()[0]):
+        witnesses.append(Witness(*fields))
+        if 2 * (len(witnesses) + 1) > len(group.membership.voters):
+            confirmed.resolve(is_confirmed_by(group, *witnesses))
