@@ -60,6 +60,7 @@ from node.metadata.feature_upgrade import FeatureUpgrader
 from node.metadata.host import Shard, declare_shards, other_hosts
 from node.metadata.identity import DISK_BITS, FILES, IdentityFile, NodeIdentity, read_identity
 from node.metadata.join import SHARD, JoinHandler, ask_members, join_cluster
+from node.metadata.load_survey import LoadSurvey
 from node.metadata.peer_addresses import PeerAddresses
 from node.metadata.rejoin import AddressExchange, replace_initial_node
 from node.metadata.service import Metadata
@@ -248,6 +249,7 @@ class Node:
         await self.clock_monitor.compare()
         exchange.stop()
         self._peer_addresses.on_registered(self.metadata.catalogue)
+        self.peers.members_only = True
         health.stage = OPENING
         await self._open_replicas()
         if settings.authentication is not None:
@@ -260,7 +262,7 @@ class Node:
             lambda: self.metadata.catalogue.settings,
             settings.memory_bytes_max,
             self._on_disk_sampled,
-            has_peers=lambda: bool(self._other_hosts(self.peers.nodes_known())),
+            has_peers=self._has_other_hosts,
             shares_space=settings.shares_space,
             shards=settings.shard.count,
             on_delays=self.slow_hosts.sample,
@@ -359,7 +361,8 @@ class Node:
         peers.save_incarnation = self._identity.record_contact
         peers.on_stale_disk = self._abort_startup
         peers.on_removed = partial(self._abort_startup, error=AlreadyExists)
-        peers.members_only = True
+        has_just_joined = bool(settings.join) and not self.store.groups()
+        peers.members_only = not has_just_joined  # JOINED has room for only some of a large cluster's nodes
         self.clock_monitor = ClockMonitor(environment, self.clock, peers)
         self._peer_addresses = PeerAddresses(peers, self._identity, environment.tasks)
         nodes = sorted(settings.initial or identity.founders or [identity.node_id])
@@ -478,6 +481,10 @@ class Node:
             return False
         return group.membership.members().keys() - set(self._settings.shard.siblings) == {self.node_id}
 
+    def _has_other_hosts(self) -> bool:
+        hosts = self.metadata.catalogue.hosts_by_node().values()
+        return len(set(hosts)) > 1
+
     def _other_hosts(self, nodes: Iterable[int]) -> list[int]:
         return other_hosts(self.metadata.catalogue, self.node_id, nodes)
 
@@ -517,8 +524,15 @@ class Node:
             wait_ms=offers.wait_ms,
         )
         outages.on_bridges = lambda: self._leader_balancer.on_bridges(outages.bridges)
+        self._load_survey = LoadSurvey(self.peers, catalogue, self.store)
         self._controller = Controller(
-            host, catalogue, self.node_id, is_up, metadata.submit_nowait, self._settings.controller
+            host,
+            catalogue,
+            self.node_id,
+            is_up,
+            metadata.submit_nowait,
+            self._settings.controller,
+            self._load_survey.take,
         )
         self._auto_deleter = AutoDeleter(metadata.submit_nowait, self._environment.tasks)
         self._exclusives = ExclusiveQueues(
@@ -555,6 +569,7 @@ class Node:
             self._leader_balancer.is_healthy,
             metadata.submit,
         )
+        self._load_survey.activity = homes.activity
         environment.tasks.spawn("homes", homes.run)
 
     def _make_broker(self) -> Broker:
@@ -633,7 +648,7 @@ class Node:
             environment.clock,
             environment.tasks,
             self.pressure,
-            lambda: len(catalogue.nodes()) <= 1,
+            lambda: len(catalogue.hosts_by_node()) <= 1,
             self.metadata.leader_hints,
             topic=lambda name: catalogue.topic(name),
             is_deleted=catalogue.group_is_deleted,
@@ -689,6 +704,9 @@ class Node:
         self._ephemeral_subscriptions.reconcile()
         if result is None or isinstance(result.command, ChangeClusterSettings):
             self.peers.extend_silence(self.metadata.catalogue.settings.silence_ms - SILENCE_MS_DEFAULT)
+        catalogue = self.metadata.catalogue
+        if catalogue.features >= LEVEL_9:
+            self.peers.hosts.set_hosts(catalogue.hosts_by_node())
         if result is None or isinstance(result.value, ClusterNode):
             self._peer_addresses.reconcile(self.metadata.catalogue)
             self._leader_balancer.reconcile()

@@ -174,7 +174,7 @@ class Replicas:
                 await self._open(value)
             case Reassign(group) | CompleteReassignment(group):
                 if isinstance(value, Topic):
-                    await self._open(value)
+                    await self._on_moved(value, group)
                 self._drop_removed(group)
                 self.on_assignment(group)
             case DeleteTopic() if isinstance(value, Topic):
@@ -363,6 +363,16 @@ class Replicas:
         """Wait until this node has closed a deleted topic."""
         while topic.topic_id in self._topics:
             await self._changed.wait()
+
+    async def _on_moved(self, topic: Topic, group: int) -> None:
+        """Every node hears of every move, so it must not go through all of the topic's partitions."""
+        local = self._topics.get(topic.topic_id)
+        if local is None or local.topic is not topic or not local.ready.is_set():
+            await self._open(topic)
+            return
+        await self._reconcile_partition(local, topic.groups.index(group), group)
+        self.apply_settings(topic.topic_id)
+        self._notify_change()
 
     async def _open(self, topic: Topic) -> None:
         """Open or close a topic's local replicas to match their assignments, and apply its settings."""

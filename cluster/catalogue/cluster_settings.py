@@ -36,6 +36,7 @@ SLOW_HOST_MS_MIN = 10
 SLOW_HOST_MS_MAX = 60_000
 LEADER_LOCALITY_S_DEFAULT = 10
 LEADER_LOCALITY_S_MAX = 3_600
+LOAD_IMBALANCE_PERCENT_DEFAULT = 20
 DEAD_AFTER_S_DEFAULT = 300
 """Default time without contact before a node is declared dead."""
 DEAD_AFTER_S_MAX = 7 * 86_400
@@ -135,6 +136,13 @@ class ClusterSettings:
         "seconds",
         "Time after which a leader follows its traffic to another rack; none ignores where clients are",
         "leader_rack of the topic or queue",
+        since=LEVEL_9,
+    )
+    load_imbalance_percent: int | None = _setting(
+        LOAD_IMBALANCE_PERCENT_DEFAULT,
+        IntegerCheck(5, 1_000, "percent", optional=True),
+        "percent",
+        "How far above the mean a disk or a core may be before partitions leave it; none balances only counts",
         since=LEVEL_9,
     )
     dead_after_s: int = _number(

@@ -6,8 +6,7 @@ it new ids.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from itertools import repeat
+from collections.abc import Iterator, Mapping, Sequence
 
 import cbor2
 from msgspec import Struct
@@ -74,7 +73,7 @@ from cluster.model.features import (
     LEVEL_9,
     check_features,
 )
-from cluster.model.move_commands import RequestMove
+from cluster.model.move_commands import ExplainedMove, RequestMove
 from cluster.model.nodes import Node, Nodes
 from cluster.model.redis_key_commands import ChangeKeys, ExpireKeys, KeyCommand, MoveStrings, RewindTime
 from cluster.model.subscription_commands import SubscriptionCommand
@@ -84,8 +83,8 @@ from cluster.model.topic_settings import Kind, Settings, pinned_node, settings_f
 from cluster.placement.assignment import Assignment, Placement, initial_assignment, initial_metadata_assignment
 from cluster.placement.assignment_table import Assignments
 from cluster.placement.leaders import LeaderGoals
-from cluster.placement.placer import NodeLoad, metadata_voters, place
-from cluster.placement.shards import Hosts
+from cluster.placement.new_groups import NewGroups, place_new_groups
+from cluster.placement.placer import metadata_voters
 from cluster.policies.locator import is_client_local
 from plait.wire.errors import AlreadyExists, BadRequest, InUse, NotFound, PlaitError, Unavailable
 from plait.wire.plural import plural
@@ -103,6 +102,8 @@ COORDINATORS_MAX = 64
 PRODUCER_BLOCK_IDS = 1_000
 """Producer ids given to a node at a time."""
 CLUSTER_ID_CHARACTERS_MAX = 64
+WIDE_PARTITIONS = 128
+"""This many are placed in steps before their command is applied, so that the event loop is not blocked."""
 
 
 class ProducerBlock(Struct, frozen=True):
@@ -147,6 +148,7 @@ class Catalogue:
         self.definitions = Definitions(self._topics)
         """Virtual hosts, exchanges, bindings, users and permissions."""
         self._plans: dict[int, list[list[Topic]]] = {}  # by log index
+        self._placed: dict[tuple[int, int], list[Assignment]] = {}  # by log index and feature level
         self.accounts = Accounts(self.definitions.users, self.definitions.hosts.find)
         self.subscriptions = Subscriptions(self._topics)
         self.keys = Keys(self._topics)
@@ -213,6 +215,9 @@ class Catalogue:
     def hosts(self) -> list[Node]:
         """Return the first shard of each host, sorted by id."""
         return [node for node in self.nodes() if not node.shard]
+
+    def hosts_by_node(self) -> Mapping[int, int]:
+        return self._members.hosts_by_node()
 
     def shards_of(self, host: int) -> list[Node]:
         return self._members.of_host(host)
@@ -337,13 +342,33 @@ class Catalogue:
 
     def prepare(self, index: int, payload: Buffer) -> Steps[None] | None:
         """See `Prepare` in replication/machine/interface.py."""
-        if self.topic_count < PLAN_STEP_TOPICS:
-            return None
         try:
             command = decode_command(payload)
         except CommandUnknown:  # `apply_command` reports it
             return None
-        return self._plan(index, command) if isinstance(command, AffectsSettings | ChangeClusterSettings) else None
+        if isinstance(command, CreateTopic | ResizeTopic):
+            return self._place_ahead(index, command) if self.cluster_id and _is_wide(command) else None
+        if isinstance(command, AffectsSettings | ChangeClusterSettings) and self.topic_count >= PLAN_STEP_TOPICS:
+            return self._plan(index, command)
+        return None
+
+    def _place_ahead(self, index: int, command: CreateTopic | ResizeTopic) -> Steps[None]:
+        existing: Sequence[int] = ()
+        try:
+            if isinstance(command, ResizeTopic):
+                topic, settings = self._topics.check_resize(command)
+                existing = topic.groups
+            elif isinstance(wanted := self._topics.check_create(command), Topic):
+                return
+            else:
+                _, settings = wanted
+        except PlaitError:  # `apply_command` refuses it too
+            return
+        applied_index = self.applied_index
+        home = command.home if isinstance(command, CreateLocalTopic) else 0
+        assignments = yield from self._place(existing, settings, command.avoid, home)
+        if self.applied_index == applied_index:  # or else a snapshot or a peer's copy came first
+            self._placed = {(index, self.features_used): assignments}
 
     def _topics_changed_by(self, command: AffectsSettings | ChangeClusterSettings) -> Iterator[list[Topic]]:
         if not isinstance(command, ChangeClusterSettings):
@@ -381,6 +406,7 @@ class Catalogue:
             return Result(command, None, error, False, self.version)
         finally:
             self._topics.planned = None
+            self._placed = {}
         return Result(command, value, None, self.version != before, self.version)
 
     def _apply(self, command: Command) -> Value:
@@ -631,33 +657,38 @@ class Catalogue:
     def _new_groups(
         self, existing: Sequence[int], settings: Settings, avoid: Sequence[int], home: int = 0
     ) -> tuple[int, ...]:
-        """Allocate and place the groups that a topic lacks. Unstarted nodes and `avoid` count as down."""
+        """Allocate and place the groups that a topic lacks."""
+        assignments = self._placed.pop((self.applied_index, self.features_used), None)
+        if assignments is None:
+            assignments = run_steps(self._place(existing, settings, avoid, home))
         groups = self._topics.allocate_groups(settings.partitions - len(existing))
+        for group, assignment in zip(groups, assignments, strict=True):
+            self._assignments.put(group, assignment)
+        return groups
+
+    def _place(
+        self, existing: Sequence[int], settings: Settings, avoid: Sequence[int], home: int = 0
+    ) -> Steps[list[Assignment]]:
+        """Changes nothing. Unstarted nodes and `avoid` count as down."""
+        groups = self._topics.next_groups(settings.partitions - len(existing))
         active = [node for node in self.nodes() if node.state == "active"] or self.hosts()
         loads = {load.node: load for load in self._assignments.node_loads(active)}
         for node in active:
             loads[node.node_id].down = not node.incarnation or node.node_id in avoid
-        count = sum(not node.shard for node in active)
-        wanted, default = self.replication_factor(settings, count), self.settings.default_replicas
-        pinned = pinned_node(settings) if self.features_used >= LEVEL_6 else 0
-        candidates: Iterable[Iterable[int]] = repeat(loads)
-        if pinned in loads:
-            candidates = repeat([pinned])
-        elif groups and count < len(active):
-            hosts = Hosts(active, {node for node, load in loads.items() if not load.down})
-            candidates = hosts.choose_new((existing or groups)[0], range(len(existing), settings.partitions))
-        assignments: dict[tuple[Placement, ...], Assignment] = {}
-        for group, nodes in zip(groups, candidates, strict=False):
-            choices = [loads[node] for node in nodes]
-            at_home = self._usable_on(home, choices) if home else None
-            placements = tuple(place(wanted, choices, default, at_home))
-            if placements not in assignments:
-                assignments[placements] = initial_assignment(placements, home)
-            self._assignments.put(group, assignments[placements])
-        return groups
-
-    def _usable_on(self, host: int, loads: Iterable[NodeLoad]) -> NodeLoad | None:
-        return next((each for each in loads if self.host_of(each.node) == host and not each.down), None)
+        hosts = [node for node in active if not node.shard]
+        new = NewGroups(
+            groups=groups,
+            first_group=(existing or groups)[0],
+            existing=list(filter(None, map(self._assignments.get, existing))),
+            nodes=active,
+            loads=loads,
+            replicas=self.replication_factor(settings, len(hosts)),
+            default_replicas=self.settings.default_replicas,
+            pinned=pinned_node(settings) if self.features_used >= LEVEL_6 else 0,
+            home=home,
+            has_level_9=self.features_used >= LEVEL_9,
+        )
+        return place_new_groups(new)
 
     def _set_homes(self, command: SetHomes) -> None:
         check_features(feature_to_apply(command), self.features)
@@ -745,6 +776,9 @@ class Catalogue:
         if isinstance(command, RequestMove):
             check_features(feature_to_apply(command), self.features)
             changed = assignment.on_request(places, command.replicas)
+        elif isinstance(command, ExplainedMove):
+            check_features(feature_to_apply(command), self.features)
+            changed = assignment.reassigned(places, reason=command.reason)
         else:
             changed = assignment.reassigned(places, command.renew, numbered=command.group == METADATA_GROUP)
         self._bump_version(command.log_time_ms)
@@ -908,3 +942,8 @@ def initial_voters(initial_members: Mapping[int, int]) -> dict[int, bool]:
     """Map each bootstrap node to whether it starts as a voter in the metadata group."""
     voters = metadata_voters(len(initial_members))
     return {node: number < voters for number, node in enumerate(sorted(initial_members))}
+
+
+def _is_wide(command: CreateTopic | ResizeTopic) -> bool:
+    partitions = command.partitions if isinstance(command, ResizeTopic) else command.settings.get("partitions")
+    return isinstance(partitions, int) and partitions >= WIDE_PARTITIONS

@@ -7,17 +7,25 @@ from collections.abc import Callable, Sequence
 from msgspec.structs import replace
 
 from cluster.catalogue.machine import METADATA_GROUP, Catalogue
+from cluster.catalogue.topics import Topic
+from cluster.model.features import LEVEL_9
 from cluster.model.topic_settings import REPLICAS_MAX, pinned_node
 from cluster.placement import rebalance
 from cluster.placement.assignment import Assignment, Placement, Replica
+from cluster.placement.balance import TopicSpread
 from cluster.placement.placer import metadata_voters, pick
+from cluster.placement.reasons import Reason
+from cluster.placement.rebalance import Move
+from cluster.placement.usage import Survey
 from plait.wire.errors import BadRequest
 
 
 class ReplicaPlans:
     """Plans from the node states and loads at its creation. Create a new one after the catalogue has changed."""
 
-    def __init__(self, catalogue: Catalogue, is_up: Callable[[int], bool], leaving: int = 0) -> None:
+    def __init__(
+        self, catalogue: Catalogue, is_up: Callable[[int], bool], leaving: int = 0, survey: Survey | None = None
+    ) -> None:
         """`leaving` is a host to treat as if its removal had begun."""
         self._catalogue = catalogue
         nodes = [replace(node, state="leaving") if node.host_id == leaving else node for node in catalogue.nodes()]
@@ -28,18 +36,28 @@ class ReplicaPlans:
         """The hosts that are down, or have a shard that is."""
         self._size = self.cluster.size
         self._deferred: dict[tuple[tuple[Replica, ...], int | None], bool] = {}
+        self._spreads: dict[int, TopicSpread] = {}  # by topic id
+        if survey is not None:
+            self.cluster.balance = replace(self.cluster.balance, survey=survey)
 
-    def better_placement(self, group: int, assignment: Assignment) -> list[Placement] | None:
-        """Return where a group should move, or None to leave it. Later plans take the move into account."""
+    def plan_move(self, group: int, assignment: Assignment) -> Move | None:
+        """Return where a group should move, or None to leave it. Later plans count it as moved."""
         if group == METADATA_GROUP:
-            return rebalance.plan_metadata_reassignment(assignment, self.cluster)
+            placements = rebalance.plan_metadata_reassignment(assignment, self.cluster)
+            return None if placements is None else Move(placements, Reason.FACTOR)
         found = self._catalogue.partition_of(group)
         if found is None or self.cluster.is_healthy(pinned_node(found[0].settings)) or self._stays(assignment):
             return None
         topic, partition = found
-        return rebalance.plan_reassignment(
-            assignment, self._factor(group), self.cluster, topic.groups[0], partition
-        )
+        if self._catalogue.features >= LEVEL_9:  # an older controller would undo these moves
+            self.cluster.balance = replace(self.cluster.balance, group=group, topic=self._spread_of(topic))
+        return rebalance.plan_move(assignment, self._factor(group), self.cluster, topic.groups[0], partition)
+
+    def _spread_of(self, topic: Topic) -> TopicSpread:
+        if topic.topic_id not in self._spreads:
+            assignments = list(filter(None, map(self._catalogue.assignments.get, topic.groups)))
+            self._spreads[topic.topic_id] = TopicSpread(self._catalogue.hosts_by_node(), assignments)
+        return self._spreads[topic.topic_id]
 
     def requested_placement(self, assignment: Assignment, nodes: Sequence[int]) -> list[Placement]:
         """Return the placement on the nodes that an administrator named. Raises BadRequest."""

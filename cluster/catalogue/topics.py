@@ -234,8 +234,11 @@ class Topics:
 
     # Updates
 
+    def next_groups(self, count: int) -> tuple[int, ...]:
+        return tuple(range(self._next_group, self._next_group + count))
+
     def allocate_groups(self, count: int) -> tuple[int, ...]:
-        groups = tuple(range(self._next_group, self._next_group + count))
+        groups = self.next_groups(count)
         self._next_group += count
         return groups
 

@@ -32,8 +32,8 @@ FEATURES = 9
    pairs of password hashes, an issuer's `audience_claim`, `expand_claim` and `kubernetes`, permissions that
    change together, the owners of files, fair queues, delayed retry, strict priorities, the order of equally
    idle Redis entries, deleting a group's staged offsets, slow hosts, the silence limit, partitions' homes,
-   `leader_rack`, pipelined stream appends, Kafka's follower reads, reads of the local catalogue, and
-   transactions that open with their first batch.
+   `leader_rack`, pipelined stream appends, Kafka's follower reads, reads of the local catalogue,
+   transactions that open with their first batch, quiet links, and placement by topic and by load.
 """
 FIRST_FEATURE = 0
 """The level that every version supports."""

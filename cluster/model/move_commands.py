@@ -1,4 +1,4 @@
-"""The catalogue command with which an administrator moves a partition's replicas."""
+"""The catalogue commands that move a partition's replicas."""
 
 from __future__ import annotations
 
@@ -12,3 +12,11 @@ class RequestMove(Reassign, frozen=True):
 
     replicas: int
     """The number of replicas that the administrator named, or 0 to cancel the move in progress."""
+
+
+@command(CATALOGUE, 432, since=9)
+class ExplainedMove(Reassign, frozen=True):
+    """The controller's reassignment of a partition."""
+
+    reason: str
+    """A `Reason` of cluster/placement/reasons.py."""

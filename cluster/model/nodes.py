@@ -77,6 +77,7 @@ class Nodes:
         self._nodes: dict[int, Node] = {}
         self._removed: dict[int, None] = {}
         self._next = 1
+        self._hosts: dict[int, int] | None = None
 
     def __len__(self) -> int:
         return len(self._nodes)
@@ -89,7 +90,13 @@ class Nodes:
 
     def of_host(self, host: int) -> list[Node]:
         """Return a host's shards in the order in which they joined."""
-        return [node for node in self.all() if node.host_id == host]
+        return [self._nodes[node] for node, on in self.hosts_by_node().items() if on == host]
+
+    def hosts_by_node(self) -> Mapping[int, int]:
+        """The result is sorted by node, and never changes."""
+        if self._hosts is None:
+            self._hosts = {node.node_id: node.host_id for node in self.all()}
+        return self._hosts
 
     def was_removed(self, node_id: int) -> bool:
         """Return whether a node was removed and must not rejoin."""
@@ -223,6 +230,7 @@ class Nodes:
 
     def remove(self, node_id: int) -> None:
         del self._nodes[node_id]
+        self._hosts = None
         self._removed[node_id] = None
         while len(self._removed) > REMOVED_MAX:
             del self._removed[min(self._removed)]
@@ -234,6 +242,8 @@ class Nodes:
 
     def put(self, node: Node) -> Node:
         self._nodes[node.node_id] = node
+        if self._hosts is not None and self._hosts.get(node.node_id) != node.host_id:
+            self._hosts = None
         self._next = max(self._next, node.node_id + 1)
         return node
 
@@ -245,6 +255,7 @@ class Nodes:
         self._next = next_id
         self._nodes = {node[0]: Node(*node) for node in nodes}
         self._removed = dict.fromkeys(removed)
+        self._hosts = None
 
 
 def _check_id(node_id: int) -> None:

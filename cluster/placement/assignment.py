@@ -60,6 +60,8 @@ class Assignment(Struct, frozen=True, gc=False):
     """Set while a move that an administrator requested is in progress."""
     home: int = 0
     """The host near the partition's clients, or 0. It outranks the preferred leader (leaders.py)."""
+    reason: str = ""
+    """Why the controller began the move in progress (reasons.py)."""
 
     @property
     def voters(self) -> dict[int, int]:
@@ -103,7 +105,12 @@ class Assignment(Struct, frozen=True, gc=False):
         return next((each.replica for each in self.initial if each.node == node), 0)
 
     def reassigned(
-        self, placements: Sequence[Placement], renew: Sequence[int] = (), *, numbered: bool = False
+        self,
+        placements: Sequence[Placement],
+        renew: Sequence[int] = (),
+        *,
+        numbered: bool = False,
+        reason: str = "",
     ) -> Assignment:
         """Return an assignment with new targets, in the given order.
 
@@ -127,6 +134,7 @@ class Assignment(Struct, frozen=True, gc=False):
             next_replica=number,
             epoch=self.epoch + 1,
             settled=False,
+            reason=reason,
         )
 
     def on_request(self, placements: Sequence[Placement], replicas: int) -> Assignment:
@@ -139,7 +147,7 @@ class Assignment(Struct, frozen=True, gc=False):
         return replace(self.reassigned(self.origin.placements), requested=self.origin.requested, origin=None)
 
     def completed(self) -> Assignment:
-        return replace(self, leaving=(), settled=True, origin=None)
+        return replace(self, leaving=(), settled=True, origin=None, reason="")
 
 
 def initial_assignment(placements: Sequence[Placement], home: int = 0) -> Assignment:

@@ -51,7 +51,7 @@ class Assignments:
         replicas, preferred, held = self._replicas, self._preferred, self._held
         return [
             NodeLoad(node, rack, replicas.get(node, 0), preferred.get(node, 0), held.get(node, 0))
-            for node, rack in ((each.node_id, each.rack) for each in nodes)
+            for node, rack in [(each.node_id, each.rack) for each in nodes]
         ]
 
     def put(self, group: int, assignment: Assignment) -> None:
@@ -117,10 +117,11 @@ def _encode_for_group_0(assignment: Assignment) -> bytes:
     lists = (assignment.initial, assignment.target, assignment.leaving)
     row: list[Any] = [0, *([list(replica) for replica in each] for each in lists)]
     row += [assignment.next_replica, assignment.epoch, assignment.settled]
-    if assignment.requested or assignment.home:  # only from feature level 7 on
+    needs_level_9 = assignment.home or assignment.reason
+    if assignment.requested or needs_level_9:  # only from feature level 7 on
         row += [assignment.requested, assignment.origin]
-    if assignment.home:  # only from feature level 9 on
-        row.append(assignment.home)
+    if needs_level_9:
+        row += [assignment.home, assignment.reason]
     return cbor2.dumps(row, canonical=True)
 
 
@@ -129,9 +130,8 @@ def _decode(encoded: bytes) -> tuple[int, Assignment]:
     initial, target, leaving = (_replicas(tuple(map(tuple, each))) for each in row[:3])
     next_replica, epoch, settled = row[3:6]
     requested, stored = row[6:8] or (0, None)
-    (home,) = row[8:] or (0,)
     origin = Origin(tuple(Placement(*each) for each in stored[0]), stored[1]) if stored else None
-    return group, Assignment(initial, target, leaving, next_replica, epoch, settled, requested, origin, home)
+    return group, Assignment(initial, target, leaving, next_replica, epoch, settled, requested, origin, *row[8:])
 
 
 @lru_cache(maxsize=SHARED_MAX)

@@ -1,12 +1,14 @@
 """Rack-aware replica placement.
 
-Placement prefers nodes that are up, so that a new group can start, then distinct racks, then the lowest load.
+Placement prefers nodes that are up, so that a new group can start, then distinct racks, then the fewest
+replicas of the same topic, and then the fewest in all.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
+from hashlib import blake2b
 from operator import attrgetter
 
 from msgspec import Struct
@@ -17,8 +19,8 @@ REPLICAS_DEFAULT = 3
 """Replication factor when neither the topic nor the cluster sets one."""
 METADATA_VOTERS_MAX = 5
 """Maximum voters in the metadata group. All other nodes are learners."""
-_BY_LEADERSHIPS = attrgetter("down", "preferred", "replicas", "node")
-_BY_LOAD = attrgetter("replicas", "preferred", "node")
+_BY_LEADERSHIPS = attrgetter("down", "topic_on_node", "topic_on_host", "preferred", "replicas", "lot", "node")
+_BY_LOAD = attrgetter("is_full", "topic_on_node", "topic_on_host", "replicas", "preferred", "lot", "node")
 
 
 class NodeLoad(Struct):
@@ -34,6 +36,22 @@ class NodeLoad(Struct):
     """Number of replicas on the node, including those being removed."""
     down: bool = False
     """Whether the node is down or has never started. Such nodes are chosen last."""
+    is_full: bool = False
+    """Whether the group being placed would give the disk more than its share."""
+    topic_on_node: int = 0
+    topic_on_host: int = 0
+    """Both count the replicas of the topic being placed."""
+    lot: int = 0
+    """Breaks ties, so that a node does not share all its groups with the same two others."""
+
+
+def draw_lot(group: int, node: int) -> int:
+    """Replicas of the catalogue must agree on this, so it can never change."""
+    return int.from_bytes(blake2b(b"%d %d" % (group, node), digest_size=4).digest())
+
+
+def pick_leader(loads: Iterable[NodeLoad]) -> NodeLoad:
+    return min(loads, key=_BY_LEADERSHIPS)
 
 
 def replica_counts(replicas: int | None, nodes: int, default: int = REPLICAS_DEFAULT) -> tuple[int, int]:
@@ -66,7 +84,7 @@ def place(
     else:
         others = [each for each in loads if each is not voter]
         chosen = [voter, *pick(voters + learners - 1, others, [voter])]
-    leader = min(chosen[:voters], key=_BY_LEADERSHIPS)
+    leader = pick_leader(chosen[:voters])
     chosen.remove(leader)
     chosen.insert(0, leader)
     leader.preferred += 1

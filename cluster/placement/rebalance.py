@@ -1,4 +1,4 @@
-"""Rebalancing: move replicas off dead or draining nodes, and even out replicas and leaders.
+"""Rebalancing: move replicas off dead or draining nodes, and even out the others (balance.py).
 
 The controller plans one group at a time. Each plan updates the node loads immediately, so that consecutive plans
 do not all choose the same node. A plan that would leave a group weaker because a node is down is deferred.
@@ -9,18 +9,25 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from copy import copy
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from cluster.model.nodes import Node
 from cluster.placement.assignment import Assignment, Placement, has_majority
+from cluster.placement.balance import Balance, Gain
 from cluster.placement.placer import REPLICAS_DEFAULT, NodeLoad, metadata_voters, pick, replica_counts
+from cluster.placement.reasons import Reason
 from cluster.placement.shards import Hosts
+from cluster.placement.usage import no_survey
 
-IMBALANCE_THRESHOLD = 2
-"""Minimum difference in replica or leader count that justifies a move."""
 RACK_SAFE_VOTERS = 3
 """The fewest voters that can survive the loss of a rack."""
+
+
+class Move(NamedTuple):
+    placements: list[Placement]
+    reason: Reason
 
 
 class ClusterLoad:
@@ -49,6 +56,8 @@ class ClusterLoad:
         self.further_shards = {node.node_id: node.host for node in nodes if node.shard}
         """The host of each node that is not its host's first shard."""
         self._hosts = Hosts(nodes, self.up)
+        self.balance = Balance({node.node_id: node for node in nodes}, no_survey())
+        """The caller replaces it for each partition."""
 
     def for_partition(
         self, assignment: Assignment, first_group: int, partition: int
@@ -85,17 +94,18 @@ class ClusterLoad:
         return [self.loads[node] for node in sorted(self.eligible) if node not in existing]
 
 
-def plan_reassignment(
+def plan_move(
     assignment: Assignment, replicas: int | None, cluster: ClusterLoad, first_group: int = 0, partition: int = 0
-) -> list[Placement] | None:
+) -> Move | None:
     """Return a better placement for a group, or None to leave it. `replicas` is None for the default factor."""
     on_shards, cluster = cluster.for_partition(assignment, first_group, partition)
     _update_loads(assignment, on_shards.placements, cluster)
-    placements, is_safe = _best_placement(on_shards, replicas, cluster)
-    if not is_safe:
-        placements = list(assignment.placements)
+    move, is_safe = _best_placement(on_shards, replicas, cluster)
+    placements = move.placements if is_safe else list(assignment.placements)
     _update_loads(on_shards, placements, cluster)
-    return None if placements == list(assignment.placements) else placements
+    if placements == list(assignment.placements):
+        return None
+    return move if on_shards.target == assignment.target else Move(placements, Reason.SHARDS)
 
 
 def plan_metadata_reassignment(assignment: Assignment, cluster: ClusterLoad) -> list[Placement] | None:
@@ -126,27 +136,30 @@ def is_obsolete(assignment: Assignment, placements: Sequence[Placement], cluster
     )
 
 
-def _best_placement(
-    assignment: Assignment, replicas: int | None, cluster: ClusterLoad
-) -> tuple[list[Placement], bool]:
+def _best_placement(assignment: Assignment, replicas: int | None, cluster: ClusterLoad) -> tuple[Move, bool]:
     """Return the best placement on the nodes available now, and whether the group may move to it."""
     count = sum(cluster.replica_counts(replicas, cluster.size))
     current = assignment.nodes
     chosen = _kept(assignment, count, cluster)
-    chosen += [
-        load.node for load in pick(count - len(chosen), cluster.candidates(current), _loads(cluster, chosen))
-    ]
+    if len(chosen) < count:
+        candidates = cluster.candidates(current)
+        cluster.balance.prepare_candidates(candidates)
+        chosen += [load.node for load in pick(count - len(chosen), candidates, _loads(cluster, chosen))]
     spare = [node for node in current if not cluster.is_healthy(node) and cluster.may_keep(node)]
     chosen += sorted(spare, key=lambda node: node not in cluster.up)[: count - len(chosen)]
     if not chosen:
-        return list(assignment.placements), not cluster.absent
+        return Move(list(assignment.placements), Reason.REPAIR), not cluster.absent
+    needed = Reason.FACTOR if all(map(cluster.is_healthy, current)) else Reason.REPAIR
+    reason: Reason | None = needed
     if set(chosen) == set(current):
-        chosen = _best_swap(chosen, cluster)
-    placements = _ordered(assignment, chosen, cluster.replica_counts(replicas, len(chosen))[0], cluster)
+        chosen, reason = _best_swap(chosen, cluster)
+    voting = cluster.replica_counts(replicas, len(chosen))[0]
+    placements, leader_reason = _ordered(assignment, chosen, voting, cluster)
+    move = Move(placements, reason or leader_reason or needed)
     voters, learners = cluster.replica_counts(replicas, len(cluster.absent.union(chosen)))
     copies = min(voters + learners, len(cluster.up.intersection(current)))
     keeps_copies = len(cluster.up.intersection(chosen)) >= copies
-    return placements, keeps_copies and _keeps_votes(assignment, placements, voters, cluster)
+    return move, keeps_copies and _keeps_votes(assignment, placements, voters, cluster)
 
 
 def _best_metadata_placement(assignment: Assignment, cluster: ClusterLoad) -> tuple[list[Placement], bool]:
@@ -227,26 +240,42 @@ def _loads(cluster: ClusterLoad, nodes: Iterable[int]) -> list[NodeLoad]:
     return [cluster.loads[node] for node in nodes if node in cluster.loads]
 
 
-def _best_swap(chosen: list[int], cluster: ClusterLoad) -> list[int]:
-    """Replace at most one node, to improve rack spread or else to even out load without worsening the spread."""
+class _Swap(NamedTuple):
+    """Sorts with the best first."""
+
+    added_overlap: int
+    gain: Gain
+    recipient_leaderships: int
+    lot: int
+    recipient: int
+    donor_position: int
+
+
+def _best_swap(chosen: list[int], cluster: ClusterLoad) -> tuple[list[int], Reason | None]:
+    """Replace at most one node, to improve rack spread or else the balance without worsening the spread."""
     free = cluster.candidates(chosen)
-    best: tuple[tuple[int, int, int, int], int] | None = None  # (rank of the swap, node to replace)
-    for node in chosen:
+    swaps = []
+    for position, node in enumerate(chosen):
         if not cluster.is_healthy(node):
             continue
+        donor = cluster.loads[node]
         rack_counts = Counter(load.rack for load in _loads(cluster, (other for other in chosen if other != node)))
         for load in free:
-            overlap = _rack_overlap_delta(load, cluster.loads[node], rack_counts)
-            load_gap = cluster.loads[node].replicas - load.replicas
-            rank = overlap, -load_gap, load.preferred, load.node
-            if (overlap < 0 or (overlap == 0 and load_gap >= IMBALANCE_THRESHOLD)) and (
-                best is None or rank < best[0]
-            ):
-                best = rank, node
-    if best is None:
-        return chosen
-    (_, _, _, recipient), donor = best
-    return [recipient if node == donor else node for node in chosen]
+            overlap = _rack_overlap_delta(load, donor, rack_counts)
+            gain = None
+            if overlap < 0:
+                gain = Gain(0, load.replicas - donor.replicas, Reason.RACKS)
+            elif overlap == 0:
+                gain = cluster.balance.of_replica_move(donor, load)
+            if gain is not None:
+                lot = cluster.balance.lot(load.node)
+                swaps.append(_Swap(overlap, gain, load.preferred, lot, load.node, position))
+    if not swaps:
+        return chosen, None
+    best = min(swaps)
+    swapped = chosen.copy()
+    swapped[best.donor_position] = best.recipient
+    return swapped, best.gain.reason
 
 
 def _rack_overlap_delta(recipient: NodeLoad, donor: NodeLoad, rack_counts: Mapping[str, int]) -> int:
@@ -255,7 +284,9 @@ def _rack_overlap_delta(recipient: NodeLoad, donor: NodeLoad, rack_counts: Mappi
     return rack_counts.get(recipient.rack, 0) - here if recipient.rack else 0
 
 
-def _ordered(assignment: Assignment, chosen: Sequence[int], voters: int, cluster: ClusterLoad) -> list[Placement]:
+def _ordered(
+    assignment: Assignment, chosen: Sequence[int], voters: int, cluster: ClusterLoad
+) -> tuple[list[Placement], Reason | None]:
     """Choose the voters and the leader preference order, keeping the current ones where possible."""
     order = {node: number for number, node in enumerate(assignment.nodes)}
     voted = {each.node for each in assignment.target if each.votes}
@@ -266,21 +297,31 @@ def _ordered(assignment: Assignment, chosen: Sequence[int], voters: int, cluster
     if voters < len(chosen):
         voting = _choose_voters(voters, chosen, voted, cluster, set(chosen) - cluster.up)
         ranked.sort(key=lambda node: node not in voting)
-    first = _leader(assignment, ranked[:voters], cluster)
+    first, reason = _leader(assignment, ranked[:voters], cluster)
     ranked.remove(first)
-    return [Placement(node, number < voters) for number, node in enumerate([first, *ranked])]
+    return [Placement(node, number < voters) for number, node in enumerate([first, *ranked])], reason
 
 
-def _leader(assignment: Assignment, voters: Sequence[int], cluster: ClusterLoad) -> int:
+def _leader(assignment: Assignment, voters: Sequence[int], cluster: ClusterLoad) -> tuple[int, Reason | None]:
+    balance = cluster.balance
     candidates = [node for node in voters if cluster.is_healthy(node)] or list(voters)
-    least_loaded = min(candidates, key=lambda node: (node not in cluster.up, _preferred(cluster, node), node))
     current = assignment.preferred
-    if (
-        current in candidates
-        and _preferred(cluster, current) - _preferred(cluster, least_loaded) < IMBALANCE_THRESHOLD
-    ):
-        return current
-    return least_loaded
+    if current not in candidates:
+
+        def rank(node: int) -> tuple[int, ...]:
+            return node not in cluster.up, *balance.rank_as_leader(node), _preferred(cluster, node), node
+
+        return min(candidates, key=rank), None
+    gains = []
+    for node in candidates:
+        if node != current and node in cluster.up:
+            gain = balance.of_leader_move(cluster.loads[current], cluster.loads[node])
+            if gain is not None:
+                gains.append((gain, node))
+    if not gains:
+        return current, None
+    best, node = min(gains)
+    return node, best.reason
 
 
 def _preferred(cluster: ClusterLoad, node: int) -> int:
@@ -288,9 +329,15 @@ def _preferred(cluster: ClusterLoad, node: int) -> int:
 
 
 def _update_loads(assignment: Assignment, placements: Sequence[Placement], cluster: ClusterLoad) -> None:
-    for load in _loads(cluster, assignment.nodes):
+    before = assignment.nodes
+    after = [place.node for place in placements]
+    if before == after:
+        return
+    if cluster.balance.topic is not None:
+        cluster.balance.topic.move(before, after)
+    for load in _loads(cluster, before):
         load.replicas -= 1
-    for load in _loads(cluster, [place.node for place in placements]):
+    for load in _loads(cluster, after):
         load.replicas += 1
     for node, delta in ((assignment.preferred, -1), (placements[0].node, 1)):
         if node in cluster.loads:

@@ -33,12 +33,14 @@ class Hosts:
         self._host_of: dict[int, int] = {}
         self._staying: dict[int, list[Node]] = {}
         self._usable: dict[int, list[Node]] = {}
+        self._by_number: dict[tuple[int, int], list[Node]] = {}  # the usable ones, by host and shard
         for node in nodes:
             self._host_of[node.node_id] = node.host_id
             if node.state != "leaving":
                 self._staying.setdefault(node.host_id, []).append(node)
                 if node.node_id in up and not node.dead:
                     self._usable.setdefault(node.host_id, []).append(node)
+                    self._by_number.setdefault((node.host_id, node.shard), []).append(node)
 
     def choose(self, first_group: int, partition: int, current: Iterable[int] = ()) -> Mapping[int, int]:
         """Return the node for a partition's replica on each host, by host. `current` lists its replicas' nodes."""
@@ -70,12 +72,13 @@ class Hosts:
         ]
 
     def _choices(self, host: int, number: int, current: Collection[int]) -> list[Node]:
+        if (host, number) in self._by_number:
+            return self._by_number[host, number]
         staying = self._staying[host]
         usable = self._usable.get(host, [])
         held = [node for node in staying if node.node_id in current]
         return (
-            [node for node in usable if node.shard == number]
-            or [node for node in held if not node.dead]  # a shard that restarts keeps its replicas
+            [node for node in held if not node.dead]  # a shard that restarts keeps its replicas
             or usable
             or held
             or [node for node in staying if node.shard == number]

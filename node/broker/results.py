@@ -200,6 +200,15 @@ class ArchiveStatus(Struct, frozen=True):
     damaged_objects: int = 0
 
 
+class MovingPartition(Struct, frozen=True):
+    partition: str
+    leaves: list[int]
+    replicas: list[int]
+    """The hosts that it will have, with the preferred leader first."""
+    reason: str
+    why: str
+
+
 class ClusterStatus(Struct, frozen=True):
     """The status of every node, collected by the node that received the request (`asked_node`)."""
 
@@ -220,6 +229,9 @@ class ClusterStatus(Struct, frozen=True):
     """Why moves are deferred."""
     unhealthy: Sequence[UnhealthyPartition] = ()
     """The first of those partitions, worst first."""
+    moving: int = 0
+    moves: Sequence[MovingPartition] = ()
+    """The first of the moving partitions."""
     restoring: bool = False
     archives: list[ArchiveStatus] = []
     expiry_paused: int = 0

@@ -40,7 +40,7 @@ class CpuUse:
     def __init__(self, peers: Peers) -> None:
         self._peers = peers
         self._meter = CpuMeter(peers.environment)
-        self._percent = 0
+        self.percent = 0
         self._full_windows = 0
         peers.serve(CHANNEL, self._serve)
 
@@ -49,8 +49,8 @@ class CpuUse:
         return self._full_windows >= OVERLOADED_WINDOWS
 
     def end_window(self) -> None:
-        self._percent = self._meter.take_percent()
-        if self._percent >= OVERLOADED_PERCENT:
+        self.percent = self._meter.take_percent()
+        if self.percent >= OVERLOADED_PERCENT:
             self._full_windows += 1
         else:
             self._full_windows = 0
@@ -64,4 +64,4 @@ class CpuUse:
         return bool(percent < SPARE_PERCENT)
 
     def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
-        return resolved(([self._percent], ()))
+        return resolved(([self.percent], ()))

@@ -24,7 +24,7 @@ from cluster.model.features import LEVEL_9
 from cluster.model.nodes import Node
 from cluster.placement.leaders import LeaderGoals, choose_leader
 from node.locality.cpu import CpuUse
-from node.locality.traffic import Traffic
+from node.locality.traffic import Activity, Traffic
 from node.locality.trends import REQUESTS_MIN, WINDOWS, Trends, dominant_rack
 from plait.wire.errors import PlaitError
 from replication.peers.peers import Peers
@@ -67,16 +67,24 @@ class Homes:
         self._submit = submit
         self._cpu = CpuUse(peers)
         self._trends = Trends()
+        self._last_window: Traffic = defaultdict(int)
+
+    def activity(self) -> Activity:
+        window_s = self._window_ms() / 1_000
+        rates: dict[int, float] = defaultdict(float)
+        for (group, _), requests in self._last_window.items():
+            rates[group] += requests / window_s
+        return Activity(self._cpu.percent, dict(rates))
 
     async def run(self) -> None:
         while True:
             await self._wait_one_window()
             self._cpu.end_window()
             self._trends.next_window()
-            counts = self._traffic.copy()
+            self._last_window = self._traffic.copy()
             self._traffic.clear()
             if self._catalogue.features >= LEVEL_9 and self._catalogue.settings.leader_locality_s is not None:
-                await self._review(counts)
+                await self._review(self._last_window)
 
     async def _wait_one_window(self) -> None:
         """Polls, because the setting can change."""

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections import defaultdict
 
+from msgspec import Struct, field
+
 Traffic = defaultdict[tuple[int, int], int]
 """Requests that carry or settle messages, by Raft group and entry node.
 
@@ -11,3 +13,11 @@ It is a plain dictionary, so that counting costs a request no call.
 """
 BYTES_PER_REQUEST = 16 * 1024
 """A publish counts as one more request for each time this size."""
+
+
+class Activity(Struct, frozen=True):
+    """What a node has done in the last window."""
+
+    cpu_percent: int = 0
+    requests_per_s: dict[int, float] = field(default_factory=dict)
+    """By Raft group."""

@@ -2,11 +2,12 @@
 
 The controller writes the decisions of cluster/placement/rebalance.py to the catalogue, and each group's leader
 carries them out (node/raft_groups/reassignment.py). It has no durable state; a new catalogue leader scans all
-groups again.
+groups again. It surveys the load first (load_survey.py), or it would undo the moves that were made for load.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any
@@ -16,16 +17,23 @@ import structlog
 from cluster.catalogue.machine import METADATA_GROUP, Catalogue
 from cluster.catalogue.replica_plans import ReplicaPlans
 from cluster.model.commands import Command, Reassign, RemoveNode, SetLiveness
+from cluster.model.features import LEVEL_9
+from cluster.model.move_commands import ExplainedMove
 from cluster.model.nodes import Node
-from cluster.placement.assignment import Assignment, Placement
-from cluster.placement.rebalance import is_obsolete
+from cluster.placement.assignment import Assignment
+from cluster.placement.reasons import EXPLANATIONS
+from cluster.placement.rebalance import Move, is_obsolete
+from cluster.placement.usage import Survey, no_survey
 from replication.runtime.actor import Actor, Host
-from replication.runtime.promise import Promise
+from replication.runtime.environment import NS_PER_MS
+from replication.runtime.promise import Promise, resolved
 
 _logger = structlog.get_logger("plait.controller")
 
 SCAN_GROUPS = 200
 """Maximum Raft groups checked for rebalancing before the controller yields to other work."""
+SCAN_CHOICES = 1_200
+"""The same limit on groups times hosts, since each host is considered for each group."""
 SCAN_INTERVAL_MS = 50
 """Pause between chunks of a rebalancing scan."""
 LIVENESS_INTERVAL_MS = 500
@@ -38,6 +46,7 @@ COMMANDS_MAX = 32
 class ControllerSettings:
     dead_after_ms: int | None = None
     """Time until an unreachable node is declared dead and its replicas move. None uses the cluster setting."""
+    survey_ms: int = 30_000
 
 
 class Controller(Actor):
@@ -51,6 +60,7 @@ class Controller(Actor):
         is_up: Callable[[int], bool],
         submit: Callable[[Command], Promise[Any]],
         settings: ControllerSettings,
+        take_survey: Callable[[Survey, int], Promise[Survey]] = lambda previous, percent: resolved(previous),
     ) -> None:
         """`submit` proposes a command to the local catalogue replica."""
         super().__init__(host, "controller")
@@ -59,6 +69,11 @@ class Controller(Actor):
         self._is_up = is_up
         self._submit = submit
         self._settings = settings
+        self._take_survey = take_survey
+        self._survey = no_survey()
+        self._surveyed_ns: int | None = None
+        self._surveyed_hosts: set[tuple[int, int]] = set()
+        self._is_surveying = False
         self._leads = False
         self._in_flight = 0
         self._declaring: set[int] = set()  # nodes whose change of liveness is in flight
@@ -71,6 +86,8 @@ class Controller(Actor):
         """Restart or stop the controller when this node gains or loses the catalogue's leadership."""
         self._leads = leads
         self._unreachable.clear()
+        self._survey = no_survey()
+        self._surveyed_ns = None
         self._unscanned = None
         self.reconcile()
 
@@ -88,12 +105,16 @@ class Controller(Actor):
         self._check_nodes(now_ns)
         if len(self._catalogue.nodes()) == 1:
             self._unscanned, self._rescan = None, False
+            self._surveyed_ns = None
         elif self._in_flight == 0:
+            self._survey_if_due(now_ns)
             self._check_groups()
         if self._unscanned is not None or self._rescan or self._in_flight:
             self._schedule_in(SCAN_INTERVAL_MS)
         elif self._unreachable or self._catalogue.assignments.unsettled:
             self._schedule_in(LIVENESS_INTERVAL_MS)
+        elif self._surveyed_ns is not None:
+            self._schedule_in(self._settings.survey_ms - (now_ns - self._surveyed_ns) // NS_PER_MS)
 
     # Nodes
 
@@ -126,6 +147,52 @@ class Controller(Actor):
         override_ms = self._settings.dead_after_ms
         return override_ms if override_ms is not None else self._catalogue.settings.dead_after_s * 1_000
 
+    # Load
+
+    def _survey_if_due(self, now_ns: int) -> None:
+        percent = self._catalogue.settings.load_imbalance_percent
+        if percent is None or self._catalogue.features < LEVEL_9:
+            self._survey = no_survey()
+            self._surveyed_ns = None
+            return
+        hosts = self._hosts_wholly_up()
+        is_due = self._surveyed_ns is None or now_ns - self._surveyed_ns >= self._settings.survey_ms * NS_PER_MS
+        if is_due:
+            self._surveyed_ns = now_ns
+        has_new_host = not hosts <= self._surveyed_hosts  # its disk may be too small for an equal count
+        if (is_due or has_new_host) and not self._is_surveying:
+            self._is_surveying = True
+            self._surveyed_hosts = hosts
+            self._take_survey(self._survey, percent).then(self._on_survey)
+
+    def _hosts_wholly_up(self) -> set[tuple[int, int]]:
+        """Return each host whose shards have all started, with their number."""
+        up = [
+            node for node in self._catalogue.nodes() if node.incarnation and node.node_id not in self._unreachable
+        ]
+        shards_up = Counter([node.host_id for node in up])
+        return {(node.node_id, node.shards) for node in up if shards_up.get(node.node_id, 0) >= node.shards}
+
+    def _on_survey(self, taken: Promise[Survey]) -> None:
+        self._is_surveying = False
+        if taken.value is None or not self._leads:
+            return
+        before = self._survey
+        self._survey = taken.value
+        if before.disks.has_refused or before.cores.has_refused:
+            self._rescan = True
+        if self._survey.disks.has_overload() or self._survey.cores.has_overload():
+            self._rescan = True
+        self._schedule_in(0)
+
+    def _scan_order(self) -> list[int]:
+        """The heaviest groups come first, so that few moves end an overload."""
+        heavy: list[int] = []
+        for usage in (self._survey.cores, self._survey.disks):
+            if usage.has_overload():
+                heavy += sorted(usage.amounts, key=usage.amounts.__getitem__, reverse=True)
+        return list(dict.fromkeys(heavy + [group for group, _ in self._catalogue.assignments.items()]))
+
     # Groups
 
     def _check_groups(self) -> None:
@@ -134,7 +201,7 @@ class Controller(Actor):
             self._urgent = False
             self._rebalance(METADATA_GROUP, self._plans())
             self._redirect_stuck_moves()
-        if self._in_flight == 0:
+        if self._in_flight == 0 and not self._is_surveying:
             self._scan_groups()
 
     def _scan_groups(self) -> None:
@@ -145,9 +212,9 @@ class Controller(Actor):
             if not self._rescan:
                 return
             self._rescan = False
-            self._unscanned = iter([group for group, _ in assignments.items()])
+            self._unscanned = iter(self._scan_order())
         plans = self._plans()
-        for _ in range(SCAN_GROUPS):
+        for _ in range(min(SCAN_GROUPS, SCAN_CHOICES // plans.cluster.size)):
             if moves_left <= 0:
                 self._rescan = True
                 return
@@ -165,29 +232,34 @@ class Controller(Actor):
             if self._in_flight >= COMMANDS_MAX:
                 self._urgent = True
             elif assignment is not None:
-                places = plans.better_placement(group, assignment)
-                if places is not None and is_obsolete(assignment, places, plans.cluster):
-                    self._reassign(group, assignment, places)
+                move = plans.plan_move(group, assignment)
+                if move is not None and is_obsolete(assignment, move.placements, plans.cluster):
+                    self._reassign(group, assignment, move)
 
     def _rebalance(self, group: int, plans: ReplicaPlans) -> bool:
         assignment = self._catalogue.assignment(group)
         # A group without a majority cannot move, and would only use up the limit on moves.
         if assignment is None or not assignment.settled or not plans.cluster.has_majority(assignment.placements):
             return False
-        places = plans.better_placement(group, assignment)
-        if places is not None:
-            self._reassign(group, assignment, places)
-        return places is not None
+        move = plans.plan_move(group, assignment)
+        if move is not None:
+            self._reassign(group, assignment, move)
+        return move is not None
 
-    def _reassign(self, group: int, assignment: Assignment, places: list[Placement]) -> None:
-        nodes = [place.node for place in places]
+    def _reassign(self, group: int, assignment: Assignment, move: Move) -> None:
+        nodes = [place.node for place in move.placements]
         if assignment.requested:
             _logger.warning("a requested placement needs repair", group=group, old=assignment.nodes, new=nodes)
-        _logger.info("group is assigned anew", group=group, nodes=nodes)
-        self._propose(Reassign(group, assignment.epoch, [[node, int(votes)] for node, votes in places], [], 0))
+        _logger.info("group is assigned anew", group=group, nodes=nodes, why=EXPLANATIONS[move.reason])
+        self._survey.count_as_moved(group, assignment.nodes, nodes, self._catalogue.host_of)
+        places = [[node, int(votes)] for node, votes in move.placements]
+        if group == METADATA_GROUP or self._catalogue.features < LEVEL_9:
+            self._propose(Reassign(group, assignment.epoch, places, [], 0))
+        else:
+            self._propose(ExplainedMove(group, assignment.epoch, places, [], 0, move.reason.value))
 
     def _plans(self) -> ReplicaPlans:
-        return ReplicaPlans(self._catalogue, self._is_up)
+        return ReplicaPlans(self._catalogue, self._is_up, survey=self._survey)
 
     # Commands
 

@@ -55,7 +55,8 @@ async def declare_shards(metadata: Metadata, shard: Shard, clock: Clock) -> None
 def other_hosts(catalogue: Catalogue, own: int, nodes: Iterable[int]) -> list[int]:
     """Return the first of `nodes` on each host but that of node `own`. Shards share a clock and a disk."""
     found: dict[int, int] = {}
+    host_of = catalogue.hosts_by_node()
     for node in nodes:
-        found.setdefault(catalogue.host_of(node), node)
+        found.setdefault(host_of.get(node, node), node)
     found.pop(catalogue.host_of(own), None)
     return list(found.values())

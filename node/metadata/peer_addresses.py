@@ -49,9 +49,11 @@ class PeerAddresses:
         """Connect to new or moved nodes, disconnect from removed ones, and save the addresses."""
         own = self._identity.identity.node_id
         for node in catalogue.nodes():
-            if node.node_id != own and node.peer:
-                self._connect(node.node_id, self.announced.get(node.node_id, node.peer))
-        for node_id in [node_id for node_id in self._known if catalogue.node_was_removed(node_id)]:
+            address = self.announced.get(node.node_id, node.peer)
+            if node.node_id != own and node.peer and address != self._known.get(node.node_id):
+                self._connect(node.node_id, address)
+        unlisted = sorted(self._known.keys() - catalogue.hosts_by_node().keys())
+        for node_id in filter(catalogue.node_was_removed, unlisted):
             del self._known[node_id]
             self.announced.pop(node_id, None)
             self._peers.remove_node(node_id)

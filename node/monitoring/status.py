@@ -18,6 +18,7 @@ from cluster.model.nodes import Node
 from node.metadata.host import other_hosts
 from node.monitoring.health import HUNG_DISK, Health
 from node.monitoring.hosts import host_status
+from node.monitoring.moves import describe_moves
 from node.monitoring.partition_health import CaughtUp, Leaderships, PartitionHealth, caught_up
 from node.monitoring.totals import PartitionSum, ReplicaSum
 from node.raft_groups.outages import partition_name
@@ -111,6 +112,7 @@ class StatusService:
             "has_majority": self._health.has_majority(),
             "missing_nodes": [host for host, shards in hosts.items() if up.isdisjoint(n.node_id for n in shards)],
             **partitions,
+            **describe_moves(self._catalogue),
             "restoring": self._catalogue.is_restoring,
             "archives": self._catalogue.archives.describe(self._clock.wall_ms(), self._catalogue.is_restoring),
             "expiry_paused": self._catalogue.count_paused_expiry(),

@@ -29,6 +29,8 @@ CHANNEL = "announce"
 """Peer channel for announcements."""
 TIMEOUT_MS = 2_000
 RETRY_MS = 200
+PEERS_PER_MS = 2
+"""A node pauses between rounds in proportion to the peers that it has told, so that news share a frame."""
 LISTED_MS = 10_000
 """How long a lost node stays in the list of brokers. librdkafka 2.16 hangs in `send_offsets_to_transaction` if its
 group coordinator leaves that list before it has looked up the new one.
@@ -68,6 +70,7 @@ class Announcements(Actor):
         self._missing: dict[str, MissingListener] = {}  # by this node's listener
         self._listed_until_ns: dict[int, int] = {}  # by node that went down
         self._starting = {self.node_id: True}  # by node: whether it has yet to open its listeners
+        self._next_round_ns = 0
         peers.serve(CHANNEL, self._on_announcement)
         peers.on_node.append(self._node_changed)
 
@@ -137,12 +140,15 @@ class Announcements(Actor):
         if self._catalogue.features < LEVEL_6:
             self._schedule(TIMEOUT_MS)
             return
+        told = 0
         for node in self._peers.nodes_up():
             outbox = self._outboxes.get(node)
             if outbox is None:
                 outbox = self._outboxes[node] = _Outbox(dict.fromkeys(self._led))
             if outbox.due and not outbox.in_flight:
                 self._send(node, outbox)
+                told += 1
+        self._next_round_ns = self.host.clock.monotonic_ns() + told // PEERS_PER_MS * 1_000_000
 
     def _check_listeners(self) -> None:
         now_ms = self.host.clock.monotonic_ns() // 1_000_000
@@ -151,8 +157,8 @@ class Announcements(Actor):
                 f"{node.node_id} ({node.name})"
                 for node in self._catalogue.nodes()
                 if node.shard < node.shards
+                and listener not in self._addresses.get(node.node_id, ())
                 and self._has_started(node.node_id)
-                and not self.address(node.node_id, listener)
             ]
             if wait_ms := missing.update(names, now_ms):
                 self._schedule(wait_ms)
@@ -184,6 +190,7 @@ class Announcements(Actor):
     def _on_announcement(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
         match head:
             case [list(addresses), list(leaderships), bool(wants_everything), *rest]:
+                before = node in self._current, self._starting.get(node), self._addresses.get(node)
                 self._starting[node] = rest[:1] == [True]
                 self._addresses[node] = {name: (host, port) for name, host, port in addresses}
                 self._current.add(node)
@@ -192,7 +199,8 @@ class Announcements(Actor):
                         self._leaders.confirm(group, node, term)
                 if wants_everything:
                     self._outboxes.pop(node, None)
-                self._schedule()
+                if wants_everything or before != (True, self._starting[node], self._addresses[node]):
+                    self._schedule()
                 return resolved(([], ()))
         raise BadRequest(f"unknown announcement {head!r:.60} on channel {CHANNEL}")
 
@@ -205,6 +213,6 @@ class Announcements(Actor):
         self._schedule()
 
     def _schedule(self, wait_ms: int = 0) -> None:
-        when_ns = self.host.clock.monotonic_ns() + wait_ms * 1_000_000
+        when_ns = max(self.host.clock.monotonic_ns() + wait_ms * 1_000_000, self._next_round_ns)
         if any(self._addresses.values()) and (self.alarm_ns is None or when_ns < self.alarm_ns):
             self.host.alarm(when_ns, self, None)

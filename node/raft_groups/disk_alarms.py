@@ -52,6 +52,7 @@ class DiskAlarms:
         """The report that each peer last acknowledged."""
         self._sent_ns: dict[int, int] = {}
         """Send time of the unacknowledged report to each peer."""
+        self._known_to_all: list[str] | None = None
         peers.serve(CHANNEL, self._on_report)
         peers.on_node.append(self._node_changed)
 
@@ -75,10 +76,14 @@ class DiskAlarms:
         if self._pressure.peer_disk_pressure:
             self._forget_removed()
         report: list[str] = [self._local.level, WITHDRAWN] if peers.has_withdrawn else [self._local.level]
-        for node in peers.nodes_up():
+        if report == self._known_to_all:
+            return
+        outdated = [node for node in peers.nodes_up() if self._acknowledged.get(node) != report]
+        self._known_to_all = None if outdated else report
+        for node in outdated:
             sent_ns = self._sent_ns.get(node)
             due = sent_ns is None or now_ns - sent_ns >= REPORT_TIMEOUT_MS * NS_PER_MS
-            if due and self._acknowledged.get(node) != report:
+            if due:
                 self._report(node, now_ns, report)
 
     def _others_can_serve(self) -> bool:
@@ -107,6 +112,7 @@ class DiskAlarms:
     def _on_acknowledged(self, node: int, report: list[str], done: Promise[ReceivedResponse]) -> None:
         if done.error is None:  # otherwise `update` sends the report again
             self._acknowledged[node] = report
+            self._known_to_all = None
             self._sent_ns.pop(node, None)
 
     def _on_report(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
@@ -130,6 +136,7 @@ class DiskAlarms:
 
     def _node_changed(self, node: int, up: bool) -> None:
         """Resend this node's disk pressure to a peer that went down or came up, since it may have restarted."""
+        self._known_to_all = None
         self._acknowledged.pop(node, None)
         self._sent_ns.pop(node, None)
 

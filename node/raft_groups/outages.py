@@ -1,7 +1,8 @@
 """Tells the partitions whose nodes are down from those that only this node cannot reach.
 
-Clients should leave this node for the second kind only. While a peer is down, this node asks the others which
-nodes they reach. If one reaches them all, this node hands its leaderships over (preferred_leader.py).
+Clients should leave this node for the second kind only. While a peer is down, this node asks a few random hosts
+whether they reach it, and all hosts once one does. If a host reaches every such peer, this node hands its
+leaderships over (preferred_leader.py).
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ import structlog
 
 from cluster.catalogue.machine import METADATA_GROUP, Catalogue
 from cluster.model.features import LEVEL_7, LEVEL_8
-from replication.peers.channels import ReceivedResponse
+from replication.peers.channels import ReceivedResponse, Response
 from replication.peers.peers import Peers
 from replication.runtime.actor import Actor, Host
 from replication.runtime.environment import NS_PER_MS
@@ -23,6 +24,8 @@ from replication.runtime.promise import Promise, resolved
 _logger = structlog.get_logger("plait.node")
 
 CHANNEL = "reach"
+"""Peer channel whose request lists nodes, and whose response lists those that are up. No nodes means all."""
+HOSTS_ASKED = 4
 ASK_MS = 1_000
 """Interval and timeout of the requests."""
 AGREEING_ANSWERS = 5
@@ -43,11 +46,11 @@ class Outages(Actor):
         self.on_bridges: Callable[[], None] = lambda: None
         """Called when `bridges` changes."""
         self._bridged_ns: int | None = None  # when `bridges` last changed
-        peers.serve(CHANNEL, lambda node, head, payload: resolved((peers.nodes_up(), ())))
+        peers.serve(CHANNEL, self._serve)
         peers.on_node.append(self._node_changed)
 
     def unreachable_nodes(self) -> list[int]:
-        return [node.node_id for node in self._catalogue.nodes() if not self._peers.is_up(node.node_id)]
+        return self._peers.down_among(self._catalogue.hosts_by_node())
 
     def unavailable(self, groups: Sequence[int]) -> list[int]:
         """Return the indexes of the Raft groups in which most voters are unreachable or hung."""
@@ -86,19 +89,40 @@ class Outages(Actor):
         return bool(self.bridges) or (self._bridged_ns is not None and self._bridged_ns > time_ns)
 
     def handle(self, messages: list[Any]) -> None:
-        if not self.unreachable_nodes():
+        unreachable = self.unreachable_nodes()
+        if not unreachable:
             self._answers.clear()
             return
-        for peer in self._peers.nodes_up() if self._catalogue.features >= LEVEL_7 else ():
-            self._peers.call(peer, CHANNEL, [], timeout_ms=ASK_MS).then(partial(self._on_answer, peer))
+        for peer in self._peers_to_ask() if self._catalogue.features >= LEVEL_7 else ():
+            self._peers.call(peer, CHANNEL, unreachable, timeout_ms=ASK_MS).then(partial(self._on_answer, peer))
         self._schedule()
+
+    def _peers_to_ask(self) -> list[int]:
+        """On each host, ask the shard with this one's number, since the two have the same Raft groups."""
+        own = self._catalogue.node(self._peers.identity.node_id)
+        own_shard = own.shard if own is not None else 0
+        host_of = self._catalogue.hosts_by_node()
+        up = set(self._peers.nodes_up())
+        by_host: dict[int, int] = {}
+        for node in self._catalogue.nodes():
+            host = host_of[node.node_id]
+            if node.node_id in up and (host not in by_host or node.shard == own_shard):
+                by_host[host] = node.node_id
+        peers = sorted({*by_host.values(), *self._answers})
+        if self._answers or len(peers) <= HOSTS_ASKED:
+            return peers
+        return self._peers.environment.random.sample(peers, HOSTS_ASKED)
+
+    def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
+        up = self._peers.nodes_up()
+        return resolved((sorted(set(head).intersection(up)) if head else up, ()))
 
     def _on_answer(self, peer: int, answer: Promise[ReceivedResponse]) -> None:
         before = self._answers.pop(peer, {})
-        if answer.error is None:
-            reached = set(answer.result()[0]).intersection(self.unreachable_nodes())
+        if answer.error is None and (reached := set(answer.result()[0]).intersection(self.unreachable_nodes())):
             self._answers[peer] = {node: before.get(node, 0) + 1 for node in reached}
-        self._update_bridges()
+        if before or peer in self._answers:
+            self._update_bridges()
 
     def _update_bridges(self) -> None:
         lacking = {
@@ -107,7 +131,8 @@ class Outages(Actor):
             if self._catalogue.features >= LEVEL_8  # an older node would hand the leaderships back
         }
         wanted = set[int]().union(*lacking.values())
-        bridges = {peer for peer, nodes in lacking.items() if nodes and nodes == wanted}
+        hosts = {self._catalogue.host_of(peer) for peer, nodes in lacking.items() if nodes and nodes == wanted}
+        bridges = {shard.node_id for host in hosts for shard in self._catalogue.shards_of(host)}
         if bridges != self.bridges:
             self.bridges, self._bridged_ns = bridges, self.host.clock.monotonic_ns()
             if bridges:

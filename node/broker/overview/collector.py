@@ -6,7 +6,7 @@ Names come from the local catalogue and figures from the leaders' memory, so no 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Awaitable, Iterable
+from collections.abc import Awaitable, Iterable, Mapping
 from contextlib import suppress
 from typing import Any, Protocol, TypeVar
 
@@ -38,6 +38,8 @@ from replication.runtime.pacing import paced
 from replication.runtime.promise import Promise, resolved
 
 T = TypeVar("T")
+Offsets = dict[int, set[int]]
+"""Committed offsets, by Raft group."""
 CHANNEL = "overview"
 """Peer channel. A node of an older version refuses it, and is listed as missing."""
 PEER_TIMEOUT_MS = 2_000
@@ -148,7 +150,7 @@ class ClusterOverview(BrokerService):
 
     async def groups_reading(self, topic_id: int) -> set[str]:
         """Return the Kafka groups whose members subscribe to a topic, without the cache."""
-        found = await self._ask(self._peers.nodes_up(), "readers", topic_id, list[str])
+        found = await self._ask(self._coordinator_peers(), "readers", topic_id, list[str])
         return {name for names in found.values() for name in names}
 
     async def acked(self, name: str) -> int | None:
@@ -178,7 +180,8 @@ class ClusterOverview(BrokerService):
     async def _collect(self) -> Overview:
         """Ask for the committed offsets first, so that the partition leaders can report their ages."""
         catalogue, up = self._catalogue, self._peers.nodes_up()
-        coordinators = await self._ask(up, "groups", None, dict[int, list[GroupReport]])
+        asked = self._coordinator_peers()
+        coordinators = await self._ask(asked, "groups", None, dict[int, list[GroupReport]])
         merged = {group: found for each in coordinators.values() for group, found in each.items()}
         coordinator_topic = catalogue.topic(COORDINATOR_TOPIC)
         complete = coordinator_topic is None or all(group in merged for group in coordinator_topic.groups)
@@ -192,11 +195,12 @@ class ClusterOverview(BrokerService):
                     for number, raft_group in enumerate(topic.groups):
                         offsets[raft_group].add(group.offsets[topic.topic_id].get(number, 0))
         time_ms = self.clock.wall_ms()
-        responsive = [node for node in up if node in coordinators]
+        unresponsive = set(asked).difference(coordinators)
+        arguments = await self._offsets_by_node(offsets, [node for node in up if node not in unresponsive])
         extra_ms = sum(len(each.groups) for each in catalogue.topics()) * CACHE_NS_PER_PARTITION // 1_000_000
-        leaders = await self._ask(responsive, "partitions", offsets, dict[int, PartitionReport], extra_ms)
+        leaders = await self._ask_each(arguments, "partitions", dict[int, PartitionReport], extra_ms)
         partitions = {group: report for each in leaders.values() for group, report in each.items()}
-        silent = set(up).difference(leaders)
+        silent = unresponsive.union(arguments).difference(leaders)
         destinations, positions = [], defaultdict[str, list[GroupOffset]](list)
         traffic, purposes = {}, await self.dead_letter_queues.codes()
         reasons = defaultdict[str, dict[str, Stuck]](dict)
@@ -227,7 +231,7 @@ class ClusterOverview(BrokerService):
             time_ms,
             destinations,
             [_group(each, positions[each.name], reasons[each.name]) for each in groups],
-            [node.node_id for node in catalogue.nodes() if node.node_id not in leaders],
+            sorted(catalogue.hosts_by_node().keys() - ({self._node_id, *up} - silent)),
             complete,
             traffic,
         )
@@ -238,13 +242,42 @@ class ClusterOverview(BrokerService):
             return "no_quorum"
         return "" if silent.intersection(self._leaders.replicas(group)) else "no_leader"
 
-    async def _ask(
-        self, peers: Iterable[int], request: str, argument: Any, result: type[T], extra_ms: int = 0
-    ) -> dict[int, T]:
+    def _holders(self, group: int) -> list[int]:
+        """Return the nodes that may lead a Raft group."""
+        assignment = self._catalogue.assignment(group)
+        return [each.node for each in (*assignment.target, *assignment.leaving)] if assignment else []
+
+    def _coordinator_peers(self) -> list[int]:
+        topic = self._catalogue.topic(COORDINATOR_TOPIC)
+        holders = {node for group in (topic.groups if topic else ()) for node in self._holders(group)}
+        return [node for node in self._peers.nodes_up() if node in holders]
+
+    async def _offsets_by_node(self, offsets: Offsets, peers: list[int]) -> dict[int, Offsets]:
+        """Give this node, and each peer that has a partition, the offsets in its own."""
+        replicas_on = self._catalogue.assignments.replicas_on
+        holders = [node for node in peers if replicas_on(node) > 1]  # every node has the catalogue
+        found: dict[int, Offsets] = {node: {} for node in (self._node_id, *holders)}
+        async for group, wanted in paced(self.clock, offsets.items()):
+            for node in self._holders(group):
+                if node in found:
+                    found[node][group] = wanted
+        return found
+
+    async def _ask(self, peers: Iterable[int], request: str, argument: Any, result: type[T]) -> dict[int, T]:
         """Return the response of this node and of each of `peers` that gives one."""
-        payload, timeout_ms = [msgpack.encode(argument)], PEER_TIMEOUT_MS + extra_ms
-        calls = {node: self._peers.call(node, CHANNEL, [request], payload, timeout_ms) for node in peers}
-        responses = {self._node_id: await self._handle(request, argument)}
+        return await self._ask_each(dict.fromkeys((self._node_id, *peers), argument), request, result)
+
+    async def _ask_each(
+        self, arguments: Mapping[int, Any], request: str, result: type[T], extra_ms: int = 0
+    ) -> dict[int, T]:
+        calls = {
+            node: self._peers.call(
+                node, CHANNEL, [request], [msgpack.encode(argument)], PEER_TIMEOUT_MS + extra_ms
+            )
+            for node, argument in arguments.items()
+            if node != self._node_id
+        }
+        responses = {self._node_id: await self._handle(request, arguments[self._node_id])}
         for node, call in calls.items():
             try:
                 responses[node] = msgpack.decode((await call.wait())[1], type=result)

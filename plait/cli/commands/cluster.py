@@ -23,6 +23,7 @@ COLUMNS = (
 )
 LAGGING_COLUMNS = ("partition", "leader", "lagging_on", "lag_entries", "state")
 UNHEALTHY_COLUMNS = ("partition", "problem", "replicas", "in_sync", "wanted")
+MOVE_COLUMNS = ("partition", "leaves", "replicas", "why")
 NONE = "none"
 SETTING_COLUMNS = ("name", "value", "default", "unit", "description")
 
@@ -48,6 +49,7 @@ async def status(client: Client, *, options: Options = DEFAULT_OPTIONS) -> None:
         print()
         print_table(lagging, LAGGING_COLUMNS)
     _print_unhealthy(found)
+    _print_moves(found)
     _print_missing(found)
     _print_archives(found)
     if found.get("restoring") and not found["archives"]:
@@ -124,6 +126,16 @@ def _print_unhealthy(status: Mapping[str, Any]) -> None:
     print_table(rows, UNHEALTHY_COLUMNS, f"partitions: {totals}; {len(rows)} listed")
     if status["deferral"]:
         print_line(f"deferred moves: {status['deferred_moves']:,}, while {status['deferral']}")
+
+
+def _print_moves(status: Mapping[str, Any]) -> None:
+    rows = []
+    for move in status.get("moves", ()):
+        nodes = {name: ",".join(map(str, move[name])) or None for name in ("leaves", "replicas")}
+        rows.append(move | nodes)
+    if rows:
+        print()
+        print_table(rows, MOVE_COLUMNS, f"moving partitions: {status['moving']:,}; {len(rows)} listed")
 
 
 def _print_missing(status: Mapping[str, Any]) -> None:

@@ -98,10 +98,7 @@ MUTANTS = (
         (
             edit(
                 rebalance._leader,
-                (
-                    "_preferred(cluster, current) - _preferred(cluster, least_loaded) < IMBALANCE_THRESHOLD",
-                    "True",
-                ),
+                ("if not gains:", "if True:"),
             ),
         ),
         Layer.FLEETS,

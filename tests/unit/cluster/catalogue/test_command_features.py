@@ -35,7 +35,13 @@ def test_subscription_settings_need_their_declared_level() -> None:
 def test_setting_and_resetting_a_cluster_setting_need_its_level() -> None:
     for name in NAMES:
         level = 7 if name.startswith(("max_transaction_timeout_ms", "share_lease_ms", "kafka_")) else 3
-        if name in ("silence_ms", "slow_host_ms", "leader_locality_s", "background_delay_ms"):
+        if name in (
+            "silence_ms",
+            "slow_host_ms",
+            "leader_locality_s",
+            "background_delay_ms",
+            "load_imbalance_percent",
+        ):
             level = 9
         for command in (ChangeClusterSettings({name: 1}, [], 0), ChangeClusterSettings({}, [name], 0)):
             assert feature_to_propose(command) == feature_to_apply(command) == level, name

@@ -12,18 +12,23 @@ from cluster.catalogue.machine import initial_voters
 from cluster.model.nodes import Node
 from cluster.placement.assignment import Assignment, Placement, initial_assignment, initial_metadata_assignment
 from cluster.placement.assignment_table import Assignments
+from cluster.placement.balance import COUNT_GAP
 from cluster.placement.placer import place, replica_counts
 from cluster.placement.rebalance import (
-    IMBALANCE_THRESHOLD,
     ClusterLoad,
     is_deferred,
     plan_metadata_reassignment,
-    plan_reassignment,
+    plan_move,
 )
 
 
 def node(number: int, state: str = "active", *, dead: bool = False, rack: str = "") -> Node:
     return Node(number, f"node-{number}", 1, 0, rack=rack, state=state, dead=dead)  # type: ignore[arg-type]
+
+
+def plan_reassignment(assignment, replicas, cluster):
+    move = plan_move(assignment, replicas, cluster)
+    return move and move.placements
 
 
 class World:
@@ -103,8 +108,7 @@ def test_a_new_node_gets_its_share_of_replicas_and_of_leaders():
     assert world.loads() == {1: 9, 2: 9, 3: 9, 4: 9}
     led = [world.get(group).preferred for group in world.wanted]
     assert (
-        max(led.count(each) for each in (1, 2, 3, 4)) - min(led.count(each) for each in (1, 2, 3, 4))
-        <= IMBALANCE_THRESHOLD
+        max(led.count(each) for each in (1, 2, 3, 4)) - min(led.count(each) for each in (1, 2, 3, 4)) <= COUNT_GAP
     )
     assert world.moves <= 15
 
@@ -272,9 +276,7 @@ def exchanges(world: World, assignment: Assignment, whole: set[int]) -> Iterator
         others = [racks[each] for each in assignment.nodes if each != giver and racks[each]]
         for taker in whole - set(assignment.nodes):
             there, here = others.count(racks[taker]), others.count(racks[giver])
-            if (racks[taker] and there < here) or (
-                there <= here and loads[giver] - loads[taker] >= IMBALANCE_THRESHOLD
-            ):
+            if (racks[taker] and there < here) or (there <= here and loads[giver] - loads[taker] >= COUNT_GAP):
                 yield giver, taker
 
 

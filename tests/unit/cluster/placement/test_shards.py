@@ -10,87 +10,12 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from cluster.catalogue.machine import METADATA_GROUP, Catalogue
-from cluster.catalogue.replica_plans import ReplicaPlans
 from cluster.model import commands
-from cluster.model.features import FEATURES
 from cluster.model.nodes import NODES_MAX
 from cluster.placement.shards import shard_number
 from plait.wire.errors import AlreadyExists, BadRequest, NotFound
 from replication.raft.membership import MEMBERS_MAX
-
-
-class World:
-    """A catalogue and its controller. Moves complete at once."""
-
-    def __init__(self, *shards):
-        self.catalogue, self.down, self._disks = Catalogue(), set(), 100
-        hosts = range(1, len(shards) + 1)
-        self.apply(commands.Bootstrap("cluster", 0, dict.fromkeys(hosts, 1), 2))
-        for host in hosts:
-            self.register(host)
-        self.apply(commands.ActivateFeatures(FEATURES, 0))
-        for host, count in zip(hosts, shards, strict=True):
-            self.set_shards(host, count)
-
-    def apply(self, command):
-        result = self.catalogue.apply_command(self.catalogue.applied_index + 1, commands.encode_command(command))
-        if result.error is not None:
-            raise result.error
-        return result.value
-
-    def register(self, node):
-        self.apply(commands.RegisterNode(node, "n", 0, features=FEATURES))
-
-    def add_shard(self, host, number):
-        self._disks += 1
-        node = self.apply(commands.AddShard(self._disks, "n", "a:1", "", "", FEATURES, 0, host, number))
-        self.register(node.node_id)
-        return node.node_id
-
-    def set_shards(self, host, count):
-        self.apply(commands.SetShards(host, count, 0))
-        for number in set(range(count)) - {node.shard for node in self.catalogue.shards_of(host)}:
-            self.add_shard(host, number)
-
-    def nodes_of(self, host):
-        return [node.node_id for node in self.catalogue.shards_of(host)]
-
-    def create(self, partitions=1, **options):
-        name, options = f"q{self.catalogue.version}", {"partitions": partitions, **options}
-        topic = self.apply(commands.CreateTopic("queue", name, options, 0, sorted(self.down)))
-        self.check()
-        return topic.groups
-
-    def settle(self):
-        """Return the number of moves until nothing is better."""
-        catalogue, moves = self.catalogue, 0
-        for _ in range(40):
-            before, plans = catalogue.version, ReplicaPlans(catalogue, lambda node: node not in self.down)
-            for group, assignment in list(catalogue.assignments.items()):
-                can_move = plans.cluster.has_majority(assignment.placements)
-                if can_move and (places := plans.better_placement(group, assignment)):
-                    self.apply(commands.Reassign(group, assignment.epoch, [[n, int(v)] for n, v in places], [], 0))
-                    moves += 1
-                self.apply(commands.CompleteReassignment(group, catalogue.assignment(group).epoch, 0))
-            for node in filter(catalogue.is_removable, catalogue.nodes()):
-                self.apply(commands.RemoveNode(node.node_id, 0))
-            self.check()
-            if catalogue.version == before:
-                return moves
-        raise AssertionError("it never comes to rest")
-
-    def check(self):
-        for group, assignment in self.catalogue.assignments.items():
-            nodes = list(assignment.voters.values()) if group == METADATA_GROUP else assignment.nodes
-            assert len(set(map(self.catalogue.host_of, nodes))) == len(nodes), (group, assignment)
-
-    def places(self, group):
-        """Return the (host, shard) of each replica."""
-        nodes = map(self.catalogue.node, self.catalogue.assignment(group).nodes)
-        return sorted((node.host_id, node.shard) for node in nodes)
-
-    def leaders(self, groups):
-        return Counter(self.catalogue.assignment(group).preferred for group in groups)
+from tests.unit.cluster.placement.world import World
 
 
 @pytest.mark.parametrize("shards", [2, 3, 4, 8, 16])

@@ -110,10 +110,10 @@ async def settle(it: Cluster) -> None:
 
 async def test_rebalancing_checks_each_group_a_few_times(autojump_clock: MockClock, monkeypatch: Any) -> None:
     checked: Counter[int] = Counter()
-    plan = ReplicaPlans.better_placement
+    plan = ReplicaPlans.plan_move
     monkeypatch.setattr(
         ReplicaPlans,
-        "better_placement",
+        "plan_move",
         lambda it, group, *rest: checked.update([group]) or plan(it, group, *rest),
     )
     async with cluster() as it:

@@ -1,0 +1,122 @@
+"""Judges whether moving one replica, or one leadership, would balance the cluster.
+
+The goals are in order. A move must serve one, and harm none that comes before it:
+
+1. Load: no disk is much fuller than the others, and no core much busier (usage.py).
+2. The partition's topic is spread evenly over the nodes.
+3. It is spread evenly over the hosts that have equally many shards.
+4. The nodes have equally many replicas and leaderships.
+
+Each move therefore improves the cluster in this order, so moves come to an end.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import NamedTuple
+
+from msgspec import Struct
+
+from cluster.model.nodes import Node
+from cluster.placement.assignment import Assignment
+from cluster.placement.placer import NodeLoad, draw_lot
+from cluster.placement.reasons import Reason
+from cluster.placement.spread import TopicCounts
+from cluster.placement.usage import Survey
+
+COUNT_GAP = 2
+"""Minimum difference between two counts that justifies a move."""
+TOPIC_REPLICAS_GAP = 3
+"""The same for one topic's replicas, which can differ by two when they are first placed."""
+COUNT_GAP_PERCENT = 5
+"""Added to COUNT_GAP, as a share of the count. Spreading each topic leaves the totals a little uneven."""
+
+
+class Gain(NamedTuple):
+    """Sorts with the best first."""
+
+    goal: int
+    negated_gap: float
+    reason: Reason
+
+
+class TopicSpread:
+    def __init__(self, host_of: Mapping[int, int], assignments: Sequence[Assignment]) -> None:
+        self.replicas = TopicCounts(host_of, [each.node for one in assignments for each in one.target])
+        self.leaders = TopicCounts(host_of, [one.target[0].node for one in assignments])
+
+    def move(self, before: Sequence[int], after: Sequence[int]) -> None:
+        """Both list a partition's nodes, with the preferred leader first."""
+        for nodes, count in ((before, -1), (after, 1)):
+            self.leaders.add(nodes[0], count)
+            for node in nodes:
+                self.replicas.add(node, count)
+
+
+class Balance(Struct, frozen=True):
+    """The goals for one partition."""
+
+    nodes: Mapping[int, Node]
+    survey: Survey
+    group: int = 0
+    topic: TopicSpread | None = None
+
+    def of_replica_move(self, donor: NodeLoad, recipient: NodeLoad) -> Gain | None:
+        disks = self.survey.disks
+        hosts = self.nodes[donor.node].host_id, self.nodes[recipient.node].host_id
+        if disks.relieves(self.group, *hosts):
+            return Gain(1, disks.level(hosts[1]) - disks.level(hosts[0]), Reason.DISK)
+        gain = self._of_totals(donor.replicas, recipient.replicas)
+        if self.topic is not None:
+            gain = self._with_topic(gain, self.topic.replicas, donor.node, recipient.node, TOPIC_REPLICAS_GAP)
+        return gain if gain is not None and disks.allows(self.group, *hosts) else None
+
+    def of_leader_move(self, donor: NodeLoad, recipient: NodeLoad) -> Gain | None:
+        cores = self.survey.cores
+        if cores.relieves(self.group, donor.node, recipient.node):
+            return Gain(1, cores.level(recipient.node) - cores.level(donor.node), Reason.TRAFFIC)
+        gain = self._of_totals(donor.preferred, recipient.preferred)
+        if self.topic is not None:
+            gain = self._with_topic(gain, self.topic.leaders, donor.node, recipient.node, COUNT_GAP)
+        return gain if gain is not None and cores.allows(self.group, donor.node, recipient.node) else None
+
+    def rank_as_leader(self, node: int) -> tuple[bool, int]:
+        """For a partition that has lost its preferred leader."""
+        topic_leaders = self.topic.leaders.on_node(node) if self.topic is not None else 0
+        return not self.survey.cores.has_room(self.group, node), topic_leaders
+
+    def prepare_candidates(self, loads: Iterable[NodeLoad]) -> None:
+        """Fill in what `pick` needs to choose a node for a missing replica."""
+        for load in loads:
+            load.is_full = not self.survey.disks.has_room(self.group, self.nodes[load.node].host_id)
+            load.lot = self.lot(load.node)
+            if self.topic is not None:
+                self.topic.replicas.copy_to([load])
+
+    def lot(self, node: int) -> int:
+        return draw_lot(self.group, node) if self.topic is not None else 0
+
+    def _of_totals(self, on_donor: int, on_recipient: int) -> Gain | None:
+        gap = COUNT_GAP
+        if self.topic is not None:
+            gap += on_donor * COUNT_GAP_PERCENT // 100
+        return _of_counts(4, on_donor, on_recipient, gap, Reason.COUNTS)
+
+    def _with_topic(
+        self, otherwise: Gain | None, counts: TopicCounts, donor: int, recipient: int, gap: int
+    ) -> Gain | None:
+        compared = [(2, counts.on_node(donor), counts.on_node(recipient))]
+        if self.nodes[donor].shards == self.nodes[recipient].shards > 1:
+            compared.append((3, counts.on_host(donor), counts.on_host(recipient)))
+        for goal, on_donor, on_recipient in compared:
+            if on_donor <= on_recipient:
+                return None
+            if gain := _of_counts(goal, on_donor, on_recipient, gap, Reason.TOPIC):
+                return gain
+        return otherwise
+
+
+def _of_counts(goal: int, on_donor: int, on_recipient: int, gap: int, reason: Reason) -> Gain | None:
+    if on_donor - on_recipient < gap:
+        return None
+    return Gain(goal, on_recipient - on_donor, reason)

@@ -1,0 +1,87 @@
+"""Spreads each topic over the hosts and their shards, whatever else they hold."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
+
+from cluster.placement.assignment import Assignment, Placement
+from cluster.placement.placer import NodeLoad, draw_lot, pick, pick_leader
+from replication.machine.interface import Steps
+
+
+class TopicCounts:
+    """How many replicas of one topic, or how many of its leaders, each node and each host has."""
+
+    def __init__(self, host_of: Mapping[int, int], nodes: Iterable[int]) -> None:
+        self._host_of = host_of
+        self._on_node = Counter(nodes)
+        self._on_host: Counter[int] = Counter()
+        for node, count in self._on_node.items():
+            self._on_host[host_of.get(node, node)] += count
+
+    def on_node(self, node: int) -> int:
+        return self._on_node.get(node, 0)
+
+    def on_host(self, node: int) -> int:
+        """Return the count on the host of a node."""
+        return self._on_host.get(self._host_of.get(node, node), 0)
+
+    def add(self, node: int, count: int = 1) -> None:
+        self._on_node[node] += count
+        self._on_host[self._host_of.get(node, node)] += count
+
+    def copy_to(self, loads: Iterable[NodeLoad]) -> None:
+        for load in loads:
+            load.topic_on_node = self.on_node(load.node)
+            load.topic_on_host = self.on_host(load.node)
+
+
+def spread_topic(
+    candidates: Mapping[int, tuple[int, ...]],
+    loads: Mapping[int, NodeLoad],
+    host_of: Mapping[int, int],
+    existing: Sequence[Assignment],
+    voters: int,
+    learners: int,
+) -> Steps[dict[int, list[Placement]]]:
+    """Place a topic's new Raft groups, given each one's candidate on each host.
+
+    All leaders are placed first, so that they are exactly even. The groups that have the same candidates are
+    placed in a row, which keeps both the shards and the hosts even.
+    """
+    by_candidates: dict[tuple[int, ...], list[int]] = {}
+    for group, nodes in candidates.items():
+        by_candidates.setdefault(nodes, []).append(group)
+    counts = TopicCounts(host_of, [each.preferred for each in existing])
+    placed: dict[int, list[Placement]] = {group: [] for group in candidates}
+
+    def add_replica(group: int, load: NodeLoad) -> None:
+        placed[group].append(Placement(load.node, votes=len(placed[group]) < voters))
+        load.replicas += 1
+        counts.add(load.node)
+        counts.copy_to([load])
+        if len(candidates[group]) > voters + learners:
+            load.lot = draw_lot(group, load.node)
+
+    for nodes, groups in by_candidates.items():
+        choices = [loads[node] for node in nodes]
+        counts.copy_to(choices)
+        for group in groups:
+            leader = pick_leader(choices)
+            leader.preferred += 1
+            add_replica(group, leader)
+            yield
+    for assignment in existing:
+        for follower in assignment.nodes[1:]:
+            counts.add(follower)
+    for nodes, groups in by_candidates.items():
+        choices = [loads[node] for node in nodes]
+        counts.copy_to(choices)
+        for group in sorted(groups, key=lambda group: draw_lot(group, 0)):  # not in step with the leaders
+            leader = loads[placed[group][0].node]
+            others = [each for each in choices if each is not leader]
+            for load in pick(voters + learners - 1, others, [leader]):
+                add_replica(group, load)
+            yield
+    return placed

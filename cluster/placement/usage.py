@@ -1,0 +1,110 @@
+"""How full each host's disk is and how busy each node's core, and which moves would even them out.
+
+A place is *overloaded* once it has been more than a margin above the mean for several surveys in a row. It then
+gives up partitions until it is within half that margin, its *limit*. Two rules keep partitions from moving back
+and forth:
+
+- A move for load leaves its recipient clearly below where the donor was.
+- A move for any other balance takes no recipient noticeably above the mean, unless the donor stays higher still.
+
+So no move raises the sum of the squared excesses over the limit, and each move for load lowers it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping
+
+from msgspec import Struct
+
+SURVEYS_IN_A_ROW = 3
+
+
+class Margin(Struct, frozen=True):
+    percent: int
+    """Of the mean level."""
+    least: float
+    most: float
+
+
+class Usage:
+    """One resource. A place is a host or a node, and its level is what it uses, divided by its capacity."""
+
+    def __init__(
+        self,
+        amounts: Mapping[int, float],
+        used: Mapping[int, float],
+        capacities: Mapping[int, float],
+        margin: Margin,
+    ) -> None:
+        """`amounts` is what each Raft group takes along when it moves. The others are by place."""
+        self.amounts = amounts
+        self.has_refused = False
+        """Whether `allows` has prevented a move, which may become possible later."""
+        self._capacities = capacities
+        self._used = {place: used.get(place, 0) for place in capacities}
+        self._mean = sum(self._used.values()) / max(1, sum(capacities.values()))
+        self._margin = min(max(self._mean * margin.percent / 100, margin.least), margin.most)
+        self._limit = self._mean + self._margin / 2
+        self._about_mean = self._mean + margin.least / 2
+        self._surveys_above: dict[int, int] = {}
+
+    def count_survey(self, previous: Usage | None, places: Collection[int]) -> None:
+        """Only these `places` can be overloaded."""
+        before = previous._surveys_above if previous is not None else {}
+        for place in places:
+            surveys = before.get(place, 0)
+            threshold = self._limit if surveys >= SURVEYS_IN_A_ROW else self._mean + self._margin
+            if self.level(place) > threshold:
+                self._surveys_above[place] = surveys + 1
+
+    def level(self, place: int, added: float = 0) -> float:
+        """A place that has not reported counts as average."""
+        if place not in self._capacities:
+            return self._mean
+        return (self._used[place] + added) / self._capacities[place]
+
+    def is_overloaded(self, place: int) -> bool:
+        return self._surveys_above.get(place, 0) >= SURVEYS_IN_A_ROW and self.level(place) > self._limit
+
+    def has_overload(self) -> bool:
+        return any(map(self.is_overloaded, self._surveys_above))
+
+    def has_room(self, group: int, place: int) -> bool:
+        return self.level(place, self.amounts.get(group, 0)) <= self._about_mean
+
+    def relieves(self, group: int, donor: int, recipient: int) -> bool:
+        if group not in self.amounts or recipient not in self._capacities or not self.is_overloaded(donor):
+            return False
+        return self.level(recipient, self.amounts[group]) <= self.level(donor) - self._margin / 2
+
+    def allows(self, group: int, donor: int, recipient: int) -> bool:
+        if group not in self.amounts or self.has_room(group, recipient):
+            return True
+        if self.level(recipient, self.amounts[group]) <= self.level(donor, -self.amounts[group]):
+            return True
+        self.has_refused = True
+        return False
+
+    def move(self, group: int, before: Collection[int], after: Collection[int]) -> None:
+        for place in self._used.keys() & before:
+            self._used[place] -= self.amounts.get(group, 0)
+        for place in self._used.keys() & after:
+            self._used[place] += self.amounts.get(group, 0)
+
+
+class Survey(Struct, frozen=True):
+    disks: Usage
+    """Stored bytes, by host."""
+    cores: Usage
+    """Requests per second to leaders, by node."""
+
+    def count_as_moved(
+        self, group: int, before: list[int], after: list[int], host_of: Callable[[int], int]
+    ) -> None:
+        """Both lists have the group's nodes, with the preferred leader first."""
+        self.disks.move(group, set(map(host_of, before)), set(map(host_of, after)))
+        self.cores.move(group, before[:1], after[:1])
+
+
+def no_survey() -> Survey:
+    return Survey(Usage({}, {}, {}, Margin(0, 0, 0)), Usage({}, {}, {}, Margin(0, 0, 0)))

@@ -1,0 +1,139 @@
+"""Collects the size and the traffic of each partition for the controller.
+
+The controller asks each host's first shard, which asks the others. Nothing is stored or replicated.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from typing import Any
+
+from msgspec import Struct, msgpack
+
+from cluster.catalogue.machine import METADATA_GROUP, Catalogue
+from cluster.placement.leaders import choose_leader
+from cluster.placement.usage import Margin, Survey, Usage
+from node.locality.traffic import Activity
+from node.raft_groups.registry import split_log_id
+from plait.wire.errors import PlaitError
+from replication.peers.channels import Response
+from replication.peers.peers import Peers
+from replication.runtime.pacing import paced
+from replication.runtime.promise import Promise, spawn
+from replication.storage.store import Store
+
+CHANNEL = "load"
+"""Peer channel whose request is [whether to include the host's other shards]. Needs feature level 9."""
+SHARD_TIMEOUT_MS = 1_000
+HOST_TIMEOUT_MS = 2_000
+NEGLIGIBLE_BYTES = 16 * 1024
+DISK_MARGIN = 0.03, 0.10
+"""The least and the most, as a fraction of the space that the host has for its logs."""
+TRAFFIC_MARGIN = 10.0, math.inf
+"""In requests per second."""
+BUSY_PERCENT = 50
+"""A node that uses less of its core keeps its leaderships, however idle the others are."""
+
+
+class NodeReport(Struct, frozen=True):
+    free_bytes: int
+    stored_bytes: dict[int, int]
+    """By Raft group."""
+    activity: Activity
+
+
+Reports = dict[int, NodeReport]
+
+
+class LoadSurvey:
+    def __init__(self, peers: Peers, catalogue: Catalogue, store: Store) -> None:
+        self.activity: Callable[[], Activity] = Activity
+        """Set once this node serves partitions."""
+        self._peers = peers
+        self._node_id = peers.identity.node_id
+        self._clock = peers.environment.clock
+        self._catalogue = catalogue
+        self._store = store
+        peers.serve(CHANNEL, self._serve)
+
+    def take(self, previous: Survey, percent: int) -> Promise[Survey]:
+        return spawn(self._peers.environment.tasks, "load survey", self._take(previous, percent))
+
+    async def _take(self, previous: Survey, percent: int) -> Survey:
+        hosts = [each.node_id for each in self._catalogue.hosts()]
+        reports = await self._ask(hosts, whole_host=True)
+        reports |= await self._report(whole_host=True)
+        active = {each.node_id for each in self._catalogue.nodes() if each.state == "active"} & reports.keys()
+        disks = await self._disks(reports, active, Margin(percent, *DISK_MARGIN))
+        cores = await self._cores(reports, active, Margin(percent, *TRAFFIC_MARGIN))
+        disks.count_survey(previous.disks, hosts)
+        busy = [node for node in active if reports[node].activity.cpu_percent >= BUSY_PERCENT]
+        cores.count_survey(previous.cores, busy)
+        return Survey(disks, cores)
+
+    async def _disks(self, reports: Reports, active: set[int], margin: Margin) -> Usage:
+        """A replica counts where it is assigned, so that a move in progress does not cause another."""
+        sizes: dict[int, int] = {}
+        async for report in paced(self._clock, reports.values()):
+            async for group, size_bytes in paced(self._clock, report.stored_bytes.items()):
+                sizes[group] = max(size_bytes, sizes.get(group, 0))
+        used: dict[int, int] = defaultdict(int)
+        async for group, size_bytes in paced(self._clock, sizes.items()):
+            if assignment := self._catalogue.assignment(group):
+                for node in assignment.nodes:
+                    used[self._catalogue.host_of(node)] += size_bytes
+        return Usage(sizes, used, self._capacities(reports, active), margin)
+
+    def _capacities(self, reports: Reports, active: set[int]) -> dict[int, int]:
+        """A host's capacity is its free space plus its logs, so other files on the disk make it smaller."""
+        capacities = {}
+        for host in self._catalogue.hosts():
+            shards = [each.node_id for each in self._catalogue.shards_of(host.node_id)]
+            if active.issuperset(shards):
+                stored_bytes = sum(sum(reports[node].stored_bytes.values()) for node in shards)
+                capacities[host.node_id] = max(1, stored_bytes + reports[host.node_id].free_bytes)
+        return capacities
+
+    async def _cores(self, reports: Mapping[int, NodeReport], active: set[int], margin: Margin) -> Usage:
+        movable: dict[int, float] = {}
+        used: dict[int, float] = defaultdict(float)
+        async for report in paced(self._clock, reports.values()):
+            async for group, rate in paced(self._clock, report.activity.requests_per_s.items()):
+                goals = self._catalogue.leader_goals(group)
+                if goals is None:
+                    continue
+                used[choose_leader(goals, lambda node: True)] += rate
+                if goals.home is None and goals.pinned_rack is None:  # those outrank the preferred leader
+                    movable[group] = movable.get(group, 0) + rate
+        return Usage(movable, used, dict.fromkeys(active, 1), margin)
+
+    async def _ask(self, nodes: Iterable[int], whole_host: bool) -> Reports:
+        timeout_ms = HOST_TIMEOUT_MS if whole_host else SHARD_TIMEOUT_MS
+        others = [node for node in nodes if node != self._node_id]
+        reports: Reports = {}
+        for call in [self._peers.call(node, CHANNEL, [whole_host], timeout_ms=timeout_ms) for node in others]:
+            with suppress(PlaitError):
+                _, payload = await call.wait()
+                reports |= msgpack.decode(payload, type=Reports)
+        return reports
+
+    async def _report(self, whole_host: bool) -> Reports:
+        shards = self._catalogue.shards_of(self._node_id) if whole_host else []
+        reports = await self._ask([each.node_id for each in shards], whole_host=False)
+        stored_bytes = {}
+        async for log_id in paced(self._clock, list(self._store.groups())):
+            group, _ = split_log_id(log_id)
+            if group != METADATA_GROUP and self._store.has(log_id):
+                log = self._store.log(log_id)
+                size_bytes = log.tail.size_bytes + sum(part.stored_bytes for part in log.parts)
+                if size_bytes > NEGLIGIBLE_BYTES:
+                    stored_bytes[group] = size_bytes
+        free_bytes = self._store.metrics(self._clock.monotonic_ns()).free_bytes
+        return reports | {self._node_id: NodeReport(free_bytes, stored_bytes, self.activity())}
+
+    def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
+        reports = spawn(self._peers.environment.tasks, "load report", self._report(whole_host=head == [True]))
+        return reports.map(lambda found: ([], [msgpack.encode(found)]))
