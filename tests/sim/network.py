@@ -230,7 +230,8 @@ class SimStream(Stream):
 
     async def receive_each(self, on_data: Callable[[bytes], bool]) -> bool:
         """See environment.Stream."""
-        while data := await self.receive_some(WINDOW_BYTES):
+        receive = self._take_next if self._in.internet.reads_at_once else self.receive_some
+        while data := await receive(WINDOW_BYTES):
             with self.turn:
                 if not on_data(data):
                     return True
@@ -262,11 +263,14 @@ class SimStream(Stream):
             raise ValueError("max_bytes must be at least 1")
         await trio.lowlevel.checkpoint()
         with _one_at_a_time(self._receiving):
-            while True:
-                self._check(self._in)
-                if self._in.wait_s() <= 0:
-                    return self._in.take(max_bytes or 65_536)
-                await self._in.wait_for_arrival()
+            return await self._take_next(max_bytes or 65_536)
+
+    async def _take_next(self, max_bytes: int) -> bytes:
+        while True:
+            self._check(self._in)
+            if self._in.wait_s() <= 0:
+                return self._in.take(max_bytes)
+            await self._in.wait_for_arrival()
 
     async def aclose(self) -> None:
         """See trio.abc.AsyncResource."""
@@ -359,6 +363,8 @@ class Internet:
         """Seconds added to every piece that a host sends or receives."""
         self.whole_share = 0.0
         """Chance that a read gives all that has arrived instead of some of the first piece."""
+        self.reads_at_once = False
+        """Whether `receive_each` lets no other task run before it reads. That tries fewer orders."""
         self.weather: Weather | None = None
         self.listeners: dict[tuple[str, int], SimListener] = {}
         self._cut: dict[tuple[str, str], None] = {}

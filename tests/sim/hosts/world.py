@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from contextlib import suppress
 from contextvars import copy_context
+from dataclasses import replace
 from itertools import count
 from random import Random
 
@@ -40,6 +41,9 @@ class SimShard:
         self.node = None
         self.node_id = 0
         self._scope = None
+
+    def sibling_ids(self):
+        return tuple(each.node_id for each in self.world.shards[self.host].values() if each is not self)
 
     def start(self):
         if self._scope is None:
@@ -77,18 +81,9 @@ class SimShard:
         network = world.internet.network(self.name)
         seed, clock = world.random.getrandbits(64), world.clocks[self.host]
         environment = sim_environment(nursery, seed, disk, clock=clock, network=network).environment
-        siblings = tuple(each.node_id for each in world.shards[self.host].values() if each is not self)
-        settings = NodeSettings(
-            storage=STORAGE,
-            node_id=self.host,
-            initial=None if self.number else {host: (f"h{host}s0", PEER_PORT) for host in world.shards},
-            join=[(f"h{self.host}s0", PEER_PORT)] if self.number else (),
-            peer=(self.name, PEER_PORT),
-            native=(self.name, NATIVE_PORT),
-            shard=Shard(self.number, world.counts[self.host], siblings),
-            controller=ControllerSettings(DEAD_AFTER_MS),
-        )
-        node = await Node.open(environment, settings)
+        environment = replace(environment, cpu_ns=lambda: world.cpu_ns(self))
+        node = await Node.open(environment, world.settings(self))
+        await world.on_opened(self, node, environment)
         gateway = NativeGateway(environment, node.broker, self.name, NATIVE_PORT)
         await gateway.start()
         self.node, self.node_id = node, node.node_id
@@ -108,6 +103,24 @@ class HostWorld:
 
     def new_random(self):
         return Random(self.random.getrandbits(64))
+
+    def settings(self, shard):
+        return NodeSettings(
+            storage=STORAGE,
+            node_id=shard.host,
+            initial=None if shard.number else {host: (f"h{host}s0", PEER_PORT) for host in self.shards},
+            join=[(f"h{shard.host}s0", PEER_PORT)] if shard.number else (),
+            peer=(shard.name, PEER_PORT),
+            native=(shard.name, NATIVE_PORT),
+            shard=Shard(shard.number, self.counts[shard.host], shard.sibling_ids()),
+            controller=ControllerSettings(DEAD_AFTER_MS),
+        )
+
+    def cpu_ns(self, shard):
+        return 0
+
+    async def on_opened(self, shard, node, environment):
+        """Start whatever else the shard runs."""
 
     def start(self, *hosts):
         for host in hosts:
@@ -161,7 +174,7 @@ class HostWorld:
             while not condition():  # noqa: ASYNC110 - nothing would set an event
                 await trio.sleep(POLL_S)
 
-    def client(self):
+    def client(self, **options):
         network = self.internet.network("client")
 
         async def connect(host, port):
@@ -170,7 +183,9 @@ class HostWorld:
         environment = ClientEnvironment(connect, self.new_random(), lambda: round(trio.current_time() * 1e3))
         addresses = [f"{shard.name}:{NATIVE_PORT}" for each in self.shards.values() for shard in each.values()]
         self.random.shuffle(addresses)
-        return plait.connect(addresses, deadline_s=WAIT_S, connect_timeout_s=WAIT_S, environment=environment)
+        return plait.connect(
+            addresses, deadline_s=WAIT_S, connect_timeout_s=WAIT_S, environment=environment, **options
+        )
 
     async def publish(self, name, partitions, rounds=None):
         """Create a queue, and publish to each partition in turn. Without `rounds`, go on and ignore errors."""

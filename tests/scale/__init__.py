@@ -1,0 +1,1 @@
+"""Large simulated clusters, judged by counts."""
