@@ -71,7 +71,7 @@ MUTANTS = (
         "replicas not rebalanced",
         (),
         "A node that comes gets replicas of new groups only, whatever the others have.",
-        (edit(rebalance._best_placement, ("chosen = _best_swap(chosen, cluster)", "pass")),),
+        (edit(rebalance._best_placement, ("chosen, reason = _best_swap(chosen, cluster)", "pass")),),
         Layer.FLEETS,
         ("join", "node dead", "drain", "activate", "other replicas"),
     ),
