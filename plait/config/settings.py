@@ -358,7 +358,11 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True):
         ),
     ] = None
     connections_max: Annotated[
-        int, Meta(ge=1, description="Limit on clients of all protocols; lowered to fit the file descriptor limit")
+        int,
+        Meta(
+            ge=1,
+            description="Limit on each shard's clients of all protocols; lowered to fit the file descriptor limit",
+        ),
     ] = 20_000
     heartbeat_timeout_s: Annotated[
         int,

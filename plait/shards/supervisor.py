@@ -111,7 +111,6 @@ class Supervisor:
         settings = msgspec.structs.replace(
             host,
             data=shard_folder(host.data, number),
-            connections_max=-(-host.connections_max // count),
             reset_admin_password=host.reset_admin_password and not number and not self._has_started,
         )
         plan = replace(self._plan, addresses=self._ports.addresses[number])

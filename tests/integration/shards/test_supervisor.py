@@ -141,15 +141,17 @@ def test_a_data_directory_that_cannot_be_listed_gets_a_plain_error(new_host):
     assert f"plait: cannot use {host.data}" in host.log
 
 
-def test_the_connection_limit_is_divided(new_host):
-    host = new_host("--connections-max", "4").start(2)
-    own = host.ready["shards"][1]["native"]
+def test_the_connection_limit_applies_to_each_shard(new_host):
+    host = new_host("--connections-max", "2").start(2)
+    first, second = (shard["native"] for shard in host.ready["shards"])
     with (
-        plait.blocking.connect(own),
-        plait.blocking.connect(own),
+        plait.blocking.connect(first),
+        plait.blocking.connect(first),
+        plait.blocking.connect(second),
+        plait.blocking.connect(second),
         pytest.raises(plait.PlaitError, match="2 connections"),
     ):
-        plait.blocking.connect(own, connect_timeout_s=0.5).__enter__()
+        plait.blocking.connect(second, connect_timeout_s=0.5).__enter__()
 
 
 def test_shards_join_with_a_certificate_for_the_advertised_host_only(new_host, tmp_path):
