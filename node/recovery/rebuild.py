@@ -14,7 +14,7 @@ from functools import cached_property
 
 from msgspec.structs import replace
 
-from cluster.catalogue.machine import COORDINATOR_TOPIC, COORDINATORS, METADATA_GROUP, Catalogue
+from cluster.catalogue.machine import COORDINATOR_TOPIC, METADATA_GROUP, Catalogue
 from cluster.catalogue.redis_keys import STRINGS_TOPIC
 from cluster.catalogue.topics import Topic
 from cluster.model.commands import Bootstrap, Command, CreateTopic, encode_command
@@ -25,6 +25,7 @@ from node.coordinator.group_coordinator import CoordinatorState
 from node.metadata.identity import DISK_BITS, NodeIdentity, has_identity, read_identity, write_identity
 from node.raft_groups.registry import split_log_id
 from node.recovery import repair
+from node.recovery.lost_catalogue import estimate_coordinators
 from node.recovery.old_members import find_running
 from node.recovery.replay import (
     ReplayedPartition,
@@ -108,6 +109,7 @@ class Recovery:
             raise BadRequest("the data directory has no readable data; use another node's, or restore a backup")
         self._term = max(max(each.log.hard_state.term, each.log.last_term) for each in logs) + SKIPPED_TERMS
         self._catalogue = Catalogue()
+        self._is_catalogue_lost = False
         self._partitions: dict[int, ReplayedPartition] = {}
         self._coordinators: dict[int, CoordinatorState] = {}
         self._strings: dict[int, tuple[StringState, SurvivingLog | None]] = {}
@@ -140,6 +142,9 @@ class Recovery:
 
         partitions = [*self._partitions.values(), *orphans.values()]
         repair.end_transactions(partitions, self._coordinators.values())
+        if self._is_catalogue_lost:
+            # Their topics are unknown, and with an estimated count their names may hash to other coordinators.
+            self._coordinators = {group: await replay_coordinator(None) for group in self._coordinators}
         for partition in partitions:
             repair.forget_senders(partition.state)
             repair.requeue_leases(partition.state)
@@ -201,7 +206,9 @@ class Recovery:
             if source.has_gaps and not self._matches_logs(source):
                 self._catalogue = await replay_catalogue(source, stop_at_gap=True)
         if not self._catalogue.cluster_id:
-            self._apply(Bootstrap("lost", 0, {node_id: 1}, COORDINATORS))
+            self._is_catalogue_lost = True
+            coordinators = await estimate_coordinators(self._logs)
+            self._apply(Bootstrap("lost", 0, {node_id: 1}, coordinators))
             self._warnings.append(
                 "The catalogue is lost, with all names, settings, exchanges and users. Authentication is off."
             )
