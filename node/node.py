@@ -21,7 +21,7 @@ from cluster.admission.limit_log import LimitLog
 from cluster.admission.limits import NodePressure, Storage
 from cluster.catalogue.cluster_settings import SILENCE_MS_DEFAULT
 from cluster.catalogue.definitions import AffectsSettings
-from cluster.catalogue.machine import COORDINATORS, METADATA_GROUP, Result, initial_voters
+from cluster.catalogue.machine import METADATA_GROUP, Result, initial_voters
 from cluster.catalogue.topics import Topic
 from cluster.model.account_commands import AccountCommand, EnableAuthentication
 from cluster.model.commands import (
@@ -56,6 +56,7 @@ from node.clock.monitor import ClockMonitor
 from node.locality.homes import Homes
 from node.metadata.bootstrap import ClusterBootstrap
 from node.metadata.controller import Controller, ControllerSettings
+from node.metadata.coordinator_count import default_coordinators, warn_if_coordinators_differ
 from node.metadata.feature_upgrade import FeatureUpgrader
 from node.metadata.host import Shard, declare_shards, other_hosts
 from node.metadata.identity import DISK_BITS, FILES, IdentityFile, NodeIdentity, read_identity
@@ -126,6 +127,8 @@ class NodeSettings:
     """Peer addresses of the nodes that bootstrap the cluster, including this one."""
     join: Sequence[Address] = ()
     """Peer addresses of an existing cluster, to join if the data directory is empty."""
+    coordinators: int | None = None
+    """Coordinator partitions of a cluster that this node bootstraps. None derives them from its size."""
     peer_listen: Address | None = None
     """Bind address for peers. Defaults to the advertised address; without either, the node does not listen."""
     peer_optional: bool = False
@@ -426,7 +429,8 @@ class Node:
     async def _open_catalogue(self) -> None:
         settings, environment, identity = self._settings, self._environment, self._identity.identity
         founders = dict(identity.founders)
-        bootstrap = Bootstrap(identity.cluster_id, 0, founders, COORDINATORS) if founders else None
+        coordinators = settings.coordinators or default_coordinators(len(founders), settings.shard.count)
+        bootstrap = Bootstrap(identity.cluster_id, 0, founders, coordinators) if founders else None
         metadata = self.metadata = Metadata(self.host, environment, identity.node_id, bootstrap, self.peers)
         self.health.metadata = metadata
         self.clock_monitor.voters = self._other_hosts
@@ -464,6 +468,8 @@ class Node:
                 FEATURES,
             )
         )
+        if settings.shard.number == 0:
+            warn_if_coordinators_differ(metadata.catalogue, settings.coordinators)
         await declare_shards(metadata, settings.shard, environment.clock)
         for node in metadata.catalogue.nodes():
             start = node.incarnation  # a node marked dead may only be partitioned, and return in this incarnation

@@ -257,6 +257,7 @@ def node_settings(settings: Settings, plan: StartupPlan) -> NodeSettings:
         node_id=addresses.node_id,
         initial=addresses.initial,
         join=addresses.join,
+        coordinators=settings.coordinators,
         peer_listen=addresses.peer,
         peer_optional=addresses.peer_optional,
         peer=_with_fixed_port(addresses.peer_advertised),

@@ -96,7 +96,7 @@ METADATA_GROUP = 0
 COORDINATOR_TOPIC = "plait.subscriptions"
 """The internal topic that stores committed offsets, consumer groups and transactions."""
 COORDINATORS = 8
-"""Partition count of COORDINATOR_TOPIC in a new cluster."""
+"""Default partition count of COORDINATOR_TOPIC in a small cluster."""
 COORDINATORS_MAX = 64
 """Maximum coordinator partitions per cluster."""
 PRODUCER_BLOCK_IDS = 1_000

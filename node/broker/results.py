@@ -236,6 +236,8 @@ class ClusterStatus(Struct, frozen=True):
     archives: list[ArchiveStatus] = []
     expiry_paused: int = 0
     """The number of restored queues and topics whose expiry has not resumed."""
+    coordinators: int = 0
+    """The number of partitions that coordinate consumer groups and transactions."""
 
 
 class GroupSummary(Struct, frozen=True):

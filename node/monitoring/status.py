@@ -15,6 +15,7 @@ from cluster.admission.limit_log import LimitLog
 from cluster.admission.limits import NodePressure
 from cluster.catalogue.machine import Catalogue
 from cluster.model.nodes import Node
+from node.metadata.coordinator_count import count_coordinators
 from node.metadata.host import other_hosts
 from node.monitoring.health import HUNG_DISK, Health
 from node.monitoring.hosts import host_status
@@ -109,6 +110,7 @@ class StatusService:
         return {
             **{name: self._health.details()[name] for name in ("cluster_id", "catalogue_leader")},
             "asked_node": self._catalogue.host_of(own),
+            "coordinators": count_coordinators(self._catalogue),
             "has_majority": self._health.has_majority(),
             "missing_nodes": [host for host, shards in hosts.items() if up.isdisjoint(n.node_id for n in shards)],
             **partitions,

@@ -237,6 +237,13 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True):
             extra={"shape": "HOST:PORT,..."},
         ),
     ] = ""
+    coordinators: Annotated[
+        Annotated[int, Meta(ge=1, le=64)] | None,
+        Meta(
+            description="Partitions that coordinate consumer groups and transactions; fixed at bootstrap",
+            extra={"default": "the initial nodes times --shards, from 8 to 64"},
+        ),
+    ] = None
     name: Annotated[str, Meta(description="Node name", extra={"shape": "NAME", "default": "node-ID"})] = ""
     rack: Annotated[
         str,

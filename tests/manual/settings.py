@@ -20,6 +20,7 @@ NOTES = {
     "shard_port_offset": "See [Ports](../operations/shards.md#ports).",
     "ready_file": "See [Ready file](#ready-file).",
     "initial": "See [Create a cluster](../operations/clustering.md#create-a-cluster).",
+    "coordinators": "See [Coordinators](cluster.md#coordinators).",
     "http": "See [HTTP API](http-api.md) and [Monitoring](../operations/monitoring.md).",
     "console": "See [Where it is served](http-api.md#where-it-is-served).",
     "http_hosts": "See [Protection from other web pages](http-api.md#protection-from-other-web-pages).",

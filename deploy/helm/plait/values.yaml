@@ -23,6 +23,9 @@ initialReplicas: 3
 recoveredFrom: null
 # Broker processes per pod, each of which uses one core. Raise the resources with it.
 shards: 1
+# Partitions that coordinate consumer groups and transactions, fixed when the cluster is created.
+# Default: initialReplicas times shards, from 8 to 64
+coordinators: null
 
 protocols: {amqp: true, kafka: true, sqs: true, redis: true, rabbitmqApi: true}
 

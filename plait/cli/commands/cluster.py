@@ -14,6 +14,7 @@ from plait.cli.common.output import print_json, print_line, print_table
 from plait.cli.common.session import connected, usage_error, with_client
 from plait.config.values import format_size, is_none, parse_seconds, parse_size
 from plait.wire.native.requests.core import ChangeClusterSettings
+from plait.wire.plural import plural
 
 app = App(name="cluster", help="Show cluster status, and view or change cluster-wide settings.")
 
@@ -39,6 +40,8 @@ async def status(client: Client, *, options: Options = DEFAULT_OPTIONS) -> None:
     nodes = found["nodes"]
     leader = f"led by node {found['catalogue_leader']}" if found["catalogue_leader"] else "has no leader"
     title = f"cluster {found['cluster_id']}, catalogue {leader}"
+    if coordinators := found.get("coordinators"):
+        title += f", {plural(coordinators, 'coordinator')}"
     columns = (*COLUMNS, "rack") if any(node.get("rack") for node in nodes) else COLUMNS
     print_table([_node_row(node) for node in nodes], columns, title)
     for node in nodes:

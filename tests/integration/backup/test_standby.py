@@ -88,6 +88,30 @@ async def test_half_loaded_checkpoint_is_undone(plait_broker, is_older):
         await check_is_first(sites)
 
 
+@pytest.mark.parametrize("coordinators", [3, 20])
+@in_virtual_time
+async def test_standby_with_another_number_of_coordinators_keeps_offsets(plait_broker, coordinators):
+    async def next_text(client, subscription):
+        events = await client.topic("events")
+        async with events.subscribe(subscription, from_="beginning") as consumer:
+            message = await anext(consumer)
+            await consumer.commit()
+        return message.text
+
+    subscriptions = [f"reader-{number}" for number in range(10)]
+    async with two_sites(plait_broker, new_coordinators=coordinators) as sites:
+        await (await sites.old.topic("events")).publish_many(["first", "second", "third"])
+        for text in ("first", "second"):
+            for subscription in subscriptions:
+                assert await next_text(sites.old, subscription) == text
+            await sites.write()
+            await sites.follow()
+        await sites.promote()
+        assert (await sites.new.cluster_status())["coordinators"] == coordinators
+        for subscription in subscriptions:
+            assert await next_text(sites.new, subscription) == "third"
+
+
 @in_virtual_time
 async def test_standby_without_origins_continues_without_loading_again(plait_broker):
     async with two_sites(plait_broker) as sites:

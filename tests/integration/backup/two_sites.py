@@ -9,7 +9,7 @@ import trio
 
 import plait
 from gateways.native.server import NativeGateway
-from node.node import Node
+from node.node import Node, NodeSettings
 from plait.archive.archiver import Archiver
 from plait.archive.reader import StoredBlobs, archives_in
 from plait.archive.settings import ArchiveSettings
@@ -135,7 +135,7 @@ async def one_site(broker):
 
 
 @asynccontextmanager
-async def two_sites(broker, shares_archive=False):
+async def two_sites(broker, shares_archive=False, new_coordinators=None):
     random = Random(1)
     internet = Internet(random)
     network = internet.network("client")
@@ -148,7 +148,7 @@ async def two_sites(broker, shares_archive=False):
         if shares_archive:
             stored = StoredBlobs("s3://simulated", b"", lambda _: SimStore(broker.objects))
             environment = replace(environment, objects=stored)
-        node = await Node.open(environment)
+        node = await Node.open(environment, NodeSettings(coordinators=new_coordinators))
         gateway = NativeGateway(environment, node.broker, "new", NATIVE_PORT)
         await gateway.start()
         nursery.start_soon(gateway.run)

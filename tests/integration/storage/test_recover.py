@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from itertools import count
 from pathlib import Path
 
@@ -11,8 +12,10 @@ import pytest
 import trio
 
 import plait
+from cluster.catalogue.machine import Catalogue
 from gateways.native.server import NativeGateway
 from node.node import Node
+from node.recovery import rebuild
 from plait.recover import RecoveryFailed
 from replication.runtime.real import RealDisk, real_environment
 from replication.storage.store import StorageFailed
@@ -30,10 +33,10 @@ def topics(outcome):
 
 
 @asynccontextmanager
-async def serving(folder: Path):
+async def serving(folder: Path, coordinators: int | None = None):
     async with trio.open_nursery() as nursery:
         environment = real_environment(str(folder), nursery)
-        node = await Node.open(environment, SETTINGS)
+        node = await Node.open(environment, replace(SETTINGS, coordinators=coordinators))
         gateway = NativeGateway(environment, node.broker, "127.0.0.1", port := free_port())
         await gateway.start()
         nursery.start_soon(gateway.run)
@@ -166,6 +169,37 @@ async def test_lost_creation_does_not_give_a_topic_the_messages_of_another(tmp_p
     assert list(report) == ["kept", "recovered-10", "recovered-11"]
     async with serving(tmp_path) as (_, client):
         assert [await read(client, name) for name in report] == [[b"KEPT"], [b"UNLUCKY"], [b"THIRD"]]
+
+
+@pytest.mark.parametrize("flushed", [False, True])
+@pytest.mark.parametrize("coordinators", sampled([1, 3, 8, 20, 64], [3, 20]))
+async def test_lost_catalogue_keeps_the_messages_with_any_number_of_coordinators(
+    tmp_path: Path, monkeypatch, coordinators: int, flushed: bool
+) -> None:
+    async with serving(tmp_path, coordinators) as (node, client):
+        await (await client.topic("single")).publish(b"only")
+        events = await client.topic("events")
+        for number in range(20):
+            async with client.transaction(f"writer-{number}") as transaction:
+                await transaction.publish(events, b"committed")
+        if flushed:
+            await node.store.log(0).snapshot_now()
+    for name in ("node.a", "node.b"):
+        (tmp_path / name).unlink()
+
+    async def replay_nothing(source, stop_at_gap):
+        return Catalogue()
+
+    monkeypatch.setattr(rebuild, "replay_catalogue", replay_nothing)
+    outcome = await run_recover(tmp_path)
+    assert not [line for line in outcome.report.damage if "cannot be applied" in line]
+    async with serving(tmp_path) as (_, client):
+        assert (await client.cluster_status())["coordinators"] == coordinators
+        assert await read(client, f"recovered-{coordinators + 1}") == [b"only"]
+        events = await client.topic(f"recovered-{coordinators + 2}")
+        async with client.transaction("writer-0") as transaction:
+            await transaction.publish(events, b"new")
+        assert await read(client, events.name) == [b"committed"] * 20 + [b"new"]
 
 
 @pytest.mark.verify

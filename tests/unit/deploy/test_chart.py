@@ -72,6 +72,10 @@ def test_an_open_cluster_needs_no_secret_and_stopping_all_pods_removes_no_node()
     assert [name for kind, name in objects({"replicas": 0}) if kind == "Job"] == ["mq-guard"]
 
 
+def test_coordinators_reach_the_nodes(tmp_path):
+    assert settings_of(objects({"coordinators": 32}), "mq-0", tmp_path).coordinators == 32
+
+
 def test_the_last_issuer_is_pruned():
     assert '"--prune"]' in render({"issuers": {}, "apply": {"prune": True}})
 

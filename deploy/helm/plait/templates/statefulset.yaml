@@ -118,6 +118,9 @@ spec:
             - --data=/data
             - --config=/run/plait/pod/plait.toml
             - --shards={{ $v.shards }}
+            {{- with $v.coordinators }}
+            - --coordinators={{ . }}
+            {{- end }}
             {{- with $v.archive.url }}
             - {{ print "--archive=" . | quote }}
             - --archive-interval={{ $v.archive.interval }}

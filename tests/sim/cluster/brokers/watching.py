@@ -436,7 +436,7 @@ def watched(shape: Shape, coordinators: int) -> Iterator[None]:
         ),
         (node.routing.rpc_client, "SEARCH_MS"): shape.search_ms or SEARCH_MS,
         (node.partition.retention.topic_retention, "RELEASE_INTERVAL_MS"): RELEASE_MS,
-        (node.node, "COORDINATORS"): coordinators,
+        (node.node, "default_coordinators"): lambda hosts, shards_per_host: coordinators,
         (node.delivery.purge, purge.__name__): _watched_purge,
         (node.delivery.overflow, drop_oldest.__name__): partial(_watched_overflow, dead=False),
         (node.delivery.overflow, dead_letter_oldest.__name__): partial(_watched_overflow, dead=True),

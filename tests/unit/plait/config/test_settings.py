@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from cluster.catalogue.cluster_settings import ClusterSettings
+from cluster.catalogue.machine import COORDINATORS, COORDINATORS_MAX
 from gateways.native.limits import GatewayLimits
 from plait.config.settings import (
     Settings,
@@ -177,6 +178,7 @@ def test_defaults_are_those_of_the_server() -> None:
     assert shared.min_free_bytes == StorageSettings().low_space_bytes  # until a node has the catalogue
     told = {field.key: field.otherwise for field in fields() if field.default is None}
     assert told == {
+        "coordinators": f"the initial nodes times --shards, from {COORDINATORS} to {COORDINATORS_MAX}",
         "max_record_bytes": f"{format_size(BatchLimits().max_record_bytes)}, or 17MiB with another protocol",
         "tls_client_auth": "required, with --tls-client-ca",
         "tls_client_user": "none",
