@@ -1,4 +1,4 @@
-"""Measures what continuous backup costs, with three nodes and MinIO on loopback."""
+"""Measures what continuous backup costs, with three nodes on loopback, and MinIO or a directory."""
 
 from __future__ import annotations
 
@@ -6,39 +6,55 @@ import argparse
 import asyncio
 import json
 import os
+import secrets
+import shutil
+import signal
 import subprocess
 import sys
 import tempfile
 import time
-from contextlib import contextmanager
-from itertools import count
+from contextlib import ExitStack, contextmanager
+from functools import cached_property
+from itertools import count, product
 from pathlib import Path
 from statistics import median, quantiles
 
 import plait
+import plait.blocking
+from tests.chaos.boxes import children
 from tests.compare import brokers
-from tests.compare.processes import Processes
+from tests.compare.install import ROOT
+from tests.compare.processes import TIMEOUT_S, Processes, process_cpu_s
 from tests.integration.backup.minio import Minio
 
 ROUNDS, INTERVAL_S, PUBLISHERS = 9, 5, 50
+CAPACITY_ROUNDS = 3
+CAPACITY_INTERVAL_S = 2
+THIS_CHECKOUT = {"PYTHONPATH": str(ROOT)}
 
 
 class Site:
-    def __init__(self, folder, minio):
+    def __init__(self, folder, cleanup):
+        self.folder = folder
         self._folders = (folder / str(number) for number in count())
-        self._minio = minio
+        self._cleanup = cleanup
+
+    @cached_property
+    def _minio(self):
+        return self._cleanup.enter_context(Minio(self.folder / "minio"))
 
     @contextmanager
-    def cluster(self):
-        with Processes(next(self._folders)) as processes:
+    def cluster(self, **variables):
+        with Processes(next(self._folders), THIS_CHECKOUT | variables) as processes:
             self.nodes = processes
-            self.address = f"127.0.0.1:{brokers.plait(processes, 3, Path(sys.executable)).ports['native']}"
-            yield
+            cluster = brokers.plait(processes, 3, Path(sys.executable))
+            self.address = f"127.0.0.1:{cluster.ports['native']}"
+            yield cluster
 
     @contextmanager
     def command(self, verb, prefix, *flags):
         """Yield a function that reads the command's next result."""
-        with Processes(next(self._folders), self._minio.variables) as self.client:
+        with Processes(next(self._folders), THIS_CHECKOUT | self._minio.variables) as self.client:
             line = sys.executable, "-m", "plait", verb, f"{self._minio.url}/{prefix}", *flags
             child = self.child = self.client.spawn(
                 *line, "--server", self.address, "--json", stdout=subprocess.PIPE
@@ -176,15 +192,83 @@ def size(site, options):
             yield f"Promoting a standby, {size_gb:g} GB", f"{time.perf_counter() - began_s:.1f} s"
 
 
+def last_checkpoint(client):
+    archives = client.cluster_status()["archives"]
+    return archives[0]["checkpoint"] if archives else 0
+
+
+def wait_for_checkpoint(client, after):
+    deadline_s = time.monotonic() + TIMEOUT_S
+    while last_checkpoint(client) <= after:
+        assert time.monotonic() < deadline_s, "no checkpoint was written"
+        time.sleep(0.03)
+
+
+def archive_backlog(site, client, node_pid, size_gb):
+    """Publish while the archiver is paused, and measure its next checkpoint.
+
+    Return the MB/s, and the CPU seconds per GB of the archiver and of the nodes.
+    """
+    wait_for_checkpoint(client, last_checkpoint(client))
+    time.sleep(CAPACITY_INTERVAL_S / 4)  # for its upkeep to end
+    (archiver_pid,) = children(node_pid)
+    os.kill(archiver_pid, signal.SIGSTOP)
+    try:
+        site.run(fill, size_gb)
+        time.sleep(CAPACITY_INTERVAL_S)  # for the nodes to flush, and the checkpoint to be due
+        os.sync()
+        checkpoint = last_checkpoint(client)
+        archiver_before_s = process_cpu_s(archiver_pid)
+        all_before_s = site.nodes.cpu_s()
+        began_s = time.perf_counter()
+    finally:
+        os.kill(archiver_pid, signal.SIGCONT)
+    wait_for_checkpoint(client, checkpoint)
+    elapsed_s = time.perf_counter() - began_s
+    archiver_s = process_cpu_s(archiver_pid) - archiver_before_s
+    nodes_s = site.nodes.cpu_s() - all_before_s - archiver_s
+    return size_gb * 1_000 / elapsed_s, archiver_s / size_gb, nodes_s / size_gb
+
+
+def capacity(site, options):
+    """The most that the nodes' own archiver carries to a directory. It also reads tiered records back."""
+    size_gb = options.size_gb / 10
+    folder = site.folder / "archive"
+    key_file = site.folder / "key"
+    key_file.write_text(secrets.token_hex())
+    for work, form in product(("Backup", "Tiering"), ("plain", "encrypted")):
+        variables = {"PLAIT_ARCHIVE": folder.as_uri(), "PLAIT_ARCHIVE_INTERVAL": str(CAPACITY_INTERVAL_S)}
+        if form == "encrypted":
+            variables["PLAIT_ARCHIVE_KEY_FILE"] = str(key_file)
+        settings = {"local_retention_ms": 1} if work == "Tiering" else {}
+        with site.cluster(**variables) as cluster, plait.blocking.connect(site.address) as client:
+            wait_for_checkpoint(client, 0)
+            client.topic("large", partitions=4, **settings)
+            rounds = [
+                archive_backlog(site, client, cluster.members[0].pid, size_gb) for _ in range(CAPACITY_ROUNDS)
+            ]
+            if work == "Tiering":
+                partitions = client.describe("large").details["partitions_detail"]
+                assert not any(partition["local_bytes"] for partition in partitions)
+        assert sum(path.stat().st_size for path in folder.rglob("*")) >= CAPACITY_ROUNDS * size_gb * 1e9
+        shutil.rmtree(folder)
+        shutil.rmtree(site.nodes.folder)
+
+        rates, archiver_s, nodes_s = zip(*rounds, strict=True)
+        yield f"{work}, {form}: MB/s", spread(rates, 0)
+        yield f"{work}, {form}: CPU seconds per GB, archiver", spread(archiver_s, 1)
+        yield f"{work}, {form}: CPU seconds per GB, nodes", spread(nodes_s, 1)
+
+
 def main():
-    parts = {each.__name__: each for each in (load, pause, idle, size)}
+    parts = {each.__name__: each for each in (load, pause, idle, size, capacity)}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--workloads", nargs="+", choices=parts, default=parts)
     parser.add_argument("--size-gb", type=float, default=5, help="needs eight times as much disk (default: 5)")
     options = parser.parse_args()
     print("| Measure | Result |\n|-|-:|")
-    with tempfile.TemporaryDirectory() as folder, Minio(Path(folder, "minio")) as minio:
-        site = Site(Path(folder), minio)
+    with tempfile.TemporaryDirectory() as folder, ExitStack() as cleanup:
+        site = Site(Path(folder), cleanup)
         for name in options.workloads:
             for row in parts[name](site, options):
                 print("|", " | ".join(row), "|", flush=True)

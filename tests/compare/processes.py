@@ -44,6 +44,11 @@ def clean_environment() -> dict[str, str]:
     return {name: value for name, value in os.environ.items() if not name.startswith(dropped)}
 
 
+def process_cpu_s(pid: int) -> float:
+    # The clock of clock_getcpuclockid(3). It counts nanoseconds; /proc counts 10 ms ticks.
+    return time.clock_gettime(~pid << 3 | 2)
+
+
 class Processes:
     """Child processes that log into `folder` and end with the `with` block, or with this process."""
 
@@ -87,8 +92,7 @@ class Processes:
         total_s = 0.0
         for pid, stat in self._tree().items():
             with suppress(OSError):  # it has just exited
-                # The clock of clock_getcpuclockid(3). It counts nanoseconds; /proc counts 10 ms ticks.
-                total_s += time.clock_gettime(~pid << 3 | 2)
+                total_s += process_cpu_s(pid)
                 total_s += (int(stat[13]) + int(stat[14])) / CLOCK_TICKS  # cutime and cstime
         return total_s
 
