@@ -15,7 +15,10 @@ import trio
 from msgspec import convert, msgpack, to_builtins
 
 from cluster.model.features import LEVEL_8
+from node.monitoring.collector import MetricsCollector
 from node.monitoring.health import STOPPING
+from node.monitoring.metrics import ARCHIVER_BUSY
+from node.monitoring.prometheus import Page
 from node.node import Node
 from plait.archive import child as archiver_child
 from plait.archive.archiver import report
@@ -58,10 +61,29 @@ def archive_settings(settings: Settings) -> ArchiveSettings:
     )
 
 
-async def serve_archive(settings: ArchiveSettings, node: Node) -> None:
+async def serve_archive(settings: ArchiveSettings, node: Node, metrics: MetricsCollector) -> None:
+    supervisor = ArchiverSupervisor(node, settings)
+    metrics.sources.append(supervisor.put_metrics)
     async with trio.open_nursery() as nursery:
         node.broker.archive.restores.serve(_Restores(node, settings, nursery).serve)
-        await ArchiverSupervisor(node, settings).run()
+        await supervisor.run()
+
+
+class BusyTime:
+    """Includes the work in progress, so that a long checkpoint shows before it ends."""
+
+    def __init__(self) -> None:
+        self._finished_s = 0.0
+        self._busy_since_s: float | None = None
+
+    def set_busy(self, is_busy: bool) -> None:
+        self._finished_s = self.total_s()
+        self._busy_since_s = trio.current_time() if is_busy else None
+
+    def total_s(self) -> float:
+        if self._busy_since_s is None:
+            return self._finished_s
+        return self._finished_s + (trio.current_time() - self._busy_since_s)
 
 
 class ArchiverSupervisor:
@@ -70,7 +92,8 @@ class ArchiverSupervisor:
     def __init__(self, node: Node, settings: ArchiveSettings) -> None:
         self._node = node
         self._settings = settings
-        self._child = _Child(node, "archiver", archiver_child, settings.url)
+        self._busy_time = BusyTime()
+        self._child = _Child(node, "archiver", archiver_child, settings.url, self._on_report)
         node.peers.serve(CHANNEL, self._serve)
 
     async def run(self) -> None:
@@ -81,6 +104,12 @@ class ArchiverSupervisor:
                 status = ReportArchive(settings.url, "archive", settings.interval_ms)
                 await report(Cluster(self._child.execute), status, failure, None)
                 await trio.sleep(min(settings.interval_ms / 1_000, RESTART_S_MAX))
+
+    def put_metrics(self, page: Page) -> None:
+        page.put(ARCHIVER_BUSY, self._busy_time.total_s(), self._settings.url)
+
+    def _on_report(self, payload: Buffer) -> None:
+        self._busy_time.set_busy(msgpack.decode(payload, type=bool))
 
     def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
         return resolved(([self._settings.url if self._is_able() else ""], []))
@@ -124,6 +153,7 @@ class ArchiverSupervisor:
             nursery.start_soon(run_process)
             await self._wait_until(is_responsible=False)
             nursery.cancel_scope.cancel()
+        self._busy_time.set_busy(False)
         return failure
 
 
@@ -189,7 +219,7 @@ class _Child:
         name: str,
         module: ModuleType,
         url: str,
-        on_report: Callable[[Buffer], None] = lambda _: None,
+        on_report: Callable[[Buffer], None],
     ) -> None:
         self._node = node
         self._name = name

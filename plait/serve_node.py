@@ -113,7 +113,7 @@ async def serve_node(settings: Settings, plan: StartupPlan, link: SupervisorLink
                 print_banner(settings, ready)
             else:
                 _join_host(link, ready, node, metrics, environment)
-            await _run_until_signal(signals, node.removed.wait, partial(archive, node))
+            await _run_until_signal(signals, node.removed.wait, partial(archive, node, metrics))
             nursery.start_soon(_force_exit_on_sigint, signals)
             await _shut_down(settings, node, routes, gateways, link)
             nursery.cancel_scope.cancel()
@@ -141,9 +141,11 @@ async def _shut_down(
     await node.close()
 
 
-def _set_up_archive(settings: Settings) -> tuple[Callable[[Node], Awaitable[None]], ObjectStore | None]:
+def _set_up_archive(
+    settings: Settings,
+) -> tuple[Callable[[Node, MetricsCollector], Awaitable[None]], ObjectStore | None]:
     if not settings.archive:
-        return (lambda node: node.removed.wait()), None
+        return (lambda node, metrics: node.removed.wait()), None
     from plait.archive.reader import StoredBlobs
     from plait.serve_archive import archive_settings, serve_archive
 

@@ -325,6 +325,24 @@ tests:
 
   - interval: 1m
     input_series:
+      # Busy 80% of the time, and moving to another node
+      - {series: 'plait_archiver_busy_seconds_total{job="plait",instance="a",archive="s3://a"}', values: 0+48x25 1200x35}
+      - {series: 'plait_archiver_busy_seconds_total{job="plait",instance="b",archive="s3://a"}', values: 0x25 48+48x35}
+      # Half busy, and one checkpoint of 15 minutes
+      - {series: 'plait_archiver_busy_seconds_total{job="plait",instance="c",archive="s3://half"}', values: 0+30x60}
+      - {series: 'plait_archiver_busy_seconds_total{job="plait",instance="d",archive="s3://burst"}', values: 0x15 60+60x14 900x30}
+    alert_rule_test:
+      - {alertname: PlaitArchiverBusy, eval_time: 20m, exp_alerts: []}
+      - alertname: PlaitArchiverBusy
+        eval_time: 33m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: plait, archive: "s3://a"}
+            exp_annotations:
+              summary: "The archiver of s3://a is busy over 70% of the time."
+              description: "At 100%, checkpoints and tiering fall behind. Check the store's speed and the archiver's CPU."
+
+  - interval: 1m
+    input_series:
       - {series: 'plait_archive_read_failures_total{job="plait",instance="a"}', values: 0x9 1+9x60}
       - {series: 'plait_archive_late{job="plait",instance="a",archive="s3://a",role="archive"}', values: 0x9 1x60}
       - {series: 'plait_archive_damaged_objects{job="plait",instance="a",archive="s3://a"}', values: 0x9 1x60}

@@ -177,6 +177,14 @@ groups:
           summary: "Dead-letter queue {{ $labels.queue }} holds messages."
           description: "`plait queue peek` shows why they failed. Fix the cause, then run `plait queue redrive`."
 
+      - alert: PlaitArchiverBusy
+        expr: sum by (job, archive) (rate(plait_archiver_busy_seconds_total[15m])) > 0.7
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The archiver of {{ $labels.archive }} is busy over 70% of the time."
+          description: "At 100%, checkpoints and tiering fall behind. Check the store's speed and the archiver's CPU."
+
       - alert: PlaitArchiveLate
         expr: min by (job, archive, role) (plait_archive_late) > 0
         for: 5m

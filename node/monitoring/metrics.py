@@ -61,6 +61,12 @@ ARCHIVE_LATE = Metric(
 ARCHIVE_DAMAGED = Metric(
     "archive_damaged_objects", "gauge", "Needed objects that are missing, changed or unreadable.", ("archive",)
 )
+ARCHIVER_BUSY = Metric(
+    "archiver_busy_seconds_total",
+    "counter",
+    "Time that this node's archiver has worked. At a rate of 1, checkpoints and tiering fall behind.",
+    ("archive",),
+)
 EXPIRY_PAUSED = Metric("expiry_paused", "gauge", "Restored queues and topics whose expiry is still paused.")
 
 REPLICAS = Metric("raft_replicas", "gauge", "Raft replicas on this node.")

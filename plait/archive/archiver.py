@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from random import Random
 
@@ -30,6 +30,10 @@ class _OpenArchive(Struct):
     upkeep: Upkeep
 
 
+async def _ignore_busy(is_busy: bool) -> None:
+    pass
+
+
 class Archiver:
     def __init__(self, cluster: Cluster, store: Store, settings: ArchiveSettings, random: Random) -> None:
         self._cluster = cluster
@@ -39,6 +43,8 @@ class Archiver:
         self._opened: _OpenArchive | None = None
         self.on_checkpoint: Callable[[Checkpoint], None] = lambda checkpoint: None
         self.on_problem: Callable[[str], None] = lambda message: None
+        self.on_busy: Callable[[bool], Awaitable[None]] = _ignore_busy
+        """Called by `follow` with True before each checkpoint, and with False before it waits for the next."""
 
     async def follow(self) -> None:
         """Run until cancelled. Raises a PlaitError that a retry cannot mend."""
@@ -47,6 +53,7 @@ class Archiver:
         await self._report()
         while True:
             due_s = trio.current_time() + interval_s
+            await self.on_busy(True)
             try:
                 await self.write()
                 retry_s = RETRY_S
@@ -59,6 +66,7 @@ class Archiver:
                 self.on_problem(f"no checkpoint was written: {error.message}")
                 due_s = trio.current_time() + min(retry_s, interval_s)
                 retry_s = min(2 * retry_s, RETRY_S_MAX)
+            await self.on_busy(False)
             await trio.sleep_until(due_s)
 
     async def write_single(self) -> None:

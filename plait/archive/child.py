@@ -68,8 +68,14 @@ async def run_child(work: Callable[[Cluster, Pipe, bytearray], Awaitable[None]])
 
 
 async def _archive(cluster: Cluster, pipe: Pipe, arguments: bytearray) -> None:
+    async def report_busy(is_busy: bool) -> None:
+        with suppress(trio.BrokenResourceError):
+            await pipe.send(NO_REQUEST, False, msgpack.encode(is_busy))
+
     settings = msgpack.decode(arguments, type=ArchiveSettings)
-    await Archiver(cluster, Store(settings.url), settings, Random()).follow()
+    archiver = Archiver(cluster, Store(settings.url), settings, Random())
+    archiver.on_busy = report_busy
+    await archiver.follow()
 
 
 if __name__ == "__main__":

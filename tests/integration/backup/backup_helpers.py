@@ -2,12 +2,19 @@
 
 from __future__ import annotations
 
+import re
 from itertools import count
+from urllib.request import urlopen
 
 from plait.backup_protocol.operations import Cluster
 from tests.integration.amqp.broker import ROOT
 
 FIXTURE = ROOT / "tests/compat/fixtures/backup-1"
+
+
+def archiver_busy_s(http_address):
+    with urlopen(f"http://{http_address}/metrics") as page:
+        return float(re.search(r"plait_archiver_busy_seconds_total\{.*\} (\S+)", page.read().decode())[1])
 
 
 def before_call(monkeypatch, owner, name, number, action):

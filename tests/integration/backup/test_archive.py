@@ -7,6 +7,7 @@ import shutil
 import signal
 import subprocess
 import sys
+import time
 from contextlib import contextmanager
 from functools import partial
 from urllib.request import urlopen
@@ -14,12 +15,13 @@ from urllib.request import urlopen
 import pytest
 
 import plait
+from node.monitoring.collector import SCRAPE_INTERVAL_MS
 from plait.backup_protocol.operations import PutPage, PutTopic
 from plait.wire.errors import StorageFull
 from tests.integration.amqp.broker import ROOT, wait_until
 from tests.integration.auth.logins import ADMIN, password_flags
 from tests.integration.backup import scenario
-from tests.integration.backup.backup_helpers import FIXTURE, before_operation
+from tests.integration.backup.backup_helpers import FIXTURE, archiver_busy_s, before_operation
 from tests.integration.backup.minio import Minio
 from tests.integration.backup.scenario import Node, running_nodes
 from tests.integration.clusters import free_port
@@ -348,6 +350,12 @@ def archiver_pids(node):
     return list(map(int, re.findall(r"archiver started.*?pid\W+(\d+)", node.log.read_text())))
 
 
+def is_archiver_idle(node):
+    before_s = archiver_busy_s(node.ready["http"])
+    time.sleep(SCRAPE_INTERVAL_MS / 1_000)  # the page is cached
+    return archiver_busy_s(node.ready["http"]) == before_s
+
+
 def test_broker_archives_itself_despite_logins_and_failures(tmp_path, cli, url, key):
     flags = "--archive", url, "--archive-interval", "1s", "--archive-key-file", str(key)
     (tmp_path / "an archive").touch()
@@ -362,6 +370,8 @@ def test_broker_archives_itself_despite_logins_and_failures(tmp_path, cli, url, 
         wait_for_checkpoint(client)
         with urlopen(f"http://{node.ready['http']}/metrics") as page:
             assert f'plait_archive_late{{archive="{url}",role="archive"}} 0' in page.read().decode()
+        wait_until(lambda: archiver_busy_s(node.ready["http"]) > 0)
+        wait_until(lambda: is_archiver_idle(node))
     assert "1 message" in cli("restore", url, "--check", "--key-file", key)
 
 
