@@ -17,7 +17,7 @@ from replication.runtime.environment import Environment
 
 LEAVE_S = 2.0
 """How long a stopping node waits for consumers to move."""
-LEAVE_POLL_S = 0.02
+LEAVE_POLL_MS = 20
 
 
 class NativeGateway(Listener):
@@ -55,8 +55,8 @@ class NativeGateway(Listener):
             session.suggest_other_host()
         with trio.move_on_after(LEAVE_S):
             for session in sessions:
-                while not session.closed:  # noqa: ASYNC110 - a session has no event for this
-                    await trio.sleep(LEAVE_POLL_S)
+                while not session.closed:
+                    await self.clock.sleep_ms(LEAVE_POLL_MS)
 
     def encode_refusal(self, error: PlaitError) -> bytes:
         return b"".join(connection_error(error))

@@ -96,9 +96,13 @@ class ClassicGroupService(BrokerService):
     @spawned("groups")
     async def coordinated_here(self) -> list[GroupReport]:
         """Report the groups whose coordinators this node leads. Fails if any coordinator is unavailable."""
-        # Asking every coordinator waits for elections, during which no node would report the groups.
+        # Asking waits for elections, during which no node would report the groups. Clients ask every node, so
+        # the replicas' nodes are enough for that, unless they are down.
+        groups = coordinator_groups(self._catalogue)
+        unavailable = [groups[at] for at in self._metadata.outages.unavailable(groups)]
+        asked = [each for each in groups if each in unavailable or self._replicas.coordinator(each) is not None]
         probe = ReportGroupsRpc("probe")  # any name, because without one a coordinator reports all in one step
-        pending = {each: self._rpc.call(each, probe) for each in coordinator_groups(self._catalogue)}
+        pending = {each: self._rpc.call(each, probe) for each in asked}
         found: list[GroupReport] = []
         for raft_group, promise in pending.items():
             await promise.wait()
