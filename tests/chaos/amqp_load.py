@@ -32,7 +32,7 @@ PERSISTENT = pika.BasicProperties(delivery_mode=2)
 
 
 class AmqpLoad:
-    def __init__(self, name: str, events: Events, moves: Moves) -> None:
+    def __init__(self, name: str, events: Events, moves: Moves, slowdown: int) -> None:
         self.name = name
         """Of the queue, and of the direct exchange that routes to it."""
         self.names = name, f"{name}-full", f"{name}-stream"
@@ -45,6 +45,7 @@ class AmqpLoad:
         self._addresses: Sequence[str] = ()
         self._events = events
         self._moves = moves
+        self._pause_s = PAUSE_S * slowdown
         self._numbers = itertools.count()
         self._stop_publishing, self._stop_consuming = threading.Event(), threading.Event()
         self._publishers_ended: list[trio.Event] = []
@@ -137,7 +138,7 @@ class AmqpLoad:
             return body
 
         move = self._moves.count
-        while not self._stop_publishing.wait(PAUSE_S) and move == self._moves.count:
+        while not self._stop_publishing.wait(self._pause_s) and move == self._moves.count:
             for _ in range(BURST):
                 send(unconfirmed, "full")
             send(channel, "full")

@@ -69,7 +69,7 @@ class FollowerReads:
 
 
 class KafkaLoad:
-    def __init__(self, name: str, events: Events, has_racks: bool = False) -> None:
+    def __init__(self, name: str, events: Events, has_racks: bool = False, slowdown: int = 1) -> None:
         self.name = name
         """Of the topic."""
         self.confirmed: dict[bytes, Position] = {}
@@ -79,6 +79,7 @@ class KafkaLoad:
         self._failed: list[str] = []
         self._events = events
         self._has_racks = has_racks
+        self._pause_s = PAUSE_S * slowdown
         self.follower_reads = {protocol: FollowerReads() for protocol in PROTOCOLS}
         self._stop_producing, self._stop_consuming = threading.Event(), threading.Event()
         self._flushed = trio.Event()
@@ -147,7 +148,7 @@ class KafkaLoad:
     def _produce(self, settings: dict[str, object]) -> None:
         producer = Producer(settings | {"enable.idempotence": True, "delivery.timeout.ms": 0})
         for number in itertools.count():
-            if self._stop_producing.wait(PAUSE_S):
+            if self._stop_producing.wait(self._pause_s):
                 break
             value = f"{self.name}/{number}".encode()
             producer.produce(self.name, value, partition=number % KAFKA_PARTITIONS, on_delivery=self._delivered)

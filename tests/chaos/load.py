@@ -43,6 +43,10 @@ PROBES = 2
 """Clients whose publishes measure outages."""
 PROBE_PAUSE_S = 0.2
 """Between two publishes of a probe to a partition."""
+PROBE_PAUSE_S_MAX = 1.0
+"""The same under a lowered load. Shorter outages do not show."""
+THINK_MS = 60
+"""Mean pause between two operations of a program."""
 DEADLINE_S = 8.0
 """How long a client tries."""
 CONNECT_S = 4.0
@@ -57,7 +61,7 @@ class Shape:
 
     partitions: int = 3
     payload_bytes: int = 300
-    think_ms: int = 60
+    think_ms: int = THINK_MS
     lease_ms: int = 2_000
     backlog_records: int = 20_000
     overflow: str = "refuse"
@@ -117,17 +121,25 @@ class Prober(Program):
             else:
                 book.stored(value, (receipt.partition, receipt.offset))
                 world.succeeded((self._where.name, self._partition))
-            await trio.sleep(PROBE_PAUSE_S)
+            await trio.sleep(world.probe_pause_s)
 
 
 class Round:
     """The client load between two checks. See tests.history.programs.World."""
 
     def __init__(
-        self, number: int, seed: int, events: Events, succeeded: Callable[[tuple[str, int]], None], has_racks: bool
+        self,
+        number: int,
+        seed: int,
+        events: Events,
+        succeeded: Callable[[tuple[str, int]], None],
+        has_racks: bool,
+        slowdown: int = 1,
     ) -> None:
+        """`slowdown` multiplies the pauses between publishes."""
+        self.probe_pause_s = min(PROBE_PAUSE_S * slowdown, PROBE_PAUSE_S_MAX)
         self.number = number
-        self.plan = Plan(seed, Shape())
+        self.plan = Plan(seed, Shape(think_ms=THINK_MS * slowdown))
         self.events = events
         self.topic = Book(f"events-{number}", events.violation)
         self.queue = Book(f"jobs-{number}", events.violation)
@@ -136,11 +148,11 @@ class Round:
         self.has_racks = has_racks
         self.rack_tailers: list[RackTailer] = []
         self._moves = Moves()
-        self.amqp = AmqpLoad(f"amqp-{number}", events, self._moves)
-        self.sqs = SqsLoad(f"sqs-{number}", events, self._moves)
-        self.kafka = KafkaLoad(f"kafka-{number}", events, has_racks)
-        self.transactions = TransactionLoad(f"txn-{number}", seed, events)
-        self.redis = RedisLoad(f"redis-{number}", events, self._moves)
+        self.amqp = AmqpLoad(f"amqp-{number}", events, self._moves, slowdown)
+        self.sqs = SqsLoad(f"sqs-{number}", events, self._moves, slowdown)
+        self.kafka = KafkaLoad(f"kafka-{number}", events, has_racks, slowdown)
+        self.transactions = TransactionLoad(f"txn-{number}", seed, events, slowdown)
+        self.redis = RedisLoad(f"redis-{number}", events, self._moves, slowdown)
         self.processed: dict[int, int] = {}
         self.grown = 0
         self.sharing = Sharing(events.violation)

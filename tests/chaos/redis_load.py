@@ -34,7 +34,7 @@ Entry = tuple[tuple[int, ...], bytes]
 
 
 class RedisLoad:
-    def __init__(self, name: str, events: Events, moves: Moves) -> None:
+    def __init__(self, name: str, events: Events, moves: Moves, slowdown: int) -> None:
         self.name = name
         """The stream's key."""
         self.confirmed: set[Entry] = set()
@@ -46,6 +46,7 @@ class RedisLoad:
         self._numbers = itertools.count()
         self._events = events
         self._moves = moves
+        self._pause_s = PAUSE_S * slowdown
         self._addresses: Sequence[str] = ()
         self._stop_writing, self._stop = threading.Event(), threading.Event()
         self._writers_ended = [trio.Event(), trio.Event()]
@@ -120,7 +121,7 @@ class RedisLoad:
 
     def _write(self, client: redis.Redis) -> None:
         move = self._moves.count
-        while not self._stop_writing.wait(PAUSE_S) and move == self._moves.count:
+        while not self._stop_writing.wait(self._pause_s) and move == self._moves.count:
             value = f"{self.name}/{next(self._numbers)}".encode()
             self._sent.add(value)
             fields = {b"value": value}

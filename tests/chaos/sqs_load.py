@@ -33,13 +33,14 @@ class Stopped(Exception):
 
 
 class SqsLoad:
-    def __init__(self, name: str, events: Events, moves: Moves) -> None:
+    def __init__(self, name: str, events: Events, moves: Moves, slowdown: int) -> None:
         self.names = name, f"{name}.fifo"
         self.confirmed: set[tuple[str, int]] = set()
         """Each message as its queue and its number, which is the body."""
         self._received: set[tuple[str, int]] = set()
         self._events = events
         self._moves = moves
+        self._pause_s = PAUSE_S * slowdown
         self._stop_sending, self._stop = threading.Event(), threading.Event()
         self._senders_ended: list[trio.Event] = []
         self._receivers_ended: list[trio.Event] = []
@@ -86,7 +87,7 @@ class SqsLoad:
     def _send(self, call: _Caller, name: str) -> None:
         url = _create(call, name)
         for number in itertools.count():
-            if self._stop_sending.wait(PAUSE_S):
+            if self._stop_sending.wait(self._pause_s):
                 return
             fifo = {"MessageGroupId": "one", "MessageDeduplicationId": str(number)} if _is_fifo(name) else {}
             call("send_message", QueueUrl=url, MessageBody=str(number), **fifo)

@@ -13,7 +13,6 @@ from typing import Any
 import trio
 
 import plait
-from gateways.kafka.codec import compile_decoder
 from gateways.kafka.errors import Code
 from gateways.kafka.schema import Api
 from gateways.kafka.schemas.metadata import METADATA
@@ -21,13 +20,15 @@ from gateways.kafka.schemas.produce import INIT_PRODUCER_ID, PRODUCE
 from gateways.kafka.schemas.transactions import END_TXN, TXN_OFFSET_COMMIT
 from tests.chaos.events import Events
 from tests.chaos.kafka_load import KAFKA_PARTITIONS
-from tests.history.kafka_transactions import NO_RESPONSE, Ledger, Producer, Request, Response
+from tests.history.kafka_transactions import NO_RESPONSE, RETRY_S, Ledger, Producer, Request, Response
 from tests.integration.kafka.producing import produce_helpers
-from tests.integration.kafka.raw import encode_request
+from tests.integration.kafka.raw import decode_response, encode_request
 
 PRODUCERS = 2
 PAUSE_S = 0.5
 """Between two transactions of a producer."""
+SLOWDOWN_MAX = 4
+"""A producer finds a leader by trying nodes at random, so its retries must stay frequent."""
 METADATA_S = 1
 REQUEST_TIMEOUT_S = 3
 
@@ -57,7 +58,7 @@ class _Connection:
             async for data in self._stream:
                 frame += data
                 if len(frame) == 4 + int.from_bytes(frame[:4]):
-                    return compile_decoder(api.response, version, True)(memoryview(frame), 9)
+                    return decode_response(api, version, frame[4:])
         return None
 
     async def call(self, request: Request) -> Response:
@@ -83,13 +84,14 @@ class _Connection:
 
 
 class TransactionLoad:
-    def __init__(self, name: str, seed: int, events: Events) -> None:
+    def __init__(self, name: str, seed: int, events: Events, slowdown: int) -> None:
         self.name = name
         """Of the topic."""
         self.ledger = Ledger(events.violation, events.reached)
         self._random = Random(f"{seed} {name}")
         self._addresses: list[str] = []
         self._producing = {f"{name}-{number}" for number in range(PRODUCERS)}
+        self._slowdown = min(slowdown, SLOWDOWN_MAX)
         self._stopping = False
 
     def start(self, nursery: trio.Nursery, addresses: Sequence[str]) -> None:
@@ -106,6 +108,9 @@ class TransactionLoad:
 
     async def check(self, addresses: Sequence[str], tell: Callable[[str], None]) -> None:
         """Stop producing, and judge what the SDK then reads through the native `addresses`."""
+        while not self.ledger.commits:  # a short round may end before the producers have found their nodes
+            tell("no Kafka transaction was committed")
+            await trio.sleep(PAUSE_S)
         self._stopping = True
         while self._producing:
             tell(f"{sorted(self._producing)} wait for responses")
@@ -113,8 +118,6 @@ class TransactionLoad:
         while (visible := await self._read(addresses, tell)) is None:  # noqa: ASYNC110 - polls the cluster
             await trio.sleep(PAUSE_S)
         self.ledger.check(visible)
-        if not self.ledger.commits:
-            self.ledger.broken("no Kafka transaction was committed")
 
     async def _read(self, addresses: Sequence[str], tell: Callable[[str], None]) -> list[str] | None:
         try:
@@ -140,8 +143,10 @@ class TransactionLoad:
             await trio.sleep(METADATA_S)
 
     async def _produce(self, name: str) -> None:
-        with closing(Producer(name, KAFKA_PARTITIONS, self.ledger, self, self._random)) as producer:
+        retry_s = RETRY_S * self._slowdown
+        producer = Producer(name, KAFKA_PARTITIONS, self.ledger, self, self._random, retry_s=retry_s)
+        with closing(producer):
             while not self._stopping:
                 await producer.run_transaction()
-                await trio.sleep(PAUSE_S)
+                await trio.sleep(PAUSE_S * self._slowdown)
         self._producing.remove(name)
