@@ -144,7 +144,7 @@ class Box:
         """The exit code, if the process exited by itself."""
         return None if self._process is None else self._process.poll()
 
-    def launch(self, flags: Sequence[str]) -> None:
+    def launch(self, flags: Sequence[str], niceness: int = 0) -> None:
         """Start it, and do not wait."""
         assert not self.is_up, f"{self.name} runs"
         self._ready_file.unlink(missing_ok=True)
@@ -153,6 +153,8 @@ class Box:
         command = [sys.executable, "-m", "plait", "serve", "--native", self.native, "--peer", self.peer]
         command += ["--advertise-peer", self.proxy, "--data", str(self.disk.folder / "data"), "--name", self.name]
         command += ["--ready-file", str(self._ready_file), "--shards", str(self.shards), *flags]
+        if niceness:
+            command = ["nice", "-n", str(niceness), *command]
         variables = environment({"CHAOS_CLOCK": str(self.clock)})
         variables["PYTHONPATH"] = os.pathsep.join((str(CLOCKS), variables["PYTHONPATH"]))
         if self.disk.speed is not None:

@@ -89,7 +89,7 @@ async def _delete(client: Client, name: str) -> None:
 async def vanish(fleet: Fleet, random: Random) -> None:
     """Simulate a lost machine: peers do not even get a RST."""
     with taken(fleet, random) as (box,):
-        pairs = _around(fleet, [box])
+        pairs = links_around(fleet, [box])
         fleet.wires.set(pairs, held=True)
         fleet.kill(box)
         await _pause(random, DOWN_S_MAX)
@@ -193,7 +193,7 @@ async def change_shards(fleet: Fleet, random: Random) -> None:
 # wires
 
 
-def _around(fleet: Fleet, boxes: list[Box]) -> list[Names]:
+def links_around(fleet: Fleet, boxes: list[Box]) -> list[Names]:
     """Return all links to and from these nodes."""
     names = [box.name for box in boxes]
     return both([(name, other.name) for name in names for other in fleet.boxes if other.name not in names])
@@ -201,8 +201,10 @@ def _around(fleet: Fleet, boxes: list[Box]) -> list[Names]:
 
 def _some(fleet: Fleet, random: Random, box: Box) -> list[Names]:
     """Choose all links of one node, or those between two nodes, in both directions."""
-    others = [other for other in fleet.members if other is not box]
-    return _around(fleet, [box]) if random.random() < 0.5 else both([(box.name, random.choice(others).name)])
+    others = [other for other in fleet.members if fleet.may_share_partitions(box, other)]
+    if random.random() < 0.5:
+        return links_around(fleet, [box])
+    return both([(box.name, random.choice(others).name)])
 
 
 async def _with(fleet: Fleet, random: Random, pairs: list[Names], **condition: object) -> None:

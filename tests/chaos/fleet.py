@@ -1,11 +1,11 @@
-"""The broker processes of a chaos run: the initial nodes, plus a spare that joins and leaves.
+"""The broker processes of a chaos run: the initial nodes, those added by growth, and a spare.
 
 Nodes reach each other only through the proxies in wires.py.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 from random import Random
 from typing import TypeVar
@@ -24,7 +24,7 @@ from tests.chaos.disks import Shelf
 from tests.chaos.events import Events
 from tests.chaos.kafka_load import KAFKA_PARTITIONS
 from tests.chaos.wires import Wires
-from tests.chaos.zones import LEADER_LOCALITY_S, rack_of
+from tests.chaos.zones import LEADER_LOCALITY_S, RACKS, rack_of
 
 T = TypeVar("T")
 ASK_S = 90.0
@@ -33,26 +33,39 @@ GUARD_S = 0.2
 """Poll interval for unexpected exits."""
 DEAD_AFTER_S = 5
 """Silence after which a node is declared dead and its replicas move."""
+SERVICE_S = 45.0
+"""Timeout for every partition to accept a publish after a fault is healed, or while a zone is lost."""
+GROWN_HOSTS = 9
+GROWN_SLOWDOWN = 16
+"""Multiplies the publishers' pauses in a run that grows, so that its hosts and proxies fit on two cores."""
+GROWN_NICENESS = 10
+"""Of the hosts in such a run. With only a tenth of the CPU time, the proxies would let every link time out."""
 
 
 class Fleet:
-    """Nodes 1 to `nodes` bootstrap the cluster; one more joins and leaves."""
+    """Nodes 1 to `nodes` bootstrap the cluster, which may grow to GROWN_HOSTS; one more joins and leaves."""
 
     def __init__(
-        self, folder: Path, nodes: int, random: Random, events: Events, shards: int, profile: Profile
+        self, folder: Path, nodes: int, random: Random, events: Events, shards: int, profile: Profile, grows: bool
     ) -> None:
         self.events = events
         self.random = random
         self.shards = shards
-        self.has_racks = profile.round_trip_ms > 0
+        self.grows = grows
+        self.slowdown = GROWN_SLOWDOWN if grows else 1
+        self.has_racks = grows or profile.round_trip_ms > 0
         self.wires = Wires(random, profile.round_trip_ms / 1_000)
-        self.shelf = Shelf(folder, nodes + 1)
+        hosts = GROWN_HOSTS if grows else nodes
+        self.shelf = Shelf(folder, hosts + 1)
         self.boxes: list[Box] = []
-        for number in range(1, nodes + 2):
+        for number in range(1, hosts + 2):
             name = f"n{number}"
             speed = DiskSpeed(folder, profile) if can_compile() else None
             self.boxes.append(Box(name, folder / name, self.shelf.new_disk(name, speed), shards))
-        self.founders = self.boxes[:-1]
+        self.founders = self.boxes[:nodes]
+        self.permanent = self.boxes[:nodes]
+        """The members other than the spare."""
+        self._joining = self.spare
         self._flags: list[str] = []
         self.extra_flags: list[str] = []
         for number, box in enumerate(self.founders, start=1):
@@ -74,6 +87,22 @@ class Fleet:
         """Client addresses of the initial nodes."""
         return [box.native for box in self.founders]
 
+    def rack(self, box: Box) -> str:
+        """Return a host's rack, or "" in a run without racks. It stays the same with a new disk."""
+        return rack_of(self.boxes.index(box)) if self.has_racks else ""
+
+    def may_share_partitions(self, box: Box, other: Box) -> bool:
+        if self.has_racks:
+            return self.rack(box) != self.rack(other)
+        return box is not other
+
+    def client_hosts(self, round_number: int) -> list[Box]:
+        """Return the hosts that a round's clients connect to. After growth, the hosts of each zone take turns."""
+        if not self.grows:
+            return self.founders
+        first = (round_number - 1) * len(RACKS) % len(self.permanent)
+        return self.permanent[first : first + len(RACKS)]
+
     async def start(self, nursery: trio.Nursery) -> None:
         """Bootstrap the cluster."""
         for box in self.boxes:
@@ -92,16 +121,25 @@ class Fleet:
         if self.has_racks:
             await self.ask(lambda client: client.change_cluster_settings({"leader_locality_s": LEADER_LOCALITY_S}))
 
+    async def grow(self) -> None:
+        """Add the remaining hosts. They join one at a time, so that the proxies know whose id is new."""
+        for box in self.boxes[len(self.permanent) : GROWN_HOSTS]:
+            self._joining = box
+            await self.bring_back(box)
+            box.in_fleet = True
+            self.permanent.append(box)
+        self._joining = self.spare
+
     def flags(self, box: Box) -> list[str]:
         """Return a node's command-line flags."""
         gateways = ["--amqp", box.amqp, "--kafka", box.kafka, "--sqs", box.sqs, "--redis", box.redis]
-        rack = ["--rack", rack_of(self.boxes.index(box))] if self.has_racks else []
+        rack = ["--rack", self.rack(box)] if self.has_racks else []
         return [*self._flags, *self.extra_flags, *rack, "--http", box.http, *gateways]
 
     def launch(self, box: Box) -> None:
         """Start a node, and do not wait."""
         self.events.note("launch", box)
-        box.launch(self.flags(box))
+        box.launch(self.flags(box), niceness=GROWN_NICENESS if self.grows else 0)
 
     def kill(self, box: Box) -> None:
         """SIGKILL."""
@@ -115,13 +153,14 @@ class Fleet:
         await box.ready()
         self.events.note("ready", box)
 
-    async def ask(self, what: Callable[[Client], Awaitable[T]]) -> T:
-        """Retry an admin operation on an initial node. Raises BoxFailed on timeout."""
+    async def ask(self, what: Callable[[Client], Awaitable[T]], through: Sequence[Box] = ()) -> T:
+        """Retry an admin operation on these nodes, or else on the initial ones. Raises BoxFailed on timeout."""
+        addresses = [box.native for box in through or self.founders]
         error: Exception | None = None
         with trio.move_on_after(ASK_S):
             while True:
                 try:
-                    async with plait.connect(self.addresses, name="operator") as client:
+                    async with plait.connect(addresses, name="operator") as client:
                         return await what(client)
                 except PlaitError as refusal:
                     error = refusal
@@ -141,7 +180,7 @@ class Fleet:
         for box in self.boxes:
             if box.proxy == proxy or (node_id and node_id in (box.node_id, *box.node_ids)):
                 return box.name
-        return self.spare.name
+        return self._joining.name
 
     async def _guard(self) -> None:
         while True:

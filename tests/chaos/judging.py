@@ -196,6 +196,7 @@ async def _open(
     (host, port), (_, proxy), step = parse_address(box.peer), parse_address(box.proxy), box.peer_steps[number]
     settings = NodeSettings(
         name=box.name,
+        rack=fleet.rack(box),
         shard=Shard(number, box.shards),
         storage=StorageSettings(low_space_bytes=0, critical_space_bytes=0),
         peer_listen=(host, port + step),

@@ -25,7 +25,8 @@ CHANGE_S = 2.0
 
 async def remove_while_down(fleet: Fleet, random: Random) -> None:
     """Remove one of three nodes while another is down. A larger cluster drains the node instead."""
-    down, other = random.sample(fleet.founders, 2)
+    down = random.choice(fleet.permanent)
+    other = random.choice([box for box in fleet.permanent if fleet.may_share_partitions(down, box)])
     removes = len(fleet.members) == 3
 
     async def change(client: Client) -> None:

@@ -21,10 +21,16 @@ def taken(fleet: Fleet, random: Random, count: int = 1) -> Iterator[list[Box]]:
     if len(free) < count:
         raise NotNow
     boxes = random.sample(free, count)
+    with reserved(boxes):
+        yield boxes
+
+
+@contextmanager
+def reserved(boxes: list[Box]) -> Iterator[None]:
     for box in boxes:
         box.busy = True
     try:
-        yield boxes
+        yield
     finally:
         for box in boxes:
             box.busy = False

@@ -31,11 +31,13 @@ from tests.chaos.cloud import profiles
 from tests.chaos.cloud.c_programs import can_compile
 from tests.chaos.events import Events
 from tests.chaos.faults import Kind, possible
-from tests.chaos.fleet import Fleet
+from tests.chaos.fleet import SERVICE_S, Fleet
 from tests.chaos.judging import Judge, remove, replicas_are_equal
 from tests.chaos.load import Round
 from tests.chaos.report import QUIET, Locality, Report
 from tests.chaos.reservations import NotNow
+from tests.chaos.spread import until_spread
+from tests.chaos.zone_faults import GROWTH, ZONE_LOSSES
 
 ROUND_FAULTS = 25
 """Faults between two checks."""
@@ -44,8 +46,6 @@ ROUND_S = 120.0
 DISTANT_ROUND_S = 60.0
 """The same for round trips above DISTANT_MS, where draining takes almost as long as the round."""
 DISTANT_MS = 10
-SERVICE_S = 45.0
-"""Timeout for every partition to accept a publish after a fault is healed."""
 POLL_S = 0.02
 CALM_S_MAX = 0.5
 """Longest pause between two faults."""
@@ -75,12 +75,16 @@ class Chaos:
         round_faults: int = ROUND_FAULTS,
         minutes: float = math.inf,
         archive: bool = False,
+        grows: bool = False,
         profile: profiles.Profile = profiles.NO_DELAYS,
     ) -> None:
         """`kinds`: only these, in this order, one after the other; else at random. After so many minutes no more
         round is begun."""
         self._folder = folder
-        self._faults = faults
+        self._grows = grows
+        self._required = [GROWTH, *ZONE_LOSSES] if grows else []
+        """The faults that must still come before any other."""
+        self._faults = max(faults, len(self._required))
         self._nodes = nodes
         self._shards = shards
         self._seed = seed
@@ -99,8 +103,12 @@ class Chaos:
         """Run all rounds and report any violations."""
         events = Events(self._folder / "events.txt", self._quiet)
         self.report = Report(self._seed, self._nodes, events)
-        fleet = self._fleet = Fleet(self._folder, self._nodes, self._random, events, self._shards, self._profile)
+        fleet = self._fleet = Fleet(
+            self._folder, self._nodes, self._random, events, self._shards, self._profile, self._grows
+        )
         self._possible, self.report.skipped = possible(fleet)
+        if self._grows:
+            self._possible += ZONE_LOSSES
         if fleet.has_racks:
             self.report.locality = Locality()
         archive, servers = ArchiveLoad(self._folder, fleet) if self._archive else None, ExitStack()
@@ -115,9 +123,11 @@ class Chaos:
                 archived = await nursery.start(archive.run) if archive else trio.CancelScope()
                 while self._struck < self._faults:
                     await self._round()
-                    if events.now_s > self._minutes * 60:
+                    if events.now_s > self._minutes * 60 and not self._required:
                         break
                 archived.cancel()
+                if self._grows:
+                    await until_spread(fleet)
                 await replicas_are_equal(fleet)
                 nursery.cancel_scope.cancel()
             if archive and not events.broken:
@@ -129,6 +139,7 @@ class Chaos:
             self._look_into_logs()
             fleet.close()
             servers.close()
+            self.report.nodes = len(fleet.permanent)
             self.report.seconds = events.now_s
             events.close()
         return self.report
@@ -144,16 +155,17 @@ class Chaos:
     async def _round(self) -> None:
         report, fleet, events = self.report, self._fleet, self.report.events
         report.rounds += 1
-        world = Round(report.rounds, self._seed, events, self._succeeded, fleet.has_racks)
+        world = Round(report.rounds, self._seed, events, self._succeeded, fleet.has_racks, fleet.slowdown)
+        hosts = fleet.client_hosts(report.rounds)
         partitions: list[Hashable] = list(world.partitions)
         report.outages.begin(partitions, trio.current_time())
         async with trio.open_nursery() as clients:
-            world.start(clients, fleet.addresses)
-            world.amqp.start(clients, [box.amqp for box in fleet.founders])
-            world.kafka.start(clients, [box.kafka for box in fleet.founders])
-            world.transactions.start(clients, [box.kafka for box in fleet.founders])
-            world.sqs.start(clients, [box.sqs for box in fleet.founders])
-            world.redis.start(clients, [box.redis for box in fleet.founders])
+            world.start(clients, [box.native for box in hosts])
+            world.amqp.start(clients, [box.amqp for box in hosts])
+            world.kafka.start(clients, [box.kafka for box in hosts])
+            world.transactions.start(clients, [box.kafka for box in hosts])
+            world.sqs.start(clients, [box.sqs for box in hosts])
+            world.redis.start(clients, [box.redis for box in hosts])
             await self._served(trio.current_time(), "the beginning of a round")
             await self._measure(QUIET, partial(trio.sleep, QUIET_S))
             until = min(self._faults, self._struck + self._round_faults)
@@ -187,6 +199,9 @@ class Chaos:
     # faults
 
     async def _strike(self, until: int) -> None:
+        if self._required:
+            await self._one(self._required.pop(0))
+            return
         if self._kinds:
             names = {kind.name: kind for kind in self._possible}
             kind = names.get(next(self._kinds))
@@ -293,7 +308,9 @@ def main() -> int:
         description="Inject random faults into a cluster under load, and check for lost and duplicated messages."
     )
     parser.add_argument("--faults", type=int, default=60, help="number of faults (default: 60)")
-    parser.add_argument("--nodes", type=int, default=3, help="initial nodes; one more joins later (default: 3)")
+    size = parser.add_mutually_exclusive_group()
+    size.add_argument("--nodes", type=int, default=3, help="initial nodes; one more joins later (default: 3)")
+    size.add_argument("--grow", action="store_true", help="grow from 3 hosts to 9 in three zones, and lose zones")
     parser.add_argument("--shards", type=int, default=1, help="shards per node (default: 1)")
     parser.add_argument("--seed", type=int, default=None, help="seed for the choice of faults (default: random)")
     parser.add_argument("--kind", action="append", default=[], help="inject only this kind of fault; repeatable")
@@ -324,6 +341,7 @@ def main() -> int:
         kinds=given.kind,
         minutes=given.minutes,
         archive=given.archive,
+        grows=given.grow,
         profile=profile,
     )
     good = False

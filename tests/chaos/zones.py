@@ -1,4 +1,4 @@
-"""The racks of a run with a profile, and the clients that move between them or read within one."""
+"""The racks of a run with a profile or growth, and the clients that move between them or read within one."""
 
 from __future__ import annotations
 
