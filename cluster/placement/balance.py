@@ -63,13 +63,14 @@ class Balance(Struct, frozen=True):
 
     def of_replica_move(self, donor: NodeLoad, recipient: NodeLoad) -> Gain | None:
         disks = self.survey.disks
-        hosts = self.nodes[donor.node].host_id, self.nodes[recipient.node].host_id
-        if disks.relieves(self.group, *hosts):
-            return Gain(1, disks.level(hosts[1]) - disks.level(hosts[0]), Reason.DISK)
+        source = self.nodes[donor.node].host_id
+        target = self.nodes[recipient.node].host_id
+        if disks.relieves(self.group, source, target):
+            return Gain(1, disks.level_with(self.group, target) - disks.level(source), Reason.DISK)
         gain = self._of_totals(donor.replicas, recipient.replicas)
         if self.topic is not None:
             gain = self._with_topic(gain, self.topic.replicas, donor.node, recipient.node, TOPIC_REPLICAS_GAP)
-        return gain if gain is not None and disks.allows(self.group, *hosts) else None
+        return gain if gain is not None and disks.allows(self.group, target) else None
 
     def of_leader_move(self, donor: NodeLoad, recipient: NodeLoad) -> Gain | None:
         cores = self.survey.cores
@@ -78,7 +79,7 @@ class Balance(Struct, frozen=True):
         gain = self._of_totals(donor.preferred, recipient.preferred)
         if self.topic is not None:
             gain = self._with_topic(gain, self.topic.leaders, donor.node, recipient.node, COUNT_GAP)
-        return gain if gain is not None and cores.allows(self.group, donor.node, recipient.node) else None
+        return gain if gain is not None and cores.allows(self.group, recipient.node) else None
 
     def rank_as_leader(self, node: int) -> tuple[bool, int]:
         """For a partition that has lost its preferred leader."""

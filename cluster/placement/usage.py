@@ -5,7 +5,7 @@ gives up partitions until it is within half that margin, its *limit*. Two rules 
 and forth:
 
 - A move for load leaves its recipient clearly below where the donor was.
-- A move for any other balance takes no recipient noticeably above the mean, unless the donor stays higher still.
+- A move for any other balance takes no recipient noticeably above the mean.
 
 So no move raises the sum of the squared excesses over the limit, and each move for load lowers it.
 """
@@ -69,18 +69,21 @@ class Usage:
     def has_overload(self) -> bool:
         return any(map(self.is_overloaded, self._surveys_above))
 
+    def level_with(self, group: int, place: int) -> float:
+        return self.level(place, self.amounts.get(group, 0))
+
     def has_room(self, group: int, place: int) -> bool:
-        return self.level(place, self.amounts.get(group, 0)) <= self._about_mean
+        if group not in self.amounts:  # it weighs nothing yet
+            return self.level(place) <= self._limit
+        return place in self._capacities and self.level_with(group, place) <= self._about_mean
 
     def relieves(self, group: int, donor: int, recipient: int) -> bool:
         if group not in self.amounts or recipient not in self._capacities or not self.is_overloaded(donor):
             return False
-        return self.level(recipient, self.amounts[group]) <= self.level(donor) - self._margin / 2
+        return self.level_with(group, recipient) <= self.level(donor) - self._margin / 2
 
-    def allows(self, group: int, donor: int, recipient: int) -> bool:
-        if group not in self.amounts or self.has_room(group, recipient):
-            return True
-        if self.level(recipient, self.amounts[group]) <= self.level(donor, -self.amounts[group]):
+    def allows(self, group: int, recipient: int) -> bool:
+        if self.has_room(group, recipient):
             return True
         self.has_refused = True
         return False

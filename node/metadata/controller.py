@@ -24,6 +24,7 @@ from cluster.placement.assignment import Assignment
 from cluster.placement.reasons import EXPLANATIONS
 from cluster.placement.rebalance import Move, is_obsolete
 from cluster.placement.usage import Survey, no_survey
+from node.raft_groups.outages import partition_name
 from replication.runtime.actor import Actor, Host
 from replication.runtime.environment import NS_PER_MS
 from replication.runtime.promise import Promise, resolved
@@ -250,7 +251,15 @@ class Controller(Actor):
         nodes = [place.node for place in move.placements]
         if assignment.requested:
             _logger.warning("a requested placement needs repair", group=group, old=assignment.nodes, new=nodes)
-        _logger.info("group is assigned anew", group=group, nodes=nodes, why=EXPLANATIONS[move.reason])
+        _logger.info(
+            "group is assigned anew",
+            group=group,
+            partition=partition_name(self._catalogue, group),
+            old=assignment.nodes,
+            nodes=nodes,
+            reason=move.reason.value,
+            why=EXPLANATIONS[move.reason],
+        )
         self._survey.count_as_moved(group, assignment.nodes, nodes, self._catalogue.host_of)
         places = [[node, int(votes)] for node, votes in move.placements]
         if group == METADATA_GROUP or self._catalogue.features < LEVEL_9:

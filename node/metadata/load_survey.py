@@ -40,6 +40,9 @@ BUSY_PERCENT = 50
 
 class NodeReport(Struct, frozen=True):
     free_bytes: int
+    """Above the threshold at which publishes stop."""
+    file_bytes: int
+    """Includes what has been deleted or moved away, until compaction frees it."""
     stored_bytes: dict[int, int]
     """By Raft group."""
     activity: Activity
@@ -85,7 +88,11 @@ class LoadSurvey:
             if assignment := self._catalogue.assignment(group):
                 for node in assignment.nodes:
                     used[self._catalogue.host_of(node)] += size_bytes
-        return Usage(sizes, used, self._capacities(reports, active), margin)
+        capacities = self._capacities(reports, active)
+        for host, capacity in capacities.items():
+            if not reports[host].free_bytes:  # it is full, even if other files have filled it
+                used[host] = max(used[host], capacity)
+        return Usage(sizes, used, capacities, margin)
 
     def _capacities(self, reports: Reports, active: set[int]) -> dict[int, int]:
         """A host's capacity is its free space plus its logs, so other files on the disk make it smaller."""
@@ -93,8 +100,8 @@ class LoadSurvey:
         for host in self._catalogue.hosts():
             shards = [each.node_id for each in self._catalogue.shards_of(host.node_id)]
             if active.issuperset(shards):
-                stored_bytes = sum(sum(reports[node].stored_bytes.values()) for node in shards)
-                capacities[host.node_id] = max(1, stored_bytes + reports[host.node_id].free_bytes)
+                file_bytes = sum(reports[node].file_bytes for node in shards)
+                capacities[host.node_id] = 1 + file_bytes + reports[host.node_id].free_bytes
         return capacities
 
     async def _cores(self, reports: Mapping[int, NodeReport], active: set[int], margin: Margin) -> Usage:
@@ -131,8 +138,10 @@ class LoadSurvey:
                 size_bytes = log.tail.size_bytes + sum(part.stored_bytes for part in log.parts)
                 if size_bytes > NEGLIGIBLE_BYTES:
                     stored_bytes[group] = size_bytes
-        free_bytes = self._store.metrics(self._clock.monotonic_ns()).free_bytes
-        return reports | {self._node_id: NodeReport(free_bytes, stored_bytes, self.activity())}
+        free_bytes = self._store.metrics(self._clock.monotonic_ns()).free_bytes - self._store.low_space_bytes
+        file_bytes = max(self._store.segment_bytes, sum(stored_bytes.values()))
+        reports[self._node_id] = NodeReport(max(0, free_bytes), file_bytes, stored_bytes, self.activity())
+        return reports
 
     def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
         reports = spawn(self._peers.environment.tasks, "load report", self._report(whole_host=head == [True]))

@@ -102,6 +102,7 @@ class Metadata:
         """Adds a temporary queue of this name to the catalogue, if a connection has one."""
         self.on_change: Callable[[Result | None], None] = lambda result: None
         """Called with the result of each catalogue change, or with None after a snapshot is installed."""
+        self.nodes_without_space: Callable[[], list[int]] = list
         self.on_role_change: Callable[[], None] = lambda: None
         """Called when the Raft role of the local catalogue replica changes."""
         self._bootstrap = bootstrap
@@ -180,7 +181,7 @@ class Metadata:
         declared = settings_from(kind, settings, record_limit_bytes)
         check_tiering(declared, self.has_archive)
         check_applicable(kind, settings)
-        fields = kind, name, _declarable(settings), self._clock.wall_ms(), self.unreachable_nodes()
+        fields = kind, name, _declarable(settings), self._clock.wall_ms(), self._nodes_to_avoid()
         command = CreateTopic(*fields)
         if is_local and self.catalogue.is_led_where_declared(name, declared):
             command = CreateLocalTopic(*fields, owner, self.catalogue.host_of(self.node_id))
@@ -193,10 +194,14 @@ class Metadata:
         assert isinstance(topic, Topic)
         return topic
 
+    def _nodes_to_avoid(self) -> list[int]:
+        """A full node is avoided only while none is down, or a new partition might be placed on those instead."""
+        return self.unreachable_nodes() or self.nodes_without_space()
+
     async def resize(self, name: str, partitions: int, replicas: int) -> Topic:
         """Add partitions or change the replication factor. Pass 0 to keep a value. Raises PlaitError."""
         topic = await self.submit(
-            ResizeTopic(name, partitions, replicas, self._clock.wall_ms(), self.unreachable_nodes())
+            ResizeTopic(name, partitions, replicas, self._clock.wall_ms(), self._nodes_to_avoid())
         )
         assert isinstance(topic, Topic)
         return topic

@@ -63,6 +63,10 @@ class DiskAlarms:
     def has_space(self, node: int) -> bool:
         return node not in self._pressure.peer_disk_pressure
 
+    def nodes_without_space(self) -> list[int]:
+        own = [self._peers.identity.node_id] if self.is_low else []
+        return sorted([*own, *self._pressure.peer_disk_pressure])
+
     def update(self, now_ns: int, storage: Storage, hung: bool = False, backlogged: bool = False) -> None:
         """Record the local disk's state and report it to peers that are out of date. Called periodically."""
         peers = self._peers

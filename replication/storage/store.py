@@ -323,6 +323,10 @@ class Store:
             compaction=self._cleaner.compaction,
         )
 
+    @property
+    def segment_bytes(self) -> int:
+        return sum(file.size_bytes for file in self._segment_files.files.values())
+
     def statistics(self) -> StorageStatistics:
         """Compute storage totals. The cost is linear in the number of groups."""
         logs = self._logs.values()
@@ -336,7 +340,7 @@ class Store:
             wal_syncs=self._wal.blocks_written,
             flushes=self._flusher.flushes,
             segment_files=len(self._segment_files.files),
-            segment_bytes=sum(file.size_bytes for file in self._segment_files.files.values()),
+            segment_bytes=self.segment_bytes,
             segment_files_removed=self._cleaner.compaction.removed,
             segment_files_rewritten=self._cleaner.compaction.rewritten,
             snapshot_files=len(self._snapshot_files.files),

@@ -102,7 +102,8 @@ def test_a_skewed_load_is_evened_out_and_noise_moves_nothing_back(seed):
     amounts = dict.fromkeys(hot, 1 / len(hot)) | {group: random.uniform(0, 2) / len(cold) for group in cold}
     world.settle()
     assert world.settle(surveyed(world, amounts, times=SURVEYS_IN_A_ROW - 1)) == 0, "a burst moves nothing"
-    world.settle(surveyed(world, amounts))
+    for _ in range(2):  # a replica that leaves a full disk can take its leadership to a busy core
+        world.settle(surveyed(world, amounts))
     assert peak_to_mean(by_host(world, amounts)) <= 1.3
     assert peak_to_mean(by_host(world, amounts, leaders=True)) <= 1.3
     assert world.settle(surveyed(world, amounts)) == 0
@@ -155,3 +156,11 @@ def test_the_reason_for_a_move_outlasts_a_restart():
     (move,) = describe_moves(restarted)["moves"]
     assert (move["leaves"], move["replicas"]) == ([3], [1, 2, 4])
     assert move["why"] == "the disk is fuller than the others"
+
+
+def test_spreading_a_topic_does_not_overload_a_small_disk():
+    world = World(*[1] * 4)
+    amounts = dict.fromkeys(world.create(12), 1)
+    small = world.add_host()
+    world.settle(surveyed(world, amounts, {small: 0.25, 2: 0.4}, times=1))
+    assert by_host(world, amounts)[small] <= 2  # 36 replicas on 3.65 disks
