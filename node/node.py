@@ -64,6 +64,7 @@ from node.metadata.join import SHARD, JoinHandler, ask_members, join_cluster
 from node.metadata.load_survey import LoadSurvey
 from node.metadata.peer_addresses import PeerAddresses
 from node.metadata.rejoin import AddressExchange, replace_initial_node
+from node.metadata.running_original import check_original_has_stopped
 from node.metadata.service import Metadata
 from node.metadata.siblings import Siblings
 from node.monitoring.health import CONNECTING, OPENING, REGISTERING, SERVING, Health
@@ -239,6 +240,8 @@ class Node:
             identity = await self._take_initial_place(identity, settings.initial)
             settings = self._settings
         self._check_identity(identity)
+        address = join_address(*self._peer) if self._peer is not None else ""
+        await check_original_has_stopped(environment, identity, address, self._key)
         self._identity = IdentityFile(environment, identity)
         if found is not None and settings.join:  # fails if they belong to another cluster
             await ask_members(environment, settings.join, self._join_request(identity), self._key)
@@ -503,6 +506,7 @@ class Node:
         self.health.slowness = self.slow_hosts.own
         self._announcements = Announcements(host, self.peers, catalogue, self.groups.find)
         self._disk_alarms = DiskAlarms(self.peers, self.pressure, self._space_changed, self._other_hosts)
+        metadata.nodes_without_space = self._disk_alarms.nodes_without_space
         outages, tasks = metadata.outages, self._environment.tasks
         offers = LeadershipOffers(
             host.clock,

@@ -64,7 +64,7 @@ class NodeIdentity(msgspec.Struct, frozen=True):
     cluster: str = ""
     """The cluster name used between peers, or empty if not known yet."""
     addresses: Mapping[int, str] = field(default_factory=dict)
-    """The last known "host:port" of each peer, used to reconnect after a restart."""
+    """The last known "host:port" of each peer, used to reconnect after a restart, and of this node."""
 
     def started(self, nonce: int) -> NodeIdentity:
         """Return the identity for the next start, recording its random nonce."""

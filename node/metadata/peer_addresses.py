@@ -27,6 +27,7 @@ class PeerAddresses:
         self._identity = identity
         self._tasks = tasks
         self._known: dict[int, str] = {}
+        self._own_address = ""
         self.announced: dict[int, str] = {}
         """Addresses learned since startup. They override the catalogue, which is stale until registration."""
 
@@ -57,7 +58,9 @@ class PeerAddresses:
             del self._known[node_id]
             self.announced.pop(node_id, None)
             self._peers.remove_node(node_id)
-        if self._known != dict(self._identity.identity.addresses):
+        if (registered := catalogue.node(own)) is not None:
+            self._own_address = registered.peer
+        if self._to_persist() != dict(self._identity.identity.addresses):
             self._tasks.spawn("addresses", self._persist)
 
     def _connect(self, node: int, address: str) -> None:
@@ -65,8 +68,14 @@ class PeerAddresses:
             self._known[node] = address
             self._peers.connect_to(node, *split_address(address))
 
+    def _to_persist(self) -> dict[int, str]:
+        """The node's own address is for running_original.py. A copy of a node without peers does no harm."""
+        if self._known and self._own_address:
+            return self._known | {self._identity.identity.node_id: self._own_address}
+        return dict(self._known)
+
     async def _persist(self) -> None:
-        known = dict(self._known)
+        known = self._to_persist()
         try:
             await self._identity.update(lambda identity: replace(identity, addresses=known))
         except OSError as error:  # not fatal: saved addresses are only hints
