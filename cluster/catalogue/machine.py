@@ -76,6 +76,7 @@ from cluster.model.features import (
 from cluster.model.move_commands import ExplainedMove, RequestMove
 from cluster.model.nodes import Node, Nodes
 from cluster.model.redis_key_commands import ChangeKeys, ExpireKeys, KeyCommand, MoveStrings, RewindTime
+from cluster.model.spread_commands import is_spread
 from cluster.model.subscription_commands import SubscriptionCommand
 from cluster.model.table_loading import swap_contents
 from cluster.model.time_shift import TimeShift
@@ -366,7 +367,7 @@ class Catalogue:
             return
         applied_index = self.applied_index
         home = command.home if isinstance(command, CreateLocalTopic) else 0
-        assignments = yield from self._place(existing, settings, command.avoid, home)
+        assignments = yield from self._place(existing, settings, command.avoid, home, is_spread(command))
         if self.applied_index == applied_index:  # or else a snapshot or a peer's copy came first
             self._placed = {(index, self.features_used): assignments}
 
@@ -592,7 +593,7 @@ class Catalogue:
         kind, settings = wanted
         created_ms = self._bump_version(command.log_time_ms)
         home = command.home if isinstance(command, CreateLocalTopic) else 0
-        return self._add(kind, command.name, settings, created_ms, command.avoid, home)
+        return self._add(kind, command.name, settings, created_ms, command.avoid, home, is_spread(command))
 
     def _restore_topic(self, command: RestoreTopic) -> Topic:
         if (topic := self._topics.check_restore(command)) is None:
@@ -600,7 +601,11 @@ class Catalogue:
         elif (settings := settings_from(topic.kind, command.settings)) != topic.declared:
             self._topics.check_resize(ResizeTopic(topic.name, settings.partitions, 0, 0))
             self._bump_version(command.log_time_ms)
-            topic = self._topics.update(topic, settings, self._new_groups(topic.groups, settings, command.avoid))
+            topic = self._topics.update(
+                topic,
+                settings,
+                self._new_groups(topic.groups, settings, command.avoid, spreads=is_spread(command)),
+            )
         if topic.restore != (restore := Restore(command.source, command.deadline_ms)):
             self._bump_version(command.log_time_ms)
             topic = self._topics.mark(topic, restore)
@@ -634,7 +639,7 @@ class Catalogue:
             return topic
         self._bump_version(command.log_time_ms)
         self.features_used = max(self.features_used, needed)
-        groups = self._new_groups(topic.groups, settings, command.avoid)
+        groups = self._new_groups(topic.groups, settings, command.avoid, spreads=is_spread(command))
         return self._topics.update(topic, settings, groups)
 
     def _change(self, command: ChangeTopic) -> Topic:
@@ -648,26 +653,43 @@ class Catalogue:
         return self._topics.update(topic, settings, ())
 
     def _add(
-        self, kind: Kind, name: str, settings: Settings, created_ms: int, avoid: Sequence[int], home: int = 0
+        self,
+        kind: Kind,
+        name: str,
+        settings: Settings,
+        created_ms: int,
+        avoid: Sequence[int],
+        home: int = 0,
+        spreads: bool = False,
     ) -> Topic:
-        groups = self._new_groups((), settings, avoid, home)
+        groups = self._new_groups((), settings, avoid, home, spreads)
         self.keys.remove(name)
         return self._topics.add(kind, name, settings, groups, created_ms)
 
     def _new_groups(
-        self, existing: Sequence[int], settings: Settings, avoid: Sequence[int], home: int = 0
+        self,
+        existing: Sequence[int],
+        settings: Settings,
+        avoid: Sequence[int],
+        home: int = 0,
+        spreads: bool = False,
     ) -> tuple[int, ...]:
         """Allocate and place the groups that a topic lacks."""
         assignments = self._placed.pop((self.applied_index, self.features_used), None)
         if assignments is None:
-            assignments = run_steps(self._place(existing, settings, avoid, home))
+            assignments = run_steps(self._place(existing, settings, avoid, home, spreads))
         groups = self._topics.allocate_groups(settings.partitions - len(existing))
         for group, assignment in zip(groups, assignments, strict=True):
             self._assignments.put(group, assignment)
         return groups
 
     def _place(
-        self, existing: Sequence[int], settings: Settings, avoid: Sequence[int], home: int = 0
+        self,
+        existing: Sequence[int],
+        settings: Settings,
+        avoid: Sequence[int],
+        home: int = 0,
+        spreads: bool = False,
     ) -> Steps[list[Assignment]]:
         """Changes nothing. Unstarted nodes and `avoid` count as down."""
         groups = self._topics.next_groups(settings.partitions - len(existing))
@@ -686,7 +708,7 @@ class Catalogue:
             default_replicas=self.settings.default_replicas,
             pinned=pinned_node(settings) if self.features_used >= LEVEL_6 else 0,
             home=home,
-            has_level_9=self.features_used >= LEVEL_9,
+            is_spread=spreads,
         )
         return place_new_groups(new)
 

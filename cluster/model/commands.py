@@ -139,7 +139,7 @@ class CreateOwnedTopic(CreateTopic, frozen=True):
 
 @command(CATALOGUE, 430, since=9)
 class CreateLocalTopic(CreateOwnedTopic, frozen=True):
-    """Create a topic or queue that is led on the host where it was declared."""
+    """Create a topic or queue that is spread over the hosts, or with `home`, led where it was declared."""
 
     home: int = 0
 

@@ -1,7 +1,7 @@
 """Places the Raft groups of a new or enlarged topic.
 
 Every replica of the catalogue computes this itself, also when it replays an old log. So the result for a released
-feature level must never change.
+command must never change.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ class NewGroups(Struct, frozen=True):
     pinned: int
     """The node that must have the only replica, or 0."""
     home: int
-    has_level_9: bool
+    is_spread: bool
 
 
 def place_new_groups(new: NewGroups) -> Steps[list[Assignment]]:
@@ -41,11 +41,11 @@ def place_new_groups(new: NewGroups) -> Steps[list[Assignment]]:
     choices = len(candidates[new.groups[0]])
     voters, learners = replica_counts(new.replicas, choices, new.default_replicas)
     has_choice = choices > voters + learners
-    if new.has_level_9 and has_choice:
+    if new.is_spread and has_choice:
         for node in set[int]().union(*set(candidates.values())):
             new.loads[node].lot = draw_lot(new.groups[0], node)
     is_partitioned = len(new.existing) + len(new.groups) > 1
-    if new.has_level_9 and not new.home and (has_choice or is_partitioned):
+    if new.is_spread and not new.home and (has_choice or is_partitioned):
         placed = yield from spread_topic(candidates, new.loads, host_of, new.existing, voters, learners)
     else:
         placed = yield from _place_in_turn(new, candidates, host_of)

@@ -42,6 +42,7 @@ from cluster.model.commands import (
 from cluster.model.definition_commands import ChangeClusterSettings
 from cluster.model.features import LEVEL_7, LEVEL_9, check_features
 from cluster.model.nodes import Node
+from cluster.model.spread_commands import spread
 from cluster.model.topic_settings import (
     check_applicable,
     check_tiering,
@@ -415,6 +416,8 @@ class Metadata:
 
         If nodes read its effect without a barrier, wait for all of them.
         """
+        if self.catalogue.features >= LEVEL_9:
+            command = spread(command)
         # Check before proposing: a node that cannot decode a log entry has to stop at it.
         check_features(feature_to_propose(command), self.catalogue.features)
         leader = self._remote_leader()

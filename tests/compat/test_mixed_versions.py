@@ -109,7 +109,8 @@ def test_rolling_upgrade_under_load(release, tmp_path):
 
         third.stop()
         third.start(release)
-        with pytest.raises(AssertionError, match=f"but the cluster uses {FEATURES}"):  # too late for a rollback
+        refusal = f"but the cluster uses {FEATURES}|a newer version of Plait has written it"  # whichever is first
+        with pytest.raises(AssertionError, match=refusal):  # too late for a rollback
             third.ready()
         third.start(CURRENT)
         wait_until(partial(is_ready, third), "/readyz")

@@ -8,6 +8,7 @@ import pytest
 from cluster.catalogue.machine import Catalogue
 from cluster.model import commands
 from cluster.model.move_commands import ExplainedMove
+from cluster.model.spread_commands import spread
 from cluster.placement.usage import SURVEYS_IN_A_ROW, Margin, Survey, Usage
 from node.monitoring.moves import describe_moves
 from replication.machine.interface import run_steps
@@ -139,7 +140,9 @@ def test_a_wide_topic_is_placed_alike_in_steps_and_at_once():
         commands.ResizeTopic("wide", 300, 0, 0, [2]),
     ):
         before = prepared.catalogue.snapshot()
-        run_steps(prepared.catalogue.prepare(plain.catalogue.applied_index + 1, commands.encode_command(command)))
+        run_steps(
+            prepared.catalogue.prepare(plain.catalogue.applied_index + 1, commands.encode_command(spread(command)))
+        )
         assert prepared.catalogue.snapshot() == before
         prepared.apply(command)
         plain.apply(command)
@@ -164,3 +167,12 @@ def test_spreading_a_topic_does_not_overload_a_small_disk():
     small = world.add_host()
     world.settle(surveyed(world, amounts, {small: 0.25, 2: 0.4}, times=1))
     assert by_host(world, amounts)[small] <= 2  # 36 replicas on 3.65 disks
+
+
+def test_a_released_command_is_placed_as_that_release_would():
+    world = World(1, 1, 1)
+    world.create(240)
+    newest = world.add_host()
+    released = commands.encode_command(commands.CreateTopic("topic", "old", {"partitions": 24}, 0, []))
+    topic = world.catalogue.apply_command(world.catalogue.applied_index + 1, released).value
+    assert world.leaders(topic.groups) == {newest: 24}

@@ -8,6 +8,7 @@ from cluster.catalogue.machine import METADATA_GROUP, Catalogue
 from cluster.catalogue.replica_plans import ReplicaPlans
 from cluster.model import commands
 from cluster.model.features import FEATURES
+from cluster.model.spread_commands import spread
 
 
 class World:
@@ -25,7 +26,9 @@ class World:
             self.set_shards(host, count)
 
     def apply(self, command):
-        result = self.catalogue.apply_command(self.catalogue.applied_index + 1, commands.encode_command(command))
+        result = self.catalogue.apply_command(
+            self.catalogue.applied_index + 1, commands.encode_command(spread(command))
+        )
         if result.error is not None:
             raise result.error
         return result.value

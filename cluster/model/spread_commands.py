@@ -1,0 +1,38 @@
+"""The forms of the topic commands whose partitions are placed by cluster/placement/spread.py.
+
+They are commands of their own, and do not follow from the feature level. An older version that is started by
+mistake then stops at them. It would otherwise place the partitions elsewhere, and could store that in a snapshot.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import astuple
+
+from cluster.model.command_table import CATALOGUE, command
+from cluster.model.commands import Command, CreateLocalTopic, CreateTopic, ResizeTopic, RestoreTopic
+
+
+@command(CATALOGUE, 433, since=9)
+class ResizeSpreadTopic(ResizeTopic, frozen=True):
+    pass
+
+
+@command(CATALOGUE, 434, since=9)
+class RestoreSpreadTopic(RestoreTopic, frozen=True):
+    pass
+
+
+def is_spread(given: Command) -> bool:
+    return isinstance(given, CreateLocalTopic | ResizeSpreadTopic | RestoreSpreadTopic)
+
+
+def spread(given: Command) -> Command:
+    """Return the form that spreads the topic, which needs feature level 9. Other commands stay as they are."""
+    match given:
+        case RestoreTopic():
+            return RestoreSpreadTopic(*astuple(given))
+        case CreateTopic():
+            return CreateLocalTopic(*astuple(given))
+        case ResizeTopic():
+            return ResizeSpreadTopic(*astuple(given))
+    return given
