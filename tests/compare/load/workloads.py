@@ -457,6 +457,7 @@ async def read_group(client, name, *, size_bytes, consumers, entries):
 
     async def consumer(number):
         call = (await client.connect()).call
+        await call(encode(b"PING"))  # Plait closes a connection that stays silent while the peer is filled
         read = encode(*f"XREADGROUP GROUP g c{number} COUNT 1 BLOCK 1000 STREAMS {name} >".encode().split())
 
         async def read_and_ack(_):
