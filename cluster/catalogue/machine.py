@@ -115,6 +115,7 @@ class ProducerBlock(Struct, frozen=True):
 
 
 Value = str | Node | Topic | ProducerBlock | None
+_AddsGroups = Bootstrap | CreateTopic | ResizeTopic | MoveStrings
 
 
 class Result(Struct, frozen=True):
@@ -366,8 +367,7 @@ class Catalogue:
         except PlaitError:  # `apply_command` refuses it too
             return
         applied_index = self.applied_index
-        home = command.home if isinstance(command, CreateLocalTopic) else 0
-        assignments = yield from self._place(existing, settings, command.avoid, home, is_spread(command))
+        assignments = yield from self._place(existing, settings, command)
         if self.applied_index == applied_index:  # or else a snapshot or a peer's copy came first
             self._placed = {(index, self.features_used): assignments}
 
@@ -488,7 +488,7 @@ class Catalogue:
                 METADATA_GROUP, initial_metadata_assignment(initial_voters(command.initial_nodes))
             )
             settings = settings_from("topic", {"partitions": command.coordinators, "retention_ms": None})
-            self._add("topic", COORDINATOR_TOPIC, settings, self._bump_version(command.log_time_ms), ())
+            self._add("topic", COORDINATOR_TOPIC, settings, self._bump_version(command.log_time_ms), command)
         return self.cluster_id
 
     # Nodes
@@ -592,8 +592,7 @@ class Catalogue:
         self.features_used = max(self.features_used, needed)
         kind, settings = wanted
         created_ms = self._bump_version(command.log_time_ms)
-        home = command.home if isinstance(command, CreateLocalTopic) else 0
-        return self._add(kind, command.name, settings, created_ms, command.avoid, home, is_spread(command))
+        return self._add(kind, command.name, settings, created_ms, command)
 
     def _restore_topic(self, command: RestoreTopic) -> Topic:
         if (topic := self._topics.check_restore(command)) is None:
@@ -604,7 +603,7 @@ class Catalogue:
             topic = self._topics.update(
                 topic,
                 settings,
-                self._new_groups(topic.groups, settings, command.avoid, spreads=is_spread(command)),
+                self._new_groups(topic.groups, settings, command),
             )
         if topic.restore != (restore := Restore(command.source, command.deadline_ms)):
             self._bump_version(command.log_time_ms)
@@ -639,7 +638,7 @@ class Catalogue:
             return topic
         self._bump_version(command.log_time_ms)
         self.features_used = max(self.features_used, needed)
-        groups = self._new_groups(topic.groups, settings, command.avoid, spreads=is_spread(command))
+        groups = self._new_groups(topic.groups, settings, command)
         return self._topics.update(topic, settings, groups)
 
     def _change(self, command: ChangeTopic) -> Topic:
@@ -652,46 +651,24 @@ class Catalogue:
         self.features_used = max(self.features_used, needed)
         return self._topics.update(topic, settings, ())
 
-    def _add(
-        self,
-        kind: Kind,
-        name: str,
-        settings: Settings,
-        created_ms: int,
-        avoid: Sequence[int],
-        home: int = 0,
-        spreads: bool = False,
-    ) -> Topic:
-        groups = self._new_groups((), settings, avoid, home, spreads)
+    def _add(self, kind: Kind, name: str, settings: Settings, created_ms: int, command: _AddsGroups) -> Topic:
+        groups = self._new_groups((), settings, command)
         self.keys.remove(name)
         return self._topics.add(kind, name, settings, groups, created_ms)
 
-    def _new_groups(
-        self,
-        existing: Sequence[int],
-        settings: Settings,
-        avoid: Sequence[int],
-        home: int = 0,
-        spreads: bool = False,
-    ) -> tuple[int, ...]:
+    def _new_groups(self, existing: Sequence[int], settings: Settings, command: _AddsGroups) -> tuple[int, ...]:
         """Allocate and place the groups that a topic lacks."""
         assignments = self._placed.pop((self.applied_index, self.features_used), None)
         if assignments is None:
-            assignments = run_steps(self._place(existing, settings, avoid, home, spreads))
+            assignments = run_steps(self._place(existing, settings, command))
         groups = self._topics.allocate_groups(settings.partitions - len(existing))
         for group, assignment in zip(groups, assignments, strict=True):
             self._assignments.put(group, assignment)
         return groups
 
-    def _place(
-        self,
-        existing: Sequence[int],
-        settings: Settings,
-        avoid: Sequence[int],
-        home: int = 0,
-        spreads: bool = False,
-    ) -> Steps[list[Assignment]]:
-        """Changes nothing. Unstarted nodes and `avoid` count as down."""
+    def _place(self, existing: Sequence[int], settings: Settings, command: _AddsGroups) -> Steps[list[Assignment]]:
+        """Changes nothing. Unstarted nodes, and those that the command avoids, count as down."""
+        avoid = [] if isinstance(command, Bootstrap) else command.avoid
         groups = self._topics.next_groups(settings.partitions - len(existing))
         active = [node for node in self.nodes() if node.state == "active"] or self.hosts()
         loads = {load.node: load for load in self._assignments.node_loads(active)}
@@ -707,8 +684,8 @@ class Catalogue:
             replicas=self.replication_factor(settings, len(hosts)),
             default_replicas=self.settings.default_replicas,
             pinned=pinned_node(settings) if self.features_used >= LEVEL_6 else 0,
-            home=home,
-            is_spread=spreads,
+            home=command.home if isinstance(command, CreateLocalTopic) else 0,
+            is_spread=is_spread(command),
         )
         return place_new_groups(new)
 
@@ -777,9 +754,7 @@ class Catalogue:
         topic = self._topics.get(STRINGS_TOPIC)
         if topic is None:
             settings = settings_from("topic", {"partitions": 1, "retention_ms": None})
-            return self._add(
-                "topic", STRINGS_TOPIC, settings, self._bump_version(command.log_time_ms), command.avoid
-            )
+            return self._add("topic", STRINGS_TOPIC, settings, self._bump_version(command.log_time_ms), command)
         if command.is_done and self.keys.strings:
             self._bump_version(command.log_time_ms)
             self.keys.drop_strings()
