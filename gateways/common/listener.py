@@ -114,6 +114,10 @@ class Listener(ABC):
     def encode_refusal(self, error: PlaitError) -> bytes:
         """Encode an error for a client that gets no session."""
 
+    def needs_handshake(self) -> bool:
+        """Return whether a client that stays silent after connecting is closed."""
+        return True
+
     def identify(self, session: Any) -> tuple[str, str, str]:
         """Return the user, namespace and client name of an established session, where the protocol has them."""
         return "", "", ""
@@ -287,7 +291,7 @@ class Listener(ABC):
             deadline_ns, connection = next(iter(self._handshakes.values()))
             if deadline_ns > self.clock.monotonic_ns():
                 await self.clock.sleep_until(deadline_ns)
-            elif self._handshakes.pop(connection.number, None):
+            elif self._handshakes.pop(connection.number, None) and self.needs_handshake():
                 self.counters.handshakes_late += 1
                 limit_s = self.limits.handshake_timeout_s
                 cause = f"no {self.handshake} came within {limit_s:g} s"

@@ -22,7 +22,7 @@ class RedisGateway(Listener):
     protocol = "redis"
     logger_name = "plait.gateways.redis"
     tls_scheme = "rediss://"
-    handshake = "command or login"
+    handshake = "login"
     allows_slow_readers = True
 
     def __init__(self, env: Environment, broker: Broker, host: str, port: int, limits: ListenerLimits) -> None:
@@ -38,6 +38,10 @@ class RedisGateway(Listener):
     def new_session(self, connection: Connection) -> Session:
         siblings = self._context.node.siblings
         return Session(self._context, connection.number * siblings.count + siblings.number, connection)
+
+    def needs_handshake(self) -> bool:
+        """Connection pools open connections long before their first command."""
+        return self._context.node.auth.required
 
     def answers_after_eof(self, session: Session) -> bool:
         session.end_input()

@@ -2,7 +2,11 @@
 
 import trio
 
-from tests.scale.world import simulate
+from node.broker.redis import interest
+from plait.wire.errors import Unavailable
+from replication.peers.peers import Peers
+from replication.runtime.promise import rejected
+from tests.scale.world import REDIS_PORT, RedisClient, simulate
 
 
 def test_publishes_follow_the_subscriptions():
@@ -64,3 +68,33 @@ def test_publishes_follow_the_subscriptions():
         assert (await publish("weather"))[0] == 1
 
     simulate(scenario, 3, 2)
+
+
+def test_revocation_that_was_not_sent_in_time_is_repeated(monkeypatch):
+    call = Peers.call
+    failures = [Unavailable("no response arrived in time")]
+
+    def fail_once(peers, node, channel, *arguments, **options):
+        if channel == interest.CHANNEL and failures:
+            return rejected(failures.pop())
+        return call(peers, node, channel, *arguments, **options)
+
+    async def scenario(world):
+        publisher = await world.redis(world.shards[1][0])
+        subscriber = await world.redis(world.shards[2][0])
+        assert await publisher.call("PUBLISH", "news", "m") == 0
+        await subscriber.call("SUBSCRIBE", "news")
+        assert await publisher.call("PUBLISH", "news", "m") == 1
+
+    monkeypatch.setattr(Peers, "call", fail_once)
+    simulate(scenario, 3, 1)
+    assert not failures
+
+
+def test_pooled_connection_may_stay_silent_without_authentication():
+    async def scenario(world):
+        client = RedisClient(await world._connect(world.shards[1][0], REDIS_PORT))
+        await trio.sleep(11)
+        assert await client.call("PUBLISH", "news", "m") == 0
+
+    simulate(scenario, 3, 1, _logins=None)

@@ -9,10 +9,11 @@ that begins after a subscription was confirmed reaches it.
 from __future__ import annotations
 
 from collections import Counter
+from contextlib import suppress
 from typing import Any
 from zlib import crc32
 
-from plait.wire.errors import Overloaded, PlaitError
+from plait.wire.errors import PlaitError
 from replication.peers.channels import Response
 from replication.peers.peers import Peers
 from replication.runtime.promise import Promise, all_of, resolved, spawn
@@ -83,15 +84,16 @@ class Interest:
         return found
 
     async def _revoke(self, node: int) -> None:
-        while True:
-            try:
+        """Retry until the peer confirms, or its connection is lost, and the copy with it."""
+        if node not in self._peers.nodes_known():
+            return
+        link = self._peers.link(node)
+        connection = link.bulk_connections
+        while link.can_call() and link.bulk_connections == connection:
+            with suppress(PlaitError):
                 await self._peers.call(node, CHANNEL, [], timeout_ms=TIMEOUT_MS).wait()
-            except Overloaded:
-                await self._peers.environment.clock.sleep_ms(RETRY_MS)
-            except PlaitError:  # the connection is lost, and the copy with it
                 return
-            else:
-                return
+            await self._peers.environment.clock.sleep_ms(RETRY_MS)
 
     def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
         self._known.pop(node, None)
