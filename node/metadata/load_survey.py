@@ -21,7 +21,7 @@ from node.raft_groups.registry import split_log_id
 from plait.wire.errors import PlaitError
 from replication.peers.channels import Response
 from replication.peers.peers import Peers
-from replication.runtime.pacing import paced
+from replication.runtime.pacing import Pacer, paced
 from replication.runtime.promise import Promise, spawn
 from replication.storage.store import Store
 
@@ -80,11 +80,12 @@ class LoadSurvey:
     async def _disks(self, reports: Reports, active: set[int], margin: Margin) -> Usage:
         """A replica counts where it is assigned, so that a move in progress does not cause another."""
         sizes: dict[int, int] = {}
-        async for report in paced(self._clock, reports.values()):
-            async for group, size_bytes in paced(self._clock, report.stored_bytes.items()):
+        pacer = Pacer(self._clock)
+        for report in reports.values():
+            async for group, size_bytes in pacer.each(report.stored_bytes.items()):
                 sizes[group] = max(size_bytes, sizes.get(group, 0))
         used: dict[int, int] = defaultdict(int)
-        async for group, size_bytes in paced(self._clock, sizes.items()):
+        async for group, size_bytes in pacer.each(sizes.items()):
             if assignment := self._catalogue.assignment(group):
                 for node in assignment.nodes:
                     used[self._catalogue.host_of(node)] += size_bytes
@@ -107,8 +108,9 @@ class LoadSurvey:
     async def _cores(self, reports: Mapping[int, NodeReport], active: set[int], margin: Margin) -> Usage:
         movable: dict[int, float] = {}
         used: dict[int, float] = defaultdict(float)
-        async for report in paced(self._clock, reports.values()):
-            async for group, rate in paced(self._clock, report.activity.requests_per_s.items()):
+        pacer = Pacer(self._clock)
+        for report in reports.values():
+            async for group, rate in pacer.each(report.activity.requests_per_s.items()):
                 goals = self._catalogue.leader_goals(group)
                 if goals is None:
                     continue

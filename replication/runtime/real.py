@@ -220,26 +220,25 @@ class RealNetwork:
             listeners = [_listen_beside(each) for each in self._reserved[host, port]]
         else:
             listeners = await trio.open_tcp_listeners(port, host=host, backlog=LISTEN_BACKLOG_CONNECTIONS)
-        keepalive = portable.keepalive_options(KEEPALIVE_IDLE_S, KEEPALIVE_INTERVAL_S, KEEPALIVE_PROBES_MAX)
-        for listener in listeners:  # accepted sockets inherit these options
-            listener.socket.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-            for option, value in keepalive:
-                listener.socket.setsockopt(socket.IPPROTO_TCP, option, value)
+        for listener in listeners:
+            _enable_keepalive(listener.socket)  # accepted sockets inherit it
         return [PolledListener(listener, self._poller) for listener in listeners]
 
     async def connect(self, host: str, port: int) -> Stream:
         stream = await trio.open_tcp_stream(host, port)
         stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        stream.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)  # a quiet peer link sends nothing else
-        for option, value in portable.keepalive_options(
-            KEEPALIVE_IDLE_S, KEEPALIVE_INTERVAL_S, KEEPALIVE_PROBES_MAX
-        ):
-            stream.setsockopt(socket.IPPROTO_TCP, option, value)
+        _enable_keepalive(stream.socket)  # a quiet peer link sends nothing else
         return PolledStream(stream, self._poller)
 
     def address_of(self, listener: trio.abc.Listener[Stream]) -> tuple[str, int]:
         address = cast(PolledListener, listener).socket.getsockname()
         return str(address[0]), int(address[1])
+
+
+def _enable_keepalive(tcp: trio.socket.SocketType) -> None:
+    tcp.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    for option, value in portable.keepalive_options(KEEPALIVE_IDLE_S, KEEPALIVE_INTERVAL_S, KEEPALIVE_PROBES_MAX):
+        tcp.setsockopt(socket.IPPROTO_TCP, option, value)
 
 
 def _listen_beside(reservation: socket.socket) -> trio.SocketListener:

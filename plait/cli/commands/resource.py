@@ -88,13 +88,12 @@ def create(
 @connected
 async def list_all(client: Client, options: Options, kind: Kind) -> None:
     found = await client.list(kind)
+    if kind == "queue" and any(len(part["replicas"]) > 1 for each in found for part in _partitions(each)):
+        await _add_consumers(client, found)
     if options.json:
         print_json([each.details for each in found])
     elif found:
-        rows = [_row(each) for each in found]
-        if kind == "queue" and any(len(part["replicas"]) > 1 for each in found for part in _partitions(each)):
-            await _add_consumers(client, rows)
-        print_table(rows, LIST_COLUMNS[kind])
+        print_table([_row(each) for each in found], LIST_COLUMNS[kind])
     else:
         print(f"no {kind}s; create one with: plait {kind} create NAME")
     warnings.warn_failures(partition for each in found for partition in _partitions(each))
@@ -197,15 +196,16 @@ async def open_existing(client: Client, kind: Kind, name: str) -> Queue | Topic:
     return found
 
 
-async def _add_consumers(client: Client, rows: list[dict[str, Any]]) -> None:
+async def _add_consumers(client: Client, queues: list[Description]) -> None:
     """A list may come from followers, and only the leaders know the consumers."""
     try:
         consumers = {each["name"]: each["consumers"] for each in await client.overview("queue")}
     except PlaitError:  # an older broker has no overview
         return
-    for row in rows:
-        if consumers.get(row["name"]):
-            row["consumers"] = consumers[row["name"]]
+    for queue in queues:
+        for partition in queue.details.get("partitions_detail", []):
+            if consumers.get(queue.name) and not partition.get("consumers"):
+                partition["consumers"] = consumers[queue.name]
 
 
 def _row(found: Description) -> dict[str, Any]:
