@@ -10,45 +10,43 @@ import re
 
 from cluster.model.features import FIRST_FEATURE, LEVEL_6
 from plait.wire.errors import NameInvalid
-from plait.wire.names import NAME_BYTES_MAX
-from plait.wire.native.pinning import parse_pinned
+from plait.wire.resource_names import (
+    INTERNAL_PREFIX as INTERNAL_PREFIX,
+)
+from plait.wire.resource_names import (
+    NAMESPACE_CHARACTERS_MAX as NAMESPACE_CHARACTERS_MAX,
+)
+from plait.wire.resource_names import (
+    RESERVED_CHARACTER as RESERVED_CHARACTER,
+)
+from plait.wire.resource_names import (
+    check_resource_name,
+)
 
 RACK_CHARACTERS_MAX = 64
 
-RESERVED_CHARACTER = "\x1f"
-"""Never part of a client's name, so the broker may use it to escape or join names in its own keys.
-
-The `check_*_name` functions refuse it, as they do NUL. Dead-letter headers, redrive targets, pinned names and
-coordinator keys can carry it, within `QUALIFIED_NAME_BYTES_MAX`.
-"""
-NAMESPACE_CHARACTERS_MAX = 40
 NODE_NAME_CHARACTERS_MAX = 200
-
-INTERNAL_PREFIX = "plait."
-"""Name prefix of internal topics, which users cannot create or delete."""
 
 _NAME = re.compile(r"[A-Za-z0-9._-]+", re.ASCII)
 _NAMESPACE = re.compile(r"[A-Za-z0-9_-]+", re.ASCII)
-_NAMESPACE_PREFIX = re.compile(rf"[A-Za-z0-9_-]{{1,{NAMESPACE_CHARACTERS_MAX}}}\.")
 _BASIC_NAME = re.compile(r"[A-Za-z0-9._-]{1,200}")
 """The names that every feature level accepts."""
-_FORBIDDEN = re.compile(rf"[\x00{RESERVED_CHARACTER}\ud800-\udfff]")
 
 
 def check_topic_name(name: str) -> str:
-    return _check_resource_name("topic", name)
+    return check_resource_name("topic", name)
 
 
 def check_queue_name(name: str) -> str:
-    return _check_resource_name("queue", name)
+    return check_resource_name("queue", name)
 
 
 def check_subscription_name(name: str) -> str:
-    return _check_resource_name("subscription", name)
+    return check_resource_name("subscription", name)
 
 
 def check_transaction_name(name: str) -> str:
-    return _check_resource_name("transaction", name)
+    return check_resource_name("transaction", name)
 
 
 def check_node_name(name: str) -> str:
@@ -70,7 +68,7 @@ def feature_of_name(name: object) -> int:
     if not isinstance(name, str) or _BASIC_NAME.fullmatch(name):
         return FIRST_FEATURE
     try:
-        _check_resource_name("resource", name)
+        check_resource_name("resource", name)
     except NameInvalid:
         return FIRST_FEATURE
     return LEVEL_6
@@ -90,30 +88,6 @@ def unqualified(namespace: str, name: str) -> str | None:
         return name
     prefix = f"{namespace}."
     return name[len(prefix) :] if name.startswith(prefix) else None
-
-
-def _check_resource_name(kind: str, name: str) -> str:
-    if not isinstance(name, str) or not name:
-        raise NameInvalid(f"a {kind} needs a name that is a string of 1 to {NAME_BYTES_MAX} bytes in UTF-8")
-    if forbidden := _FORBIDDEN.search(name):
-        raise NameInvalid(f"{kind} name {name[:100]!r} contains {forbidden[0]!r}; remove that character")
-    prefix = _NAMESPACE_PREFIX.match(name)
-    size_bytes = len(name.encode()) - (prefix.end() if prefix else 0)
-    if size_bytes > NAME_BYTES_MAX:
-        raise NameInvalid(
-            f"{kind} name {name[:60]!r}... has {size_bytes} bytes in UTF-8, not counting a namespace: "
-            f"at most {NAME_BYTES_MAX} are allowed"
-        )
-    if parse_pinned(name) is not None:
-        raise NameInvalid(
-            f"{kind} name {name!r} ends like a pinned name ('@', 16 hexadecimal digits, ':' and a number); "
-            "choose another one"
-        )
-    if name in (".", ".."):
-        raise NameInvalid(f"{kind} name {name!r} is a special directory name; choose another one")
-    if is_internal(name):
-        raise NameInvalid(f"{kind} name {name!r}: names that begin with {INTERNAL_PREFIX!r} are reserved")
-    return name
 
 
 def _check(kind: str, name: str, allowed: re.Pattern[str], allowed_text: str, characters_max: int) -> str:

@@ -8,8 +8,8 @@ from gateways.amqp.channel import Channel
 from gateways.amqp.confirms import PublishTracker
 from gateways.amqp.consume_queue import QueueConsumer
 from gateways.amqp.consumers import Consumer, Consumers
-from gateways.amqp.message import plain_value
 from gateways.amqp.session import Session
+from plait.mapping.amqp import plain_value
 from plait.wire.amqp.tables import decode_table
 
 

@@ -10,10 +10,10 @@ from cluster.exchanges.table import DELAYED_MATCHING, RESERVED_PREFIX, TYPES
 from gateways.amqp import methods
 from gateways.amqp.channel import Channel, Handlers
 from gateways.amqp.errors import AmqpError, Code
-from gateways.amqp.message import plain_value
 from gateways.amqp.queues import locked
 from gateways.amqp.scope import Scope
 from node.broker import BindingInfo, ExchangeInfo
+from plait.mapping.amqp import plain_value
 from plait.wire.errors import AlreadyExists, BadRequest, InUse, NotFound
 from plait.wire.native.requests.exchanges import ALTERNATE_EXCHANGE
 

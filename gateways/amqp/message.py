@@ -1,53 +1,35 @@
-"""Translates between AMQP messages and records.
-
-The body is the record's value. The header `amqp.properties` holds the encoded properties, so an AMQP consumer gets
-the bytes that were published. Those with a meaning in Plait are also stored under Plait's usual header names.
-"""
+"""Translates between AMQP messages and records. plait/mapping/amqp.py describes the stored form."""
 
 from __future__ import annotations
 
-from decimal import Decimal
 from functools import lru_cache
-from typing import Any
 
-import msgspec
 from msgspec import Struct
 
 from cluster.model.dead_letter_counts import DeathCount, read_counts
 from gateways.amqp.deaths import death_headers
 from gateways.amqp.errors import AmqpError, Code
+from plait.mapping.amqp import (
+    RESERVED_PREFIXES,
+    Incoming,
+    InvalidProperties,
+    MalformedProperties,
+    translate_properties,
+)
 from plait.wire.amqp.properties import Properties, decode_properties, encode_properties, with_headers
-from plait.wire.amqp.tables import MALFORMED, Table, Timestamp, decode_table, encode_table, short
-from plait.wire.batch import Record, packed_headers, read_headers
+from plait.wire.amqp.tables import MALFORMED, decode_table, encode_table, short
+from plait.wire.batch import Record, read_headers
 from plait.wire.headers import delivery
 from plait.wire.headers.protocols import AMQP_PROPERTIES, AMQP_TEXT_PROPERTIES
-from plait.wire.headers.routing import BCC, CC, EXCHANGE, ROUTING_KEY, keys_header
-from plait.wire.queue_arguments import AMQP_PRIORITY
+from plait.wire.headers.routing import EXCHANGE, ROUTING_KEY
 
 KEY = "plait.key"
 """The application header in which a consumer gets the key of a record."""
 SHORT_BYTES_MAX = 255
-EXPIRATION_MS_MAX = 10 * 365 * 86_400_000
 CACHED_BYTES_MAX = 512
 """Size up to which translations are cached. Larger properties are seldom repeated."""
 CONVERTED_BYTES_MAX = 64 * 1024
 """Maximum size of the application headers made from another protocol's message, so that they fit in a frame."""
-
-_OPTIONS = delivery.ONCE | {delivery.GROUP, delivery.PRIORITY}
-_RESERVED_PREFIXES = ("plait.", "amqp.")
-
-
-class Incoming(Struct, frozen=True):
-    """What the properties of a published message mean to the broker."""
-
-    headers: bytes
-    """The record's headers, encoded."""
-    properties: bytes
-    """The encoded properties without the BCC header."""
-    more_keys: tuple[str, ...]
-    """The routing keys in the CC and BCC headers."""
-    user_id: bytes | None
-    reply_to: bytes | None
 
 
 class Envelope(Struct, frozen=True):
@@ -76,69 +58,13 @@ def envelope_from(headers: bytes, key: bytes | None, queue: str) -> Envelope:
     return (_cached_envelope if is_cached else _envelope)(headers, key, queue)
 
 
-def header_bytes(value: Any) -> bytes | None:
-    """Convert a field value for a record header: text as UTF-8, and numbers, arrays and tables as JSON."""
-    if isinstance(value, str):
-        return value.encode()
-    return value if value is None or isinstance(value, bytes) else msgspec.json.encode(plain_value(value))
-
-
-def plain_value(value: Any) -> Any:
-    if isinstance(value, dict):
-        return {name: plain_value(item) for name, item in value.items()}
-    if isinstance(value, list):
-        return [plain_value(item) for item in value]
-    if isinstance(value, Timestamp):
-        return value.seconds
-    return float(value) if isinstance(value, Decimal) else value
-
-
 def _incoming(encoded: bytes) -> Incoming:
     try:
-        properties = decode_properties(encoded)
-        table = decode_table(properties.get("headers", b""))
-    except MALFORMED as error:
-        raise AmqpError(Code.SYNTAX_ERROR, f"cannot decode the message properties: {error}") from None
-    if "expiration" in properties:
-        properties["expiration"] = _expiration(properties["expiration"])
-    cc, bcc = _routing_keys(table, "CC"), _routing_keys(table, "BCC")
-    if "BCC" in table:
-        del table["BCC"]
-        encoded = with_headers(encoded, {}, ("BCC",))
-    headers: dict[str, bytes | None] = {
-        name: header_bytes(value)
-        for name, value in table.items()
-        if name in _OPTIONS or not name.startswith(_RESERVED_PREFIXES)
-    }
-    for name, header in AMQP_TEXT_PROPERTIES.items():
-        if name in properties:
-            headers[header] = properties[name]
-    if priority := properties.get("priority", b"\0")[0]:
-        headers[delivery.PRIORITY] = b"%d" % min(priority, delivery.PRIORITY_MAX)
-        headers[AMQP_PRIORITY] = b"%d" % priority
-    headers.update(keys_header(name, keys) for name, keys in ((CC, cc), (BCC, bcc)) if keys)
-    headers[AMQP_PROPERTIES] = encoded
-    user_id, reply_to = properties.get("user_id"), properties.get("reply_to")
-    return Incoming(packed_headers(list(headers.items())), encoded, cc + bcc, user_id, reply_to)
-
-
-def _expiration(text: bytes) -> bytes:
-    if not text.removeprefix(b"-").isdigit():
-        problem = "no_integer"
-    elif int(text) < 0:
-        problem = f"{{value_negative,{int(text)}}}"
-    elif int(text) > EXPIRATION_MS_MAX:
-        problem = f"{{value_too_large,{int(text)}}}"
-    else:
-        return b"%d" % max(1, int(text))  # in 1 ms, only a consumer that is ready gets the message
-    raise AmqpError(Code.PRECONDITION_FAILED, f"invalid expiration '{text.decode(errors='replace')}': {problem}")
-
-
-def _routing_keys(table: Table, name: str) -> tuple[str, ...]:
-    keys = table.get(name, [])
-    if not isinstance(keys, list):
-        raise AmqpError(Code.PRECONDITION_FAILED, f"invalid message: header {name} must be an array of strings")
-    return tuple(key for key in keys if isinstance(key, str))
+        return translate_properties(encoded)
+    except MalformedProperties as error:
+        raise AmqpError(Code.SYNTAX_ERROR, str(error)) from None
+    except InvalidProperties as error:
+        raise AmqpError(Code.PRECONDITION_FAILED, str(error)) from None
 
 
 def _envelope(packed: bytes, key: bytes | None, queue: str) -> Envelope:
@@ -176,7 +102,7 @@ def _published_properties(headers: dict[str, bytes | None]) -> tuple[bytes | Non
 
 def _converted_properties(headers: dict[str, bytes | None], key: bytes | None) -> Properties:
     properties: Properties = {"delivery_mode": b"\2"}
-    others = {name: value for name, value in headers.items() if not name.startswith(_RESERVED_PREFIXES)}
+    others = {name: value for name, value in headers.items() if not name.startswith(RESERVED_PREFIXES)}
     for name, header in AMQP_TEXT_PROPERTIES.items():
         value = headers.get(header)
         if value is not None and len(value) <= SHORT_BYTES_MAX:

@@ -11,11 +11,12 @@ from gateways.amqp.channel import Channel, Handlers
 from gateways.amqp.confirms import PublishTracker, explain_publish
 from gateways.amqp.errors import AmqpError, Code
 from gateways.amqp.exchanges import require_exchange
-from gateways.amqp.message import Incoming, read_incoming
+from gateways.amqp.message import read_incoming
 from gateways.amqp.parser import COMMAND_BYTES, Publish
 from gateways.amqp.reply_to import ADDRESS_PREFIX, REPLY_QUEUE_BYTES, send_reply, with_reply_address
 from gateways.amqp.tx import Transaction
 from node.broker import Broker, FlowControl
+from plait.mapping.amqp import Incoming
 from plait.wire.errors import PlaitError
 from replication.runtime.promise import Promise
 

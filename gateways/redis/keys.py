@@ -7,10 +7,10 @@ from typing import TypeVar
 
 from cluster.model.rules import CREATED_BY_REDIS
 from gateways.redis.errors import WRONG_TYPE, RedisError
-from gateways.redis.key_names import name_of
 from gateways.redis.session import Session
 from node.broker import KeyState, TopicView
 from node.broker.redis.strings import Operation
+from plait.mapping.redis_keys import name_of
 from plait.wire.errors import NotFound
 from replication.runtime.coroutines import move_to_task
 

@@ -10,7 +10,6 @@ import trio
 
 from gateways.redis.arguments import integer
 from gateways.redis.errors import SYNTAX, RedisError
-from gateways.redis.key_names import key_of
 from gateways.redis.keys import Keys, is_created_by_redis, type_of
 from gateways.redis.limits import DATABASES
 from gateways.redis.replies import OK, Reply, Status
@@ -19,6 +18,7 @@ from gateways.redis.string_queue import run_now, submit
 from gateways.redis.table import Command, Handlers, OverlapKind
 from node.broker import KeyState, compile_glob
 from node.broker.redis.strings import Operation
+from plait.mapping.redis_keys import key_of
 
 KEYS_PER_STEP = 1_000
 """Keys handled without yielding to other tasks."""

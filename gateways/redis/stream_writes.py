@@ -12,7 +12,6 @@ import trio
 from msgspec import msgpack
 
 from gateways.redis.arguments import integer
-from gateways.redis.entry import to_record
 from gateways.redis.errors import SYNTAX, RedisError, wrong_arity
 from gateways.redis.keys import Keys, type_of
 from gateways.redis.overlap import complete
@@ -23,6 +22,7 @@ from gateways.redis.stream_options import parse_options
 from gateways.redis.table import Command, Handlers, OverlapKind
 from node.broker import BrokerSession, TopicView
 from node.broker.redis.streams import EXHAUSTED, Append
+from plait.mapping.redis import to_record
 from plait.wire.errors import NotFound, PlaitError
 from replication.runtime.promise import Promise
 

@@ -7,9 +7,9 @@ from collections.abc import Mapping, Sequence
 from hashlib import sha256
 
 from gateways.sqs.errors import AwsError
-from gateways.sqs.message import DEDUP_ID, MESSAGE_ID
 from gateways.sqs.queue import SqsQueue
 from node.broker.access.session import BrokerSession
+from plait.mapping.sqs import DEDUP_ID, MESSAGE_ID
 from plait.wire.headers import delivery
 
 _ID = re.compile("[!-~]{1,128}")

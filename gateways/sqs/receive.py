@@ -11,7 +11,6 @@ from msgspec import field
 from gateways.sqs import fifo
 from gateways.sqs.addresses import ACCOUNT
 from gateways.sqs.errors import SQS, AwsError, invalid_parameter
-from gateways.sqs.message import Attribute, Message, attributes_md5, body_md5, format_id, message_of
 from gateways.sqs.message_checks import TRACE_HEADER, VISIBILITY_S_MAX, check_range
 from gateways.sqs.pending import Pending, on_queue, when_done
 from gateways.sqs.queue import SqsQueue
@@ -19,6 +18,7 @@ from gateways.sqs.receipts import Receipt, encode_receipt
 from gateways.sqs.request import Handlers, QueueParams, Request, Result
 from gateways.sqs.topics import check_can_receive
 from node.broker import COUNTED_REQUEST, ReceivedRecords, ReceiveOptions, Settled
+from plait.mapping.sqs import Attribute, Message, attributes_md5, body_md5, format_id, message_of
 from plait.wire.batch import Record, iterate_run
 from plait.wire.errors import Closed, PlaitError
 from plait.wire.headers.dead_letters import read_deaths

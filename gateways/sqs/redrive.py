@@ -10,11 +10,11 @@ import msgspec
 from gateways.sqs.addresses import arn_resource
 from gateways.sqs.errors import SQS, AwsError, invalid_parameter
 from gateways.sqs.failover import retrying
-from gateways.sqs.message import MESSAGE_ID
 from gateways.sqs.queue import FIFO_SUFFIX, find_queue, list_queues
 from gateways.sqs.redrive_policy import queue_of_arn
 from gateways.sqs.request import Handlers, Params, QueueParams, Request, Result
 from node.broker import NO_QUEUE, TARGET_DELETED, RedriveProgress, RedriveSpec, TaskRecord, through_failover
+from plait.mapping.sqs import MESSAGE_ID
 from plait.wire.errors import InUse
 
 SOURCES_MAX = 1_000

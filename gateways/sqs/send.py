@@ -11,7 +11,6 @@ from msgspec import field
 from gateways.sqs import fifo
 from gateways.sqs.batches import batch_result, check_entry_ids, single_result
 from gateways.sqs.errors import SQS, AwsError, invalid_parameter
-from gateways.sqs.message import Message, attributes_md5, body_md5, headers_of, size_of
 from gateways.sqs.message_checks import (
     TRACE_HEADER,
     AttributeValue,
@@ -25,6 +24,7 @@ from gateways.sqs.pending import Pending, on_queue, result_of, when_done
 from gateways.sqs.queue import SqsQueue
 from gateways.sqs.request import Handlers, Params, Request, Result
 from gateways.sqs.topics import check_can_send
+from plait.mapping.sqs import Message, attributes_md5, body_md5, headers_of, size_of
 from plait.wire.headers.delivery import DELAY
 from replication.runtime.promise import Promise, rejected
 

@@ -1,7 +1,6 @@
 """The broker facade and the types in its interface. Gateways import them from here."""
 
 from cluster.auth.principal import ANONYMOUS
-from cluster.model.names import check_topic_name
 from cluster.model.redis_key_commands import ChangeKeys
 from cluster.model.topic_settings import LEASE_MS_MAX, PARTITIONS_MAX, REPLICAS_MAX, TopicSettings
 from cluster.policies.policy import AppliedPolicies, Policy
@@ -126,7 +125,6 @@ __all__ = [
     "TraceQuery",
     "TransactionInfo",
     "TransactionKey",
-    "check_topic_name",
     "compile_glob",
     "is_buffer_full",
     "is_queue_full",

@@ -13,6 +13,7 @@ from typing import Any
 import msgspec
 from msgspec import Struct
 
+from plait.mapping.redis import unpack_redis_fields
 from plait.wire.amqp.properties import decode_properties
 from plait.wire.amqp.tables import MALFORMED, Table, Timestamp, decode_table
 from plait.wire.batch import Record
@@ -103,15 +104,6 @@ def format_time(time_ms: int) -> str:
     except OverflowError:  # a producer's timestamp can be after the year 9999
         return str(time_ms)
     return when.isoformat(timespec="milliseconds").replace("+00:00", "Z")
-
-
-def unpack_redis_fields(body: bytes | None) -> list[bytes]:
-    """Decode a packed body. Another client may have set the header on anything, which gives an empty list."""
-    try:
-        fields = msgspec.msgpack.decode(body or b"", type=list[bytes])
-    except msgspec.DecodeError:
-        return []
-    return [] if len(fields) % 2 else fields
 
 
 def _property(name: str, value: bytes | None) -> Field:

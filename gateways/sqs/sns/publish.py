@@ -11,7 +11,6 @@ import msgspec
 from gateways.sqs import fifo
 from gateways.sqs.batches import batch_result, check_entry_ids, single_result
 from gateways.sqs.errors import SNS, AwsError
-from gateways.sqs.message import Message, headers_of
 from gateways.sqs.pending import when_done
 from gateways.sqs.queue import ATTRIBUTE_PREFIX, FIFO_SUFFIX
 from gateways.sqs.request import Context, Handlers, Request, Result
@@ -22,6 +21,7 @@ from gateways.sqs.sns.resources import TopicParams, find_topic, invalid, subscri
 from gateways.sqs.sns.subscriptions import BODY_SCOPE, FILTER, RAW, SCOPE
 from node.broker import through_failover
 from node.broker.access.fanouts import Orphan, Subscriber
+from plait.mapping.sqs import Message, headers_of
 from plait.wire.batch.builder import Headers
 from plait.wire.errors import NotFound, PlaitError
 from plait.wire.headers import delivery

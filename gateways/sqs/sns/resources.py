@@ -11,8 +11,8 @@ import msgspec
 
 from gateways.sqs.addresses import arn_region
 from gateways.sqs.errors import SNS, AwsError
-from gateways.sqs.message import format_id
 from gateways.sqs.request import Params, Request, Result
+from plait.mapping.sqs import format_id
 from plait.wire.errors import NotFound
 
 PAGE_SIZE = 100

@@ -32,12 +32,12 @@ from node.redis_strings.operations import Value as Value
 from node.redis_strings.operations import first_page as first_page
 from node.routing.publish_forwarder import retry_delay_ns
 from node.rpc.redis.strings import CountStringsRpc, ReadStringsRpc, ScanStringsRpc, WriteStringsRpc
+from plait.mapping.redis_keys import NAME_BYTES_MAX
 from plait.wire.errors import BadRequest, NameInvalid, Overloaded, PlaitError, StaleGeneration
 from plait.wire.names import ESCAPE, collides
 from replication.machine.time_slice import TimeSlice
 from replication.runtime.environment import NS_PER_MS
 
-NAME_BYTES_MAX = 1_024
 IMPORTS_PER_COMMAND = 500
 EXPORT_NAMES = 1_000
 

@@ -3,7 +3,7 @@
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from gateways.redis.entry import to_fields, to_record
+from plait.mapping.redis import to_fields, to_record
 from plait.wire.batch.builder import packed_headers
 from plait.wire.batch.records import read_headers
 

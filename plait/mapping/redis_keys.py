@@ -10,10 +10,11 @@ import re
 from functools import lru_cache
 from urllib.parse import unquote_to_bytes
 
-from node.broker import check_topic_name
-from node.broker.redis.strings import NAME_BYTES_MAX
 from plait.wire.errors import NameInvalid
+from plait.wire.resource_names import check_resource_name
 
+NAME_BYTES_MAX = 1_024
+"""Of a string's name. A stream has the lower limit of a topic."""
 _ENCODED = re.compile(r"(.*)%db([0-9]{1,2})", re.DOTALL)
 _ESCAPED = re.compile(r"[%\x00-\x1f\udc80-\udcff]|(?<=^plait)\.")
 _KEY_BYTES_READ = NAME_BYTES_MAX + 1
@@ -37,7 +38,7 @@ def _name_of(database: int, key: bytes) -> str:
     text = key.decode(errors="surrogateescape")
     if database == 0 and not _ENCODED.fullmatch(text):
         try:
-            return check_topic_name(text)
+            return check_resource_name("topic", text)
         except NameInvalid:
             pass
     return _ESCAPED.sub(lambda match: f"%{ord(match[0]) & 0xFF:02X}", text) + f"%db{database}"

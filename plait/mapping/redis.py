@@ -1,0 +1,119 @@
+"""The mapping between a stream entry's fields and a record. Any list of fields survives the round trip.
+
+The first field named `data` (or FastStream's `__data__`) is the body, a last field named `plait.key` is the key,
+and the others are headers. An entry without a body field has a null body. Headers named `redis.*` keep the rest.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import lru_cache
+
+import msgspec
+from msgspec import msgpack
+
+from plait.wire.batch.records import read_headers
+from plait.wire.batch.varint import varint
+from plait.wire.errors import BatchInvalid
+from plait.wire.headers import dead_letters
+from plait.wire.headers.protocols import REDIS_ESCAPED, REDIS_PACKED, RESERVED_PREFIXES
+
+BODY_FIELD = b"data"
+BODY_FIELDS = (BODY_FIELD, b"__data__")
+KEY_FIELD = b"plait.key"
+BODY_HEADER = "redis.body"
+"""The position and name of the body field, as in "2 data", unless it is first and named `data`."""
+RENAMED = b"redis.header."
+"""Prefix of the field for another protocol's header that has a body field's name, and would hide the body."""
+FIELDS_AS_HEADERS_MAX = 1_024
+"""An entry with this many fields is packed into the body."""
+NO_HEADERS = varint(0)
+_CACHED_NAME_BYTES_MAX = 256
+
+
+Content = tuple[bytes | None, bytes | None, bytes]
+"""A record's key, body and encoded headers."""
+
+
+def to_record(fields: Sequence[bytes]) -> Content:
+    """Convert [name, value, ...]."""
+    if len(fields) == 2 and fields[0] == BODY_FIELD:
+        return None, fields[1], NO_HEADERS
+    if len(fields) >= 2 * FIELDS_AS_HEADERS_MAX:
+        return _packed(fields)
+    key, end = (fields[-1], len(fields) - 2) if fields[-2] == KEY_FIELD else (None, len(fields))
+    body, marker = None, b""
+    parts: list[bytes] = []
+    for at in range(0, end, 2):
+        name, value = fields[at], fields[at + 1]
+        if body is None and name in BODY_FIELDS:
+            body = value
+            if at or name != BODY_FIELD:
+                marker = _header(BODY_HEADER, b"%d %b" % (at // 2, name))
+            continue
+        encoded = (_cached_name if len(name) <= _CACHED_NAME_BYTES_MAX else _header_name)(name)
+        if encoded is None:
+            return _packed(fields)
+        parts += (encoded, varint(len(value)), value)
+    return key, body, b"".join((varint(len(parts) // 3 + bool(marker)), *parts, marker))
+
+
+def to_fields(key: bytes | None, body: bytes | None, headers: bytes) -> list[bytes]:
+    """Convert a record from any protocol. Other gateways' headers are left out, and null values are empty."""
+    fields: list[bytes] = []
+    position, body_name = 0, BODY_FIELD
+    for name, value in _read_headers(headers):
+        if not name.startswith(RESERVED_PREFIXES) or name.startswith(dead_letters.PREFIX):
+            field = name.encode()
+            fields += (RENAMED + field if field in BODY_FIELDS else field, value or b"")
+        elif name.startswith(REDIS_ESCAPED):
+            fields += (name.removeprefix(REDIS_ESCAPED).encode(), value or b"")
+        elif name == BODY_HEADER:
+            number, _, named = (value or b"").partition(b" ")
+            if number.isdigit() and len(number) < 5 and named in BODY_FIELDS:
+                position, body_name = 2 * int(number), named
+        elif name == REDIS_PACKED and (unpacked := unpack_redis_fields(body)):
+            return unpacked
+    if body is not None:
+        fields[position:position] = (body_name, body)
+    if key is not None:
+        fields += (KEY_FIELD, key)
+    return fields or [BODY_FIELD, b""]
+
+
+def unpack_redis_fields(body: bytes | None) -> list[bytes]:
+    """Decode a packed body. Another client may have set the header on anything, which gives an empty list."""
+    try:
+        fields = msgspec.msgpack.decode(body or b"", type=list[bytes])
+    except msgspec.DecodeError:
+        return []
+    return [] if len(fields) % 2 else fields
+
+
+def _read_headers(headers: bytes) -> Sequence[tuple[str, bytes | None]]:
+    try:
+        return () if headers == NO_HEADERS else read_headers(headers)
+    except BatchInvalid:  # stored unchecked in a compressed batch; the entries around it must stay readable
+        return ()
+
+
+def _header(name: str, value: bytes) -> bytes:
+    return b"".join((varint(len(name)), name.encode(), varint(len(value)), value))
+
+
+def _header_name(field: bytes) -> bytes | None:
+    """Encode a field's name as that of a header. Return None if it is not UTF-8."""
+    try:
+        is_reserved = field in BODY_FIELDS or field.decode().startswith(RESERVED_PREFIXES)
+    except UnicodeDecodeError:
+        return None
+    name = REDIS_ESCAPED.encode() + field if is_reserved else field
+    return varint(len(name)) + name
+
+
+_cached_name = lru_cache(maxsize=1_024)(_header_name)
+
+
+def _packed(fields: Sequence[bytes]) -> Content:
+    key = fields[-1] if fields[-2] == KEY_FIELD else None
+    return key, msgpack.encode(fields), varint(1) + _header(REDIS_PACKED, b"msgpack")
