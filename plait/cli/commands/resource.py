@@ -196,7 +196,7 @@ async def open_existing(client: Client, kind: Kind, name: str) -> Queue | Topic:
     return found
 
 
-async def _add_consumers(client: Client, queues: list[Description]) -> None:
+async def _add_consumers(client: Client, queues: Sequence[Description]) -> None:
     """A list may come from followers, and only the leaders know the consumers."""
     try:
         consumers = {each["name"]: each["consumers"] for each in await client.overview("queue")}
