@@ -16,6 +16,7 @@ from cluster.catalogue.archives import Archives
 from cluster.catalogue.cluster_settings import ClusterSettings, SharedSettings
 from cluster.catalogue.command_features import feature_to_apply
 from cluster.catalogue.definitions import AffectsSettings, Definitions
+from cluster.catalogue.mirrors import Mirrors
 from cluster.catalogue.redis_keys import STRINGS_TOPIC, Keys
 from cluster.catalogue.snapshot import (
     FIRST_SNAPSHOT_FORMAT,
@@ -35,6 +36,7 @@ from cluster.model.commands import (
     AddShard,
     AllocateProducers,
     Bootstrap,
+    ChangeMirrors,
     ChangeNode,
     ChangeTopic,
     Command,
@@ -155,6 +157,7 @@ class Catalogue:
         self.subscriptions = Subscriptions(self._topics)
         self.keys = Keys(self._topics)
         self.archives = Archives()
+        self.mirrors = Mirrors()
         self.features_used = FIRST_FEATURE
         """The feature level in use. A node must support it to join."""
 
@@ -425,6 +428,9 @@ class Catalogue:
                 check_features(feature_to_apply(command), self.features)
                 self.archives.apply(command)  # the version stays, or every checkpoint would copy the definitions
                 return None
+            case ChangeMirrors():
+                self._change_mirrors(command)
+                return None
             case CreateTopic():
                 return self._create(command)
             case DeleteTopic():
@@ -618,6 +624,11 @@ class Catalogue:
                 if command.resumes_expiry and topic.restore.deadline_ms:
                     self.keys.deadlines.setdefault(topic.name, topic.restore.deadline_ms)
 
+    def _change_mirrors(self, command: ChangeMirrors) -> None:
+        check_features(feature_to_apply(command), self.features)
+        if self.mirrors.apply(command.change, self._topics, self.version + 1, command.log_time_ms):
+            self._bump_version(command.log_time_ms)
+
     def _delete(self, command: DeleteTopic) -> Topic:
         topic = self._topics.check_delete(command)
         self._bump_version(command.log_time_ms)
@@ -625,6 +636,7 @@ class Catalogue:
         self.definitions.topic_deleted(topic.name)
         self.subscriptions.topic_deleted(topic.topic_id)
         self.keys.remove(topic.name)
+        self.mirrors.names.pop(topic.name, None)
         for group in topic.groups:
             self._assignments.drop(group)
         return topic
@@ -872,6 +884,7 @@ class Catalogue:
         if self.definitions.owners.items:
             sections["owners"] = self.definitions.owners.items
         sections |= self.archives.to_sections()
+        sections |= self.mirrors.to_sections()
         if sections:
             parts[0] = SECTIONS_SNAPSHOT_FORMAT
             parts.append(sections)
@@ -933,6 +946,7 @@ class Catalogue:
         self.definitions.quotas.restore(sections.get("quotas", []))
         self.definitions.owners.items = sections.get("owners", {})
         self.archives = Archives.from_sections(sections)
+        self.mirrors = Mirrors.from_section(sections.get("mirrors"))
 
 
 def initial_voters(initial_members: Mapping[int, int]) -> dict[int, bool]:

@@ -285,6 +285,13 @@ class ActivateFeatures(Struct, frozen=True):
     log_time_ms: int
 
 
+@command(CATALOGUE, 435, since=9)
+class ChangeMirrors(Struct, frozen=True):
+    change: bytes
+    """A `Change` of plait/mirror_protocol/registry.py."""
+    log_time_ms: int
+
+
 Command = (
     Bootstrap
     | RegisterNode
@@ -313,6 +320,7 @@ Command = (
     | RecordArchive
     | RecordClaim
     | RecordCheckpoint
+    | ChangeMirrors
 )
 
 

@@ -29,6 +29,7 @@ from plait.wire.errors import NameInvalid, SettingInvalid
 from plait.wire.headers.delivery import PRIORITY_MAX
 from plait.wire.names import NAME_BYTES_MAX
 from plait.wire.setting_limits import DELIVERIES_MAX, QUANTITY_MAX, RECORD_BYTES_MAX
+from plait.wire.setting_limits import PARTITIONS_MAX as PARTITIONS_MAX
 from plait.wire.setting_limits import REPLICAS_MAX as REPLICAS_MAX
 from plait.wire.tenants import FAIR_BY_FORMS, is_valid_fair_by
 
@@ -50,8 +51,6 @@ CLEANUPS: tuple[Cleanup, ...] = ("delete", "compact", "compact,delete")
 Timestamps = Literal["create", "append"]
 TIMESTAMPS: tuple[Timestamps, ...] = ("create", "append")
 
-PARTITIONS_MAX = 4_096
-"""Maximum partitions per topic or queue. Each is a Raft group, and a node opens those of a new topic together."""
 LEVEL_6_PARTITIONS_MAX = 1_024
 RETENTION_MS_DEFAULT = 7 * 24 * 3_600_000
 TOMBSTONE_MS_DEFAULT = 24 * 3_600_000

@@ -36,7 +36,9 @@ def checked_name(name: bytes, what: str = "Client names") -> str:
 
 
 def set_name(request: Request) -> Reply:
-    request.session.state(Names).client = checked_name(request.args[2])
+    name = checked_name(request.args[2])
+    request.session.state(Names).client = name
+    request.broker.mirrors.set_connection_name(name)
     return OK
 
 

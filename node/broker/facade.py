@@ -42,6 +42,7 @@ from node.broker.kafka.consumer_groups import KafkaGroups
 from node.broker.kafka.share_groups import ShareGroups
 from node.broker.kafka.topic_logs import TopicLogs
 from node.broker.kafka.transactional_producers import TransactionalProducers
+from node.broker.mirrors import MirrorOperations
 from node.broker.overview.collector import ClusterOverview
 from node.broker.publisher import Publisher
 from node.broker.quotas.admin import QuotaAdmin
@@ -130,6 +131,7 @@ class Broker:
         self.transfers = PartitionTransfers(context)
         cuts = Cuts(context, LocalCuts(context, self.strings.key_of))
         self.archive = BackupOperations(context, cuts, self.backup, self.transfers, self.queues, visibility)
+        self.mirrors = MirrorOperations(context, self.publisher, visibility, self.overview.gateways)
         self.streams = Streams(context, forwarder)
         self.stream_groups = StreamGroupService(self.streams, forwarder.incarnation)
         self.consumers = ConsumerService(context, consumer_router, attachments, self.subscriptions, exclusives)

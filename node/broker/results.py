@@ -12,6 +12,7 @@ from typing import Any
 from msgspec import UNSET, Struct, UnsetType
 
 from node.state.redrive import TaskRecord
+from plait.mirror_protocol.registry import MirrorStatus
 
 
 class Stuck(Struct, frozen=True):
@@ -238,6 +239,7 @@ class ClusterStatus(Struct, frozen=True):
     """The number of restored queues and topics whose expiry has not resumed."""
     coordinators: int = 0
     """The number of partitions that coordinate consumer groups and transactions."""
+    mirrors: list[MirrorStatus] = []
 
 
 class GroupSummary(Struct, frozen=True):

@@ -127,6 +127,9 @@ class MetricsCollector:
             page.put(metrics.ARCHIVE_AGE, each["age_ms"] / 1_000, each["url"], each["role"])
             page.put(metrics.ARCHIVE_LATE, int(each["late"]), each["url"], each["role"])
             page.put(metrics.ARCHIVE_DAMAGED, each["damaged_objects"], each["url"])
+        for mirror in metadata.catalogue.mirrors.describe(self._clock.wall_ms()):
+            page.put(metrics.MIRROR_LAG, mirror.lag, mirror.direction, mirror.url)
+            page.put(metrics.MIRROR_FAILING, int(bool(mirror.problem)), mirror.direction, mirror.url)
         page.put(metrics.MEMORY_PERCENT, pressure.memory_percent)
         page.put(metrics.LOOP_LAG, node.watch.lag_ms / 1_000)
         page.put(metrics.LOOP_STALLS, node.watch.stalls)

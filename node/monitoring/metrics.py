@@ -67,6 +67,12 @@ ARCHIVER_BUSY = Metric(
     "Time that this node's archiver has worked. At a rate of 1, checkpoints and tiering fall behind.",
     ("archive",),
 )
+MIRROR_LAG = Metric(
+    "mirror_lag_messages", "gauge", "Messages that a mirror has yet to copy.", ("direction", "url")
+)
+MIRROR_FAILING = Metric(
+    "mirror_failing", "gauge", "1 if an unfinished mirror has stopped or has a problem.", ("direction", "url")
+)
 EXPIRY_PAUSED = Metric("expiry_paused", "gauge", "Restored queues and topics whose expiry is still paused.")
 
 REPLICAS = Metric("raft_replicas", "gauge", "Raft replicas on this node.")

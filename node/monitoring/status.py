@@ -9,6 +9,7 @@ from typing import Any
 
 import cbor2
 import trio
+from msgspec import to_builtins
 
 from cluster.admission.disk_pressure import at_least
 from cluster.admission.limit_log import LimitLog
@@ -117,6 +118,7 @@ class StatusService:
             **describe_moves(self._catalogue),
             "restoring": self._catalogue.is_restoring,
             "archives": self._catalogue.archives.describe(self._clock.wall_ms(), self._catalogue.is_restoring),
+            "mirrors": to_builtins(self._catalogue.mirrors.describe(self._clock.wall_ms())),
             "expiry_paused": self._catalogue.count_paused_expiry(),
             "nodes": [host_status(shards, reports) for shards in hosts.values()],
         }

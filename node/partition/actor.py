@@ -37,6 +37,7 @@ from node.partition.leader import PROPOSING_MESSAGES, PartitionLeader
 from node.partition.length_limit import admission_limits, length_limit_of
 from node.partition.log_clock import LogClock
 from node.partition.mailbox import Alarm, DeadLettered, Poll, SettingsChanged, Submit, reject_all
+from node.partition.mirror import MirroredPartition
 from node.partition.publish import PublishHandler
 from node.partition.reading.fetch import Fetch, FetchHandler, FollowerReadGate, Locate
 from node.partition.reading.follower_lag import LagCheck, readable_followers
@@ -159,6 +160,10 @@ class Partition(Actor):
     @cached_property
     def importer(self) -> Importer:
         return Importer(self, self._context)
+
+    @cached_property
+    def mirror(self) -> MirroredPartition:
+        return MirroredPartition(self, self._context)
 
     @cached_property
     def subscription_sync(self) -> SubscriptionSync:

@@ -121,14 +121,16 @@ class ProposalQueue:
         return self._soft.split_item(item) or self._state.split_item(subscription, item, budget)
 
     def propose_import(self, group: Group, proposals: list[Proposal]) -> Promise[Any]:
-        """Propose an import's entries now, and refuse publishes from here on. Raises NotLeader or Overloaded.
-
-        The promise resolves when the last entry is applied.
-        """
-        applied: Promise[Any] = Promise()
-        first = group.propose(proposals, self._term)
+        """Like `propose_now`, and refuse publishes from here on."""
+        applied = self.propose_now(group, proposals)
         self._publishes.is_importing = True
         self._import_end = proposals[-1].base_offset + proposals[-1].record_count
+        return applied
+
+    def propose_now(self, group: Group, proposals: list[Proposal]) -> Promise[Any]:
+        """Resolve when the last entry, which has one batch or command, is applied. Raises PlaitError."""
+        applied: Promise[Any] = Promise()
+        first = group.propose(proposals, self._term)
         self.in_flight.append((first + len(proposals) - 1, [applied.complete]))
         return applied
 

@@ -45,7 +45,16 @@ from node.state.producers import Duplicate, SpeculativeProducers
 from node.structures.ranges import Range
 from plait.wire.batch import BatchHeader, assigned, read_header
 from plait.wire.batch.header import with_max_timestamp
-from plait.wire.errors import BadRequest, Closed, LimitReached, NotFound, OutcomeUnknown, Overloaded, PlaitError
+from plait.wire.errors import (
+    BadRequest,
+    Closed,
+    InUse,
+    LimitReached,
+    NotFound,
+    OutcomeUnknown,
+    Overloaded,
+    PlaitError,
+)
 from plait.wire.plural import plural
 from replication.machine.interface import Proposal
 from replication.runtime.environment import Buffer
@@ -473,6 +482,9 @@ class PublishHandler:
             cause = f"{self._name} is being restored from a backup; nothing was stored: wait for `plait restore`"
             self.on_failed(publish, Overloaded(cause, reason="restore", retry_after_ms=RESTORE_RETRY_MS), now_ns)
             return
+        if self._state.mirror.is_locked:
+            self.on_failed(publish, mirrored_error(self._name), now_ns)
+            return
         if (limit := self.length.limit) and (error := self._check_length(publish, limit, now_ns)) is not None:
             self.on_failed(publish, error, now_ns)
             return
@@ -716,6 +728,10 @@ class PublishHandler:
             self._in_flight.clear()
             self._by_forward_id.clear()
             self._producers.drop_applied()
+
+
+def mirrored_error(name: str) -> InUse:
+    return InUse(f"{name} is being mirrored from another broker; nothing was changed: run `plait mirror finish`")
 
 
 def behind_refused_error() -> Overloaded:

@@ -147,6 +147,7 @@ class Recovery:
             self._coordinators = {group: await replay_coordinator(None) for group in self._coordinators}
         for partition in partitions:
             repair.forget_senders(partition.state)
+            repair.unlock_mirror(partition.state)
             repair.requeue_leases(partition.state)
             repair.discard_unreadable(partition)
         rewound: list[RewoundOffset] = []

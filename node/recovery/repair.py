@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
+from msgspec.structs import replace
+
 from cluster.catalogue.machine import Catalogue
 from cluster.transactions.commands import CompleteTransaction, EndTransaction, FinishTransaction, SettleOffsets
 from cluster.transactions.table import COMMITTED, COMMITTING
@@ -85,6 +87,11 @@ def forget_senders(state: PartitionState) -> None:
         subscription.redriven.clear()
 
 
+def unlock_mirror(state: PartitionState) -> None:
+    """The catalogue may have lost the mirror, which could then never finish. A new mirror locks it again."""
+    state.mirror = replace(state.mirror, is_locked=False, next_gaps=None)
+
+
 def requeue_leases(state: PartitionState) -> None:
     """Requeue leased records, without counting toward `max_deliveries`.
 
@@ -101,7 +108,7 @@ def requeue_leases(state: PartitionState) -> None:
 
 def newest_catalogue_version(state: PartitionState) -> int:
     """Return the highest catalogue version that a partition refers to."""
-    versions = [state.barrier_version, state.outbox.target.version]
+    versions = [state.barrier_version, state.mirror.epoch, state.outbox.target.version]
     for subscription in state.topic_subscriptions.values():
         versions += [subscription.subscription_id, subscription.outbox.target.version]
     return max(versions)

@@ -23,7 +23,7 @@ SNAPSHOT_WAIT_MS = 20_000
 """Extra time for an attempt, because the first and last pages wait for a snapshot to be encoded or decoded."""
 
 
-class _TransferRpc(PartitionRpc[T]):
+class TransferRpc(PartitionRpc[T]):
     """Runs in a task of the partition's leader, which goes on if the caller leaves."""
 
     def run(self, partition: Partition) -> Awaitable[T]:
@@ -46,7 +46,7 @@ class _TransferRpc(PartitionRpc[T]):
 
 
 @rpc(260, HEADER, since=6, read_only=True, wait_ms=SNAPSHOT_WAIT_MS)
-class ExportPageRpc(_TransferRpc[ExportedPage]):
+class ExportPageRpc(TransferRpc[ExportedPage]):
     export_id: str
     offset: int
     position: int
@@ -64,7 +64,7 @@ class ExportPageRpc(_TransferRpc[ExportedPage]):
 
 
 @rpc(261, HEADER, since=6, wait_ms=SNAPSHOT_WAIT_MS)
-class ImportPageRpc(_TransferRpc[bool]):
+class ImportPageRpc(TransferRpc[bool]):
     page: Buffer
     hold: bool
     catalogue_version: int
@@ -82,7 +82,7 @@ class ImportPageRpc(_TransferRpc[bool]):
 
 
 @rpc(262, since=8)
-class PrepareImportRpc(_TransferRpc[int]):
+class PrepareImportRpc(TransferRpc[int]):
     request: PrepareImport
     catalogue_version: int
 
@@ -91,13 +91,13 @@ class PrepareImportRpc(_TransferRpc[int]):
 
 
 @rpc(268, since=9, read_only=True)
-class DescribeImportRpc(_TransferRpc[ImportStatus]):
+class DescribeImportRpc(TransferRpc[ImportStatus]):
     def run(self, partition: Partition) -> Awaitable[ImportStatus]:
         return partition.importer.describe()
 
 
 @rpc(269, since=9, wait_ms=SNAPSHOT_WAIT_MS)
-class TrimImportRpc(_TransferRpc[None]):
+class TrimImportRpc(TransferRpc[None]):
     request: TrimImport
 
     def run(self, partition: Partition) -> Awaitable[None]:

@@ -13,6 +13,7 @@ from typing import Any
 
 import cbor2
 from msgspec import msgpack
+from msgspec.structs import replace
 
 from cluster.model.time_shift import TimeShift
 from cluster.model.topic_settings import Settings, TopicSettings
@@ -45,6 +46,7 @@ from node.state.dead_letter_outbox import NO_TARGET, DeadLetterTarget, Outbox
 from node.state.dedup import DedupTable
 from node.state.forward_dedup import ForwardDedupTable
 from node.state.import_progress import ImportProgress
+from node.state.mirror import NOT_MIRRORED, MirrorState
 from node.state.producers import ProducerTable
 from node.state.queue_usage import QueueUsage
 from node.state.redis.stream import StreamMarks, StreamState
@@ -90,6 +92,7 @@ class PartitionState:
         self.stream_groups = StreamGroups()
         self.imported = ImportProgress()
         self.tier = NO_TIER
+        self.mirror = NOT_MIRRORED
         self.shared: dict[str, SharedSubscription] = {}
         self.topic_subscriptions: dict[str, TopicSubscription] = {}
         """For a topic, the additional state of each subscription in `shared`."""
@@ -259,6 +262,7 @@ class PartitionState:
                 for name, each in sorted(self.shared.items())
                 if each.window.lost_several
             },
+            "mirror": self.mirror.epoch and msgpack.encode(self.mirror),
             "redrive": self.redrive.snapshot(),
             "rewound": self.rewound and list(self.rewound),
             "stream": self.stream_marks.snapshot(),
@@ -315,6 +319,7 @@ class PartitionState:
         state.stream_groups = yield from StreamGroups.restored(parts.get("stream_groups", ()))
         state.imported = ImportProgress.restored(parts.get("imported", ()), parts.get("import_origin", ()))
         state.tier = msgpack.decode(parts["tier"], type=Tier) if "tier" in parts else NO_TIER
+        state.mirror = msgpack.decode(parts["mirror"], type=MirrorState) if "mirror" in parts else NOT_MIRRORED
         state.time_index = TimeIndex.restored(time_index)
         subscribed = parts.get("subscribed", {})
         for name, held in shared:
@@ -366,8 +371,12 @@ class PartitionState:
         if envelope.forward_incarnation:
             forward_id = envelope.forward_incarnation, envelope.forward_request
             self.forward_dedup.record(forward_id, header.base_offset, log_time_ms, keeps_senders)
-        self.time_index.add(header.base_offset, header.count, len(batch), log_time_ms, header.max_timestamp_ms)
-        self.next_offset += header.count
+        offsets = header.last_offset_delta + 1  # more than its records, if a mirror's batch has gaps
+        self.time_index.add(header.base_offset, offsets, len(batch), log_time_ms, header.max_timestamp_ms)
+        self.next_offset += offsets
+        if self.mirror.next_gaps is not None:
+            self.compaction.add_gaps(self.mirror.next_gaps)
+            self.mirror = replace(self.mirror, copied_end=self.next_offset, next_gaps=None)
         if header.is_transactional:
             self.transactions.store(header, _with_offsets(header.base_offset, read_attributes(entry.payload)))
             self._trim_settled()

@@ -87,7 +87,8 @@ def translate_properties(encoded: bytes) -> Incoming:
     if priority := properties.get("priority", b"\0")[0]:
         headers[delivery.PRIORITY] = b"%d" % min(priority, delivery.PRIORITY_MAX)
         headers[AMQP_PRIORITY] = b"%d" % priority
-    headers.update(keys_header(name, keys) for name, keys in ((CC, cc), (BCC, bcc)) if keys)
+    if cc or bcc:
+        headers.update(keys_header(name, keys) for name, keys in ((CC, cc), (BCC, bcc)) if keys)
     headers[AMQP_PROPERTIES] = encoded
     user_id, reply_to = properties.get("user_id"), properties.get("reply_to")
     return Incoming(packed_headers(list(headers.items())), encoded, cc + bcc, user_id, reply_to)
@@ -106,7 +107,9 @@ def _expiration(text: bytes) -> bytes:
 
 
 def _routing_keys(table: Table, name: str) -> tuple[str, ...]:
-    keys = table.get(name, [])
+    if name not in table:
+        return ()
+    keys = table[name]
     if not isinstance(keys, list):
         raise InvalidProperties(f"invalid message: header {name} must be an array of strings")
     return tuple(key for key in keys if isinstance(key, str))

@@ -7,3 +7,5 @@ RECORD_BYTES_MAX = 64 * 1_048_576
 """Highest configurable record size limit."""
 REPLICAS_MAX = 7
 """Maximum replication factor. Must not exceed the placement package's `INITIAL_REPLICAS_MAX`."""
+PARTITIONS_MAX = 4_096
+"""Maximum partitions per topic or queue. Each is a Raft group, and a node opens those of a new topic together."""

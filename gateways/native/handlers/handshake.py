@@ -28,6 +28,7 @@ from plait.wire.native.features import (
     FEATURE_FLOW,
     FEATURE_ID,
     FEATURE_IDENTITY,
+    FEATURE_MIRROR,
     FEATURE_NEAREST,
     FEATURE_PAGES,
     FEATURE_RECEIVE,
@@ -155,6 +156,7 @@ def _welcome(session: Session, request: core.Hello) -> None:
             FEATURE_CUTS,
             FEATURE_SHA_512,
             FEATURE_DECLARATIONS,
+            FEATURE_MIRROR,
         ],
     }
     if (login := session.login).principal.is_external:

@@ -21,6 +21,7 @@ from node.broker.consume.attachment import Attachment
 from node.broker.exchanges.temporary_queues import node_of_queue
 from node.broker.facade import Broker
 from node.broker.namespace import Namespace
+from node.partition.publish import mirrored_error
 from plait.wire.errors import AuthenticationFailed, InUse, PermissionDenied, PlaitError, Unavailable
 from plait.wire.native.pinning import parse_pinned
 from plait.wire.reply_queues import reply_queue_owner, user_tag
@@ -58,6 +59,7 @@ class Guard:
         self._transactions: dict[str, tuple[str, str | None]] = {}
         self.checks_routes = True
         """False once the user is known to have no deny rule for writes, which saves publishes a call."""
+        self.mirror_run = ""
         self._producer_tag = owner_tag(user)
         self._polls: dict[Promise[Any], str] = {}
         self._attachments: dict[Attachment, tuple[str, str]] = {}
@@ -92,6 +94,14 @@ class Guard:
             if len(allowed) >= NAMES_CACHED:
                 allowed.clear()
             allowed[name] = key
+        return key
+
+    def changed_stream_key(self, right: Right, name: str) -> str:
+        """Like `key`, for a change to a Redis stream or its groups, which a mirror would overwrite."""
+        key = self.key(right, name)
+        mirrored = self.catalogue.mirrors.names.get(key)
+        if mirrored is not None and mirrored.is_locked and mirrored.run != self.mirror_run:
+            raise mirrored_error(key)
         return key
 
     def visible_key(self, name: str, right: Right = "any") -> str:

@@ -21,6 +21,7 @@ from node.broker.access.kafka.transactional_producers import SessionProducers
 from node.broker.access.lease_holders import LeaseHolders
 from node.broker.access.messages import SessionConsumerService, SessionPublisher, SessionReader, SessionReceiver
 from node.broker.access.meter import Meter
+from node.broker.access.mirrors import SessionMirrors
 from node.broker.access.overview import SessionOverview
 from node.broker.access.policies import SessionPolicies
 from node.broker.access.previews import SessionPreviews
@@ -71,6 +72,7 @@ class BrokerSession:
         self.quotas = SessionQuotas(broker, guard)
         self.admin = SessionAdmin(broker, guard)
         self.backup = SessionBackup(broker, guard)
+        self.mirrors = SessionMirrors(broker, guard)
         self.topology = SessionTopology(broker, guard)
         self.cluster = SessionCluster(broker, guard)
         self.overview = SessionOverview(broker, guard)

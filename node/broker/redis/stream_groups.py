@@ -131,10 +131,15 @@ class StreamGroupService:
         """Return a request id that is unique in the cluster."""
         return self._incarnation, next(self._numbers)
 
-    def open(self, stream: Callable[[], str], group: bytes, on_read: OnRead = lambda _: None) -> StreamGroupHandle:
-        """`stream` returns the topic's key before each request, or raises if the caller may not use it."""
+    def open(
+        self, stream: Callable[[bool], str], group: bytes, on_read: OnRead = lambda _: None
+    ) -> StreamGroupHandle:
+        """Before each request, `stream` is told whether it only reads. It returns the topic's key, or refuses."""
         return StreamGroupHandle(
-            lambda request: self._streams.call(stream(), request), self.next_request, group, on_read
+            lambda request: self._streams.call(stream(request.READ_ONLY), request),
+            self.next_request,
+            group,
+            on_read,
         )
 
     async def describe(self, name: str) -> GroupsInfo:

@@ -22,6 +22,7 @@ from node.state.dead_letter_outbox import Outbox
 from node.state.dedup import DedupTable
 from node.state.forward_dedup import ForwardDedupTable
 from node.state.import_progress import ImportProgress
+from node.state.mirror import NOT_MIRRORED
 from node.state.producers import ProducerTable
 from node.state.redis.stream import StreamMarks
 from node.state.redrive import Redrive
@@ -151,6 +152,7 @@ def _decode(restored: Callable[[bytes], Steps[Importable]], snapshot: bytes, end
     if state.next_offset < end:
         raise ValueError(f"it ends at offset {state.next_offset}, before its batches")
     state.producers, state.forward_dedup, state.redrive = ProducerTable(), ForwardDedupTable(), Redrive()
+    state.mirror = NOT_MIRRORED
     state.stream_marks.requests.clear()
     state.stream_groups.forget_requests()
     for shared in state.shared.values():

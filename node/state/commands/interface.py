@@ -10,12 +10,14 @@ from node.delivery.subscription import SharedSubscription
 from node.state.compaction import CompactionState
 from node.state.dead_letter_outbox import Outbox
 from node.state.dedup import DedupTable
+from node.state.mirror import MirrorState
 from node.state.producers import ProducerTable
 from node.state.queue_usage import QueueUsage
 from node.state.redis.stream import StreamState
 from node.state.redis.stream_groups import StreamGroups
 from node.state.redrive import Redrive
 from node.state.subscriptions import TopicSubscription
+from node.state.time_index import TimeIndex
 from node.state.transactions import Transactions
 from plait.backup_protocol.tiers import Tier
 
@@ -44,6 +46,8 @@ class State(Protocol):
     transactions: Transactions
     stream_groups: StreamGroups
     tier: Tier
+    time_index: TimeIndex
+    mirror: MirrorState
 
     @property
     def last_stable_offset(self) -> int: ...

@@ -55,6 +55,10 @@ async def status(client: Client, *, options: Options = DEFAULT_OPTIONS) -> None:
     _print_moves(found)
     _print_missing(found)
     _print_archives(found)
+    for mirror in found.get("mirrors", ()):
+        names = plural(mirror["names"], "name")
+        line = f"mirror {mirror['direction']} {mirror['url']}: {names}, lag {mirror['lag']:,}"
+        print_line(f"{line}; {mirror['problem']}" if mirror["problem"] else line)
     if found.get("restoring") and not found["archives"]:
         print_line("a restore is incomplete; if `plait restore` has stopped, run it again")
     for node in nodes:

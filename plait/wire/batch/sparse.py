@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
-from itertools import chain, groupby
+from itertools import chain, groupby, pairwise
 from operator import attrgetter
 
 from fastcrc import crc32
@@ -33,7 +33,7 @@ from plait.wire.batch.records import (
     positions,
     sections,
 )
-from plait.wire.batch.varint import read_varint
+from plait.wire.batch.varint import read_varint, varint
 from plait.wire.errors import BatchInvalid
 
 
@@ -93,6 +93,24 @@ def retain_records(
         if len(compressed) > ENCODED_RECORD_BYTES_MAX:  # the producer compressed far better
             raise BatchInvalid(f"rewritten, the batch at offset {header.base_offset} would be too large")
     return None if count == header.count else _with_header(header, bytes(compressed), count)
+
+
+def with_offsets(buffer: Buffer, offsets: Sequence[int]) -> bytes:
+    """Give the records of a valid batch these ascending offsets."""
+    header = read_header(buffer)
+    deltas = (offset - offsets[0] for offset in offsets)
+    parts: list[bytes] = []
+    for body, _ in sections(buffer, header, DECOMPRESSED_BYTES_MAX):
+        data = as_bytes(body)
+        for start, end in pairwise(positions(data)):
+            _, attributes_at = read_varint(data, start)
+            _, delta_at = read_varint(data, attributes_at + 1)
+            _, key_at = read_varint(data, delta_at)
+            head = data[attributes_at:delta_at] + varint(next(deltas))
+            parts += varint(len(head) + end - key_at), head, data[key_at:end]
+    header.base_offset = offsets[0]
+    header.last_offset_delta = offsets[-1] - offsets[0]
+    return _with_header(header, compress(header.compression, b"".join(parts)), header.count)
 
 
 def _retain(body: Buffer, header: BatchHeader, kept: Sequence[tuple[int, int]]) -> tuple[int, bytes]:

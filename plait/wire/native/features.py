@@ -45,6 +45,8 @@ FEATURE_SHA_512 = "sha512"
 """Broker feature: a request that sets a password can have a pair of hashes."""
 FEATURE_DECLARATIONS = "declarations"
 """Broker feature: NOTE_DECLARATION."""
+FEATURE_MIRROR = "mirror"
+"""Broker feature: MIRROR."""
 FEATURE_ID = "id"
 """Broker feature: DELETE and PURGE can check a `topic_id`, and DESCRIBE can use local statistics (`known`)."""
 

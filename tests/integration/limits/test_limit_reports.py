@@ -78,9 +78,9 @@ async def test_refusal_of_a_redis_group_is_described(tmp_path, monkeypatch):
     async with running_node(tmp_path) as node:
         broker = node.broker
         await broker.admin.create("topic", "events", {"partitions": 1}).wait()
-        await broker.stream_groups.open(lambda: "events", b"first").create(0, None)
+        await broker.stream_groups.open(lambda _: "events", b"first").create(0, None)
         with pytest.raises(plait.LimitReached):
-            await broker.stream_groups.open(lambda: "events", b"second").create(0, None)
+            await broker.stream_groups.open(lambda _: "events", b"second").create(0, None)
         (reason,) = (await broker.admin.describe("events").wait()).stuck
         assert "Cause: redis_groups: " in reason.message
         assert counts(node) == {"redis_groups": 1}

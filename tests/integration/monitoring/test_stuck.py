@@ -166,7 +166,7 @@ async def test_redis_group_with_a_silent_consumer_and_trimmed_entries(tmp_path):
         broker = node.broker
         await broker.admin.create("topic", "events", {"partitions": 1}).wait()
         await broker.publisher.publish("events", 0, batch_of(b"1", b"2", b"3"), "c").wait()
-        group = broker.stream_groups.open(lambda: "events", b"g")
+        group = broker.stream_groups.open(lambda _: "events", b"g")
         await group.create(0, None)
         await group.read(GroupRead(b"c", 2))
         partition = node.replicas.partition_of(node.metadata.catalogue.topic("events").groups[0])

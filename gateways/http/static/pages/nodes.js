@@ -87,6 +87,23 @@ export const Archives = ({ archives }) => html`
   <${Card} title="Archives"><${Table} columns=${ARCHIVE_COLUMNS} rows=${archives} /><//>
 `;
 
+const mirrorState = ({ problem }) =>
+  html`<${Badge} tone=${problem ? "warning" : "good"}>${problem ? "Problem" : "Following"}<//>`;
+
+const MIRROR_COLUMNS = [
+  { title: "Other broker", cell: (row) => row.url },
+  { title: "Direction", cell: (row) => (row.direction === "from" ? "Into Plait" : "Out of Plait") },
+  { title: "State", cell: mirrorState },
+  numberColumn("Queues and topics", "names"),
+  numberColumn("Lag", "lag"),
+  numberColumn("Last report", "age_ms", duration),
+];
+
+const Mirrors = ({ mirrors }) => html`
+  ${mirrors.map(({ url, problem }) => problem && html`<${Notice} tone="warning" title=${url}>${problem}<//>`)}
+  <${Card} title="Mirrors"><${Table} columns=${MIRROR_COLUMNS} rows=${mirrors} /><//>
+`;
+
 const Unhealthy = ({ status }) => html`
   <${Card} title="Partitions that lack a leader or replicas">
     <${Table} columns=${UNHEALTHY_COLUMNS} rows=${status.unhealthy} />
@@ -151,6 +168,7 @@ function Cluster({ status }) {
     <section class="card list"><${Table} columns=${NODE_COLUMNS} rows=${nodes} /></section>
     ${sharded.length > 0 && html`<${Card} title="Shards"><${Table} columns=${SHARD_COLUMNS} rows=${sharded} /><//>`}
     ${status.archives.length > 0 && html`<${Archives} archives=${status.archives} />`}
+    ${status.mirrors.length > 0 && html`<${Mirrors} mirrors=${status.mirrors} />`}
     ${status.unhealthy.length > 0 && html`<${Unhealthy} status=${status} />`}
     <${Card} title="Replicas that are not in sync">
       <${Table}

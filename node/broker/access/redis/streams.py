@@ -58,21 +58,21 @@ class SessionStreams(MeteredService):
         return self._broker.streams.call(key, DescribeStreamRpc(with_entries))
 
     def delete(self, name: str, ids: Sequence[int]) -> Promise[int]:
-        return self._broker.streams.call(self._guard.key("configure", name), DeleteEntriesRpc(ids))
+        return self._broker.streams.call(self._guard.changed_stream_key("configure", name), DeleteEntriesRpc(ids))
 
     def trim(self, name: str, trim: Trim) -> Promise[int]:
-        self._guard.log("trim", key := self._guard.key("configure", name), routine=True)
+        self._guard.log("trim", key := self._guard.changed_stream_key("configure", name), routine=True)
         return self._broker.streams.call(key, TrimStreamRpc(trim))
 
     def set_id(self, name: str, last_id: int, entries_added: int | None, max_deleted_id: int) -> Promise[str]:
         request = SetStreamIdRpc(last_id, entries_added, max_deleted_id)
-        key = self._guard.key("configure", name)
+        key = self._guard.changed_stream_key("configure", name)
         with self._guard.log("set the last id", key) as audited:
             return audited.follow(self._broker.streams.set_id(key, request))
 
     def _key_for(self, name: str, append: Append) -> str:
         if append.trim is not None or may_exhaust_ids(append.id):
-            self._guard.key("configure", name)
+            self._guard.changed_stream_key("configure", name)
         return self._guard.key("write", name)
 
 
@@ -83,9 +83,9 @@ class SessionStreamGroups(MeteredService):
         """Each request of the handle checks the permission."""
         group_name = group.decode(errors="replace")
 
-        def key() -> str:
+        def key(is_read_only: bool) -> str:
             self._guard.group_key(group_name)
-            return self._guard.key("read", name)
+            return self._guard.key("read", name) if is_read_only else self._guard.changed_stream_key("read", name)
 
         count = partial(_count, self._meter, self._guard.names.qualify(name))
         return self._broker.stream_groups.open(key, group, count)
@@ -108,7 +108,7 @@ class SessionStreamAdmin(GuardedService):
         if group is not None:
             self._guard.key("read", name)
             self._guard.group_key(group.decode(errors="replace"))
-        key, outcomes = self._guard.key("configure", name), []
+        key, outcomes = self._guard.changed_stream_key("configure", name), []
         for at in range(0, len(ids), STEP_ENTRIES):
             request_id = self._broker.stream_groups.next_request()
             request = DeleteReferencedRpc(request_id, int(ref), group, ids[at : at + STEP_ENTRIES])
@@ -117,7 +117,7 @@ class SessionStreamAdmin(GuardedService):
 
     def configure_idempotence(self, name: str, duration_s: int | None, max_size: int | None) -> Promise[None]:
         request = ConfigureIdempotenceRpc(duration_s, max_size)
-        return self._broker.streams.call(self._guard.key("configure", name), request)
+        return self._broker.streams.call(self._guard.changed_stream_key("configure", name), request)
 
     def describe_idempotence(self, name: str) -> Promise[IdempotenceInfo]:
         return self._broker.streams.call(self._guard.key("read", name), DescribeIdempotenceRpc())

@@ -82,4 +82,4 @@ class RedisGroups(Workload):
 
 
 def _group(broker: Broker) -> StreamGroupHandle:
-    return broker.stream_groups.open(lambda: STREAM, b"group")
+    return broker.stream_groups.open(lambda _: STREAM, b"group")

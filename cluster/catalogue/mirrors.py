@@ -1,0 +1,141 @@
+"""Which queues and topics `plait mirror` copies, and how far it is.
+
+A name has one mirror at a time. Its direction changes only after it is finished, so messages cannot loop.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable
+
+from msgspec import Struct, msgpack
+from msgspec.structs import replace
+
+from cluster.catalogue.topics import Topics
+from plait.mirror_protocol.registry import (
+    SILENT_MS,
+    Advance,
+    Change,
+    Claim,
+    Heartbeat,
+    Mirrored,
+    MirrorStatus,
+    RefuseFinish,
+    Report,
+    RequestFinish,
+    Route,
+)
+from plait.wire.errors import InUse, NotFound
+
+_CHANGES: msgpack.Decoder[Change] = msgpack.Decoder(Change)
+
+
+class Mirrors(Struct):
+    """Only the catalogue modifies it."""
+
+    names: dict[str, Mirrored] = {}
+    heartbeats: dict[str, Heartbeat] = {}
+    """By run."""
+
+    def apply(self, encoded: bytes, topics: Topics, next_version: int, now_ms: int) -> bool:
+        """Return whether the catalogue gets a new version. Raises InUse or NotFound, and then changes nothing."""
+        match change := _CHANGES.decode(encoded):
+            case Claim():
+                if topics.get(change.name) is None:
+                    raise NotFound(f"{change.name} was deleted in Plait")
+                self._claim(change, next_version, now_ms)
+            case Report():
+                self._report(change, now_ms)
+                return False
+            case RequestFinish():
+                for each in self._following(change.names):
+                    self.names[each.name] = replace(each, request=change.request, refusal="")
+            case RefuseFinish():
+                for each in self._following(change.names):
+                    if each.request is not None and each.request.id == change.request_id:
+                        self.names[each.name] = replace(each, refusal=change.reason)
+            case Advance():
+                self._advance(change)
+        return True
+
+    def _following(self, names: Iterable[str]) -> list[Mirrored]:
+        found = (self.names[name] for name in names if name in self.names)
+        return [each for each in found if each.stage == "following"]
+
+    def _claim(self, claim: Claim, epoch: int, now_ms: int) -> None:
+        old = self.names.get(claim.name)
+        if old is not None and old.run == claim.run:
+            self.check_run(claim.name, claim.run)
+            return
+        if claim.replaces:
+            new = replace(self.check_run(claim.name, claim.replaces), run=claim.run, epoch=epoch)
+        else:
+            self.check_route(claim)
+            new = Mirrored(claim.name, claim.route, claim.run, epoch, claim.identity)
+        self.names[claim.name] = new
+        if claim.run not in self.heartbeats:
+            runs = {each.run for each in self.names.values()}
+            self.heartbeats = {run: beat for run, beat in self.heartbeats.items() if run in runs}
+            self.heartbeats[claim.run] = Heartbeat(now_ms)
+
+    def check_route(self, claim: Claim) -> None:
+        """The URL may differ, because a broker can have several addresses."""
+        old = self.names.get(claim.name)
+        if old is None or old.stage == "finished":
+            return
+        is_alike = (old.route.direction, old.route.protocol) == (claim.route.direction, claim.route.protocol)
+        if not is_alike or old.stage == "opening":
+            raise InUse(
+                f"{claim.name} is still mirrored {old.route.direction} {old.route.url}; "
+                "run `plait mirror finish` first"
+            )
+
+    def check_run(self, name: str, run: str) -> Mirrored:
+        """Raise InUse unless `run` may copy the name."""
+        found = self.names.get(name)
+        if found is None or found.run != run or found.stage != "following":
+            raise InUse(f"{name} was finished, deleted or taken over by another mirror")
+        return found
+
+    def _report(self, report: Report, now_ms: int) -> None:
+        if report.run in self.heartbeats:
+            self.heartbeats[report.run] = Heartbeat(now_ms, report.problem)
+        for progress in report.changed:
+            found = self.names.get(progress.name)
+            if found is not None and found.run == report.run and found.stage == "following":
+                self.names[found.name] = replace(found, lag=progress.lag, problem=progress.problem)
+
+    def _advance(self, change: Advance) -> None:
+        for name, epoch in change.epochs.items():
+            if name not in self.names or self.names[name].epoch != epoch:
+                raise InUse(f"{name} was deleted or taken over by another mirror; it was not finished")
+        for name in change.epochs:
+            if self.names[name].stage != "finished":
+                self.names[name] = replace(self.names[name], stage=change.stage, lag=None, problem="")
+
+    def stopped_runs(self, now_ms: int) -> list[str]:
+        return [run for run, beat in self.heartbeats.items() if now_ms - beat.time_ms > SILENT_MS]
+
+    def describe(self, now_ms: int) -> list[MirrorStatus]:
+        by_route: dict[Route, list[Mirrored]] = defaultdict(list)
+        for each in self.names.values():
+            if each.stage != "finished":
+                by_route[each.route].append(each)
+        return [self._describe(route, names, now_ms) for route, names in by_route.items()]
+
+    def _describe(self, route: Route, names: list[Mirrored], now_ms: int) -> MirrorStatus:
+        beats = [self.heartbeats[run] for run in sorted({each.run for each in names})]
+        age_ms = max(0, now_ms - min(beat.time_ms for beat in beats))
+        problems = [f"{each.name}: {each.problem}" for each in names if each.problem]
+        if age_ms > SILENT_MS:
+            problems.append("the mirror is not running")
+        problems += [beat.problem for beat in beats if beat.problem]
+        lag = sum(each.lag or 0 for each in names)
+        return MirrorStatus(route.direction, route.url, len(names), lag, age_ms, problems[0] if problems else "")
+
+    def to_sections(self) -> dict[str, bytes]:
+        return {"mirrors": msgpack.encode(self)} if self.heartbeats else {}
+
+    @classmethod
+    def from_section(cls, section: bytes | None) -> Mirrors:
+        return cls() if section is None else msgpack.decode(section, type=cls)

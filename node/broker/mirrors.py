@@ -1,0 +1,175 @@
+"""Runs the operations of plait/mirror_protocol/operations.py (`Broker.mirrors`)."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any, TypeVar
+
+from msgspec import msgpack
+
+from cluster.catalogue.topics import Topic
+from cluster.model.commands import ChangeMirrors
+from cluster.model.features import LEVEL_9, check_features
+from cluster.model.topic_settings import QueueSettings
+from node.broker.overview.collector import Gateway
+from node.broker.publisher import Publisher
+from node.broker.service import BrokerContext, BrokerService, spawned
+from node.metadata.visibility import CatalogueVisibility
+from node.rpc.base import Rpc
+from node.rpc.mirrors import ClaimMirrorRpc, CopyPageRpc, DescribeMirrorRpc, FinishMirrorRpc, PlanReturnRpc
+from plait.backup_protocol.operations import Operation
+from plait.mirror_protocol import operations as ops
+from plait.mirror_protocol.registry import Advance, Change, Claim
+from plait.wire.errors import InUse, PlaitError
+from replication.runtime.pacing import paced
+from replication.runtime.promise import Promise, rejected
+
+T = TypeVar("T")
+
+CALLS_MAX = 256
+"""In flight to the partitions, for one claim or finish."""
+FULL_QUEUE_WAIT_MS = 200
+
+
+class MirrorOperations(BrokerService):
+    def __init__(
+        self,
+        context: BrokerContext,
+        publisher: Publisher,
+        visibility: CatalogueVisibility,
+        gateways: Mapping[str, Gateway],
+    ) -> None:
+        super().__init__(context)
+        self._publisher = publisher
+        self._visibility = visibility
+        self._gateways = gateways
+
+    @spawned("mirror")
+    async def run(self, operation: Operation[Any]) -> bytes:
+        """Return the encoded result."""
+        await self._metadata.read_barrier()
+        check_features(LEVEL_9, self._catalogue.features)
+        result: object = None
+        match operation:
+            case ops.DescribeSite(user):
+                result = self._describe_site(user)
+            case ops.ListLocal():
+                topics = paced(self._clock, list(self._catalogue.topics()))
+                result = [_local(each) async for each in topics if not each.internal]
+            case ops.ListMirrors(known_version):
+                result = self._list(known_version)
+            case ops.Inspect(name):
+                result = await self._inspect(self._resolver.find(name, ""))
+            case ops.ClaimName(claim):
+                result = await self._claim(claim)
+            case ops.Update(change):
+                await self._submit(change)
+            case ops.Finish(epochs):
+                await self._finish(epochs)
+            case ops.CopyRecords(pages):
+                calls = [self._call(page.name, page.partition, CopyPageRpc(page)) for page in pages]
+                result = [await _failure(call) for call in calls]
+            case ops.PlanReturn(steps):
+                calls = [self._call(step.name, step.partition, PlanReturnRpc(step)) for step in steps]
+                result = [await _failure(call) for call in calls]
+            case ops.AddMessages(name, run, batch):
+                self._catalogue.mirrors.check_run(name, run)
+                result = await _failure(self._publisher.publish(name, 0, batch, "mirror", FULL_QUEUE_WAIT_MS))
+        return msgpack.encode(result)
+
+    def _describe_site(self, user: str) -> ops.Site:
+        return ops.Site(
+            cluster_id=self._catalogue.cluster_id,
+            ports={protocol: gateway.address[1] for protocol, gateway in self._gateways.items()},
+            max_record_bytes=self._limits.max_record_bytes,
+            max_batch_bytes=self._limits.max_batch_bytes,
+            virtual_hosts={host.vhost: host.namespace for host in self._catalogue.definitions.hosts.all()},
+            user_namespace=self._catalogue.accounts.principal(user).namespace,
+        )
+
+    def _list(self, known_version: int) -> ops.Listing:
+        if known_version == self._catalogue.version:
+            return ops.Listing(known_version, None)
+        mirrors = self._catalogue.mirrors
+        now_ms = self._clock.wall_ms()
+        names = list(mirrors.names.values())
+        return ops.Listing(self._catalogue.version, names, mirrors.stopped_runs(now_ms), mirrors.describe(now_ms))
+
+    async def _inspect(self, topic: Topic) -> list[ops.PartitionStatus]:
+        return await self._call_all([(group, DescribeMirrorRpc()) for group in topic.groups])
+
+    async def _claim(self, claim: Claim) -> ops.Claimed:
+        topic = self._resolver.find(claim.name, "")
+        if topic.is_loading or self._catalogue.is_restoring:
+            raise InUse(f"{claim.name} is being restored from a backup; wait for `plait restore`")
+        self._catalogue.mirrors.check_route(claim)
+        locks = topic.kind == "topic" and claim.route.direction == "from"
+        if locks and any(each.end != each.copied_end for each in await self._inspect(topic)):
+            raise ops.used_error(claim.name)  # before any partition of a live topic is locked
+        await self._submit(claim)
+        epoch = self._catalogue.mirrors.check_run(claim.name, claim.run).epoch
+        await self._visibility.wait()
+        if topic.kind == "queue":
+            return ops.Claimed(epoch, [])
+        request = ClaimMirrorRpc(epoch, locks)
+        return ops.Claimed(epoch, await self._call_all([(group, request) for group in topic.groups]))
+
+    async def _finish(self, epochs: dict[str, int]) -> None:
+        await self._submit(Advance(epochs, "opening"))
+        calls: list[tuple[int, Rpc[None]]] = []
+        for name, epoch in epochs.items():
+            topic = self._resolver.find(name, "")
+            if topic.kind == "topic":
+                calls += [(group, FinishMirrorRpc(epoch)) for group in topic.groups]
+        await self._call_all(calls)
+        await self._visibility.wait()
+        await self._submit(Advance(epochs, "finished"))
+
+    async def _submit(self, change: Change) -> None:
+        await self._metadata.submit(ChangeMirrors(msgpack.encode(change), self._clock.wall_ms()))
+
+    async def _call_all(self, requests: Sequence[tuple[int, Rpc[T]]]) -> list[T]:
+        results = []
+        for start in range(0, len(requests), CALLS_MAX):
+            calls = [self._rpc.call(group, request) for group, request in requests[start : start + CALLS_MAX]]
+            results += [await call.wait() for call in calls]
+        return results
+
+    def _call(self, name: str, partition: int, request: Rpc[None]) -> Promise[None]:
+        try:
+            return self._rpc.call(self._resolver.raft_group(name, partition, ""), request)
+        except PlaitError as error:
+            return rejected(error)
+
+
+async def _failure(call: Promise[Any]) -> ops.Failure | None:
+    try:
+        await call.wait()
+    except PlaitError as error:
+        return ops.Failure(error.code, error.message)
+    return None
+
+
+def _local(topic: Topic) -> ops.Local:
+    settings = topic.settings
+    created_by = _protocol_of(topic)
+    return ops.Local(
+        name=topic.name,
+        is_queue=topic.kind == "queue",
+        partitions=len(topic.groups),
+        created_by=created_by,
+        is_temporary=isinstance(settings, QueueSettings) and bool(settings.exclusive or settings.auto_delete),
+        attributes=dict(settings.attributes or {}) if created_by == "amqp" else {},
+    )
+
+
+def _protocol_of(topic: Topic) -> str:
+    rules = topic.settings.rules
+    if rules.by_amqp:
+        return "amqp"
+    if rules.by_redis:
+        return "redis"
+    if rules.by_kafka:
+        return "kafka"
+    has_retention = isinstance(topic.declared, QueueSettings) and topic.declared.max_age_ms is not None
+    return "sqs" if has_retention else ""  # SQS leaves no other mark on a queue with default attributes

@@ -1,0 +1,150 @@
+"""The leader's side of a mirrored partition: it stores another broker's records at their own offsets.
+
+Requests run one at a time, and each waits until its entries are applied. So the state that a request checks is the
+state that its commands meet. Only the latest mirror can write, and only while clients have published nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from functools import partial
+from typing import Any
+
+import trio
+from msgspec import msgpack
+
+from node.partition.backup.replica import TransferReplica
+from node.partition.context import PartitionContext
+from node.partition.leader import PartitionLeader
+from node.records.decompress import THREAD_QUEUE
+from node.records.entries import KIND_BATCH, KIND_COMMANDS, encode_batch, encode_commands
+from node.records.mirrored_batches import CheckedBatch, check_page
+from node.state.commands import mirrors, retention
+from node.state.forward_dedup import NO_FORWARD_ID
+from plait.mirror_protocol.operations import RECORDS_MAX, Page, PartitionStatus, PlanStep, used_error
+from plait.wire.batch import assigned
+from plait.wire.errors import BadRequest, InUse
+from replication.machine.interface import Proposal
+
+
+class MirroredPartition:
+    __slots__ = ("_context", "_lock", "_partition", "_state")
+
+    def __init__(self, partition: TransferReplica, context: PartitionContext) -> None:
+        self._partition = partition
+        self._state = partition.state
+        self._context = context
+        self._lock = trio.Lock()
+
+    async def describe(self) -> PartitionStatus:
+        await self._partition.read_index().wait()
+        return self._status()
+
+    def _status(self) -> PartitionStatus:
+        state = self._state
+        return PartitionStatus(
+            state.next_offset, state.mirror.copied_end, state.backlog_records(), state.mirror.plan
+        )
+
+    async def claim(self, epoch: int, locks: bool) -> PartitionStatus:
+        async with self._exclusive() as leader:
+            if epoch > self._state.mirror.epoch:
+                if locks:
+                    self._check_unused()
+                await self._apply(leader, mirrors.claim(epoch, locks))
+            self._check_epoch(epoch)
+            return self._status()
+
+    async def finish(self, epoch: int) -> None:
+        async with self._exclusive() as leader:
+            if epoch >= self._state.mirror.epoch:
+                await self._apply(leader, mirrors.finish(epoch))
+
+    async def plan_return(self, step: PlanStep) -> None:
+        if len(step.plan.anchors) > RECORDS_MAX + 1:
+            raise BadRequest(f"a step has at most {RECORDS_MAX} records; nothing was stored")
+        async with self._exclusive() as leader:
+            self._check_epoch(step.epoch)
+            plan = self._state.mirror.plan
+            if plan is None or step.plan.step > plan.step:  # or else it is a late retry
+                await self._apply(leader, mirrors.plan_return(msgpack.encode(step.plan)))
+
+    async def copy(self, page: Page) -> None:
+        """Store what the log lacks of a page."""
+        partition = self._partition
+        batches = await self._context.tasks.offload(THREAD_QUEUE, partial(check_page, page))
+        async with self._exclusive() as leader:
+            batches = [each for each in batches if each.end > self._state.next_offset]
+            self._check_page(page, batches)
+            end = max(page.end, self._state.next_offset)
+            applied = leader.proposals.propose_now(partition.group, self._proposals(page, batches, end))
+            partition.publishes.proposed_next = end
+            await applied.wait()
+        traffic = partition.publishes.traffic
+        traffic.batches += len(batches)
+        traffic.records += sum(each.records for each in batches)
+        traffic.size_bytes += sum(len(each.data) for each in batches)
+
+    @asynccontextmanager
+    async def _exclusive(self) -> AsyncIterator[PartitionLeader]:
+        async with self._lock:
+            await self._partition.read_index().wait()  # a refusal is final, so a deposed leader must not give it
+            if (leader := self._partition.leader) is None:
+                raise self._partition.refusal()
+            if self._state.is_queue or self._partition.publishes.is_importing:
+                raise BadRequest(f"{self._partition.name} is a queue or is being restored; nothing was changed")
+            yield leader
+
+    def _check_epoch(self, epoch: int) -> None:
+        if not epoch or epoch != self._state.mirror.epoch or self._state.mirror.is_finished:
+            raise InUse(f"{self._partition.name} was finished or taken over by another mirror")
+
+    def _check_unused(self) -> None:
+        if self._partition.publishes.proposed_next != self._state.mirror.copied_end:
+            raise used_error(self._partition.name)
+
+    def _check_page(self, page: Page, batches: list[CheckedBatch]) -> None:
+        partition, state = self._partition, self._state
+        self._check_epoch(page.epoch)
+        self._check_unused()
+        if not state.mirror.is_locked:
+            raise InUse(f"{partition.name} is mirrored in the other direction; nothing was stored")
+        if page.first > state.next_offset or (batches and batches[0].first < state.next_offset):
+            raise BadRequest(f"the page does not continue {partition.name} at offset {state.next_offset}")
+        if not batches:
+            return
+        stamp = batches[0].stamp
+        if stamp is None and partition.publishes.stream_ids.is_active:
+            raise BadRequest(f"{partition.name} is a Redis stream, and the page has no IDs; nothing was stored")
+        if stamp is not None and stamp.runs[0][0] <= state.stream.last_id:
+            raise BadRequest(f"{partition.name} already has a later stream ID; nothing was stored")
+        if (refusal := partition.admission.resource_refusal()) is not None:
+            raise refusal.error(partition.name, partition.number)
+
+    def _proposals(self, page: Page, batches: list[CheckedBatch], end: int) -> list[Proposal]:
+        proposals = []
+        position = self._state.next_offset
+        for batch in batches:
+            proposals.append(self._entry(position, mirrors.skip_to(batch.first), mirrors.expect_batch(batch.gaps)))
+            parts = assigned(batch.data, batch.first, self._partition.publishes.term)
+            stamp = b"" if batch.stamp is None else batch.stamp.encode()
+            payload = encode_batch(self._log_time_ms(), NO_FORWARD_ID, parts, stamp=stamp)
+            proposals.append(Proposal(KIND_BATCH, batch.first, batch.end - batch.first, payload))
+            position = batch.end
+        if end > position or not proposals:
+            proposals.append(self._entry(position, mirrors.skip_to(end)))
+        if page.source_start > self._state.start_offset:
+            proposals.append(self._entry(end, retention.trim(page.source_start)))
+        return proposals
+
+    async def _apply(self, leader: PartitionLeader, command: list[Any]) -> None:
+        leader.proposals.flush(self._partition.group)  # admitted batches have lower offsets, so they go first
+        entry = self._entry(self._partition.publishes.proposed_next, command)
+        await leader.proposals.propose_now(self._partition.group, [entry]).wait()
+
+    def _entry(self, offset: int, *commands: list[Any]) -> Proposal:
+        return Proposal(KIND_COMMANDS, offset, 0, encode_commands(self._log_time_ms(), commands))
+
+    def _log_time_ms(self) -> int:
+        return self._partition.log_time_ms(self._context.clock.monotonic_ns())

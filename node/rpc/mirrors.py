@@ -1,0 +1,49 @@
+"""RPCs to the leader of a mirrored partition."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable
+
+from node.partition.actor import Partition
+from node.rpc.base import rpc
+from node.rpc.partition_transfer import TransferRpc
+from plait.mirror_protocol.operations import Page, PartitionStatus, PlanStep
+
+
+@rpc(410, since=9, read_only=True)
+class DescribeMirrorRpc(TransferRpc[PartitionStatus]):
+    def run(self, partition: Partition) -> Awaitable[PartitionStatus]:
+        return partition.mirror.describe()
+
+
+@rpc(411, since=9)
+class ClaimMirrorRpc(TransferRpc[PartitionStatus]):
+    epoch: int
+    locks: bool
+
+    def run(self, partition: Partition) -> Awaitable[PartitionStatus]:
+        return partition.mirror.claim(self.epoch, self.locks)
+
+
+@rpc(412, since=9)
+class FinishMirrorRpc(TransferRpc[None]):
+    epoch: int
+
+    def run(self, partition: Partition) -> Awaitable[None]:
+        return partition.mirror.finish(self.epoch)
+
+
+@rpc(413, since=9)
+class CopyPageRpc(TransferRpc[None]):
+    page: Page
+
+    def run(self, partition: Partition) -> Awaitable[None]:
+        return partition.mirror.copy(self.page)
+
+
+@rpc(414, since=9)
+class PlanReturnRpc(TransferRpc[None]):
+    step: PlanStep
+
+    def run(self, partition: Partition) -> Awaitable[None]:
+        return partition.mirror.plan_return(self.step)

@@ -1,0 +1,53 @@
+"""The commands of a mirrored partition. The leader (node/partition/mirror.py) has checked each against the state.
+
+Offsets that the source lacks become compaction gaps, which every reader skips. A gap never covers a stored record,
+and never lies beyond the end of the log.
+"""
+
+from __future__ import annotations
+
+from msgspec import msgpack
+from msgspec.structs import replace
+
+from node.state.commands.declaration import command
+from node.state.commands.interface import Ranges, State
+from node.state.mirror import MirrorState
+from plait.mirror_protocol.operations import ReturnPlan
+from plait.mirror_protocol.plans import extended
+
+
+@command(340, since=9)
+def claim(state: State, _: int, log_time_ms: int, epoch: int, locks: bool, /) -> None:
+    """Give the partition to a mirror. One that copies to it `locks` it."""
+    plan = None if locks else state.mirror.plan
+    state.mirror = MirrorState(epoch, is_locked=locks, copied_end=state.mirror.copied_end, plan=plan)
+    state.compaction.is_unlimited |= locks
+
+
+@command(341, since=9)
+def finish(state: State, _: int, log_time_ms: int, epoch: int, /) -> None:
+    """Fence the mirror, and take publishes again."""
+    state.mirror = replace(state.mirror, epoch=epoch, is_finished=True, is_locked=False, next_gaps=None)
+
+
+@command(342, since=9)
+def skip_to(state: State, _: int, log_time_ms: int, offset: int, /) -> None:
+    """Move the end of the log over offsets that have no records."""
+    if offset > state.next_offset:
+        state.compaction.add_gaps([(state.next_offset, offset - 1)])
+        state.time_index.add(state.next_offset, offset - state.next_offset, 0, log_time_ms, -1)
+        state.next_offset = offset
+        state.mirror = replace(state.mirror, copied_end=offset)
+
+
+@command(343, since=9)
+def expect_batch(state: State, _: int, log_time_ms: int, gaps: Ranges, /) -> None:
+    """Announce the mirror's next batch. Its gaps take effect with it, because it may never be committed."""
+    state.mirror = replace(state.mirror, next_gaps=[(first, last) for first, last in gaps])
+
+
+@command(344, since=9)
+def plan_return(state: State, _: int, log_time_ms: int, step: bytes, /) -> None:
+    """Extend the plan of the way back."""
+    plan = extended(state.mirror.plan, msgpack.decode(step, type=ReturnPlan))
+    state.mirror = replace(state.mirror, plan=plan)

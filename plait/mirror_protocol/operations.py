@@ -1,0 +1,205 @@
+"""The operations of the native request MIRROR, and their results. Only `AddMessages` is unsafe to repeat."""
+
+from __future__ import annotations
+
+from typing import Annotated, Any
+
+from msgspec import DecodeError, Meta, Struct, msgpack
+
+from plait.backup_protocol.operations import Count, Id, Operation
+from plait.mirror_protocol.registry import (
+    NAMES_MAX,
+    Claim,
+    Mirrored,
+    MirrorStatus,
+    RefuseFinish,
+    Report,
+    RequestFinish,
+    Text,
+)
+from plait.wire import Buffer
+from plait.wire.errors import BadRequest, InUse, PlaitError, from_wire
+
+PARTS_MAX = 500
+"""The most partitions in one operation, and batches in one page."""
+RECORDS_MAX = 2_000
+"""In one batch, and in one step of the way back."""
+CONNECTION_PREFIX = "plait-mirror-"
+"""With a run, names the Redis connection that may change the groups of that run's streams."""
+
+Unsigned = Annotated[int, Meta(ge=0)]
+Anchor = tuple[Count, Count]
+"""An offset in Plait, and that record's offset in the other broker. The following records continue both."""
+
+
+class Failure(Struct):
+    """The error of one part of an operation."""
+
+    code: str
+    message: str
+
+    def error(self) -> PlaitError:
+        return from_wire(self.code, self.message, {})
+
+
+class Local(Struct):
+    """A queue or topic of this cluster."""
+
+    name: str
+    is_queue: bool
+    partitions: int
+    created_by: str
+    """The protocol, or ""."""
+    is_temporary: bool
+    attributes: dict[str, str | int | bool]
+    """Only for those that AMQP has created."""
+
+
+class Site(Struct):
+    cluster_id: str
+    ports: dict[str, int]
+    """Of the listeners of the node that answered, by protocol."""
+    max_record_bytes: int
+    max_batch_bytes: int
+    virtual_hosts: dict[str, str]
+    """The namespace of each."""
+    user_namespace: str
+
+
+class DescribeSite(Operation[Site]):
+    user: Text
+
+
+class ListLocal(Operation[list[Local]]):
+    pass
+
+
+class Listing(Struct):
+    version: int
+    names: list[Mirrored] | None
+    """None if the caller has this version. Lags and problems change without a new one."""
+    stopped_runs: list[str] = []
+    routes: list[MirrorStatus] = []
+
+
+class ListMirrors(Operation[Listing]):
+    known_version: int = -1
+
+
+class ReturnPlan(Struct, frozen=True):
+    """Where a partition's records go on the way back. It is stored before they are sent."""
+
+    step: Count
+    """Grows with each change."""
+    same_until: Count
+    """Up to this offset, both brokers have the same offsets."""
+    anchors: list[Anchor]
+    """Ascending."""
+    confirmed: Count
+    """The other broker has confirmed Plait's records below this offset."""
+    planned_end: Count
+    """The other broker's end offset, once it has stored all that was sent."""
+
+
+class PartitionStatus(Struct):
+    end: int
+    copied_end: int
+    """The offset after what mirrors have stored. Clients have published the rest."""
+    messages: int
+    plan: ReturnPlan | None
+
+
+class Inspect(Operation[list[PartitionStatus]]):
+    name: Text
+
+
+class Claimed(Struct):
+    epoch: int
+    partitions: list[PartitionStatus]
+
+
+class ClaimName(Operation[Claimed]):
+    """Fence any other mirror, and lock a topic that is copied to. Repeat it after adding partitions."""
+
+    claim: Claim
+
+
+class Update(Operation[None]):
+    change: Report | RequestFinish | RefuseFinish
+
+
+class Finish(Operation[None]):
+    """End the mirroring of names that still have these epochs, and open them to publishers."""
+
+    epochs: Annotated[dict[str, Count], Meta(max_length=NAMES_MAX)]
+
+
+class CopiedBatch(Struct, array_like=True):
+    data: bytes
+    """An ordinary batch, without gaps."""
+    runs: Annotated[list[tuple[Count, Count]], Meta(min_length=1, max_length=RECORDS_MAX)]
+    """The offsets of its records, as (first, the offset after the last)."""
+    stream_ids: Annotated[list[tuple[Unsigned, Unsigned]], Meta(max_length=RECORDS_MAX)] = []
+    """For a Redis stream: each entry's milliseconds and sequence number."""
+
+
+class Page(Struct):
+    """All records that the source has from the offset `first` to before `end`."""
+
+    name: Text
+    partition: Count
+    epoch: Count
+    first: Count
+    end: Count
+    source_start: Count = 0
+    """The source has deleted its records below this offset."""
+    batches: Annotated[list[CopiedBatch], Meta(max_length=PARTS_MAX)] = []
+
+
+class CopyRecords(Operation[list[Failure | None]]):
+    pages: Annotated[list[Page], Meta(max_length=PARTS_MAX)]
+
+
+class PlanStep(Struct):
+    name: Text
+    partition: Count
+    epoch: Count
+    plan: ReturnPlan
+    """With only its new anchors."""
+
+
+class PlanReturn(Operation[list[Failure | None]]):
+    steps: Annotated[list[PlanStep], Meta(max_length=PARTS_MAX)]
+
+
+class AddMessages(Operation[Failure | None]):
+    """Publish a batch to the first partition of a queue."""
+
+    name: Text
+    run: Id
+    batch: bytes
+
+
+_DECODER: msgpack.Decoder[Operation[Any]] = msgpack.Decoder(
+    DescribeSite
+    | ListLocal
+    | ListMirrors
+    | Inspect
+    | ClaimName
+    | Update
+    | Finish
+    | CopyRecords
+    | PlanReturn
+    | AddMessages
+)
+
+
+def decode_operation(data: Buffer) -> Operation[Any]:
+    try:
+        return _DECODER.decode(data)
+    except (DecodeError, ValueError, RecursionError) as error:
+        raise BadRequest(f"invalid mirror operation: {error!s:.200}; nothing was done") from None
+
+
+def used_error(name: str) -> InUse:
+    return InUse(f"{name} has records that were published to Plait; to copy it anew, delete it in Plait first")

@@ -1,0 +1,44 @@
+"""Translates offsets by a `ReturnPlan`. The other broker numbers records without the gaps that Plait may have."""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from operator import itemgetter
+
+from msgspec.structs import replace
+
+from plait.mirror_protocol.operations import ReturnPlan
+
+ANCHORS_MAX = 20_000
+"""Per partition. Older ones are forgotten."""
+
+_SOURCE = itemgetter(0)
+_TARGET = itemgetter(1)
+
+
+def extended(plan: ReturnPlan | None, step: ReturnPlan) -> ReturnPlan:
+    """Add a step. Its anchors replace those that were planned for the same records or the same place."""
+    if plan is None:
+        return step
+    kept = len(plan.anchors)
+    if step.anchors:
+        source, target = step.anchors[0]
+        kept = min(bisect_left(plan.anchors, source, key=_SOURCE), bisect_left(plan.anchors, target, key=_TARGET))
+    anchors = plan.anchors[:kept] + step.anchors
+    return replace(step, anchors=anchors[-ANCHORS_MAX:])
+
+
+def to_target(plan: ReturnPlan, offset: int) -> int:
+    """Return the other broker's offset of the first record at or after `offset`, or less if it is forgotten."""
+    following = bisect_right(plan.anchors, offset, key=_SOURCE)
+    if not following:
+        return min(offset, plan.same_until)
+    source, target = plan.anchors[following - 1]
+    run_end = plan.anchors[following][1] if following < len(plan.anchors) else plan.planned_end
+    return min(target + offset - source, run_end)
+
+
+def to_source(plan: ReturnPlan, target_end: int) -> int:
+    """Return the offset in Plait to continue from, if the other broker ends at or after the first anchor."""
+    source, target = plan.anchors[bisect_right(plan.anchors, target_end, key=_TARGET) - 1]
+    return source + target_end - target

@@ -1,0 +1,126 @@
+"""The catalogue's record of each mirrored queue and topic, and the changes to it, stored as MessagePack."""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal
+
+from msgspec import Meta, Struct
+
+from plait.backup_protocol.operations import Count, Id
+
+NAMES_MAX = 500
+"""In one request."""
+TEXT_CHARACTERS_MAX = 1_000
+SILENT_MS = 15_000
+"""A mirror that has not reported for this long counts as stopped."""
+
+Text = Annotated[str, Meta(max_length=TEXT_CHARACTERS_MAX)]
+Names = Annotated[list[Text], Meta(max_length=NAMES_MAX)]
+Direction = Literal["from", "to"]
+Stage = Literal["following", "opening", "finished"]
+"""With "opening", finishing is decided, but some partitions may still refuse publishes."""
+
+
+class Route(Struct, frozen=True):
+    direction: Direction
+    protocol: Literal["kafka", "amqp", "redis", "sqs"]
+    url: Text
+    """Of the other broker, without a login."""
+
+
+class FinishRequest(Struct, frozen=True):
+    id: Id
+    names: Count
+    """How many names it covers, so that a mirror can tell when it has seen all."""
+    quiet_ms: Count
+    """For how long the source must not change."""
+    force: bool
+    is_for_all: bool
+
+
+class Mirrored(Struct, frozen=True, gc=False):
+    """One queue or topic."""
+
+    name: str
+    route: Route
+    run: str
+    """Identifies the only connection of a mirror process that may copy it."""
+    epoch: int
+    """Grows with each run. Partitions refuse a lower one."""
+    identity: str
+    """Changes if the other broker's topic is created again. Empty if that broker cannot tell."""
+    stage: Stage = "following"
+    lag: int | None = None
+    problem: str = ""
+    """Why it is no longer copied."""
+    request: FinishRequest | None = None
+    refusal: str = ""
+    """Why the mirror refused `request`."""
+
+    @property
+    def is_locked(self) -> bool:
+        return self.route.direction == "from" and self.stage == "following"
+
+
+class Heartbeat(Struct, frozen=True):
+    time_ms: int
+    problem: str = ""
+
+
+class MirrorStatus(Struct, frozen=True):
+    """The unfinished names of one route."""
+
+    direction: str
+    url: str
+    names: int
+    lag: int
+    age_ms: int
+    """Of the oldest report."""
+    problem: str
+
+
+class Claim(Struct, tag=True):
+    """Make `run` the mirror of a name. With `replaces`, only if that run still is."""
+
+    name: Text
+    route: Route
+    run: Id
+    identity: Text
+    replaces: Annotated[str, Meta(max_length=64)] = ""
+
+
+class Progress(Struct, frozen=True):
+    name: Text
+    lag: Count | None
+    problem: Text
+
+
+class Report(Struct, tag=True):
+    """A run's heartbeat, with the names whose progress has changed."""
+
+    run: Id
+    problem: Text
+    changed: Annotated[list[Progress], Meta(max_length=NAMES_MAX)]
+
+
+class RequestFinish(Struct, tag=True):
+    """Ask the mirrors of these names to finish them. None withdraws the request."""
+
+    names: Names
+    request: FinishRequest | None
+
+
+class RefuseFinish(Struct, tag=True):
+    names: Names
+    request_id: Id
+    reason: Text
+
+
+class Advance(Struct, tag=True):
+    """Move names to a later stage, if each still has its epoch."""
+
+    epochs: Annotated[dict[str, Count], Meta(max_length=NAMES_MAX)]
+    stage: Literal["opening", "finished"]
+
+
+Change = Claim | Report | RequestFinish | RefuseFinish | Advance
