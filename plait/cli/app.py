@@ -82,6 +82,7 @@ COMMANDS = {
         "Leaves out passwords and access keys. With --namespace, prints only that namespace.",
     ),
     "import": ("plait.cli.commands.importer:app", "Import another broker's definitions."),
+    "mirror": ("plait.cli.commands.mirror:app", "Move live queues and topics from another broker, or back."),
     "bench": ("plait.bench.command:app", "Run benchmarks on this machine."),
     "context": ("plait.cli.commands.context:app", "Save how to reach clusters."),
     "completion": (

@@ -175,6 +175,11 @@ class Connection:
     # Interface for the rest of the client
 
     @property
+    def host(self) -> str:
+        """Of the current connection, or the current attempt."""
+        return self._failover.current[0]
+
+    @property
     def up(self) -> bool:
         return self._core is not None
 

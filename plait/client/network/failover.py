@@ -61,6 +61,10 @@ class Failover:
         self._leaderless_since_s: float | None = None
 
     @property
+    def current(self) -> Address:
+        return self._current
+
+    @property
     def has_alternative(self) -> bool:
         """Whether more than one broker address is configured."""
         return len(self.addresses) > 1

@@ -1,0 +1,292 @@
+"""`plait mirror`: move a live system from another broker to Plait, or back."""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+from collections.abc import Callable
+from dataclasses import dataclass, field, replace
+from typing import Annotated
+
+import trio
+from cyclopts import App, Group, Parameter
+from msgspec import to_builtins
+
+from plait import Client
+from plait.cli.common.options import DEFAULT_OPTIONS, IN_SECONDS, Flag, Options
+from plait.cli.common.output import emit, print_json, print_line, print_table
+from plait.cli.common.server import choose_server
+from plait.cli.common.session import usage_error, with_client
+from plait.config import exit_codes
+from plait.config.paths import expand_home
+from plait.mirror import finish_request, inspection
+from plait.mirror.cluster import PlaitCluster
+from plait.mirror.context import Job
+from plait.mirror.endpoint import Endpoint, parse_endpoint
+from plait.mirror.engine import run_mirror
+from plait.mirror.kafka.settings import read_properties
+from plait.mirror.link import MirrorError
+from plait.mirror.reporter import Reporter
+from plait.mirror_protocol.operations import ListMirrors
+from plait.mirror_protocol.registry import Direction, Mirrored
+from plait.password_file import read_password_file
+from plait.wire.errors import BadRequest
+from plait.wire.plural import plural
+
+app = App(name="mirror", help="Move live queues and topics from another broker, or back.")
+
+DIFFERENCES_SHOWN = 10
+"""For each name. The JSON has all."""
+
+Url = Annotated[
+    str,
+    Parameter(
+        env_var="PLAIT_MIRROR_URL", help="The other broker: kafka://, amqp://, redis:// or an SQS endpoint."
+    ),
+]
+Patterns = Annotated[list[str] | None, Parameter(negative="", metavar="NAME")]
+File = Annotated[str | None, Parameter(metavar="FILE")]
+
+
+@Parameter(name="*", group=Group("Other broker"))
+@dataclass(frozen=True)
+class Other:
+    only: Annotated[Patterns, Parameter(help="Take only this name or pattern. Repeatable.")] = None
+    exclude: Annotated[Patterns, Parameter(help="Leave out this name or pattern. Repeatable.")] = None
+    password_file: Annotated[File, Parameter(help="Holds the password of the URL's user.")] = None
+    tls_ca: Annotated[File, Parameter(help="The CA of its certificate.")] = None
+    tls_cert: Annotated[File, Parameter(help="A client certificate for it.")] = None
+    tls_key: Annotated[File, Parameter(help="That certificate's key.")] = None
+    command_config: Annotated[File, Parameter(help="A Kafka client's properties, for TLS and SASL.")] = None
+    management: Annotated[
+        str | None, Parameter(metavar="URL", help="RabbitMQ's HTTP API. Default: port 15672, or 15671 with TLS.")
+    ] = field(default=None, repr=False)
+    gateway: Annotated[
+        str | None,
+        Parameter(
+            env_var="PLAIT_MIRROR_GATEWAY",
+            metavar="URL",
+            help="Plait's address and login in that protocol. Default: as for --server.",
+        ),
+    ] = field(default=None, repr=False)
+
+
+@Parameter(name="*")
+@dataclass(frozen=True)
+class Mode:
+    once: Annotated[Flag, Parameter(help="Copy what exists, finish it and exit.")] = False
+    dry_run: Annotated[Flag, Parameter(help="List what would be copied or refused. Change nothing.")] = False
+    force: Annotated[Flag, Parameter(help="Continue after an error that says so, such as a gap.")] = False
+
+
+DEFAULT_OTHER = Other()
+DEFAULT_MODE = Mode()
+
+
+@app.command(name="from")
+def from_(
+    url: Url, /, *, mode: Mode = DEFAULT_MODE, other: Other = DEFAULT_OTHER, options: Options = DEFAULT_OPTIONS
+) -> int:
+    """Copy from another broker, and follow it until `plait mirror finish`.
+
+    Topics and streams are read, and queues are emptied. To resume, run it again. Needs an administrator.
+    """
+    return _with_job("from", url, mode, other, options, _preview if mode.dry_run else _copy)
+
+
+@app.command
+def to(
+    url: Url, /, *, mode: Mode = DEFAULT_MODE, other: Other = DEFAULT_OTHER, options: Options = DEFAULT_OPTIONS
+) -> int:
+    """Copy what was published to Plait back to another broker."""
+    return _with_job("to", url, mode, other, options, _preview if mode.dry_run else _copy)
+
+
+@app.command
+def verify(url: Url, /, *, other: Other = DEFAULT_OTHER, options: Options = DEFAULT_OPTIONS) -> int:
+    """Compare both brokers, and exit with 1 if they differ."""
+    return _with_job("from", url, DEFAULT_MODE, other, options, _verify)
+
+
+@app.command
+def finish(
+    *names: str,
+    force: Flag = False,
+    quiet_for: Annotated[float, IN_SECONDS] = 2.0,
+    options: Options = DEFAULT_OPTIONS,
+) -> int:
+    """End the mirroring, and open the copies to publishers.
+
+    Refuses while clients use the source, or the mirror lags.
+
+    Parameters
+    ----------
+    names
+        Names or patterns. Default: all.
+    force
+        Finish anyway, also if the mirror or the source is down.
+    quiet_for
+        For how long the source must not change.
+    """
+
+    def work(plait: PlaitCluster) -> None:
+        finished = finish_request.finish(
+            plait, list(names), round(quiet_for * 1_000), force, exit_codes.print_error
+        )
+        emit(
+            options,
+            {"finished": finished},
+            f"finished {plural(len(finished), 'name')}" if finished else "already finished",
+        )
+
+    return _in_thread(options, work)
+
+
+@app.command
+def status(*names: str, options: Options = DEFAULT_OPTIONS) -> int:
+    """Show the state and lag of mirrored names.
+
+    Parameters
+    ----------
+    names
+        Names or patterns. Default: all.
+    """
+
+    def work(plait: PlaitCluster) -> None:
+        listing = plait.run(ListMirrors())
+        chosen = sorted(finish_request.select(plait, listing.names or [], list(names)), key=lambda each: each.name)
+        rows = [_status_row(each, listing.stopped_runs) for each in chosen]
+        if options.json:
+            print_json(rows)
+            return
+        if not rows:
+            print_line("nothing is mirrored; start with: plait mirror from URL")
+            return
+        print_table(rows, ("name", "direction", "url", "state", "lag"))
+        problems = [f"{each.name}: {each.problem}" for each in chosen if each.problem]
+        for problem in dict.fromkeys(problems + [each.problem for each in listing.routes if each.problem]):
+            print_line(problem)
+
+    return _in_thread(options, work)
+
+
+def _status_row(name: Mirrored, stopped_runs: list[str]) -> dict[str, object]:
+    state: str = name.stage
+    if name.problem:
+        state = "failed"
+    elif name.stage == "following" and name.run in stopped_runs:
+        state = "stopped"
+    route = name.route
+    return {
+        "name": name.name,
+        "direction": route.direction,
+        "url": route.url,
+        "state": state,
+        "lag": name.lag,
+        "problem": name.problem,
+    }
+
+
+def _with_job(
+    direction: Direction,
+    url: str,
+    mode: Mode,
+    other: Other,
+    options: Options,
+    work: Callable[[Job, PlaitCluster, Options], None],
+) -> int:
+    try:
+        job = Job(
+            direction=direction,
+            other=_other_endpoint(url, other),
+            gateway=parse_endpoint(other.gateway) if other.gateway else None,
+            management=parse_endpoint(other.management) if other.management else None,
+            only=other.only or [],
+            exclude=other.exclude or [],
+            once=mode.once,
+            force=mode.force,
+        )
+    except BadRequest as error:
+        return usage_error(error.message)
+    if job.gateway is not None and job.gateway.protocol != job.other.protocol:
+        return usage_error("--gateway (PLAIT_MIRROR_GATEWAY) must have the protocol of the other broker")
+    if job.management is not None and not (job.other.protocol == "amqp" and job.management.url.startswith("http")):
+        return usage_error("--management is for RabbitMQ, as in http://HOST:15672")
+    return _in_thread(options, lambda plait: work(job, plait, options))
+
+
+def _other_endpoint(url: str, other: Other) -> Endpoint:
+    endpoint = parse_endpoint(url)
+    if other.command_config:
+        if endpoint.protocol != "kafka":
+            raise BadRequest("--command-config is only for Kafka")
+        endpoint = replace(endpoint, options=read_properties(expand_home(other.command_config)) | endpoint.options)
+    if other.password_file:
+        endpoint = replace(endpoint, password=read_password_file(expand_home(other.password_file)))
+    ca, cert, key = (expand_home(path) if path else None for path in (other.tls_ca, other.tls_cert, other.tls_key))
+    if ca or cert or key:
+        endpoint = replace(endpoint, has_tls=True, tls_ca=ca, tls_cert=cert, tls_key=key)
+        endpoint.tls_context()  # refuses unreadable files
+    return endpoint
+
+
+def _in_thread(options: Options, work: Callable[[PlaitCluster], None]) -> int:
+    """A signal or --timeout ends the process at once. A kill is safe, and a blocked client cannot be stopped."""
+
+    async def connected(client: Client) -> None:
+        deadline_s = trio.current_effective_deadline()
+        server = choose_server(options)
+        plait = PlaitCluster(client, server.address, server.login_and_tls())
+        try:
+            await trio.to_thread.run_sync(work, plait, abandon_on_cancel=True)
+        except trio.Cancelled:
+            is_late = trio.current_time() >= deadline_s
+            exit_codes.print_error(
+                f"{'timed out' if is_late else 'interrupted'}; `plait mirror status` shows what is left"
+            )
+            sys.stderr.flush()
+            os._exit(exit_codes.TIMED_OUT if is_late else exit_codes.INTERRUPTED)
+
+    return with_client(options, connected, (signal.SIGINT, signal.SIGTERM))
+
+
+def _copy(job: Job, plait: PlaitCluster, options: Options) -> None:
+    reporter = Reporter(plait)
+    with reporter.running():
+        run_mirror(job, plait, reporter)
+    tasks = reporter.tasks.values()
+    finished = [task.name for task in tasks if task.is_finished]
+    failed = {task.name: task.problem for task in tasks if not task.is_finished}
+    copied = sum(task.copied for task in tasks)
+    summary = f"copied {plural(copied, 'message')}, and finished {plural(len(finished), 'name')}"
+    emit(options, {"copied": copied, "finished": finished, "failed": failed}, summary)
+    if failed:
+        raise MirrorError(f"{plural(len(failed), 'name')} failed")
+
+
+def _preview(job: Job, plait: PlaitCluster, options: Options) -> None:
+    found = inspection.dry_run(job, plait)
+    if options.json:
+        print_json(to_builtins(found))
+    else:
+        print_table(to_builtins(found.names), ("name", "source", "partitions", "messages", "bytes"))
+        print()
+        for note in [f"{each.name}: {note}" for each in found.names for note in each.notes] + found.notes:
+            print_line(note)
+    if refused := sum(each.source == "refused" for each in found.names):
+        raise MirrorError(f"{plural(refused, 'name')} would be refused; --exclude leaves one out")
+
+
+def _verify(job: Job, plait: PlaitCluster, options: Options) -> None:
+    found = inspection.verify(job, plait, exit_codes.print_error)
+    if options.json:
+        print_json(found)
+    else:
+        for name, differences in sorted(found.items()):
+            for line in differences[:DIFFERENCES_SHOWN] or ["no difference"]:
+                print_line(f"{name}: {line}")
+            if len(differences) > DIFFERENCES_SHOWN:
+                print_line(f"{name}: and {len(differences) - DIFFERENCES_SHOWN:,} more")
+    if differing := sum(map(bool, found.values())):
+        raise MirrorError(f"the brokers differ in {plural(differing, 'name')}")

@@ -1,0 +1,1 @@
+"""`plait mirror`: a client process that copies between Plait and another broker."""

@@ -1,0 +1,75 @@
+"""Decides whether a name may be mirrored, before anything is changed. A dry run makes the same checks."""
+
+from __future__ import annotations
+
+from plait.mirror.context import Context
+from plait.mirror.link import Item, MirrorError, Task
+from plait.mirror_protocol.operations import Inspect, used_error
+from plait.wire.resource_names import check_resource_name
+from plait.wire.setting_limits import PARTITIONS_MAX
+
+
+def new_task(context: Context, item: Item) -> Task:
+    key = context.key_of(item.name)
+    return Task(item, key, context.mirrored.get(key))
+
+
+def reason_to_skip(context: Context, task: Task) -> str:
+    """A restarted mirror must not lock a topic that clients have moved to."""
+    previous = task.previous
+    is_finished = previous and previous.stage == "finished" and previous.route.direction == context.job.direction
+    if is_finished and not task.item.is_queue:
+        return "it is already finished, so later records are not copied"
+    return task.item.skipped
+
+
+def check(context: Context, task: Task) -> None:
+    """Raises PlaitError."""
+    _check_previous(context, task)
+    if not context.is_inbound:
+        return
+    item = task.item
+    kind = "queue" if item.is_queue else "topic"
+    check_resource_name(kind, task.key)
+    if item.partitions > PARTITIONS_MAX:
+        raise MirrorError(f"it has {item.partitions:,} partitions, and Plait's limit is {PARTITIONS_MAX:,}")
+    local = context.local.get(item.name)
+    if local is None:
+        return
+    if local.is_queue != item.is_queue:
+        raise MirrorError(f"Plait already has that name, and not as a {kind}; delete it, or use a namespace")
+    if item.is_queue:
+        return
+    if local.partitions > item.partitions:
+        raise MirrorError(
+            f"it has {local.partitions} partitions in Plait, not {item.partitions}; delete it in Plait"
+        )
+    if any(each.end != each.copied_end for each in context.plait.run(Inspect(task.key))):
+        raise used_error("it")
+
+
+def _check_previous(context: Context, task: Task) -> None:
+    previous = task.previous
+    if previous is None:
+        return
+    route = previous.route
+    if previous.stage != "finished" and route.direction != context.job.direction:
+        raise MirrorError(f"it is still mirrored {route.direction} {route.url}; run `plait mirror finish` first")
+    if task.item.is_queue:
+        # Each attempt counts as a delivery at the source, so a restart loop could reach its delivery limit.
+        if previous.problem and not context.job.force:
+            raise MirrorError(f"an earlier mirror stopped: {previous.problem}. Fix that, and then pass --force")
+    elif previous.identity != task.item.identity and (context.is_inbound or route.direction == "to"):
+        raise recreated_error(context, task)
+
+
+def recreated_error(context: Context, task: Task) -> MirrorError:
+    cause = f"it was deleted or created again at {context.job.other.url}, or that is another broker"
+    if not context.is_inbound:
+        return MirrorError(f"{cause}, so what was returned is missing there")
+    ends = [each.copied_end for each in context.plait.run(Inspect(task.key))]
+    offsets = ", ".join(map(str, ends[:10])) + (", ..." if len(ends) > 10 else "")
+    return MirrorError(
+        f"{cause}. Plait has the old one below the offsets {offsets}, and nothing later. "
+        "Delete it in Plait to copy it anew, or keep it with `plait mirror finish --force`"
+    )

@@ -1,0 +1,1 @@
+"""Mirrors RabbitMQ's queues and streams, with pika."""

@@ -1,0 +1,146 @@
+"""A connection to RabbitMQ or to Plait's AMQP gateway."""
+
+from __future__ import annotations
+
+import time
+import warnings
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from functools import cached_property
+from typing import Any
+from urllib.parse import urlencode
+
+import pika
+from pika import exceptions
+from pika.adapters.utils.connection_workflow import AMQPConnectorException
+
+from plait.mirror.endpoint import Endpoint
+from plait.mirror.link import MirrorError
+from plait.wire.errors import BadRequest, Unavailable
+
+NOT_FOUND = 404
+RESOURCE_LOCKED = 405
+CLOSE_S = 5.0
+_KEEPALIVE = {"TCP_KEEPIDLE": 30, "TCP_KEEPINTVL": 10, "TCP_KEEPCNT": 3}
+
+
+class EncodedProperties(pika.spec.BasicProperties):
+    """pika's own class changes the types of headers, so a message would not arrive as it was sent."""
+
+    def __init__(self, encoded: bytes = b"") -> None:
+        self.encoded = encoded
+
+    def decode(self, encoded: bytes, offset: int = 0) -> EncodedProperties:
+        self.encoded = bytes(encoded[offset:])
+        return self
+
+    def encode(self) -> list[bytes]:
+        return [self.encoded]
+
+
+class AmqpConnection:
+    """Connects when it is first used. One that is often idle must have no heartbeats, since nothing sends them."""
+
+    def __init__(self, endpoint: Endpoint, resources: ExitStack, has_heartbeats: bool = False) -> None:
+        self._endpoint = endpoint
+        self._resources = resources
+        self._has_heartbeats = has_heartbeats
+
+    @cached_property
+    def _client(self) -> Any:
+        pika.spec.props[EncodedProperties.INDEX] = (
+            EncodedProperties  # for the whole process, which is the mirror's
+        )
+        try:
+            with warnings.catch_warnings(action="ignore"):
+                client = pika.BlockingConnection([self._parameters(*host) for host in self._endpoint.hosts])
+        except (exceptions.AMQPError, OSError, AMQPConnectorException) as error:
+            cause = self._endpoint.without_secrets(str(error) or repr(error))
+            is_refused = any(word in cause for word in ("ACCESS_REFUSED", "NOT_ALLOWED", "CERTIFICATE"))
+            kind = MirrorError if is_refused else Unavailable
+            raise kind(f"cannot connect to {self._endpoint.url}: {cause}") from None
+        self._resources.callback(_disconnect, client)
+        return client
+
+    def _parameters(self, host: str, port: int) -> Any:
+        endpoint = self._endpoint
+        try:
+            parameters = pika.URLParameters(f"amqp://?{urlencode(endpoint.options)}")
+        except (ValueError, TypeError, SyntaxError):
+            raise BadRequest(
+                "the URL has an option that pika does not take; use the --tls options for TLS"
+            ) from None
+        parameters.host = host
+        parameters.port = port
+        parameters.virtual_host = endpoint.path or "/"
+        parameters.client_properties = {"connection_name": "plait mirror"}
+        parameters.tcp_options = _KEEPALIVE
+        if not self._has_heartbeats:
+            parameters.heartbeat = 0
+        if endpoint.user:
+            parameters.credentials = pika.PlainCredentials(endpoint.user, endpoint.password)
+        elif endpoint.tls_cert:
+            parameters.credentials = pika.credentials.ExternalCredentials()
+        if endpoint.has_tls:
+            parameters.ssl_options = pika.SSLOptions(endpoint.tls_context(), host)
+        return parameters
+
+    @property
+    def cluster_name(self) -> str:
+        return str(self._client._impl.server_properties.get("cluster_name"))
+
+    def channel(self) -> Any:
+        try:
+            return self._client.channel()
+        except exceptions.NoFreeChannels:
+            raise MirrorError(
+                "the broker allows no more channels; divide the queues among mirrors with --only"
+            ) from None
+
+    @contextmanager
+    def short_channel(self) -> Iterator[Any]:
+        """For a request that may fail, which closes its channel."""
+        channel = self.channel()
+        try:
+            yield channel
+        finally:
+            close(channel)
+
+    def receive(self, wait_s: float) -> None:
+        """Call the consumers. It returns early once one has got a message."""
+        with suppress(exceptions.ChannelClosedByBroker):  # pika repeats it here, but each channel has its own user
+            self._client.process_data_events(wait_s)
+
+    def wake(self) -> None:
+        """End `receive`, from another thread."""
+        with suppress(exceptions.AMQPError):
+            self._client.add_callback_threadsafe(lambda: None)
+
+    def inspect(self, name: str) -> Any:
+        """Return a queue's `message_count` and `consumer_count`, or None if it does not exist."""
+        try:
+            with self.short_channel() as channel:
+                return channel.queue_declare(name, passive=True).method
+        except exceptions.ChannelClosedByBroker as error:
+            if is_missing(error):
+                return None
+            raise
+
+
+def is_missing(error: exceptions.ChannelClosed) -> bool:
+    """RabbitMQ gives the same code for a queue whose node is down."""
+    return error.reply_code == NOT_FOUND and "no queue" in error.reply_text
+
+
+def close(channel: Any) -> None:
+    """pika's blocking `close` rejects unread deliveries, which reorders a quorum queue and fails on a stream."""
+    if channel.is_open:
+        channel._impl.close()
+
+
+def _disconnect(client: Any) -> None:
+    with suppress(exceptions.AMQPError, OSError):
+        client._impl.close()
+        deadline_s = time.monotonic() + CLOSE_S
+        while not client.is_closed and time.monotonic() < deadline_s:
+            client.process_data_events(0.1)

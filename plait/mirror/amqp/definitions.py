@@ -1,0 +1,203 @@
+"""Finds the source's queues, and creates them in Plait with their exchanges, bindings and policies."""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+from msgspec import Struct, convert
+from pika import exceptions
+
+from plait.mirror.amqp.connection import RESOURCE_LOCKED, AmqpConnection
+from plait.mirror.amqp.management import Management
+from plait.mirror.context import Context
+from plait.mirror.link import MirrorError
+from plait.mirror_protocol.operations import Local
+from plait.wire.errors import PlaitError
+from plait.wire.queue_arguments import ARGUMENTS, POLICY_PREFIX, given_arguments
+
+IMPORT_ADVICE = "pass --management URL, or run `plait import rabbitmq` first"
+_DIFFERENCE = re.compile(
+    r"inequivalent arg '([^']+)'.* but current is (?:the value )?'(.*?)'(?: of type '(\w+)')?$"
+)
+
+
+class Queue(Struct):
+    """As the management API lists it."""
+
+    name: str
+    type: str = "classic"
+    durable: bool = True
+    auto_delete: bool = False
+    exclusive: bool = False
+    arguments: dict[str, Any] = {}
+    effective_policy_definition: Any = None
+    message_bytes: int | None = None
+
+    def setting(self, name: str) -> Any:
+        return self.arguments.get(f"x-{name}", (self.effective_policy_definition or {}).get(name))
+
+
+def queue_in_plait(name: str, local: Local) -> Queue:
+    arguments = given_arguments(local.attributes)
+    durable = arguments.pop("durable", True)
+    kind = arguments.setdefault("x-queue-type", "quorum" if local.is_queue else "stream")
+    prefix = POLICY_PREFIX + "x-"
+    policy = {key.removeprefix(prefix): value for key, value in local.attributes.items() if key.startswith(prefix)}
+    return Queue(
+        name, kind, durable, exclusive=local.is_temporary, arguments=arguments, effective_policy_definition=policy
+    )
+
+
+class Definitions:
+    def __init__(self, context: Context, rabbitmq: AmqpConnection) -> None:
+        self._context = context
+        self._rabbitmq = rabbitmq
+        self._management = Management(context.job)
+        self._queues: dict[str, Queue] = {}
+        self._has_listed = False
+
+    def list_queues(self) -> dict[str, Queue]:
+        try:
+            listed = convert(self._management.get("queues"), list[Queue])
+        except PlaitError as error:
+            if self._context.job.management is not None or self._has_listed:
+                raise
+            return self._find_named(error.message)
+        self._has_listed = True
+        self._queues = {each.name: each for each in listed}
+        return self._queues
+
+    def _find_named(self, cause: str) -> dict[str, Queue]:
+        context = self._context
+        names = {*context.job.only, *(name for name, each in context.local.items() if each.created_by == "amqp")}
+        if not names:
+            raise MirrorError(f"{cause}; {IMPORT_ADVICE}, or name the queues with --only")
+        context.notice(f"{cause}, so only the queues that Plait has or --only names are found")
+        for name in sorted(names - self._queues.keys()):
+            try:
+                if self._rabbitmq.inspect(name) is not None:
+                    local = context.local.get(name)
+                    is_known = local is not None and local.created_by == "amqp"
+                    self._queues[name] = (
+                        queue_in_plait(name, context.local[name]) if is_known else self._probe(name)
+                    )
+            except exceptions.ChannelClosedByBroker as error:
+                if error.reply_code != RESOURCE_LOCKED:
+                    raise
+                self._queues[name] = Queue(name, exclusive=True)
+        return self._queues
+
+    def _probe(self, name: str) -> Queue:
+        """Declare an existing queue until RabbitMQ agrees. Each refusal gives the value of one argument."""
+        flags = {"durable": True, "auto_delete": False}
+        arguments: dict[str, Any] = {}
+        for _ in (*ARGUMENTS, *flags):
+            try:
+                with self._rabbitmq.short_channel() as channel:
+                    channel.queue_declare(name, arguments=arguments, **flags)
+            except exceptions.ChannelClosedByBroker as error:
+                found = _DIFFERENCE.search(error.reply_text)
+                if found is None:
+                    break
+                argument, text, kind = found.groups()
+                (flags if argument in flags else arguments)[argument] = _value(text, kind)
+            else:
+                kind = arguments.get("x-queue-type", "classic")
+                return Queue(name, kind, flags["durable"], flags["auto_delete"], arguments=arguments)
+        raise MirrorError(f"cannot read the arguments of {name}; {IMPORT_ADVICE}")
+
+    def create(self, names: list[str], dry_run: bool = False) -> dict[str, str]:
+        """Add what Plait lacks. Return the reason for each queue that it refuses."""
+        exported = self._export()
+        bindings = exported.get("bindings", [])
+        refused = {}
+        for name in () if exported else filter(self._needs_unknown_route, names):
+            refused[name] = f"its expired messages would have no route in Plait; {IMPORT_ADVICE}"
+            self._context.notice(f"queue {name}: {refused[name]}")
+        queues = self._with_dead_letter_queues([name for name in names if name not in refused], bindings)
+        sections = {
+            "queues": [_definition(each) for each in queues.values()],
+            "exchanges": exported.get("exchanges", []),
+            "bindings": [
+                each for each in bindings if each["destination_type"] != "queue" or each["destination"] in queues
+            ],
+            **self._policies(exported),
+        }
+        host = self._context.gateway.path or "/"
+        document = {kind: [each | {"vhost": host} for each in items] for kind, items in sections.items()}
+        for each in self._context.plait.import_rabbitmq(document, dry_run):
+            if each["failed"] and each["kind"] == "queue":
+                refused[each["name"]] = each["reason"]
+            self._context.notice(f"{each['kind']} {each['name']}: {each['reason']}")
+        return refused
+
+    def _needs_unknown_route(self, name: str) -> bool:
+        queue = self._queues.get(name)
+        if queue is None or name in self._context.local:
+            return False
+        return queue.setting("dead-letter-exchange") is not None and queue.setting("message-ttl") is not None
+
+    def _export(self) -> dict[str, Any]:
+        try:
+            exported: dict[str, Any] = self._management.get("definitions") if self._has_listed else {}
+        except MirrorError:  # only administrators may
+            exported = {}
+        if not exported:
+            self._context.notice(
+                "exchanges, bindings and policies cannot be read; copy them with `plait import rabbitmq`"
+            )
+        return exported
+
+    def _policies(self, exported: dict[str, Any]) -> dict[str, list[Any]]:
+        """A policy can remove messages, so none is added that could reach the queues of other applications."""
+        operator = [each for each in exported.get("parameters", ()) if each["component"] == "operator_policy"]
+        policies = {"policies": exported.get("policies", []), "parameters": operator}
+        others = [
+            name for name, each in self._context.local.items() if not (name in self._queues or each.is_temporary)
+        ]
+        if others and any(policies.values()):
+            self._context.notice(
+                f"policies are left to `plait import rabbitmq`, because they could also apply to {others[0]}"
+            )
+            return {}
+        return policies
+
+    def _with_dead_letter_queues(self, names: list[str], bindings: list[dict[str, Any]]) -> dict[str, Queue]:
+        """Without them, Plait would drop a message that expires there."""
+        found: dict[str, Queue] = {}
+        seen = set()
+        waiting = [("queue", name) for name in names]
+        while waiting:
+            kind, name = step = waiting.pop()
+            if step in seen:
+                continue
+            seen.add(step)
+            if kind == "exchange":
+                waiting += [
+                    (each["destination_type"], each["destination"]) for each in bindings if each["source"] == name
+                ]
+            elif (queue := self._queues.get(name)) and not (queue.exclusive or queue.auto_delete):
+                found[name] = queue
+                exchange = queue.setting("dead-letter-exchange")
+                if exchange is not None:
+                    waiting.append(
+                        ("exchange", exchange) if exchange else ("queue", queue.setting("dead-letter-routing-key"))
+                    )
+        return found
+
+
+def _value(text: str, kind: str | None) -> Any:
+    if kind != "longstr" and text in ("true", "false"):
+        return text == "true"
+    return int(text) if kind != "longstr" and text.removeprefix("-").isdigit() else text
+
+
+def _definition(queue: Queue) -> dict[str, Any]:
+    return {
+        "name": queue.name,
+        "type": queue.type,
+        "durable": queue.durable,
+        "auto_delete": False,
+        "arguments": queue.arguments,
+    }

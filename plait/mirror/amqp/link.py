@@ -1,0 +1,193 @@
+"""Mirrors one virtual host's queues and streams, in either direction."""
+
+from __future__ import annotations
+
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+from pika import exceptions
+
+from plait.mirror.amqp.connection import NOT_FOUND, AmqpConnection
+from plait.mirror.amqp.definitions import Definitions, Queue, queue_in_plait
+from plait.mirror.amqp.publisher import Publisher
+from plait.mirror.amqp.queues import QueueMover
+from plait.mirror.amqp.streams import POLL_S, StreamLog
+from plait.mirror.link import Item, Level, Link, MirrorError, Preview, Task
+from plait.mirror.logs.comparison import Comparison
+from plait.mirror.logs.inbound import InboundLogs
+from plait.mirror.logs.outbound import OutboundLogs, check_origin
+from plait.mirror.logs.sizes import preview_log
+from plait.mirror_protocol.operations import PartitionStatus
+from plait.wire.errors import PlaitError, Unavailable
+from plait.wire.plural import plural
+
+PREFETCH_MAX = 1_000
+PREFETCH_MIN = 20
+PREFETCH_TOTAL = 4_000
+STORING_THREADS = 16
+HANDOVER_S = 1.5
+"""Time for an earlier mirror to give up its deliveries, which later ones would otherwise overtake."""
+SHORT_EXPIRY_MS = 3_600_000
+
+
+class AmqpLink(Link):
+    ERRORS = (exceptions.AMQPError, OSError)
+
+    def connect(self) -> None:
+        context = self.context
+        self._source = AmqpConnection(context.source, context.resources, has_heartbeats=True)
+        self._target = AmqpConnection(context.target, context.resources)
+        rabbitmq = self._source if context.is_inbound else self._target
+        context.refuse_itself(rabbitmq.cluster_name == context.site.cluster_id)
+        self._definitions = Definitions(context, rabbitmq)
+        self._queues: dict[str, Queue] = {}
+        self._prefetch = PREFETCH_MIN
+        self._movers: dict[Task, QueueMover] = {}
+        self._pool = context.resources.enter_context(ThreadPoolExecutor(STORING_THREADS))
+        self._sampler = StreamLog(self._source)
+        self._target_log = StreamLog(self._target)
+        copier = InboundLogs if context.is_inbound else OutboundLogs
+        self._logs = copier(
+            self, StreamLog(self._source), self._target_log, Comparison(self._sampler, self._target_log)
+        )
+
+    def translate(self, error: Exception) -> PlaitError:
+        if isinstance(error, exceptions.ChannelClosedByBroker) and error.reply_code != NOT_FOUND:
+            return MirrorError(error.reply_text)
+        return Unavailable(str(error) or repr(error))
+
+    def survey(self) -> list[Item]:
+        context = self.context
+        if context.is_inbound:
+            queues = self._definitions.list_queues()
+        else:
+            queues = {name: queue_in_plait(name, local) for name, local in context.local.items()}
+        self._queues |= queues
+        items = [
+            Item(name, queue.type != "stream", skipped=self._reason_to_skip(queue))
+            for name, queue in queues.items()
+            if context.wants(name)
+        ]
+        count = sum(not item.skipped for item in items)
+        self._prefetch = max(PREFETCH_MIN, min(PREFETCH_MAX, PREFETCH_TOTAL // max(1, count)))
+        return items
+
+    def _reason_to_skip(self, queue: Queue) -> str:
+        if queue.exclusive or queue.auto_delete or queue.name.startswith("amq."):
+            return "it is temporary, so let its clients drain it"
+        if (
+            queue.setting("expires") or SHORT_EXPIRY_MS
+        ) < SHORT_EXPIRY_MS and queue.name not in self.context.job.only:
+            return "its copy would soon expire without a consumer; name it with --only to mirror it"
+        if (
+            not self.context.is_inbound
+            and queue.type == "stream"
+            and self.context.local[queue.name].partitions > 1
+        ):
+            return "it has several partitions, and a stream has one"
+        return ""
+
+    def preview(self, item: Item) -> Preview:
+        if not item.is_queue:
+            preview = preview_log(self.context, item, self._sampler, self._target_log)
+            preview.notes.append(
+                "its retention and reads by time count from the copy; offsets stored in the broker stay"
+            )
+            return preview
+        queue = self._queues[item.name]
+        counts = self._source.inspect(item.name)
+        preview = Preview(counts.message_count if counts else 0, queue.message_bytes)
+        conditions = {
+            "its consumers share the messages with the mirror": counts and counts.consumer_count,
+            "the mirror gets nothing while another consumer is active": queue.setting("single-active-consumer"),
+            "its length limit also applies to the copy, so move its consumers first": queue.setting("max-length")
+            or queue.setting("max-length-bytes"),
+            "the copy expires with its messages if it has no consumer": queue.setting("expires"),
+            "each stop of the mirror counts toward its delivery limit": queue.type == "quorum",
+        }
+        preview.notes = [note for note, applies in conditions.items() if applies]
+        return preview
+
+    def notes(self, items: list[Item]) -> list[str]:
+        if not self.context.is_inbound:
+            return [
+                "messages arrive through the default exchange, with their route in x-original-* headers",
+                "TTLs start again; missing queues are created, but no exchanges or bindings",
+                "the user needs the tag impersonator for messages with another user_id",
+            ]
+        self._definitions.create([item.name for item in items if not item.skipped], dry_run=True)
+        return [
+            f"a message above --max-record-bytes ({self.context.site.max_record_bytes:,}) would stop its queue",
+            "delivery counts start again, and so do TTLs, unless RabbitMQ stamps messages with timestamp_in_ms",
+            "not copied: users and permissions (see `plait import rabbitmq`), and what delayed exchanges hold",
+        ]
+
+    def create(self, tasks: list[Task]) -> None:
+        if self.context.is_inbound:
+            self._create_in_plait(tasks)
+            return
+        for task in tasks:
+            with self.guard(task):
+                if self._target.inspect(task.name) is None:
+                    with self._target.short_channel() as channel:
+                        queue = self._queues[task.name]
+                        channel.queue_declare(task.name, durable=queue.durable, arguments=queue.arguments)
+                    self.context.notice(f"created {task.name} at {self.context.target.url}, without bindings")
+                elif not task.item.is_queue:
+                    check_origin(task, self._target_log)
+
+    def _create_in_plait(self, tasks: list[Task]) -> None:
+        refused = self._definitions.create([task.name for task in tasks]) if tasks else {}
+        for task in tasks:
+            task.problem = refused.get(task.name, "")
+
+    def start(self, claimed: dict[Task, list[PartitionStatus]]) -> None:
+        queues = [task for task in claimed if task.item.is_queue]
+        if any(task.previous and task.previous.stage == "following" for task in queues):
+            time.sleep(HANDOVER_S)
+        self._logs.start({task: statuses for task, statuses in claimed.items() if not task.item.is_queue})
+        for task in queues:
+            queue = self._queues.get(task.name, Queue(task.name))
+            with self.guard(task):
+                may_reject = str(queue.setting("overflow")).startswith("reject")
+                publisher = None if self.context.is_inbound else Publisher(self._target, task.name, may_reject)
+                self._movers[task] = QueueMover(
+                    self.context, task, self._source, self._prefetch, publisher, queue.setting("message-ttl")
+                )
+
+    def stop(self, task: Task) -> None:
+        self._logs.stop(task)
+        if task in self._movers:
+            with self.guard(task):
+                self._movers.pop(task).close()
+
+    def copy(self) -> None:
+        if not self._logs.has_tasks:  # or else the streams' reader does, on the same connection
+            self._source.receive(POLL_S)
+        for task, mover in self._movers.items():
+            with self.guard(task):
+                mover.step(self._pool)
+        self._logs.copy()
+
+    def measure(self, tasks: list[Task], with_readers: bool) -> dict[Task, Level]:
+        levels = self._logs.measure([task for task in tasks if not task.item.is_queue])
+        for task in tasks:
+            if task.item.is_queue:
+                with self.guard(task):
+                    levels[task] = self._movers[task].measure()
+        return levels
+
+    def sync(self, tasks: list[Task], is_last: bool) -> None:
+        if is_last and tasks and self.context.is_inbound and not self.context.job.once:
+            self._definitions.create([task.name for task in tasks])  # bindings that were added since
+
+    def compare(self, task: Task) -> list[str]:
+        if not task.item.is_queue:
+            return self._logs.compare(task, is_compacted=False)
+        differences = []
+        counts = self._source.inspect(task.name)
+        if counts is not None and counts.message_count:
+            differences.append(f"the source still has {plural(counts.message_count, 'message')}")
+        if self._target.inspect(task.name) is None:
+            differences.append("the target lacks it")
+        return differences

@@ -1,0 +1,97 @@
+"""Converts deliveries into Plait's records, and into messages for RabbitMQ."""
+
+from __future__ import annotations
+
+import time
+from functools import lru_cache
+
+from msgspec import Struct
+
+from plait.mapping.amqp import InvalidProperties, translate_properties
+from plait.mirror.link import MirrorError
+from plait.wire.amqp.properties import decode_properties, encode_properties, with_headers
+from plait.wire.amqp.tables import Table, decode_table
+from plait.wire.batch import packed_headers, read_headers
+from plait.wire.headers.delivery import TTL
+from plait.wire.headers.routing import EXCHANGE, ROUTING_KEY
+
+STREAM_OFFSET = "x-stream-offset"
+_OF_A_DELIVERY = ("x-delivery-count", "x-acquired-count", STREAM_OFFSET)
+_ARRIVAL = "timestamp_in_ms"
+"""The header of RabbitMQ's `set_header_timestamp`. The property `timestamp` is the client's, and proves no age."""
+
+
+class Delivery(Struct, gc=False):
+    tag: int
+    exchange: str | bytes
+    routing_key: str | bytes
+    properties: bytes
+    body: bytes
+
+
+def headers_of(properties: bytes) -> Table:
+    return decode_table(decode_properties(properties).get("headers", b""))
+
+
+def as_published(properties: bytes) -> bytes:
+    """Remove the headers that the broker added to this delivery."""
+    if b"x-" not in properties or headers_of(properties).keys().isdisjoint(_OF_A_DELIVERY):
+        return properties
+    decoded = decode_properties(with_headers(properties, {}, _OF_A_DELIVERY))
+    if not decoded["headers"]:
+        del decoded["headers"]
+    return encode_properties(decoded)
+
+
+def record_headers(delivery: Delivery, queue: str, queue_ttl_ms: int | None = None) -> bytes:
+    """Return what the gateway would have stored for the original publish."""
+    properties = as_published(delivery.properties)
+    packed = _translated(properties, delivery.exchange, delivery.routing_key, queue)
+    if _ARRIVAL.encode() not in properties:
+        return packed
+    headers = dict(read_headers(packed))
+    ttls_ms = [int(each) for each in (headers.get(TTL), queue_ttl_ms) if each is not None]
+    age_ms = _age_ms(headers_of(properties))
+    if ttls_ms and 0 < age_ms < min(ttls_ms):  # it was delivered, so any other age comes from a wrong clock
+        headers[TTL] = b"%d" % (min(ttls_ms) - age_ms)
+    return packed_headers(list(headers.items()))
+
+
+def _age_ms(headers: Table) -> int:
+    arrived_ms = headers.get(_ARRIVAL)
+    if not isinstance(arrived_ms, int) or "x-death" in headers:  # a dead letter's TTL began later
+        return 0
+    return time.time_ns() // 1_000_000 - arrived_ms
+
+
+@lru_cache(maxsize=64)
+def _translated(properties: bytes, exchange: str | bytes, routing_key: str | bytes, queue: str) -> bytes:
+    try:
+        packed = translate_properties(properties).headers
+    except InvalidProperties as error:
+        raise MirrorError(f"Plait refuses the next message: {error}") from None
+    if not exchange and routing_key == queue:
+        return packed
+    route = [(EXCHANGE, _encoded(exchange))] if exchange else []
+    return packed_headers([*read_headers(packed), *route, (ROUTING_KEY, _encoded(routing_key))])
+
+
+def _encoded(text: str | bytes) -> bytes:
+    """pika gives bytes for what is not UTF-8."""
+    return text.encode() if isinstance(text, str) else text
+
+
+def without_cc(properties: bytes) -> bytes:
+    """RabbitMQ would send a further copy to any queue that the header names."""
+    keys = headers_of(properties).get("CC") if b"CC" in properties else None
+    return properties if keys is None else with_headers(properties, {"x-original-cc": keys}, ("CC",))
+
+
+def returned_properties(delivery: Delivery, queue: str) -> bytes:
+    """Only the default exchange reaches exactly one queue, so the original route goes into headers."""
+    properties = without_cc(as_published(delivery.properties))
+    if not delivery.exchange and delivery.routing_key == queue:
+        return properties
+    return with_headers(
+        properties, {"x-original-exchange": delivery.exchange, "x-original-routing-key": delivery.routing_key}
+    )

@@ -1,0 +1,152 @@
+"""Moves one queue's messages. The source gets an ack only for what the target has confirmed.
+
+A message that the target cannot take yet is held. Requeueing it would change the order, and count toward a
+delivery limit.
+"""
+
+from __future__ import annotations
+
+import time
+from concurrent.futures import Executor, Future
+from typing import Any
+
+from plait.mirror.amqp.connection import AmqpConnection, EncodedProperties, close
+from plait.mirror.amqp.messages import Delivery, record_headers, returned_properties
+from plait.mirror.amqp.publisher import Publisher
+from plait.mirror.context import Context
+from plait.mirror.link import Level, MirrorError, Task
+from plait.mirror.records import Record
+from plait.mirror.storing import add_messages
+from plait.mirror_protocol.operations import Inspect
+from plait.wire.plural import plural
+
+RETRY_S = 0.5
+HELD_S_MAX = 600
+"""Below RabbitMQ's consumer timeout, which would requeue the messages again and again."""
+IN_TRANSIT_S = 5.0
+"""After this silence, counted messages that have not arrived are taken to have expired or gone to others."""
+
+
+class QueueMover:
+    def __init__(
+        self,
+        context: Context,
+        task: Task,
+        source: AmqpConnection,
+        prefetch: int,
+        publisher: Publisher | None,
+        ttl_ms: int | None,
+    ) -> None:
+        """Without a `publisher`, the target is Plait."""
+        self.task = task
+        self._held: list[Delivery] = []
+        self._records: list[Record] = []
+        """The first of those, as Plait stores them."""
+        self._context = context
+        self._source = source
+        self._prefetch = prefetch
+        self._publisher = publisher
+        self._ttl_ms = ttl_ms
+        self._channel: Any = None
+        self._storing: Future[int] | None = None
+        self._expected = 0
+        """The total that the counts so far promise. They leave out deliveries that are on their way."""
+        self._progress_s = time.monotonic()
+        self._blocked_since_s: float | None = None
+        self._retry_s = 0.0
+        self.measure()
+
+    def _consume(self) -> None:
+        self._release()
+        self._progress_s = time.monotonic()
+        self._channel = self._source.channel()
+        self._channel.basic_qos(prefetch_count=self._prefetch)
+        self._channel.basic_consume(self.task.name, self._on_message)
+
+    def _on_message(self, channel: Any, method: Any, properties: EncodedProperties, body: bytes) -> None:
+        if channel is not self._channel:
+            return
+        self._held.append(
+            Delivery(method.delivery_tag, method.exchange, method.routing_key, properties.encoded, body)
+        )
+
+    def step(self, pool: Executor) -> None:
+        """Plait stores one batch, in a thread of the pool, while the next is received."""
+        if self._publisher is None:
+            self._translate()
+        if self._storing is not None and not self._storing.done():
+            return
+        self._await_store()
+        if not self._held or not self._channel.is_open or time.monotonic() < self._retry_s:
+            return
+        if self._publisher is not None:
+            self._acknowledge(self._publish(self._publisher))
+        else:
+            self._storing = pool.submit(add_messages, self._context, self.task, list(self._records))
+            self._storing.add_done_callback(lambda _: self._source.wake())
+
+    def _await_store(self) -> None:
+        if (storing := self._storing) is not None:
+            self._storing = None
+            self._acknowledge(storing.result())
+
+    def _publish(self, publisher: Publisher) -> int:
+        count = publisher.publish([(returned_properties(each, self.task.name), each.body) for each in self._held])
+        if not count:
+            self._context.waits_for = f"{self.task.name} is full at {self._context.target.url}"
+        return count
+
+    def _translate(self) -> None:
+        name = self.task.name
+        for each in self._held[len(self._records) :]:
+            self._records.append(Record(each.tag, None, each.body, record_headers(each, name, self._ttl_ms), None))
+
+    def _acknowledge(self, count: int) -> None:
+        now_s = time.monotonic()
+        if not count:
+            self._retry_s = now_s + RETRY_S
+            self._blocked_since_s = self._blocked_since_s or now_s
+            if now_s - self._blocked_since_s > HELD_S_MAX:
+                raise MirrorError(f"the target has taken no message for {HELD_S_MAX} s; start its consumers")
+            return
+        if self._blocked_since_s is not None:
+            self._blocked_since_s = None
+            self._context.waits_for = ""
+        self.task.copied += count
+        self._progress_s = now_s
+        self._channel.basic_ack(self._held[count - 1].tag, multiple=True)
+        del self._held[:count]
+        del self._records[:count]
+
+    def measure(self) -> Level:
+        """Also starts the consumer, at first and after the broker has cancelled it."""
+        is_consuming = self._channel is not None and self._channel.is_open and bool(self._channel.consumer_tags)
+        counts = self._source.inspect(self.task.name)
+        if counts is None:
+            return Level.of_queue(self.task.copied, len(self._held) if self._held and self._channel.is_open else 0)
+        others = counts.consumer_count - 1 if is_consuming else counts.consumer_count
+        if not is_consuming:
+            self._consume()
+        readers = f"it still has {plural(others, 'consumer')} at the source" if others > 0 else ""
+        if not self._context.is_inbound:  # Plait also counts delayed and unacknowledged messages
+            waiting = sum(each.messages for each in self._context.plait.run(Inspect(self.task.key)))
+            return Level.of_queue(self.task.copied, waiting, readers)
+        counted = self.task.copied + len(self._held) + counts.message_count
+        is_silent = time.monotonic() - self._progress_s > IN_TRANSIT_S
+        self._expected = counted if is_silent or readers else max(counted, self._expected)
+        return Level.of_queue(self.task.copied, self._expected - self.task.copied, readers)
+
+    def _release(self) -> None:
+        try:
+            self._await_store()
+        finally:
+            if self._channel is not None:
+                close(self._channel)
+            self._channel = None
+            self._held = []
+            self._records = []
+
+    def close(self) -> None:
+        self._release()
+        if self._publisher is not None:
+            self._publisher.close()

@@ -1,0 +1,147 @@
+"""Reads and writes RabbitMQ's streams through AMQP. Implements `Log`."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Collection, Mapping
+from typing import Any
+
+from pika import exceptions
+
+from plait.mirror.amqp.connection import AmqpConnection, EncodedProperties, close
+from plait.mirror.amqp.messages import STREAM_OFFSET, Delivery, headers_of, record_headers, without_cc
+from plait.mirror.amqp.publisher import Publisher
+from plait.mirror.link import MirrorError
+from plait.mirror.logs.interface import AppendFailed, Bounds, Chunk, Partition
+from plait.mirror.records import Record
+from plait.wire.amqp.properties import decode_properties
+from plait.wire.batch import read_headers
+from plait.wire.errors import Unavailable
+from plait.wire.headers.protocols import AMQP_PROPERTIES
+
+PREFETCH = 500
+CHUNK_MESSAGES_MAX = 65_535
+POLL_S = 0.05
+EMPTY_S = 1.0
+"""A stream that reports no messages is taken to be empty if none arrives in this time. Its count lags."""
+PROBE_S = 30.0
+
+
+class _Reader:
+    def __init__(self, connection: AmqpConnection, name: str, position: int | str, prefetch: int) -> None:
+        self.deliveries: list[Delivery] = []
+        self.channel = connection.channel()
+        self.channel.basic_qos(prefetch_count=prefetch)
+        self.channel.basic_consume(name, self._on_message, arguments={STREAM_OFFSET: position})
+
+    def _on_message(self, channel: Any, method: Any, properties: EncodedProperties, body: bytes) -> None:
+        self.deliveries.append(
+            Delivery(method.delivery_tag, method.exchange, method.routing_key, properties.encoded, body)
+        )
+
+
+class StreamLog:
+    def __init__(self, connection: AmqpConnection) -> None:
+        self._connection = connection
+        self._readers: dict[Partition, _Reader] = {}
+        self._positions: dict[Partition, int] = {}
+        self._publishers: dict[Partition, Publisher] = {}
+
+    def bounds(self, partitions: Collection[Partition]) -> dict[Partition, Bounds]:
+        """AMQP has no request for them, so this reads the first message and the last chunk."""
+        probes = {}
+        for partition in partitions:
+            if (counts := self._connection.inspect(partition.name)) is not None:
+                first = _Reader(self._connection, partition.name, "first", 1)
+                last = _Reader(self._connection, partition.name, "last", CHUNK_MESSAGES_MAX)
+                probes[partition] = first, last, counts.message_count
+        began_s = time.monotonic()
+        return {partition: self._await_bounds(*probe, began_s) for partition, probe in probes.items()}
+
+    def _await_bounds(self, first: _Reader, last: _Reader, count: int, began_s: float) -> Bounds:
+        try:
+            while not (first.deliveries and last.deliveries):
+                self._connection.receive(POLL_S)
+                waited_s = time.monotonic() - began_s
+                if waited_s > EMPTY_S and not (count or first.deliveries or last.deliveries):
+                    return Bounds(0, 0)
+                if waited_s > PROBE_S:
+                    raise Unavailable(f"a stream sent no message for {PROBE_S:g} s")
+            last.channel.basic_qos(prefetch_count=CHUNK_MESSAGES_MAX)  # the response follows the rest of the chunk
+            self._connection.receive(0)
+            return Bounds(_offset(first.deliveries[0]), _offset(last.deliveries[-1]) + 1)
+        finally:
+            close(first.channel)
+            close(last.channel)
+
+    def identities(self, names: Collection[str]) -> dict[str, str]:
+        return dict.fromkeys(names, "")
+
+    def read_from(self, positions: Mapping[Partition, int]) -> None:
+        for partition, position in positions.items():
+            self._readers[partition] = _Reader(self._connection, partition.name, position, PREFETCH)
+            self._positions[partition] = position
+
+    def stop_reading(self, partitions: Collection[Partition]) -> None:
+        for partition in self._readers.keys() & partitions:
+            close(self._readers.pop(partition).channel)
+
+    def poll(self) -> dict[Partition, Chunk]:
+        if self._readers and not any(reader.deliveries for reader in self._readers.values()):
+            self._connection.receive(POLL_S)
+        chunks = {}
+        for partition, reader in self._readers.items():
+            if not (reader.channel.is_open and reader.channel.consumer_tags):
+                raise Unavailable(f"the broker has cancelled the consumer of {partition.name}")
+            if deliveries := reader.deliveries:
+                reader.deliveries = []
+                reader.channel.basic_ack(deliveries[-1].tag, multiple=True)  # which removes nothing from a stream
+                chunks[partition] = self._chunk(partition, deliveries)
+                self._positions[partition] = chunks[partition].end
+        return chunks
+
+    def _chunk(self, partition: Partition, deliveries: list[Delivery]) -> Chunk:
+        """RabbitMQ skips deleted messages silently. Its own bookkeeping leaves gaps in the offsets too."""
+        chunk = Chunk(end=self._positions[partition])
+        start = None
+        for delivery in deliveries:
+            offset = _offset(delivery)
+            if offset > chunk.end and start is None:
+                start = self.bounds([partition]).get(partition, Bounds(offset, offset)).start
+                chunk.is_out_of_range = start > chunk.end
+            if chunk.is_out_of_range:
+                break
+            if offset >= chunk.end:
+                chunk.records.append(
+                    Record(offset, None, delivery.body, record_headers(delivery, partition.name), None)
+                )
+                chunk.end = offset + 1
+        return chunk
+
+    def append(self, records: Mapping[Partition, list[Record]]) -> dict[Partition, int]:
+        for partition, each in records.items():
+            if partition not in self._publishers:
+                self._publishers[partition] = Publisher(self._connection, partition.name, may_reject=False)
+            try:
+                confirmed = self._publishers[partition].publish(
+                    [(_properties(one), one.value or b"") for one in each]
+                )
+            except (exceptions.ChannelClosedByBroker, MirrorError) as error:
+                raise AppendFailed({partition: str(error)}) from None
+            if confirmed < len(each):
+                raise AppendFailed({})
+        return {partition: bounds.end for partition, bounds in self.bounds(records).items()}
+
+    def content(self, record: Record) -> object:
+        """RabbitMQ stores a stream in another format, which reorders headers and fills in properties."""
+        properties = _properties(record)
+        return record.value, headers_of(properties), decode_properties(properties).get("message_id")
+
+
+def _offset(delivery: Delivery) -> int:
+    return int(headers_of(delivery.properties)[STREAM_OFFSET])
+
+
+def _properties(record: Record) -> bytes:
+    assert isinstance(record.headers, bytes), "`record_headers` has packed them"
+    return without_cc(dict(read_headers(record.headers))[AMQP_PROPERTIES] or b"")

@@ -1,0 +1,207 @@
+"""Runs a mirror: finds names, claims and copies them, and finishes them on request.
+
+It keeps no state that matters. After a transient error it connects again, and continues from what the target has.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from plait.mirror import admission
+from plait.mirror.cluster import PlaitCluster, in_parts
+from plait.mirror.context import Context, Job
+from plait.mirror.finishing import Finisher
+from plait.mirror.link import Item, Link, MirrorError, Task
+from plait.mirror.protocols import first_survey, open_link
+from plait.mirror.reporter import Reporter
+from plait.mirror_protocol.operations import ClaimName, ListMirrors, PartitionStatus
+from plait.mirror_protocol.registry import Claim
+from plait.wire.errors import PlaitError
+
+RETRY_S = 1.0
+CHORE_SHARE = 0.1
+"""Of the time, at most, for each periodic step."""
+START_NAMES = 100
+
+
+def run_mirror(job: Job, plait: PlaitCluster, reporter: Reporter) -> None:
+    """Return once every name is finished or has failed. The outcomes are in `reporter.tasks`."""
+    has_connected = False
+    goals: dict[Task, tuple[int, ...]] = {}
+    while True:
+        try:
+            context = Context(job, plait, reporter.notice)
+            with open_link(context) as link:
+                items = link.survey() if has_connected else first_survey(link)
+                has_connected = True
+                reporter.context = context
+                reporter.outage = ""
+                _Run(link, reporter, goals).serve(items)
+                return
+        except PlaitError as error:
+            if not (error.retriable and has_connected):
+                raise
+            reporter.outage = f"reconnecting: {error.message}"
+            time.sleep(RETRY_S)
+
+
+@dataclass
+class _Chore:
+    work: Callable[[], None]
+    interval_s: float
+    due_s: float = 0.0
+
+    def run_if_due(self) -> None:
+        began_s = time.monotonic()
+        if began_s >= self.due_s:
+            self.work()
+            self.due_s = began_s + max(self.interval_s, (time.monotonic() - began_s) / CHORE_SHARE)
+
+
+class _Run:
+    """The work during one connection."""
+
+    def __init__(self, link: Link, reporter: Reporter, goals: dict[Task, tuple[int, ...]]) -> None:
+        self._link = link
+        self._context = link.context
+        self._job = link.context.job
+        self._tasks = reporter.tasks
+        self._goals = goals
+        """For --once: the source's ends when they were first measured."""
+        self._started: dict[Task, None] = {}
+        self._version = -1
+        self._finisher = Finisher(link, self._tasks, self._discover)
+
+    def serve(self, items: list[Item]) -> None:
+        self._follow_catalogue()
+        self._adopt(items)
+        chores = [
+            _Chore(self._measure, 0.25 if self._job.once else 1.0),
+            _Chore(self._sync, 1.0),
+            _Chore(self._answer_requests, 0.25),
+        ]
+        if not self._job.once:
+            chores.append(_Chore(self._discover, 5.0))
+        waits_for_names = not items and not self._job.once
+        while self._active() or (waits_for_names and not self._tasks):
+            self._link.copy()
+            for chore in chores:
+                chore.run_if_due()
+
+    def _active(self) -> list[Task]:
+        """Stop the tasks that have ended, and return the others."""
+        for task in [each for each in self._started if not each.is_active]:
+            del self._started[task]
+            self._link.stop(task)
+        return list(self._started)
+
+    def _discover(self) -> None:
+        self._context.refresh()
+        self._adopt(self._link.survey())
+
+    def _adopt(self, items: list[Item]) -> None:
+        for item in items:
+            if item.name in self._tasks:
+                self._update(self._tasks[item.name], item)
+            else:
+                self._admit(item)
+        waiting = [task for task in self._tasks.values() if task.is_active and task not in self._started]
+        if not waiting:
+            return
+        self._link.create([task for task in waiting if not task.run])
+        self._context.refresh()
+        for part in in_parts(waiting, START_NAMES):
+            self._start([task for task in part if task.is_active])
+
+    def _admit(self, item: Item) -> None:
+        task = admission.new_task(self._context, item)
+        if reason := admission.reason_to_skip(self._context, task):
+            self._context.notice(f"skipping {item.name}: {reason}")
+            return
+        with self._link.guard(task):
+            admission.check(self._context, task)
+        self._tasks[item.name] = task
+
+    def _update(self, task: Task, item: Item) -> None:
+        if not task.is_active:
+            return
+        if task.run and item.identity != task.item.identity:
+            with self._link.guard(task):
+                raise admission.recreated_error(self._context, task)
+        elif item.partitions > task.item.partitions:
+            if task in self._started:
+                del self._started[task]
+                self._link.stop(task)
+            task.item = item
+
+    def _start(self, tasks: list[Task]) -> None:
+        claimed = {}
+        for task in tasks:
+            with self._link.guard(task):
+                claimed[task] = self._claim(task)
+        self._started |= dict.fromkeys(claimed)
+        self._link.start(claimed)
+
+    def _claim(self, task: Task) -> list[PartitionStatus]:
+        context = self._context
+        if task.name not in context.local:
+            raise MirrorError(
+                "Plait lacks it; if it was not deleted, check that --gateway reaches the same namespace"
+            )
+        task.key = context.key_of(task.name)
+        claim = ClaimName(Claim(task.key, self._job.route, context.run, task.item.identity, replaces=task.run))
+        task.attempted_run = context.run
+        claimed = context.plait.run(claim)
+        task.run = context.run
+        task.epoch = claimed.epoch
+        if self._link.add_partitions(task):
+            claimed = context.plait.run(claim)
+        return claimed.partitions
+
+    def _measure(self) -> None:
+        complete = []
+        for task, level in self._link.measure(self._active(), with_readers=False).items():
+            task.lag = level.lag
+            goal = self._goals.setdefault(task, level.ends)
+            has_reached = all(position >= end for position, end in zip(level.positions, goal, strict=False))
+            if self._job.once and (has_reached or not level.lag):
+                complete.append(task)
+                if level.lag:
+                    self._context.notice(f"{task.name} is still written to; its later messages stay at the source")
+        if complete:
+            self._link.sync(complete, is_last=True)
+            self._finisher.finish([task for task in complete if task.is_active])
+
+    def _sync(self) -> None:
+        self._follow_catalogue()  # a fenced mirror must not change groups
+        self._link.sync(self._active(), is_last=False)
+
+    def _answer_requests(self) -> None:
+        self._follow_catalogue()
+        self._finisher.step()
+
+    def _follow_catalogue(self) -> None:
+        listing = self._context.plait.run(ListMirrors(self._version))
+        if listing.names is None:
+            return
+        self._version = listing.version
+        self._context.mirrored = {each.name: each for each in listing.names}
+        for task in self._tasks.values():
+            if task.run and not task.is_finished:
+                self._follow(task)
+
+    def _follow(self, task: Task) -> None:
+        found = self._context.mirrored.get(task.key)
+        if found is None:
+            task.problem = task.problem or "it was deleted in Plait; start the mirror again to copy it anew"
+        elif found.run not in (task.run, task.attempted_run):
+            task.problem = task.problem or "another mirror has taken it over"
+        else:
+            task.run = found.run
+            task.epoch = found.epoch
+            if found.stage == "opening":
+                self._finisher.finish([task])
+            elif found.stage == "finished":
+                task.is_finished = True

@@ -1,0 +1,113 @@
+"""The mirror's answer to `plait mirror finish`.
+
+Unless it is forced, a request succeeds only if nothing is left to copy, and the source did not change from before
+a quiet period until after the last copy of the groups. It succeeds for all of this mirror's names in it, or none.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from plait.mirror.cluster import in_parts
+from plait.mirror.link import Level, Link, Task
+from plait.mirror_protocol.operations import Finish, Update
+from plait.mirror_protocol.registry import TEXT_CHARACTERS_MAX, FinishRequest, RefuseFinish
+from plait.wire.plural import plural
+
+PERIODS_MAX = 2
+"""The first may only show the last messages of producers that have just stopped."""
+REASONS_SHOWN = 3
+
+
+@dataclass
+class _Watch:
+    request: FinishRequest
+    tasks: list[Task]
+    before: dict[Task, Level]
+    began_s: float
+    periods: int = 1
+
+
+class Finisher:
+    def __init__(self, link: Link, tasks: dict[str, Task], discover: Callable[[], None]) -> None:
+        self._link = link
+        self._context = link.context
+        self._tasks = tasks
+        self._discover = discover
+        self._watch: _Watch | None = None
+
+    def finish(self, tasks: list[Task]) -> None:
+        for task in tasks:
+            if task.is_active:
+                self._link.before_finish(task)
+            self._link.stop(task)
+        for part in in_parts([task for task in tasks if task.run]):
+            self._context.plait.run(Finish({task.key: task.epoch for task in part}))
+            for task in part:
+                task.is_finished = True
+
+    def step(self) -> None:
+        requests = self._requests()
+        watch = self._watch
+        if watch is None or watch.request not in requests:
+            self._watch = self._begin(*requests.popitem()) if requests else None
+        elif watch.request.force or time.monotonic() - watch.began_s >= watch.request.quiet_ms / 1_000:
+            self._watch = None
+            self._decide(watch)
+
+    def _requests(self) -> dict[FinishRequest, list[Task]]:
+        requests: dict[FinishRequest, list[Task]] = {}
+        for task in self._tasks.values():
+            found = self._context.mirrored.get(task.key)
+            if found and found.request and found.run == task.run and not (found.refusal or task.is_finished):
+                requests.setdefault(found.request, []).append(task)
+        return requests
+
+    def _begin(self, request: FinishRequest, tasks: list[Task]) -> _Watch | None:
+        if sum(each.request == request for each in self._context.mirrored.values()) < request.names:
+            return None  # the request arrives in parts
+        self._discover()  # topics and partitions that were added just now
+        if request.is_for_all:
+            unclaimed_or_new = [task for task in self._tasks.values() if task.is_active or not task.run]
+            tasks = list(dict.fromkeys(tasks + unclaimed_or_new))
+        return _Watch(request, tasks, self._measure(tasks), time.monotonic())
+
+    def _measure(self, tasks: list[Task]) -> dict[Task, Level]:
+        return self._link.measure([task for task in tasks if task.is_active], with_readers=True)
+
+    def _decide(self, watch: _Watch) -> None:
+        self._link.sync([task for task in watch.tasks if task.is_active], is_last=True)
+        after = self._measure(watch.tasks)
+        reasons = []
+        for task in watch.tasks:
+            if reason := task.problem or _objection(watch.before[task], after[task]):
+                reasons.append(f"{task.name}: {reason}")
+        if not reasons or watch.request.force:
+            for reason in reasons:
+                self._context.notice(f"finishing by force, although {reason}")
+            self.finish(watch.tasks)
+        elif watch.periods < PERIODS_MAX:
+            self._watch = _Watch(watch.request, watch.tasks, after, time.monotonic(), watch.periods + 1)
+        else:
+            self._refuse(watch, reasons)
+
+    def _refuse(self, watch: _Watch, reasons: list[str]) -> None:
+        text = "; ".join(reasons[:REASONS_SHOWN])
+        if len(reasons) > REASONS_SHOWN:
+            text += f"; and {len(reasons) - REASONS_SHOWN:,} more"
+        for keys in in_parts([task.key for task in watch.tasks if task.run]):
+            self._context.plait.run(Update(RefuseFinish(keys, watch.request.id, text[:TEXT_CHARACTERS_MAX])))
+
+
+def _objection(before: Level, after: Level) -> str:
+    if after.readers:
+        return after.readers
+    if after.ends != before.ends:
+        return "the source is still written to"
+    if after.lag:
+        return f"the mirror lags by {plural(after.lag, 'message')}"
+    if after.reader_state != before.reader_state:
+        return "a consumer is still at work at the source"
+    return ""

@@ -1,0 +1,90 @@
+"""The commands that change nothing: the dry run, and the comparison of both brokers."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+
+from msgspec import Struct
+
+from plait.mirror import admission
+from plait.mirror.cluster import PlaitCluster
+from plait.mirror.context import Context, Job
+from plait.mirror.link import Item, Link
+from plait.mirror.protocols import first_survey, open_link
+from plait.wire.errors import NotFound
+
+
+class Planned(Struct):
+    name: str
+    source: str
+    """What happens to it: "read", "emptied", "skipped" or "refused"."""
+    partitions: int
+    messages: int | None
+    bytes: int | None
+    notes: list[str]
+
+
+class DryRun(Struct):
+    names: list[Planned]
+    notes: list[str]
+
+
+def dry_run(job: Job, plait: PlaitCluster) -> DryRun:
+    notices: list[str] = []
+    with open_link(Context(job, plait, notices.append)) as link:
+        items = sorted(first_survey(link), key=lambda item: item.name)
+        names = [_plan(link, item) for item in items]
+        return DryRun(names, list(dict.fromkeys(link.notes(items) + notices)))
+
+
+def _plan(link: Link, item: Item) -> Planned:
+    task = admission.new_task(link.context, item)
+    if reason := admission.reason_to_skip(link.context, task):
+        return Planned(item.name, "skipped", item.partitions, None, None, [reason])
+    with link.guard(task):
+        admission.check(link.context, task)
+        preview = link.preview(item)
+    if task.problem:
+        return Planned(item.name, "refused", item.partitions, None, None, [task.problem])
+    effect = "emptied" if item.is_queue else "read"
+    return Planned(item.name, effect, item.partitions, preview.messages, preview.size_bytes, preview.notes)
+
+
+def verify(job: Job, plait: PlaitCluster, notice: Callable[[str], None]) -> dict[str, list[str]]:
+    """Return the differences of each name, in the direction in which it was last mirrored."""
+    routes = {each.route for each in plait.mirrored().values()}
+    directions = sorted({route.direction for route in routes if route.protocol == job.other.protocol})
+    differences: dict[str, list[str]] = {}
+    unmatched = set(job.only)
+    for direction in directions:
+        context = Context(replace(job, direction=direction), plait, notice)
+        with open_link(context) as link:
+            differences |= _compare_all(link)
+        unmatched &= context.unmatched
+    if not differences or unmatched:
+        what = f"--only {min(unmatched)!r} matches nothing that" if unmatched else "nothing"
+        raise NotFound(f"{what} was mirrored with {job.other.url}")
+    return differences
+
+
+def _compare_all(link: Link) -> dict[str, list[str]]:
+    context = link.context
+    differences = {}
+    for name, local in context.local.items():
+        found = context.mirrored.get(local.name)
+        if found and found.route == context.job.route and not local.is_queue and context.wants(name):
+            differences[name] = ["the source no longer has it"]
+    for item in link.survey():
+        task = admission.new_task(context, item)
+        if task.previous is None:
+            if not item.skipped:
+                differences[item.name] = ["it is not mirrored"]
+        elif task.previous.route.direction == context.job.direction:
+            with link.guard(task):
+                if task.previous.identity != item.identity:
+                    raise admission.recreated_error(context, task)
+                differences[item.name] = link.compare(task)
+            if task.problem:
+                differences[item.name] = [task.problem]
+    return differences

@@ -1,0 +1,1 @@
+"""Mirrors Kafka's topics, with confluent-kafka."""

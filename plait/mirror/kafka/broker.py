@@ -1,0 +1,101 @@
+"""The admin client of one Kafka cluster, or of Plait's Kafka gateway."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Collection, Mapping
+from concurrent.futures import Future
+from typing import Any, NamedTuple, TypeVar
+
+from confluent_kafka import KafkaError, KafkaException, TopicCollection
+from confluent_kafka.admin import AdminClient
+
+from plait.mirror.endpoint import Endpoint
+from plait.mirror.kafka.settings import connection_settings
+from plait.mirror.link import MirrorError
+from plait.wire.errors import Unavailable
+
+K = TypeVar("K")
+
+REQUEST_S = 15.0
+_LOGIN_ERRORS = (KafkaError._AUTHENTICATION, KafkaError.SASL_AUTHENTICATION_FAILED, KafkaError._SSL)
+_LASTING_WORDS = ("AUTH", "INVALID", "UNSUPPORTED", "POLICY", "TOO_LARGE", "NOT_IMPLEMENTED", "BAD_", "SSL")
+"""In the names of the errors that a retry does not help."""
+_SILENT = logging.Logger("librdkafka", logging.CRITICAL + 1)
+
+
+class Topic(NamedTuple):
+    identity: str
+    partitions: int
+
+
+def is_lasting(error: KafkaError) -> bool:
+    return any(word in error.name() for word in _LASTING_WORDS)
+
+
+def results(futures: Mapping[K, Future[Any]], *ignored: int) -> dict[K, Any]:
+    """Leave out those that fail with one of the `ignored` codes."""
+    found = {}
+    for key, future in futures.items():
+        try:
+            found[key] = future.result()
+        except KafkaException as error:
+            if error.args[0].code() not in ignored:
+                raise
+    return found
+
+
+class KafkaBroker:
+    def __init__(self, endpoint: Endpoint) -> None:
+        self.url = endpoint.url
+        self._endpoint = endpoint
+        self._errors: list[KafkaError] = []
+        self.settings: dict[str, Any] = {
+            **connection_settings(endpoint),
+            "logger": _SILENT,
+            "log_level": 0,
+            "socket.keepalive.enable": True,
+            "reconnect.backoff.max.ms": 1_000,
+            "metadata.recovery.strategy": "none",  # librdkafka 2.16 can deadlock in it
+            "allow.auto.create.topics": False,
+        }
+        self.admin = AdminClient(self.settings | {"error_cb": self._errors.append})
+        self.cluster_id = self._connect()
+
+    def _connect(self) -> str:
+        """librdkafka keeps retrying a refused login, and gives the reason only to a callback."""
+        described = self.admin.describe_cluster(request_timeout=REQUEST_S)
+        while not described.done() and not any(error.code() in _LOGIN_ERRORS for error in self._errors):
+            self.admin.poll(0.01)
+        if described.done() and described.exception() is None:
+            return str(described.result().cluster_id)
+        causes = [error for error in self._errors if error.code() != KafkaError._ALL_BROKERS_DOWN]
+        cause = self._endpoint.without_secrets(causes[-1].str()) if causes else "it did not answer"
+        kind = Unavailable if described.done() else MirrorError
+        raise kind(f"cannot connect to {self.url}: {cause}")
+
+    def names(self) -> list[str]:
+        self.admin.poll(0)
+        self._errors.clear()
+        return list(self.admin.list_topics(timeout=REQUEST_S).topics)
+
+    def describe(self, names: Collection[str]) -> dict[str, Topic]:
+        """Leaves out the topics that do not exist."""
+        if not names:
+            return {}
+        futures = self.admin.describe_topics(TopicCollection(list(names)), request_timeout=REQUEST_S)
+        found = results(futures, KafkaError.UNKNOWN_TOPIC_OR_PART)
+        return {
+            name: Topic(f"{self.cluster_id}/{each.topic_id}", len(each.partitions)) for name, each in found.items()
+        }
+
+    def wait_for(self, name: str, partitions: int) -> Topic:
+        """Kafka's brokers learn of a change a moment after it is confirmed."""
+        deadline_s = time.monotonic() + REQUEST_S
+        while time.monotonic() < deadline_s:
+            found = self.describe([name]).get(name)
+            if found is not None and found.partitions >= partitions:
+                return found
+            time.sleep(0.05)
+        raise Unavailable(f"{name} has not appeared at {self.url}")

@@ -1,0 +1,179 @@
+"""Mirrors topics with their configs and groups, in either direction."""
+
+from __future__ import annotations
+
+import time
+from collections import defaultdict
+from dataclasses import replace
+
+from confluent_kafka import KafkaError, KafkaException
+from confluent_kafka.admin import NewPartitions, NewTopic
+
+from plait.mirror.cluster import in_parts
+from plait.mirror.kafka import configs
+from plait.mirror.kafka.broker import REQUEST_S, KafkaBroker, is_lasting, results
+from plait.mirror.kafka.groups import Groups, groups_with_members, list_groups, read_commits
+from plait.mirror.kafka.log import KafkaLog
+from plait.mirror.link import Item, Level, Link, MirrorError, Preview, Task
+from plait.mirror.logs.comparison import Comparison
+from plait.mirror.logs.inbound import InboundLogs
+from plait.mirror.logs.interface import partitions_of
+from plait.mirror.logs.outbound import OutboundLogs, check_origin
+from plait.mirror.logs.sizes import preview_log
+from plait.mirror_protocol.operations import PartitionStatus
+from plait.wire.errors import PlaitError, Unavailable
+
+INTERNAL_TOPICS = ("__consumer_offsets", "__transaction_state", "__share_group_state", "__remote_log_metadata")
+CONFIGS_INTERVAL_S = 5.0
+CREATE_S = 120.0
+CREATE_TOPICS = 50
+
+
+class KafkaLink(Link):
+    ERRORS = (KafkaException,)
+
+    def connect(self) -> None:
+        context = self.context
+        self._source = KafkaBroker(context.source)
+        self._target = KafkaBroker(context.target)
+        context.refuse_itself(self._source.cluster_id == self._target.cluster_id)
+        gateway = self._target if context.is_inbound else self._source
+        if gateway.cluster_id != context.site.cluster_id:
+            raise MirrorError(f"{gateway.url} is not this Plait cluster; give its Kafka address with --gateway")
+        self._sampler = KafkaLog(context, self._source, fetch_wait_ms=5)
+        self._target_log = KafkaLog(context, self._target, fetch_wait_ms=5)
+        reader = KafkaLog(context, self._source, fetch_wait_ms=200)
+        copier = InboundLogs if context.is_inbound else OutboundLogs
+        self._logs = copier(self, reader, self._target_log, Comparison(self._sampler, self._target_log))
+        self._groups = Groups(context, self._source, self._target, self._logs)
+        self._configs_due_s = 0.0
+
+    def translate(self, error: Exception) -> PlaitError:
+        cause = error.args[0]
+        return MirrorError(cause.str()) if is_lasting(cause) else Unavailable(cause.str())
+
+    def survey(self) -> list[Item]:
+        names = [name for name in self._source.names() if name not in INTERNAL_TOPICS and self.context.wants(name)]
+        topics = self._source.describe(names)
+        others = topics if self.context.is_inbound else self._target.describe(names)
+        return [
+            Item(name, False, topic.partitions, others[name].identity if name in others else "")
+            for name, topic in topics.items()
+        ]
+
+    def preview(self, item: Item) -> Preview:
+        preview = preview_log(self.context, item, self._sampler, self._target_log)
+        described = configs.describe(self._source, [item.name])[item.name]
+        for name, value in configs.own_values(described).items():
+            if not configs.is_copied(name) or not self._accepts(name, value):
+                preview.notes.append(f"the config {name}={value} is not copied")
+        if described["message.timestamp.type"].value == "LogAppendTime":
+            change = "keep their times, as CreateTime" if self.context.is_inbound else "get new times"
+            preview.notes.append(f"it has LogAppendTime: copied records {change}")
+        if described["retention.bytes"].value != "-1":
+            preview.notes.append("retention.bytes applies to the copy's own size, which compression can change")
+        limit_bytes = self.context.site.max_batch_bytes
+        if self.context.is_inbound and int(described["max.message.bytes"].value or 0) > limit_bytes:
+            preview.notes.append(f"a record above Plait's --max-batch-bytes ({limit_bytes:,}) would stop the copy")
+        return preview
+
+    def _accepts(self, name: str, value: str) -> bool:
+        topic = NewTopic(f"mirror-{self.context.run}", 1, config={name: value})
+        futures = self._target.admin.create_topics([topic], validate_only=True, request_timeout=REQUEST_S)
+        return bool(results(futures, KafkaError.INVALID_CONFIG))
+
+    def notes(self, items: list[Item]) -> list[str]:
+        groups = sorted(read_commits(self._source, list_groups(self._source), {item.name for item in items}))
+        return [
+            f"consumer groups whose offsets follow: {', '.join(groups) or 'none'}",
+            "aborted records and transaction markers are left out; the counts include them, and compacted records",
+            "not copied: users, ACLs, quotas, replication factors, group configs and share groups' offsets",
+        ]
+
+    def create(self, tasks: list[Task]) -> None:
+        for part in in_parts(tasks, CREATE_TOPICS):
+            existing = self._target.describe([task.name for task in part])
+            new = [NewTopic(task.name, task.item.partitions) for task in part if task.name not in existing]
+            futures = self._target.admin.create_topics(new, request_timeout=CREATE_S) if new else {}
+            for task in part:
+                with self.guard(task):
+                    if task.name in futures:
+                        results({task: futures[task.name]}, KafkaError.TOPIC_ALREADY_EXISTS)
+                    if not self.context.is_inbound:
+                        task.item.identity = self._target.wait_for(task.name, 1).identity
+                        check_origin(task, self._target_log)
+
+    def add_partitions(self, task: Task) -> bool:
+        count = task.item.partitions
+        if self._target.wait_for(task.name, 1).partitions >= count:
+            return False
+        results(self._target.admin.create_partitions([NewPartitions(task.name, count)], request_timeout=CREATE_S))
+        self._target.wait_for(task.name, count)
+        return True
+
+    def start(self, claimed: dict[Task, list[PartitionStatus]]) -> None:
+        self._sync_configs(list(claimed))
+        self._logs.start(claimed)
+
+    def stop(self, task: Task) -> None:
+        self._logs.stop(task)
+
+    def copy(self) -> None:
+        self._logs.copy()
+
+    def measure(self, tasks: list[Task], with_readers: bool) -> dict[Task, Level]:
+        levels = self._logs.measure(tasks)
+        if not with_readers:
+            return levels
+        groups = list_groups(self._source)
+        readers = {}
+        partitions = {partition for task in levels for partition in partitions_of(task)}
+        for name, difference in self._groups.differences(partitions, may_be_further=True):
+            readers[name] = f"{difference}; stop its members on both brokers"
+        for name, group in groups_with_members(self._source, groups).items():
+            readers[name] = f"group {group} still has members at the source"
+        commits: dict[str, set[object]] = defaultdict(set)
+        for group, found in read_commits(self._source, groups, {task.name for task in levels}).items():
+            for partition, commit in found.items():
+                commits[partition.name].add((group, partition, commit))
+        return {
+            task: replace(level, readers=readers.get(task.name, ""), reader_state=commits[task.name])
+            for task, level in levels.items()
+        }
+
+    def sync(self, tasks: list[Task], is_last: bool) -> None:
+        if is_last or time.monotonic() >= self._configs_due_s:
+            self._sync_configs(tasks)
+            self._configs_due_s = time.monotonic() + CONFIGS_INTERVAL_S
+        self._logs.flush()
+        self._groups.sync(
+            {partition for task in tasks if task.is_active for partition in partitions_of(task)}, is_last
+        )
+
+    def _sync_configs(self, tasks: list[Task]) -> None:
+        names = [task.name for task in tasks]
+        sources = configs.describe(self._source, names)
+        targets = configs.describe(self._target, names)
+        for task in tasks:
+            changed = configs.changes(
+                sources.get(task.name, {}), targets.get(task.name, {}), self.context.is_inbound
+            )
+            if changed and self._is_same_topic(task):
+                with self.guard(task):
+                    configs.alter(self._target, task.name, changed)
+
+    def _is_same_topic(self, task: Task) -> bool:
+        """A recreated topic's retention must not reach the copy of the old one."""
+        other = self._sampler if self.context.is_inbound else self._target_log
+        return other.identities([task.name]).get(task.name) == task.item.identity
+
+    def compare(self, task: Task) -> list[str]:
+        source = configs.describe(self._source, [task.name])[task.name]
+        differences = self._logs.compare(task, configs.is_compacted(source))
+        is_finished = task.previous is not None and task.previous.stage == "finished"
+        if not is_finished:
+            target = configs.describe(self._target, [task.name])[task.name]
+            differences += [
+                f"the config {name} differs" for name in configs.changes(source, target, self.context.is_inbound)
+            ]
+        return differences + [text for _, text in self._groups.differences(set(partitions_of(task)), is_finished)]

@@ -1,0 +1,182 @@
+"""Reads and writes Kafka's partitions. Implements `Log`."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection, Mapping
+from functools import cached_property
+from typing import Any
+
+from confluent_kafka import (
+    Consumer,
+    KafkaError,
+    KafkaException,
+    Producer,
+    TopicPartition,
+)
+from confluent_kafka.admin import OffsetSpec
+
+from plait.mirror.context import Context
+from plait.mirror.kafka.broker import REQUEST_S, KafkaBroker, is_lasting, results
+from plait.mirror.logs.interface import AppendFailed, Bounds, Chunk, Partition
+from plait.mirror.records import Record
+from plait.mirror_protocol.operations import RECORDS_MAX
+
+POLL_S = 0.05
+POLL_BYTES = 2 << 20
+_CONSUMER = {
+    "group.id": "plait-mirror",  # the client requires one, but never joins or commits
+    "enable.auto.commit": False,
+    "enable.auto.offset.store": False,
+    "enable.partition.eof": True,  # gives the offset after final markers and aborted records
+    "auto.offset.reset": "error",
+    "isolation.level": "read_committed",
+    "check.crcs": True,
+    "queued.max.messages.kbytes": 16 << 10,
+    "queued.min.messages": 20_000,
+    "fetch.max.bytes": 4 << 20,
+    "receive.message.max.bytes": 200 << 20,
+    "fetch.queue.backoff.ms": 5,
+}
+_PRODUCER = {
+    "enable.idempotence": True,
+    "enable.gapless.guarantee": True,  # no record follows one that was refused
+    "max.in.flight": 1,
+    "message.timeout.ms": 0,
+    "message.max.bytes": 100 << 20,
+    "batch.size": 256 << 10,
+    "compression.type": "gzip",
+    "compression.level": 1,
+}
+
+
+class KafkaLog:
+    def __init__(self, context: Context, broker: KafkaBroker, fetch_wait_ms: int) -> None:
+        self._context = context
+        self._broker = broker
+        self._fetch_wait_ms = fetch_wait_ms
+        self._assigned: set[Partition] = set()
+        self._poll_records = 1
+        self._producer: Producer | None = None
+
+    @cached_property
+    def _consumer(self) -> Consumer:
+        consumer = Consumer(self._broker.settings | _CONSUMER | {"fetch.wait.max.ms": self._fetch_wait_ms})
+        self._context.resources.callback(consumer.close)
+        return consumer
+
+    def bounds(self, partitions: Collection[Partition]) -> dict[Partition, Bounds]:
+        topics = self._broker.describe({name for name, _ in partitions})
+        existing = [
+            each for each in partitions if each.name in topics and each.number < topics[each.name].partitions
+        ]
+        if not existing:
+            return {}
+        starts = self._offsets(existing, OffsetSpec.earliest())
+        ends = self._offsets(existing, OffsetSpec.latest())
+        return {partition: Bounds(starts[partition], ends[partition]) for partition in existing}
+
+    def _offsets(self, partitions: list[Partition], which: OffsetSpec) -> dict[Partition, int]:
+        request = {TopicPartition(*partition): which for partition in partitions}
+        found = results(self._broker.admin.list_offsets(request, request_timeout=REQUEST_S))
+        return {Partition(key.topic, key.partition): each.offset for key, each in found.items()}
+
+    def identities(self, names: Collection[str]) -> dict[str, str]:
+        return {name: topic.identity for name, topic in self._broker.describe(names).items()}
+
+    def read_from(self, positions: Mapping[Partition, int]) -> None:
+        self._consumer.incremental_assign([TopicPartition(*partition, at) for partition, at in positions.items()])
+        self._assigned.update(positions)
+
+    def stop_reading(self, partitions: Collection[Partition]) -> None:
+        self._consumer.incremental_unassign(
+            [TopicPartition(*each) for each in partitions if each in self._assigned]
+        )
+        self._assigned.difference_update(partitions)
+
+    def poll(self) -> dict[Partition, Chunk]:
+        messages: list[Any] = self._consumer.consume(1, POLL_S)
+        messages += self._consumer.consume(self._poll_records, 0)
+        chunks: dict[tuple[str, int], Chunk] = defaultdict(Chunk)
+        for message in messages:
+            chunk = chunks[message.topic(), message.partition()]
+            if chunk.problem or chunk.is_out_of_range:
+                continue
+            if message.error() is not None:
+                _note_event(message, chunk)
+                continue
+            offset = message.offset()
+            try:
+                headers = message.headers() or ()
+            except (UnicodeDecodeError, SystemError):
+                chunk.problem = (
+                    f"a header's name at offset {offset} of partition {message.partition()} is not UTF-8"
+                )
+                continue
+            chunk.records.append(
+                Record(offset, message.key(), message.value(), headers, max(-1, message.timestamp()[1]))
+            )
+            chunk.end = offset + 1
+        if size_bytes := sum(map(len, messages)):
+            self._poll_records = min(RECORDS_MAX - 1, 1 + POLL_BYTES * len(messages) // size_bytes)
+        elif messages:
+            self._poll_records = min(RECORDS_MAX - 1, 2 * self._poll_records)
+        return {Partition(*partition): chunk for partition, chunk in chunks.items()}
+
+    def append(self, records: Mapping[Partition, list[Record]]) -> dict[Partition, int]:
+        if self._producer is None:
+            self._producer = Producer(self._broker.settings | _PRODUCER)
+        ends: dict[Partition, int] = {}
+        errors: list[tuple[Partition, KafkaError]] = []
+
+        def on_delivery(error: KafkaError | None, message: Any) -> None:
+            partition = Partition(message.topic(), message.partition())
+            if error is not None:
+                errors.append((partition, error))
+            elif message.offset() is None:  # a retry that Kafka has recognized
+                ends.pop(partition, None)
+            else:
+                ends[partition] = message.offset() + 1
+
+        try:
+            self._produce(self._producer, records, on_delivery)
+        except KafkaException:  # the producer has failed for good, and the deliveries say why
+            self._producer.flush(REQUEST_S)
+            if not errors:
+                raise
+        if errors:
+            raise AppendFailed({partition: error.str() for partition, error in errors if is_lasting(error)})
+        unknown = self.bounds(records.keys() - ends.keys())
+        return ends | {partition: bounds.end for partition, bounds in unknown.items()}
+
+    def _produce(self, producer: Any, records: Mapping[Partition, list[Record]], on_delivery: Any) -> None:
+        for (name, number), each in records.items():
+            for record in each:
+                headers = record.headers or None
+                producer.produce(
+                    name,
+                    record.value,
+                    record.key,
+                    number,
+                    on_delivery,
+                    timestamp=record.timestamp_ms,
+                    headers=headers,
+                )
+        while producer.flush(REQUEST_S):  # giving up could leave a request on its way
+            self._context.waits_for = f"{self._broker.url} does not confirm records"
+        self._context.waits_for = ""
+
+    def content(self, record: Record) -> object:
+        """On the way back, Kafka may stamp its own time."""
+        return record.key, record.value, record.headers, record.timestamp_ms if self._context.is_inbound else None
+
+
+def _note_event(message: Any, chunk: Chunk) -> None:
+    """librdkafka retries after the other errors by itself."""
+    error = message.error()
+    if error.code() == KafkaError._PARTITION_EOF:
+        chunk.end = max(chunk.end, message.offset())
+    elif error.code() in (KafkaError._AUTO_OFFSET_RESET, KafkaError.OFFSET_OUT_OF_RANGE):
+        chunk.is_out_of_range = True
+    elif error.code() == KafkaError._LOG_TRUNCATION or is_lasting(error):
+        chunk.problem = f"cannot read partition {message.partition()}: {error.str()}"

@@ -1,0 +1,75 @@
+"""Turns a URL and a client's properties file, for Java or librdkafka, into connection settings."""
+
+from __future__ import annotations
+
+import json
+import re
+from pathlib import Path
+
+from plait.mirror.endpoint import Endpoint
+from plait.wire.errors import BadRequest
+
+_CONNECTION_PREFIXES = (
+    "security.",
+    "sasl.",
+    "ssl.",
+    "enable.ssl.",
+    "enable.sasl.",
+    "client.id",
+    "client.rack",
+    "socket.",
+)
+"""The file may be a producer's or a consumer's, whose other settings do not suit a mirror."""
+_JAVA_ONLY = ("ssl.protocol", "ssl.enabled.protocols", "ssl.truststore.password", "ssl.keystore.type")
+_PROPERTY = re.compile(r"\s*([^#!\s=:]+)\s*[=:\s]\s*(.*?)\s*")
+_JAAS_FIELD = re.compile(r"""\b(username|password)\s*=\s*(?:"((?:[^"\\]|\\.)*)"|'([^']*)'|([^\s;]+))""")
+
+
+def read_properties(path: str) -> dict[str, str]:
+    try:
+        data = Path(path).read_bytes()
+        text = data.decode(json.detect_encoding(data))
+    except OSError as error:
+        raise BadRequest(f"cannot read {path}: {error.strerror}") from None
+    except UnicodeError:
+        raise BadRequest(f"{path} is not text; save it as UTF-8") from None
+    lines = re.sub(r"\\\r?\n[ \t]*", "", text).splitlines()
+    found = filter(None, map(_PROPERTY.fullmatch, lines))
+    return _from_java({each[1]: each[2] for each in found if each[1].startswith(_CONNECTION_PREFIXES)})
+
+
+def _from_java(properties: dict[str, str]) -> dict[str, str]:
+    jaas = re.sub(r"\\(.)", r"\1", properties.pop("sasl.jaas.config", ""))  # the file's escapes
+    for name, *values in _JAAS_FIELD.findall(jaas):
+        properties[f"sasl.{name}"] = re.sub(r"\\(.)", r"\1", "".join(values))
+    if properties.pop("ssl.truststore.type", "") == "PEM" and "ssl.truststore.location" in properties:
+        properties["ssl.ca.location"] = properties.pop("ssl.truststore.location")
+    if properties.get("ssl.keystore.type") == "PEM" and "ssl.keystore.location" in properties:
+        properties["ssl.key.location"] = properties.pop("ssl.keystore.location")
+        properties["ssl.certificate.location"] = properties["ssl.key.location"]
+    if properties.get("ssl.endpoint.identification.algorithm") == "":
+        properties["ssl.endpoint.identification.algorithm"] = "none"
+    return {name: value for name, value in properties.items() if name not in _JAVA_ONLY}
+
+
+def connection_settings(endpoint: Endpoint) -> dict[str, str]:
+    settings = {"client.id": "plait-mirror", **endpoint.options, "bootstrap.servers": endpoint.addresses}
+    if settings.pop("ssl.truststore.location", "") and not endpoint.tls_ca:
+        raise BadRequest(
+            "a Java truststore cannot be read; export it with `keytool -list -rfc`, and pass --tls-ca"
+        )
+    given = {
+        "sasl.username": endpoint.user,
+        "sasl.password": endpoint.password,
+        "ssl.ca.location": endpoint.tls_ca,
+        "ssl.certificate.location": endpoint.tls_cert,
+        "ssl.key.location": endpoint.tls_key or endpoint.tls_cert,
+    }
+    settings |= {name: value for name, value in given.items() if value}
+    protocol = settings.get("security.protocol", "").upper()
+    transport = "SSL" if endpoint.has_tls or endpoint.tls_ca or protocol.endswith("SSL") else "PLAINTEXT"
+    has_login = "sasl.username" in settings or protocol.startswith("SASL")
+    settings["security.protocol"] = f"SASL_{transport}" if has_login else transport
+    if has_login and "sasl.mechanisms" not in settings:
+        settings.setdefault("sasl.mechanism", "PLAIN")
+    return settings

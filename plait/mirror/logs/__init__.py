@@ -1,0 +1,1 @@
+"""Copies logs with offsets: Kafka's topics and RabbitMQ's streams."""

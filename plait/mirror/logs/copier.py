@@ -1,0 +1,127 @@
+"""What the two directions share: reading the source in order, and noticing what it has lost."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+
+from plait.mirror.admission import recreated_error
+from plait.mirror.link import Level, Link, MirrorError, Task
+from plait.mirror.logs.comparison import Comparison
+from plait.mirror.logs.interface import Bounds, Chunk, Log, Partition, partitions_of
+from plait.mirror_protocol.operations import PartitionStatus
+
+
+class LogCopier(ABC):
+    def __init__(self, link: Link, source: Log, target: Log, comparison: Comparison) -> None:
+        self._link = link
+        self._context = link.context
+        self._source = source
+        self._target = target
+        self._comparison = comparison
+        self._tasks: dict[str, Task] = {}
+        self._positions: dict[Partition, int] = {}
+        self._bounds: dict[Partition, Bounds] = {}
+        """The source's, when last measured."""
+
+    @abstractmethod
+    def _resume(self, statuses: dict[Partition, PartitionStatus]) -> None:
+        """Set the positions from what the target has."""
+
+    @abstractmethod
+    def _store(self, chunks: dict[Partition, Chunk]) -> None:
+        """Copy what follows the positions. It may go on until `flush`."""
+
+    @abstractmethod
+    def flush(self) -> None:
+        """Wait until the target has all records below the positions of the active tasks."""
+
+    @abstractmethod
+    def translate(self, partition: Partition, offset: int) -> int:
+        """Return where a consumer continues in the target. That is never beyond what is copied."""
+
+    @abstractmethod
+    def compare(self, task: Task, is_compacted: bool) -> list[str]:
+        """Describe the differences. Afterwards, `translate` works for this task."""
+
+    @property
+    def has_tasks(self) -> bool:
+        return bool(self._tasks)
+
+    def start(self, claimed: dict[Task, list[PartitionStatus]]) -> None:
+        statuses: dict[Partition, PartitionStatus] = {}
+        for task, each in claimed.items():
+            self._tasks[task.name] = task
+            statuses.update(zip(partitions_of(task), each, strict=False))
+        self._measure_bounds(list(claimed))
+        self._resume({partition: each for partition, each in statuses.items() if self._is_active(partition)})
+        self._read([partition for partition in statuses if self._is_active(partition)])
+
+    def stop(self, task: Task) -> None:
+        if task.name in self._tasks:
+            self.flush()
+            self._source.stop_reading(partitions_of(task))
+            del self._tasks[task.name]
+
+    def copy(self) -> None:
+        chunks = {partition: each for partition, each in self._source.poll().items() if self._is_active(partition)}
+        self._advance(chunks)
+        for partition, chunk in chunks.items():
+            if chunk.problem:
+                self._tasks[partition.name].problem = chunk.problem
+        if lost := [partition for partition, chunk in chunks.items() if chunk.is_out_of_range]:
+            self._source.stop_reading(lost)
+            self._measure_bounds(list({self._tasks[partition.name] for partition in lost}))
+            self._read(lost)
+
+    def measure(self, tasks: list[Task]) -> dict[Task, Level]:
+        self._measure_bounds(tasks)
+        self.flush()
+        levels = {}
+        for task in tasks:
+            if task.is_active:
+                ends = tuple(self._bounds[partition].end for partition in partitions_of(task))
+                positions = tuple(self._positions[partition] for partition in partitions_of(task))
+                lag = sum(max(0, end - position) for end, position in zip(ends, positions, strict=True))
+                levels[task] = Level(lag, ends, positions)
+        return levels
+
+    def _is_active(self, partition: Partition) -> bool:
+        return partition.name in self._tasks and self._tasks[partition.name].is_active
+
+    def _advance(self, chunks: dict[Partition, Chunk]) -> None:
+        if new := {
+            partition: chunk for partition, chunk in chunks.items() if chunk.end > self._positions[partition]
+        }:
+            self._store(new)
+            self._positions.update((partition, chunk.end) for partition, chunk in new.items())
+
+    def _measure_bounds(self, tasks: list[Task]) -> None:
+        found = self._source.bounds([partition for task in tasks for partition in partitions_of(task)])
+        self._bounds |= found
+        for task in tasks:
+            if not all(partition in found for partition in partitions_of(task)):
+                with self._link.guard(task):
+                    raise recreated_error(self._context, task)
+
+    def _read(self, partitions: list[Partition]) -> None:
+        for partition in partitions:
+            with self._link.guard(self._tasks[partition.name]):
+                self._check_position(partition)
+        readable = list(filter(self._is_active, partitions))
+        self._advance({partition: Chunk(end=self._bounds[partition].start) for partition in readable})
+        self._source.read_from({partition: self._positions[partition] for partition in readable})
+
+    def _check_position(self, partition: Partition) -> None:
+        start, end = self._bounds[partition]
+        position = self._positions[partition]
+        if position > end:
+            raise MirrorError(
+                f"partition {partition.number} of the source no longer has the copied offsets {end} to "
+                f"{position - 1}, so it was truncated or created again. Delete the copy to begin anew"
+            )
+        if position < start and (position or self._tasks[partition.name].has_begun):
+            offsets = f"offsets {position} to {start - 1} of partition {partition.number}"
+            gap = f"the source deleted {offsets} before they were copied"
+            if not self._context.job.force:
+                raise MirrorError(f"{gap}. Raise its retention; --force continues after the gap")
+            self._context.notice(f"{partition.name}: {gap}")

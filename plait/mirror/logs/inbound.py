@@ -1,0 +1,99 @@
+"""Copies logs into Plait, at the same offsets. A partition's end is the position to continue from."""
+
+from __future__ import annotations
+
+from concurrent.futures import Future, ThreadPoolExecutor
+
+from plait.mirror.admission import recreated_error
+from plait.mirror.link import Level, Link, Task
+from plait.mirror.logs.comparison import Comparison
+from plait.mirror.logs.copier import LogCopier
+from plait.mirror.logs.interface import Chunk, Log, Partition, partitions_of
+from plait.mirror.records import build_batches
+from plait.mirror.storing import store_pages
+from plait.mirror_protocol.operations import Inspect, Page, PartitionStatus
+
+
+class InboundLogs(LogCopier):
+    def __init__(self, link: Link, source: Log, target: Log, comparison: Comparison) -> None:
+        super().__init__(link, source, target, comparison)
+        self._sender = self._context.resources.enter_context(ThreadPoolExecutor(1))
+        self._sending: Future[None] | None = None
+        self._trimmed: dict[Partition, int] = {}
+
+    def _resume(self, statuses: dict[Partition, PartitionStatus]) -> None:
+        for partition, status in statuses.items():
+            self._positions[partition] = status.end
+            task = self._tasks[partition.name]
+            start, end = self._bounds[partition]
+            if not task.item.identity and status.messages and start < status.end <= end:
+                last = range(status.end - 1, status.end)
+                if self._comparison.first_difference(partition, last, last, tolerates_missing=True):
+                    task.problem = recreated_error(self._context, task).message
+
+    def _store(self, chunks: dict[Partition, Chunk]) -> None:
+        """Plait stores these pages while the next ones are read and built."""
+        pages = []
+        for partition, chunk in chunks.items():
+            task = self._tasks[partition.name]
+            start = min(self._bounds[partition].start, chunk.end)
+            self._trimmed[partition] = start
+            batches = list(build_batches(chunk.records, may_compress=self._context.source.protocol == "kafka"))
+            page = Page(
+                task.key, partition.number, task.epoch, self._positions[partition], chunk.end, start, batches
+            )
+            pages.append((task, page))
+        self.flush()
+        self._sending = self._sender.submit(self._send, pages)
+
+    def _send(self, pages: list[tuple[Task, Page]]) -> None:
+        """The identity is checked after reading, so records of a recreated topic never join the old ones."""
+        tasks = {task for task, _ in pages}
+        identities = self._source.identities([task.name for task in tasks])
+        for task in tasks:
+            if identities.get(task.name) != task.item.identity:
+                with self._link.guard(task):
+                    raise recreated_error(self._context, task)
+        store_pages(self._context, pages)
+
+    def flush(self) -> None:
+        if self._sending is not None:
+            self._sending.result()
+
+    def measure(self, tasks: list[Task]) -> dict[Task, Level]:
+        """Also follow the deletions in idle partitions."""
+        levels = super().measure(tasks)
+        trimmed = {}
+        for task in levels:
+            for partition in partitions_of(task):
+                if self._trimmed.get(partition, 0) < self._bounds[partition].start <= self._positions[partition]:
+                    trimmed[partition] = Chunk(end=self._positions[partition])
+        if trimmed:
+            self._store(trimmed)
+        return levels
+
+    def translate(self, partition: Partition, offset: int) -> int:
+        return min(offset, self._positions[partition])
+
+    def compare(self, task: Task, is_compacted: bool) -> list[str]:
+        statuses = self._context.plait.run(Inspect(task.key))
+        partitions = partitions_of(task)
+        self._positions |= dict.fromkeys(partitions, 0)
+        if len(statuses) < len(partitions):
+            return [f"Plait has only {len(statuses)} of its {len(partitions)} partitions"]
+        in_plait = self._target.bounds(partitions)
+        at_source = self._source.bounds(partitions)
+        differences = []
+        for partition, status in zip(partitions, statuses, strict=False):
+            self._positions[partition] = status.copied_end
+            start, end = at_source[partition]
+            common = range(max(start, in_plait[partition].start), min(end, status.copied_end))
+            found = [self._comparison.first_difference(partition, common, common, is_compacted)]
+            if common.start > start:
+                found.append(f"Plait has deleted offsets {start} to {common.start - 1}")
+            if end > status.copied_end:
+                found.append(f"offsets {status.copied_end} to {end - 1} are not copied")
+            if end < status.copied_end:
+                found.append(f"the source has lost offsets {end} to {status.copied_end - 1}")
+            differences += [f"partition {partition.number}: {text}" for text in found if text]
+        return differences

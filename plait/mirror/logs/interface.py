@@ -1,0 +1,65 @@
+"""A broker's logs, as one protocol's client sees them."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field
+from typing import NamedTuple, Protocol
+
+from plait.mirror.link import Task
+from plait.mirror.records import Record
+
+
+class Partition(NamedTuple):
+    name: str
+    number: int
+
+
+class Bounds(NamedTuple):
+    start: int
+    end: int
+    """Includes open transactions."""
+
+
+@dataclass
+class Chunk:
+    """All committed records from a reader's position to before `end`."""
+
+    records: list[Record] = field(default_factory=list)
+    end: int = 0
+    is_out_of_range: bool = False
+    """Whether the log lacks the position after these. The reader has then stopped."""
+    problem: str = ""
+
+
+class AppendFailed(Exception):
+    """Some records were not stored."""
+
+    def __init__(self, refused: dict[Partition, str]) -> None:
+        self.refused = refused
+        """The lasting errors among the causes."""
+
+
+class Log(Protocol):
+    def bounds(self, partitions: Collection[Partition]) -> dict[Partition, Bounds]:
+        """Leaves out those that do not exist."""
+
+    def identities(self, names: Collection[str]) -> dict[str, str]:
+        """Return each `Item.identity`."""
+
+    def read_from(self, positions: Mapping[Partition, int]) -> None: ...
+
+    def stop_reading(self, partitions: Collection[Partition]) -> None: ...
+
+    def poll(self) -> dict[Partition, Chunk]:
+        """Return at most RECORDS_MAX records per partition, after a short wait for the first."""
+
+    def append(self, records: Mapping[Partition, list[Record]]) -> dict[Partition, int]:
+        """Store the records in order and at most once. Return each partition's new end. Raises AppendFailed."""
+
+    def content(self, record: Record) -> object:
+        """Return what must be equal in a copy."""
+
+
+def partitions_of(task: Task) -> list[Partition]:
+    return [Partition(task.name, number) for number in range(task.item.partitions)]

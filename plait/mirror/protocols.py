@@ -1,0 +1,47 @@
+"""Opens a protocol's link. Only that protocol's client library must be installed."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from plait.mirror.context import Context
+from plait.mirror.link import Item, Link, MirrorError
+from plait.wire.errors import NotFound
+
+
+@contextmanager
+def open_link(context: Context) -> Iterator[Link]:
+    protocol = context.job.other.protocol
+    try:
+        link = _link_class(protocol)(context)
+    except ModuleNotFoundError as error:
+        raise MirrorError(f"{error.name} is not installed; run: pip install 'plait[mirror]'") from None
+    with link.translating(), context.resources:
+        link.connect()
+        yield link
+
+
+def first_survey(link: Link) -> list[Item]:
+    items = link.survey()
+    if unmatched := link.context.unmatched:
+        raise NotFound(f"--only {min(unmatched)!r} matches nothing at {link.context.source.url}")
+    return items
+
+
+def _link_class(protocol: str) -> type[Link]:
+    if protocol == "kafka":
+        from plait.mirror.kafka.link import KafkaLink
+
+        return KafkaLink
+    if protocol == "amqp":
+        from plait.mirror.amqp.link import AmqpLink
+
+        return AmqpLink
+    if protocol == "redis":
+        from plait.mirror.redis.link import RedisLink
+
+        return RedisLink
+    from plait.mirror.sqs.link import SqsLink
+
+    return SqsLink

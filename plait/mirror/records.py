@@ -1,0 +1,66 @@
+"""Builds the batches that a mirror sends to Plait."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator, Sequence
+
+from msgspec import Struct
+
+from plait.mirror_protocol.operations import RECORDS_MAX, CopiedBatch
+from plait.wire.batch.builder import BatchBuilder, Headers
+from plait.wire.batch.checks import BATCH_RECORDS_MAX
+from plait.wire.batch.compression import compress
+
+BATCH_BYTES = 512 << 10
+SAMPLE_BYTES = 8 << 10
+
+
+class Record(Struct, gc=False):
+    offset: int
+    key: bytes | None
+    value: bytes | None
+    headers: Headers | bytes
+    timestamp_ms: int | None
+    """None if the source does not tell."""
+
+
+def build_batches(records: Sequence[Record], may_compress: bool = False) -> Iterator[CopiedBatch]:
+    """The offsets must ascend."""
+    now_ms = time.time_ns() // 1_000_000
+    builder = BatchBuilder()
+    runs: list[tuple[int, int]] = []
+    first = end = limit = 0
+    for record in records:
+        value = record.value
+        is_full = builder.size_bytes + len(value or b"") > BATCH_BYTES or builder.count == RECORDS_MAX
+        if builder.count and (is_full or record.offset >= limit):
+            yield CopiedBatch(_encode(builder, may_compress), [*runs, (first, end)])
+            builder = BatchBuilder()
+        if not builder.count:
+            runs = []
+            first = record.offset
+            limit = first + BATCH_RECORDS_MAX
+        elif record.offset != end:
+            runs.append((first, end))
+            first = record.offset
+        end = record.offset + 1
+        builder.append(
+            value, record.key, record.headers, now_ms if record.timestamp_ms is None else record.timestamp_ms
+        )
+    if builder.count:
+        yield CopiedBatch(_encode(builder, may_compress), [*runs, (first, end)])
+
+
+def count_records(batch: CopiedBatch) -> int:
+    return sum(end - first for first, end in batch.runs)
+
+
+def _encode(builder: BatchBuilder, may_compress: bool) -> bytes:
+    """A consumer does not learn the producer's codec. gzip is the only one that every Kafka client reads."""
+    plain = builder.build()
+    sample = plain[-SAMPLE_BYTES:]
+    if not may_compress or 3 * len(compress("gzip", sample)) > 2 * len(sample):
+        return plain
+    builder.compression = "gzip"
+    return builder.build()

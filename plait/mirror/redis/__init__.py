@@ -1,0 +1,1 @@
+"""Mirrors Redis streams, with redis-py."""

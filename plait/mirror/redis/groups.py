@@ -1,0 +1,105 @@
+"""Makes a stream's consumer groups in the target equal to the source's."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+
+from plait.mirror.cluster import in_parts
+from plait.mirror.redis.server import Command, RedisServer, format_id, parse_id, parse_map
+
+PENDING_PAGE = 2_000
+IDLE_STEP_MS = 100
+"""Idle times are rounded down to this, so that entries of one read share a command."""
+
+
+@dataclass(frozen=True, slots=True)
+class Pending:
+    consumer: bytes
+    deliveries: int
+    idle_ms: int = field(compare=False)
+
+
+@dataclass
+class Group:
+    last_id: int
+    entries_read: int | None = field(compare=False)
+    consumers: set[bytes] = field(default_factory=set)
+    pending: dict[int, Pending] = field(default_factory=dict)
+
+
+def read_groups(server: RedisServer, key: bytes) -> dict[bytes, Group]:
+    """The position is read first, so that every unacknowledged entry before it is among the pending ones."""
+    groups = {}
+    for info in map(parse_map, server.call("XINFO", "GROUPS", key)):
+        name = info[b"name"]
+        group = groups[name] = Group(parse_id(info[b"last-delivered-id"]), info[b"entries-read"])
+        if info[b"pending"]:
+            group.pending = dict(_read_pending(server, key, name))
+        if info[b"consumers"]:
+            group.consumers = {parse_map(each)[b"name"] for each in server.call("XINFO", "CONSUMERS", key, name)}
+    return groups
+
+
+def _read_pending(server: RedisServer, key: bytes, group: bytes) -> Iterator[tuple[int, Pending]]:
+    after = b"-"
+    while rows := server.call("XPENDING", key, group, after, "+", PENDING_PAGE):
+        for entry_id, consumer, idle_ms, deliveries in rows:
+            yield parse_id(entry_id), Pending(consumer, deliveries, idle_ms)
+        after = b"(" + rows[-1][0]
+
+
+def changes(key: bytes, wanted: dict[bytes, Group], current: dict[bytes, Group], copied_id: int) -> list[Command]:
+    commands: list[Command] = [("XGROUP", "DESTROY", key, name) for name in current.keys() - wanted.keys()]
+    for name, group in wanted.items():
+        old = current.get(name)
+        if old is None:
+            old = Group(0, None)
+            commands.append(("XGROUP", "CREATE", key, name, "0"))
+        commands += [("XGROUP", "CREATECONSUMER", key, name, each) for each in group.consumers - old.consumers]
+        commands += _pending_changes(key, name, group, old, copied_id)
+        commands += [("XGROUP", "DELCONSUMER", key, name, each) for each in old.consumers - group.consumers]
+        if (group.last_id, group.entries_read) != (old.last_id, old.entries_read):
+            entries_read = -1 if group.entries_read is None or group.last_id > copied_id else group.entries_read
+            commands.append(
+                (
+                    "XGROUP",
+                    "SETID",
+                    key,
+                    name,
+                    format_id(min(group.last_id, copied_id)),
+                    "ENTRIESREAD",
+                    entries_read,
+                )
+            )
+    return commands
+
+
+def _pending_changes(key: bytes, name: bytes, group: Group, old: Group, copied_id: int) -> Iterator[Command]:
+    for acknowledged in in_parts(sorted(old.pending.keys() - group.pending.keys())):
+        yield "XACK", key, name, *map(format_id, acknowledged)
+    claims: dict[tuple[bytes, int, int], list[str]] = defaultdict(list)
+    for entry_id, pending in group.pending.items():
+        if entry_id <= copied_id and pending != old.pending.get(entry_id):
+            idle_ms = pending.idle_ms // IDLE_STEP_MS * IDLE_STEP_MS
+            claims[pending.consumer, pending.deliveries, idle_ms].append(format_id(entry_id))
+    for (consumer, deliveries, idle_ms), entry_ids in claims.items():
+        for part in in_parts(entry_ids):
+            if consumer in group.consumers or idle_ms >= 0:
+                yield (
+                    "XCLAIM",
+                    key,
+                    name,
+                    consumer,
+                    0,
+                    *part,
+                    "IDLE",
+                    idle_ms,
+                    "RETRYCOUNT",
+                    deliveries,
+                    "FORCE",
+                    "JUSTID",
+                )
+            else:  # released, so that it has no owner
+                yield "XNACK", key, name, "FAIL", "IDS", len(part), *part, "RETRYCOUNT", deliveries, "FORCE"

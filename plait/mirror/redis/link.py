@@ -1,0 +1,181 @@
+"""Mirrors one database's streams, in either direction."""
+
+from __future__ import annotations
+
+import time
+from dataclasses import replace
+from itertools import islice, zip_longest
+
+from redis import exceptions
+
+from plait.mapping.redis_keys import key_of, name_of
+from plait.mirror.link import Item, Level, Link, MirrorError, Preview, Task
+from plait.mirror.redis.groups import Group, changes, read_groups
+from plait.mirror.redis.server import RedisServer, format_id, mean_bytes
+from plait.mirror.redis.stream import StreamCopier
+from plait.mirror_protocol.operations import PartitionStatus
+from plait.wire.errors import PlaitError, Unavailable
+from plait.wire.plural import plural
+
+BLOCK_MS = 100
+SAMPLE_ENTRIES = 50
+_CREATING_GROUP = "plait-mirror"
+"""Only a new group makes an empty stream without using an ID."""
+_TRANSIENT = (
+    exceptions.ConnectionError,
+    exceptions.TimeoutError,
+    exceptions.TryAgainError,
+    exceptions.OutOfMemoryError,
+)
+_TRANSIENT_WORDS = ("outcome_unknown", "NOGROUP", "MASTERDOWN", "BUSY ")
+
+
+class RedisLink(Link):
+    ERRORS = (exceptions.RedisError,)
+
+    def connect(self) -> None:
+        self._source = RedisServer(self.context.source, self.context)
+        self._target = RedisServer(self.context.target, self.context)
+        self._copiers: dict[Task, StreamCopier] = {}
+
+    def translate(self, error: Exception) -> PlaitError:
+        text = str(error)
+        if isinstance(error, exceptions.AuthenticationError):
+            return MirrorError(f"a Redis login was refused: {text}")
+        if isinstance(error, _TRANSIENT) or any(word in text for word in _TRANSIENT_WORDS):
+            return Unavailable(text)
+        if "no such key" in text:
+            return MirrorError(
+                "it was deleted or has expired; delete the copy, or keep it with `plait mirror finish --force`"
+            )
+        return MirrorError(text)
+
+    def survey(self) -> list[Item]:
+        database = int(self.context.gateway.path or 0)
+        labels = {name_of(database, key): key.decode(errors="replace") for key in self._source.streams()}
+        return [Item(name, is_queue=False) for name, label in labels.items() if self.context.wants(name, label)]
+
+    def preview(self, item: Item) -> Preview:
+        key = _key(item)
+        info = self._source.info(key)
+        copied = self._target.info(key).added if self._target.call("EXISTS", key) else 0
+        count = max(0, min(info.length, info.added - copied))
+        sample = list(islice(self._source.entries(key, 0, info.last_id), SAMPLE_ENTRIES))
+        preview = Preview(count, count * mean_bytes(sample))
+        for name, group in read_groups(self._source, key).items():
+            preview.notes.append(
+                f"group {name.decode(errors='replace')} follows, with {len(group.pending):,} pending"
+            )
+        if self._source.call("PTTL", key) >= 0:
+            preview.notes.append("its expiry is copied when it is finished")
+        return preview
+
+    def notes(self, items: list[Item]) -> list[str]:
+        others = max(0, self._source.call("DBSIZE") - len(self._source.streams()))
+        return [
+            f"not copied: {plural(others, 'key')} of other types, other databases, users and IDMP tokens",
+            "a pending entry is left out if the stream no longer has it",
+            f"an entry above --max-batch-bytes ({self.context.site.max_batch_bytes:,}) would stop its stream",
+        ]
+
+    def create(self, tasks: list[Task]) -> None:
+        for task in tasks:
+            with self.guard(task):
+                key = _key(task.item)
+                if not self._target.call("EXISTS", key):
+                    self._target.call("XGROUP", "CREATE", key, _CREATING_GROUP, "0", "MKSTREAM")
+                    self._target.call("XGROUP", "DESTROY", key, _CREATING_GROUP)
+                    task.previous = None
+                elif self._target.info(key).last_id and task.previous is None:
+                    raise MirrorError("the target has another stream under this key; rename or delete it")
+
+    def start(self, claimed: dict[Task, list[PartitionStatus]]) -> None:
+        for task, (status,) in claimed.items():
+            with self.guard(task):
+                self._copiers[task] = StreamCopier(
+                    self.context, task, _key(task.item), self._source, self._target, status.end
+                )
+
+    def stop(self, task: Task) -> None:
+        self._copiers.pop(task, None)
+
+    def copy(self) -> None:
+        ready = self._wait_for_entries()
+        for task, copier in self._copiers.items():
+            if copier.key in ready:
+                with self.guard(task):
+                    copier.copy()
+
+    def _wait_for_entries(self) -> set[bytes]:
+        positions = {copier.key: format_id(copier.last_id) for copier in self._copiers.values()}
+        try:
+            found = self._source.call(
+                "XREAD", "COUNT", 1, "BLOCK", BLOCK_MS, "STREAMS", *positions, *positions.values()
+            )
+        except exceptions.ResponseError:  # there are no streams, or one has an error that its own read will show
+            time.sleep(BLOCK_MS / 1_000)
+            return set(positions)
+        return {key for key, _ in found or ()}
+
+    def measure(self, tasks: list[Task], with_readers: bool) -> dict[Task, Level]:
+        levels = {}
+        for task in tasks:
+            with self.guard(task):
+                copier = self._copiers[task]
+                state = (read_groups(self._source, copier.key), copier.check().length) if with_readers else None
+                levels[task] = replace(copier.measure(), reader_state=state)
+        return levels
+
+    def sync(self, tasks: list[Task], is_last: bool) -> None:
+        for task in tasks:
+            with self.guard(task):
+                copier = self._copiers[task]
+                wanted = read_groups(self._source, copier.key)
+                copier.check()
+                self._target.call_all(
+                    changes(copier.key, wanted, read_groups(self._target, copier.key), copier.last_id)
+                )
+                copier.follow_removals()
+
+    def before_finish(self, task: Task) -> None:
+        """Any earlier, the copy could expire although clients keep the source alive."""
+        key = _key(task.item)
+        left_ms = self._source.call("PTTL", key)
+        if left_ms > 0:
+            self._target.call("PEXPIRE", key, left_ms)
+
+    def compare(self, task: Task) -> list[str]:
+        """Once it is finished, the target's clients may have gone on."""
+        key = _key(task.item)
+        is_finished = task.previous is not None and task.previous.stage == "finished"
+        target = self._target.info(key)
+        source = self._source.info(key)
+        differences = []
+        if source.last_id > target.last_id:
+            differences.append(f"the entries after {format_id(target.last_id)} are not copied")
+        common = target.first_id if is_finished else 0, min(source.last_id, target.last_id)
+        for original, copy in zip_longest(self._source.entries(key, *common), self._target.entries(key, *common)):
+            if original != copy:
+                differences.append(
+                    f"the entries differ at {format_id(min(each.id for each in (original, copy) if each))}"
+                )
+                break
+        copies = read_groups(self._target, key)
+        for name, group in read_groups(self._source, key).items():
+            if name not in copies or not self._is_copy(key, group, copies[name], is_finished):
+                differences.append(f"group {name.decode(errors='replace')} differs")
+        return differences
+
+    def _is_copy(self, key: bytes, group: Group, copy: Group, is_finished: bool) -> bool:
+        if is_finished:
+            return copy.last_id >= group.last_id
+        differing = {entry_id for entry_id, _ in group.pending.items() ^ copy.pending.items()}
+        return copy.last_id == group.last_id and not any(
+            any(self._source.entries(key, each, each)) for each in differing
+        )
+
+
+def _key(item: Item) -> bytes:
+    _, key = key_of(item.name)
+    assert key is not None, "the name was made from a key"
+    return key

@@ -1,0 +1,156 @@
+"""A connection to Redis or to Plait's Redis gateway. Replies stay unparsed, since an entry can repeat a field."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Any, NamedTuple
+from urllib.parse import urlencode
+
+import redis
+from redis.backoff import NoBackoff
+from redis.retry import Retry
+
+from plait.mirror.cluster import in_parts
+from plait.mirror.context import Context
+from plait.mirror.endpoint import Endpoint
+from plait.mirror.link import MirrorError
+from plait.mirror_protocol.operations import CONNECTION_PREFIX, RECORDS_MAX
+from plait.wire.errors import BadRequest
+
+SEQUENCE_BITS = 64
+TIMEOUT_S = 60
+PAGE_BYTES = 2 << 20
+
+Command = Sequence[bytes | str | int]
+
+
+class Entry(NamedTuple):
+    id: int
+    fields: list[bytes]
+
+
+class StreamInfo(NamedTuple):
+    length: int
+    added: int
+    last_id: int
+    max_deleted_id: int
+    first_id: int
+    """Of the first entry, or just after `last_id` if there is none."""
+    last_entry: Entry | None
+
+    @property
+    def removed(self) -> int:
+        return self.added - self.length
+
+
+def parse_id(text: bytes) -> int:
+    time_ms, _, sequence = text.partition(b"-")
+    return int(time_ms) << SEQUENCE_BITS | int(sequence)
+
+
+def split_id(entry_id: int) -> tuple[int, int]:
+    return divmod(entry_id, 1 << SEQUENCE_BITS)
+
+
+def format_id(entry_id: int) -> str:
+    time_ms, sequence = split_id(entry_id)
+    return f"{time_ms}-{sequence}"
+
+
+def parse_map(reply: list[Any]) -> dict[bytes, Any]:
+    return dict(zip(reply[::2], reply[1::2], strict=True))
+
+
+def parse_entries(reply: list[Any]) -> list[Entry]:
+    return [Entry(parse_id(entry_id), fields) for entry_id, fields in reply]
+
+
+def parse_info(reply: list[Any]) -> StreamInfo:
+    info = parse_map(reply)
+    if b"entries-added" not in info:
+        raise MirrorError("Redis 7 or later is needed, to tell whether entries were missed")
+    last_id = parse_id(info[b"last-generated-id"])
+    first, last = info[b"first-entry"], info[b"last-entry"]
+    return StreamInfo(
+        length=info[b"length"],
+        added=info[b"entries-added"],
+        last_id=last_id,
+        max_deleted_id=parse_id(info[b"max-deleted-entry-id"]),
+        first_id=parse_id(first[0]) if first else last_id + 1,
+        last_entry=parse_entries([last])[0] if last else None,
+    )
+
+
+def mean_bytes(entries: list[Entry]) -> int:
+    return sum(len(field) for entry in entries for field in entry.fields) // max(1, len(entries))
+
+
+def next_count(entries: list[Entry]) -> int:
+    """Return how many entries to read at once after these."""
+    return min(RECORDS_MAX, 8 * len(entries) + 8, 1 + PAGE_BYTES // max(1, mean_bytes(entries)))
+
+
+class RedisServer:
+    def __init__(self, endpoint: Endpoint, context: Context) -> None:
+        settings: dict[str, Any] = {"username": endpoint.user or None, "password": endpoint.password or None}
+        if endpoint.has_tls:
+            settings |= {
+                "ssl_ca_certs": endpoint.tls_ca,
+                "ssl_certfile": endpoint.tls_cert,
+                "ssl_keyfile": endpoint.tls_key,
+            }
+        if endpoint is context.gateway:
+            settings["client_name"] = CONNECTION_PREFIX + context.run
+        if not endpoint.options.keys().isdisjoint(("db", "protocol", "decode_responses")):
+            raise BadRequest("leave db, protocol and decode_responses out of the URL; its path gives the database")
+        try:
+            self._client: Any = redis.Redis.from_url(
+                f"{endpoint.url}?{urlencode(endpoint.options)}",
+                protocol=2,
+                socket_timeout=TIMEOUT_S,
+                socket_connect_timeout=10,
+                retry=Retry(NoBackoff(), 0),
+                **settings,
+            )
+            self._client.response_callbacks.clear()
+            context.resources.callback(self._client.close)
+            self.call("PING")
+        except (TypeError, ValueError):
+            raise BadRequest("the URL has an option that redis-py does not take") from None
+
+    def call(self, *command: bytes | str | int) -> Any:
+        return self._client.execute_command(*command)
+
+    def call_all(self, commands: Sequence[Command], is_atomic: bool = False) -> list[Any]:
+        replies = []
+        for part in in_parts(commands, RECORDS_MAX):
+            pipeline = self._client.pipeline(transaction=is_atomic)
+            for command in part:
+                pipeline.execute_command(*command)
+            replies += pipeline.execute(raise_on_error=False)  # its own error would quote the entry
+            if errors := [each for each in replies if isinstance(each, Exception)]:
+                raise errors[0]
+        return replies
+
+    def streams(self) -> set[bytes]:
+        found = set()
+        cursor = b"0"
+        while True:
+            cursor, keys = self.call("SCAN", cursor, "COUNT", 2_000, "TYPE", "stream")
+            found.update(keys)
+            if cursor == b"0":
+                return found
+
+    def info(self, key: bytes) -> StreamInfo:
+        return parse_info(self.call("XINFO", "STREAM", key))
+
+    def entries(self, key: bytes, first_id: int, last_id: int) -> Iterator[Entry]:
+        page: list[Entry] = []
+        while first_id <= last_id:
+            page = parse_entries(
+                self.call("XRANGE", key, format_id(first_id), format_id(last_id), "COUNT", next_count(page))
+            )
+            if not page:
+                return
+            yield from page
+            first_id = page[-1].id + 1

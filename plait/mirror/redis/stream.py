@@ -1,0 +1,193 @@
+"""Copies one stream's entries, and follows its trims and deletions.
+
+The target's last ID is the position to continue from. Its count of added entries is kept equal to the source's,
+which shows whether entries were missed. The target loses an entry only if the source is known to continue it.
+"""
+
+from __future__ import annotations
+
+from itertools import islice
+
+from plait.mapping.redis import to_record
+from plait.mirror.cluster import in_parts
+from plait.mirror.context import Context
+from plait.mirror.link import Level, MirrorError, Task
+from plait.mirror.records import Record, build_batches, count_records
+from plait.mirror.redis.server import (
+    Command,
+    Entry,
+    RedisServer,
+    StreamInfo,
+    format_id,
+    next_count,
+    parse_entries,
+    parse_info,
+    split_id,
+)
+from plait.mirror.storing import store_pages
+from plait.mirror_protocol.operations import Page
+from plait.wire.plural import plural
+
+
+class StreamCopier:
+    def __init__(
+        self, context: Context, task: Task, key: bytes, source: RedisServer, target: RedisServer, end_offset: int
+    ) -> None:
+        self.key = key
+        self._context = context
+        self._task = task
+        self._source = source
+        self._target = target
+        self._end_offset = end_offset
+        copied = target.info(key)
+        self.last_id = copied.last_id
+        self._added = copied.added
+        self._count = next_count([])
+        self._check_last_entry(copied.last_entry)
+        self.copy()
+
+    def _check_last_entry(self, entry: Entry | None) -> None:
+        if entry is None:
+            return
+        original = next(self._source.entries(self.key, entry.id, entry.id), None)
+        info = self._source.info(self.key)
+        may_be_removed = entry.id < info.first_id or entry.id <= info.max_deleted_id
+        if original != entry and not (original is None and may_be_removed):
+            raise self._diverged()
+
+    def copy(self) -> None:
+        """Plait's MULTI has no isolation, so the stream is described both before and after the read."""
+        describe: Command = ("XINFO", "STREAM", self.key)
+        read: Command = ("XRANGE", self.key, f"({format_id(self.last_id)}", "+", "COUNT", self._count)
+        replies = self._source.call_all([describe, read, describe], is_atomic=True)
+        before, entries, after = parse_info(replies[0]), parse_entries(replies[1]), parse_info(replies[2])
+        missed = self._check_continuation(entries, after)
+        is_complete = len(entries) < self._count
+        self._count = next_count(entries)
+        if entries:
+            self._write(entries)
+            self.last_id = entries[-1].id
+            self._added += len(entries)
+        if is_complete and self.last_id <= before.last_id:
+            self._set_position(before.last_id, before.added)
+        else:
+            self._set_position(self.last_id, self._added + missed)
+
+    def _check_continuation(self, entries: list[Entry], info: StreamInfo) -> int:
+        """Return the number of entries that were removed before they were copied."""
+        self._check_same_stream(info)
+        if info.first_id <= self.last_id:
+            return 0
+        missed = info.removed - self._added - sum(entry.id < info.first_id for entry in entries)
+        if missed > 0 and (self.last_id or self._task.has_begun):
+            count = plural(missed, "entry", "entries")
+            gap = f"{count} between {format_id(self.last_id)} and {format_id(info.first_id)}"
+            if info.max_deleted_id > self.last_id:
+                self._context.notice(f"{self._task.name}: clients delete entries before they are copied")
+            elif self._context.job.force:
+                self._context.notice(f"{self._task.name}: the copy lacks {gap}")
+            else:
+                raise MirrorError(
+                    f"the source trimmed {gap} before they were copied; --force continues after the gap"
+                )
+        return max(0, missed)
+
+    def _check_same_stream(self, info: StreamInfo) -> None:
+        has_only_later_entries = info.first_id > self.last_id
+        if info.last_id < self.last_id or (has_only_later_entries and info.removed < self._added):
+            raise self._diverged()
+
+    def _diverged(self) -> MirrorError:
+        position = format_id(self.last_id)
+        if self._context.is_inbound:
+            return MirrorError(
+                f"the source does not continue the copy, which ends at {position}, "
+                "so it was created again or has lost entries. "
+                "Delete it in Plait to copy it anew, or keep it with `plait mirror finish --force`"
+            )
+        return MirrorError(
+            f"Redis has entries near {position} that Plait lacks, so the IDs cannot be kept. "
+            "Stop its writers and rename the key there, to copy the whole stream anew"
+        )
+
+    def _write(self, entries: list[Entry]) -> None:
+        if self._context.is_inbound:
+            self._write_to_plait(entries)
+            return
+        self._describe_target()
+        commands: list[Command] = [
+            ("XADD", self.key, "NOMKSTREAM", format_id(each.id), *each.fields) for each in entries
+        ]
+        self._target.call_all(commands, is_atomic=True)  # or a refused entry would leave a gap for good
+        self._task.copied += len(entries)
+
+    def _write_to_plait(self, entries: list[Entry]) -> None:
+        stream_ids = [split_id(entry.id) for entry in entries]
+        records = []
+        for offset, entry in enumerate(entries, self._end_offset):
+            records.append(Record(offset, *to_record(entry.fields), None))
+        batches = list(build_batches(records))
+        unassigned = iter(stream_ids)
+        for batch in batches:
+            batch.stream_ids = list(islice(unassigned, count_records(batch)))
+        task = self._task
+        end = self._end_offset + len(entries)
+        store_pages(self._context, [(task, Page(task.key, 0, task.epoch, self._end_offset, end, batches=batches))])
+        if task.problem:
+            raise MirrorError(task.problem)
+        self._end_offset = end
+
+    def _describe_target(self) -> StreamInfo:
+        info = self._target.info(self.key)
+        if info.last_id != self.last_id:
+            raise self._diverged()
+        return info
+
+    def _set_position(self, last_id: int, added: int) -> None:
+        if (last_id, added) != (self.last_id, self._added):
+            added = max(added, self._describe_target().length)
+            self._target.call("XSETID", self.key, format_id(last_id), "ENTRIESADDED", added)
+            self.last_id = last_id
+            self._added = added
+
+    def measure(self) -> Level:
+        info = self._source.info(self.key)
+        if (info.last_id, info.added) != (self.last_id, self._added):
+            self.copy()  # also if the new entries are gone already
+        lag = max(1, info.added - self._added) if info.last_id > self.last_id else 0
+        return Level(lag, (info.last_id,), (self.last_id,))
+
+    def check(self) -> StreamInfo:
+        """Describe the source, if it still continues the copy."""
+        info = self._source.info(self.key)
+        self._check_same_stream(info)
+        return info
+
+    def follow_removals(self) -> None:
+        self.copy()
+        source = self.check()
+        target = self._describe_target()
+        length = target.length
+        if length and target.first_id < source.first_id:
+            length -= self._target.call("XTRIM", self.key, "MINID", format_id(source.first_id))
+        uncopied = source.added - self._added
+        if length > source.length - uncopied:
+            deleted = self._deleted_ids(source.first_id, min(source.max_deleted_id, self.last_id))
+            self.check()
+            self._target.call_all([("XDEL", self.key, *part) for part in in_parts(deleted)])
+        if target.max_deleted_id < source.max_deleted_id <= self.last_id:
+            self._target.call(
+                "XSETID", self.key, format_id(self.last_id), "MAXDELETEDID", format_id(source.max_deleted_id)
+            )
+
+    def _deleted_ids(self, first_id: int, last_id: int) -> list[str]:
+        """Redis does not say which entries were deleted, so this reads both streams."""
+        originals = self._source.entries(self.key, first_id, last_id)
+        original = next(originals, None)
+        deleted = []
+        for copy in self._target.entries(self.key, first_id, last_id):
+            while original is not None and original.id < copy.id:
+                original = next(originals, None)
+            if original is None or original.id != copy.id:
+                deleted.append(format_id(copy.id))
+        return deleted

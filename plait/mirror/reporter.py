@@ -1,0 +1,110 @@
+"""Tells the operator and the cluster how far a mirror is. It has its own thread, since the copy may be blocked."""
+
+from __future__ import annotations
+
+import sys
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+
+from plait.config.escaping import escape
+from plait.mirror.cluster import PlaitCluster, in_parts
+from plait.mirror.context import Context
+from plait.mirror.link import Task
+from plait.mirror_protocol.operations import Update
+from plait.mirror_protocol.registry import TEXT_CHARACTERS_MAX, Progress, Report
+from plait.wire.errors import PlaitError
+from plait.wire.plural import plural
+
+REPORT_INTERVAL_S = 1.0
+HEARTBEAT_INTERVAL_S = 4.0
+LOG_INTERVAL_S = 5.0
+"""Between progress lines, if the output is not a terminal."""
+_ERASE_LINE = "\r\x1b[K"
+
+
+class Reporter:
+    def __init__(self, plait: PlaitCluster) -> None:
+        self.tasks: dict[str, Task] = {}
+        """By name. The engine adds them."""
+        self.context: Context | None = None
+        self.outage = ""
+        self._plait = plait
+        self._noticed: set[str] = set()
+        self._reported: dict[Task, Progress] = {}
+        self._heartbeat_due_s = 0.0
+        self._line = ""
+        self._line_due_s = 0.0
+        self._erase = _ERASE_LINE if sys.stderr.isatty() else ""
+
+    @contextmanager
+    def running(self) -> Iterator[None]:
+        stopping = threading.Event()
+        thread = threading.Thread(target=self._run, args=(stopping,), daemon=True)
+        thread.start()
+        try:
+            yield
+        finally:
+            stopping.set()
+            thread.join()
+            self._write(self._erase)
+
+    def notice(self, text: str) -> None:
+        if text not in self._noticed:
+            self._noticed.add(text)
+            self._write(f"{self._erase}{escape(text)}\n")
+
+    def _write(self, text: str) -> None:
+        with suppress(OSError):  # the copy goes on without its terminal
+            sys.stderr.write(text)
+            sys.stderr.flush()
+
+    def _run(self, stopping: threading.Event) -> None:
+        is_last = False
+        while not is_last:
+            is_last = stopping.wait(REPORT_INTERVAL_S)
+            tasks = list(self.tasks.values())
+            for task in tasks:
+                if task.problem:
+                    self.notice(f"error: {task.name}: {task.problem}")
+            if not is_last:
+                self._show_progress(tasks)
+            with suppress(PlaitError):  # the engine meets it too
+                self._report(tasks)
+
+    def _delay(self) -> str:
+        return self.outage or (self.context.waits_for if self.context else "")
+
+    def _show_progress(self, tasks: list[Task]) -> None:
+        active = [task for task in tasks if task.is_active]
+        lags = [task.lag for task in active if task.lag is not None]
+        lag = f"{sum(lags):,}" if tasks and len(lags) == len(active) else "unknown"
+        line = f"{plural(len(active), 'name')}, {sum(task.copied for task in tasks):,} copied, lag {lag}"
+        if failed := sum(bool(task.problem) for task in tasks):
+            line += f", {failed:,} failed"
+        if delay := self._delay():
+            self.notice(delay)
+            line += ", waiting"
+        if self._erase:
+            self._write(self._erase + line)
+        elif line != self._line and time.monotonic() >= self._line_due_s:
+            self._line = line
+            self._line_due_s = time.monotonic() + LOG_INTERVAL_S
+            self._write(line + "\n")
+
+    def _report(self, tasks: list[Task]) -> None:
+        current = {
+            task: Progress(task.key, task.lag, task.problem[:TEXT_CHARACTERS_MAX]) for task in tasks if task.run
+        }
+        changed = [task for task in current if current[task] != self._reported.get(task)]
+        if not changed and time.monotonic() < self._heartbeat_due_s:
+            return
+        unclaimed = (f"{task.name}: {task.problem}" for task in tasks if task.problem and not task.run)
+        problem = self._delay() or next(unclaimed, "")
+        for run in {task.run for task in current if not task.is_finished}:
+            progress = [current[task] for task in changed if task.run == run]
+            for part in list(in_parts(progress)) or [[]]:
+                self._plait.run(Update(Report(run, problem[:TEXT_CHARACTERS_MAX], part)))
+        self._reported = current
+        self._heartbeat_due_s = time.monotonic() + HEARTBEAT_INTERVAL_S

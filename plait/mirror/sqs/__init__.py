@@ -1,0 +1,1 @@
+"""Mirrors SQS queues, with boto3."""

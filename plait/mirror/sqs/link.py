@@ -1,0 +1,198 @@
+"""Mirrors the queues of one SQS account and region, in either direction."""
+
+from __future__ import annotations
+
+import json
+import time
+from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
+from dataclasses import replace
+from urllib.parse import urlsplit
+
+from botocore import exceptions
+
+from plait.mirror.context import matches
+from plait.mirror.link import Item, Level, Link, MirrorError, Preview, Task
+from plait.mirror.sqs.mover import RECEIVE_MESSAGES, Mover
+from plait.mirror.sqs.service import CONNECTIONS_MAX, SqsService, dead_letter_queue
+from plait.mirror_protocol.operations import PartitionStatus
+from plait.wire.errors import PlaitError, Unavailable
+from plait.wire.plural import plural
+
+MOVERS_MAX = 8
+"""Per queue. Each further one needs a backlog of BACKLOG_PER_MOVER."""
+BACKLOG_PER_MOVER = 1_000
+POLL_S = 0.05
+_COPIED_ATTRIBUTES = (
+    "VisibilityTimeout",
+    "DelaySeconds",
+    "MaximumMessageSize",
+    "MessageRetentionPeriod",
+    "ReceiveMessageWaitTimeSeconds",
+)
+_FIFO_ATTRIBUTES = ("FifoQueue", "ContentBasedDeduplication", "DeduplicationScope", "FifoThroughputLimit")
+_PROBE_TAG = "plait-mirror"
+
+
+class SqsLink(Link):
+    ERRORS = (exceptions.BotoCoreError, exceptions.ClientError)
+
+    def connect(self) -> None:
+        context = self.context
+        gateway = context.gateway
+        if not gateway.user:  # the AWS credentials are not for Plait
+            gateway = replace(gateway, user="none", password="none")
+        self._other = SqsService(context.job.other)
+        self._gateway = SqsService(replace(gateway, options={"region": self._other.region} | gateway.options))
+        self._source = self._other if context.is_inbound else self._gateway
+        self._target = self._gateway if context.is_inbound else self._other
+        self._movers: dict[Task, list[Mover]] = {}
+        self._moving: dict[Mover, Future[int]] = {}
+        self._pool = context.resources.enter_context(ThreadPoolExecutor(CONNECTIONS_MAX))
+        try:
+            self._gateway.names()
+        except exceptions.ClientError as error:
+            if self.translate(error).retriable:
+                raise
+            raise MirrorError(
+                f"Plait's SQS gateway refused the mirror ({error}); run `plait user key create`, "
+                "and set PLAIT_MIRROR_GATEWAY to https://KEY:SECRET@HOST:PORT"
+            ) from None
+
+    def translate(self, error: Exception) -> PlaitError:
+        is_transient = isinstance(error, exceptions.ConnectionError | exceptions.HTTPClientError)
+        if isinstance(error, exceptions.ClientError):
+            status = error.response.get("ResponseMetadata", {}).get("HTTPStatusCode", 0)
+            is_transient = status >= 500 or "Throttl" in str(error) or "OverLimit" in str(error)
+        return Unavailable(str(error)) if is_transient else MirrorError(str(error))
+
+    def survey(self) -> list[Item]:
+        """A queue brings its dead-letter queue along."""
+        job = self.context.job
+        listed = self._source.names()
+        names = list(filter(self.context.wants, listed))
+        for name in names if job.only else ():
+            target = dead_letter_queue(self._source.attributes(name))
+            if target in listed and target not in names and not any(matches(target, each) for each in job.exclude):
+                names.append(target)
+        return [Item(name, is_queue=True) for name in names]
+
+    def preview(self, item: Item) -> Preview:
+        counts = self._source.counts(item.name)
+        attributes = self._source.attributes(item.name)
+        preview = Preview(sum(counts))
+        if hidden := counts.in_flight + counts.delayed:
+            preview.notes.append(f"{hidden:,} delayed or in flight; they move when they become visible")
+        if target := dead_letter_queue(attributes):
+            preview.notes.append(f"the mirror's receives count toward the limit that sends messages to {target}")
+        for name in ("Policy", "KmsMasterKeyId", "RedriveAllowPolicy"):
+            if attributes.get(name):
+                preview.notes.append(f"{name} is not copied")
+        return preview
+
+    def notes(self, items: list[Item]) -> list[str]:
+        notes = [
+            "receive counts and retention start again; a queue that the target has keeps its attributes",
+            "a FIFO send that is repeated on the other broker is not deduplicated",
+            "not copied: SNS topics and subscriptions, and IAM. SQS does not tell the size of a queue",
+        ]
+        if self.context.is_inbound:
+            return [
+                *notes,
+                f"a message above --max-record-bytes ({self.context.site.max_record_bytes:,}) stops its queue",
+            ]
+        return [*notes, "messages get new ids and times, and their id in Plait becomes the deduplication id"]
+
+    def create(self, tasks: list[Task]) -> None:
+        created = []
+        for task in tasks:
+            with self.guard(task):
+                created.append(self._create(task.name, []))
+                self._check_region(task.name)
+        if created and not any(created):
+            self._refuse_itself(next(task.name for task in tasks if task.is_active))
+
+    def _create(self, name: str, sources: list[str]) -> bool:
+        """Return whether the queue is new. `sources` are those that wait for it as their dead-letter queue."""
+        if self._target.attributes(name):
+            return False
+        found = self._source.attributes(name)
+        copied = _COPIED_ATTRIBUTES + (_FIFO_ATTRIBUTES if found.get("FifoQueue") == "true" else ())
+        attributes = {each: found[each] for each in copied if each in found}
+        target = dead_letter_queue(found)
+        if target is not None and (target in (name, *sources) or not self._source.attributes(target)):
+            self.context.notice(
+                f"{name}: its RedrivePolicy is not copied, as {target} is missing or leads back to it"
+            )
+        elif target is not None:
+            self._create(target, [*sources, name])
+            arn = self._target.attributes(target)["QueueArn"]
+            attributes["RedrivePolicy"] = json.dumps(
+                json.loads(found["RedrivePolicy"]) | {"deadLetterTargetArn": arn}
+            )
+        self._target.client.create_queue(QueueName=name, Attributes=attributes, tags=self._source.tags(name))
+        return True
+
+    def _check_region(self, name: str) -> None:
+        """Outside the home region, a queue has another name in Plait."""
+        if f"/{self._gateway.region}." in urlsplit(self._gateway.url(name)).path:
+            raise MirrorError("only Plait's --sqs-region can be mirrored; name it in --gateway, with ?region=")
+
+    def _refuse_itself(self, name: str) -> None:
+        """SQS has no id of a service, so this checks whether a tag set in Plait appears at the other end."""
+        url = self._gateway.url(name)
+        self._gateway.client.tag_queue(QueueUrl=url, Tags={_PROBE_TAG: self.context.run})
+        try:
+            self.context.refuse_itself(self._other.tags(name).get(_PROBE_TAG) == self.context.run)
+        finally:
+            self._gateway.client.untag_queue(QueueUrl=url, TagKeys=[_PROBE_TAG])
+
+    def start(self, claimed: dict[Task, list[PartitionStatus]]) -> None:
+        for task in claimed:
+            self._movers[task] = [Mover(self.context, task, self._source, self._target) for _ in range(MOVERS_MAX)]
+
+    def stop(self, task: Task) -> None:
+        for mover in self._movers.pop(task, ()):
+            if mover in self._moving:
+                self._collect(mover)
+
+    def copy(self) -> None:
+        for task, movers in self._movers.items():
+            for number, mover in enumerate(movers):
+                is_needed = mover.held or (task.lag or 0) >= number * BACKLOG_PER_MOVER
+                if is_needed and mover not in self._moving and time.monotonic() >= mover.due_s:
+                    self._moving[mover] = self._pool.submit(mover.move)
+        if not self._moving:
+            time.sleep(POLL_S)
+        wait(self._moving.values(), POLL_S, FIRST_COMPLETED)
+        for mover in [mover for mover, moved in self._moving.items() if moved.done()]:
+            self._collect(mover)
+
+    def _collect(self, mover: Mover) -> None:
+        with self.guard(mover.task):
+            count = self._moving.pop(mover).result()
+            mover.task.copied += count
+            if not count:  # empty queues' long polls take at most half of the connections
+                mover.due_s = time.monotonic() + 2 * len(self._movers) / CONNECTIONS_MAX
+
+    def measure(self, tasks: list[Task], with_readers: bool) -> dict[Task, Level]:
+        levels = {}
+        for task in tasks:
+            with self.guard(task):
+                waiting = sum(self._source.counts(task.name))
+                unsure = (
+                    sum(mover in self._moving for mover in self._movers[task]) * RECEIVE_MESSAGES if waiting else 0
+                )
+                # A running move may have deleted messages that it has not counted yet.
+                levels[task] = Level(waiting, (task.copied + unsure + waiting,), (task.copied,))
+        return levels
+
+    def sync(self, tasks: list[Task], is_last: bool) -> None:
+        """SQS keeps no positions."""
+
+    def compare(self, task: Task) -> list[str]:
+        differences = []
+        if left := sum(self._source.counts(task.name)):
+            differences.append(f"the source still has {plural(left, 'message')}")
+        if not self._target.attributes(task.name):
+            differences.append("the target lacks it")
+        return differences

@@ -1,0 +1,149 @@
+"""Moves a queue's messages, ten at a time. A message is deleted only after the target has confirmed it.
+
+A FIFO target deduplicates by the source's message id. The sender's own id may be reused after five minutes, and a
+backlog is copied faster than that, so it would drop distinct messages.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from plait.mapping.sqs import Attribute, Message, headers_of, size_of
+from plait.mirror.context import Context
+from plait.mirror.link import MirrorError, Task
+from plait.mirror.records import Record
+from plait.mirror.sqs.service import SqsService
+from plait.mirror.storing import add_messages
+from plait.wire.headers import delivery
+from plait.wire.tenants import SQS_FIFO_SUFFIX
+
+RECEIVE_MESSAGES = 10
+VISIBILITY_S = 30
+BATCH_BYTES_MAX = 256 << 10
+
+Received = dict[str, Any]
+
+
+class Mover:
+    """One thread uses it at a time."""
+
+    def __init__(self, context: Context, task: Task, source: SqsService, target: SqsService) -> None:
+        self.task = task
+        self.due_s = 0.0
+        self.held: list[Received] = []
+        """Not yet taken by the target. Receiving them again would count toward `maxReceiveCount`."""
+        self._context = context
+        self._source = source
+        self._target = target
+        self._is_fifo = task.name.endswith(SQS_FIFO_SUFFIX)
+
+    def move(self) -> int:
+        """Return the number of messages moved."""
+        was_blocked = bool(self.held)
+        self.held = self.held or self._receive()
+        if not self.held:
+            return 0
+        stored = self._store_in_plait() if self._context.is_inbound else self._send()
+        if stored:
+            self.held = [each for each in self.held if each not in stored]
+            self._delete(stored)
+            if was_blocked:
+                self._context.waits_for = ""
+        return len(stored)
+
+    def _receive(self) -> list[Received]:
+        try:
+            response = self._source.client.receive_message(
+                QueueUrl=self._source.url(self.task.name),
+                MaxNumberOfMessages=RECEIVE_MESSAGES,
+                WaitTimeSeconds=1,
+                VisibilityTimeout=VISIBILITY_S,
+                AttributeNames=["All"],
+                MessageAttributeNames=["All"],
+            )
+        except self._source.client.exceptions.QueueDoesNotExist:
+            return []
+        return list(response.get("Messages", ()))
+
+    def _delete(self, messages: list[Received]) -> None:
+        entries = [
+            {"Id": str(number), "ReceiptHandle": each["ReceiptHandle"]} for number, each in enumerate(messages)
+        ]
+        response = self._source.client.delete_message_batch(
+            QueueUrl=self._source.url(self.task.name), Entries=entries
+        )
+        for failure in response.get("Failed", ()):
+            self._context.notice(
+                f"{self.task.name}: a message may arrive twice, as its deletion got {failure['Code']}"
+            )
+
+    def _store_in_plait(self) -> list[Received]:
+        records = []
+        for number, received in enumerate(self.held):
+            message = _message(received)
+            headers = [*headers_of(message), (delivery.DELAY, b"0")]  # it has waited at the source
+            if self._is_fifo:
+                headers += [
+                    (delivery.GROUP, message.group_id.encode()),
+                    (delivery.DEDUP, message.message_id.encode()),
+                ]
+            sent_ms = received.get("Attributes", {}).get("SentTimestamp")
+            records.append(Record(number, None, message.body, headers, int(sent_ms) if sent_ms else None))
+        return self.held[: add_messages(self._context, self.task, records)]
+
+    def _send(self) -> list[Received]:
+        """A batch can fail in part, so it has only one message of each FIFO group."""
+        entries: list[dict[str, Any]] = []
+        groups = set()
+        size_bytes = 0
+        for message in map(_message, self.held):
+            size_bytes += size_of(message.body, message.attributes)
+            if entries and (size_bytes > BATCH_BYTES_MAX or (self._is_fifo and message.group_id in groups)):
+                break
+            groups.add(message.group_id)
+            entries.append({"Id": str(len(entries)), **self._entry(message)})
+        response = self._target.client.send_message_batch(
+            QueueUrl=self._target.url(self.task.name), Entries=entries
+        )
+        stored = [self.held[int(each["Id"])] for each in response.get("Successful", ())]
+        for failure in () if stored else response.get("Failed", ()):
+            if failure["SenderFault"]:
+                raise MirrorError(f"the other broker refuses a message: {failure.get('Message', failure['Code'])}")
+        return stored
+
+    def _entry(self, message: Message) -> dict[str, Any]:
+        entry: dict[str, Any] = {"MessageBody": message.body.decode()}
+        if message.attributes:
+            entry["MessageAttributes"] = {
+                name: _attribute_value(each) for name, each in message.attributes.items()
+            }
+        if message.trace_header:
+            entry["MessageSystemAttributes"] = {
+                "AWSTraceHeader": {"DataType": "String", "StringValue": message.trace_header}
+            }
+        if message.group_id or self._is_fifo:
+            entry["MessageGroupId"] = message.group_id or message.message_id
+        return entry | ({"MessageDeduplicationId": message.message_id} if self._is_fifo else {"DelaySeconds": 0})
+
+
+def _message(received: Received) -> Message:
+    system = received.get("Attributes", {})
+    attributes = {
+        name: Attribute(each["DataType"], each.get("BinaryValue") or each.get("StringValue", "").encode())
+        for name, each in received.get("MessageAttributes", {}).items()
+    }
+    return Message(
+        message_id=received["MessageId"],
+        body=received["Body"].encode(),
+        attributes=attributes,
+        sender=system.get("SenderId", ""),
+        trace_header=system.get("AWSTraceHeader", ""),
+        group_id=system.get("MessageGroupId", ""),
+        dedup_id=system.get("MessageDeduplicationId", ""),
+    )
+
+
+def _attribute_value(attribute: Attribute) -> dict[str, Any]:
+    if attribute.is_binary:
+        return {"DataType": attribute.data_type, "BinaryValue": attribute.value}
+    return {"DataType": attribute.data_type, "StringValue": attribute.value.decode()}

@@ -1,0 +1,86 @@
+"""The queues of an SQS endpoint, or of Plait's SQS gateway."""
+
+from __future__ import annotations
+
+import json
+import re
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+import boto3
+from botocore.config import Config
+
+from plait.mirror.endpoint import Endpoint
+from plait.wire.errors import BadRequest
+
+CONNECTIONS_MAX = 32
+_REGION_IN_HOST = re.compile(r"(?:^|\.)sqs(?:-fips)?\.([a-z]+(?:-[a-z]+)+-[0-9]+)\.")
+
+
+class Counts(NamedTuple):
+    visible: int
+    in_flight: int
+    delayed: int
+
+
+def region_of(endpoint: Endpoint) -> str | None:
+    in_host = _REGION_IN_HOST.search(endpoint.hosts[0][0])
+    return endpoint.options.get("region") or (in_host[1] if in_host else None)
+
+
+def dead_letter_queue(attributes: dict[str, str]) -> str | None:
+    policy = json.loads(attributes.get("RedrivePolicy") or "{}")
+    return str(policy["deadLetterTargetArn"]).rpartition(":")[2] if policy else None
+
+
+class SqsService:
+    """Without a key in the URL, boto3 finds the credentials in its usual places."""
+
+    def __init__(self, endpoint: Endpoint) -> None:
+        if endpoint.options.keys() - {"region", "profile"}:
+            raise BadRequest("an SQS URL takes only the options region and profile")
+        session = boto3.Session(
+            endpoint.user or None, endpoint.password or None, profile_name=endpoint.options.get("profile")
+        )
+        config = Config(
+            max_pool_connections=CONNECTIONS_MAX + 1,
+            connect_timeout=10,
+            retries={"mode": "standard"},
+            client_cert=(endpoint.tls_cert, endpoint.tls_key or endpoint.tls_cert) if endpoint.tls_cert else None,
+        )
+        self.region = region_of(endpoint) or session.region_name or "us-east-1"
+        self.client: Any = session.client(
+            "sqs", self.region, endpoint_url=endpoint.url, verify=endpoint.tls_ca, config=config
+        )
+        self._urls: dict[str, str] = {}
+
+    def names(self) -> list[str]:
+        pages = self.client.get_paginator("list_queues").paginate(PaginationConfig={"PageSize": 1_000})
+        listed = {url.rpartition("/")[2]: url for page in pages for url in page.get("QueueUrls", ())}
+        self._urls |= listed
+        return list(listed)
+
+    def url(self, name: str) -> str:
+        if name not in self._urls:
+            self._urls[name] = self.client.get_queue_url(QueueName=name)["QueueUrl"]
+        return self._urls[name]
+
+    def attributes(self, name: str) -> dict[str, str]:
+        """Empty if the queue does not exist."""
+        with suppress(self.client.exceptions.QueueDoesNotExist):
+            return dict(
+                self.client.get_queue_attributes(QueueUrl=self.url(name), AttributeNames=["All"])["Attributes"]
+            )
+        return {}
+
+    def counts(self, name: str) -> Counts:
+        attributes = self.attributes(name)
+        return Counts(
+            *(
+                int(attributes.get(f"ApproximateNumberOfMessages{kind}", 0))
+                for kind in ("", "NotVisible", "Delayed")
+            )
+        )
+
+    def tags(self, name: str) -> dict[str, str]:
+        return dict(self.client.list_queue_tags(QueueUrl=self.url(name)).get("Tags", {}))

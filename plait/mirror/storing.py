@@ -1,0 +1,111 @@
+"""Sends records and messages to Plait, within the limits of a request."""
+
+from __future__ import annotations
+
+import time
+from collections import deque
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from plait.mirror.context import Context
+from plait.mirror.link import MirrorError, Task
+from plait.mirror.records import Record, build_batches, count_records
+from plait.mirror_protocol.operations import PARTS_MAX, AddMessages, CopiedBatch, CopyRecords, Failure, Page
+from plait.wire.errors import Overloaded, PlaitError, RecordTooLarge
+
+REQUEST_BYTES = 4 << 20
+PAIR_BYTES = 19
+"""The most that a run or a stream ID takes in a request."""
+PAGE_BYTES = 400
+"""The same for the other fields of a page."""
+RETRY_S = 0.2
+RETRIES_MAX = 50
+
+
+def store_pages(context: Context, pages: Sequence[tuple[Task, Page]]) -> None:
+    """Store pages of any size, at most one per partition. A lasting error becomes its task's problem."""
+    for task, page in pages:
+        if any(len(batch.data) > context.site.max_batch_bytes for batch in page.batches):
+            task.problem = _too_large(max(len(batch.data) for batch in page.batches))
+    waiting = deque(pages)
+    while waiting:
+        room_bytes = min(REQUEST_BYTES, context.site.max_batch_bytes)
+        request: list[tuple[Task, Page]] = []
+        while waiting and len(request) < PARTS_MAX and room_bytes > 0:
+            task, page = waiting.popleft()
+            if task.problem:
+                continue
+            head, rest = _split(page, room_bytes, at_least=0 if request else 1)
+            request.append((task, head))
+            room_bytes -= PAGE_BYTES + sum(map(_size_bytes, head.batches))
+            if rest is not None:
+                waiting.appendleft((task, rest))
+                break
+        _send(context, request)
+
+
+def _size_bytes(batch: CopiedBatch) -> int:
+    return len(batch.data) + PAIR_BYTES * (1 + len(batch.runs) + len(batch.stream_ids))
+
+
+def _split(page: Page, room_bytes: int, at_least: int) -> tuple[Page, Page | None]:
+    for count, batch in enumerate(page.batches):
+        room_bytes -= _size_bytes(batch)
+        if (room_bytes < 0 and count >= at_least) or count == PARTS_MAX:
+            offset = batch.runs[0][0]
+            head = replace(page, end=offset, batches=page.batches[:count])
+            return head, replace(page, first=offset, batches=page.batches[count:])
+    return page, None
+
+
+def _send(context: Context, request: list[tuple[Task, Page]]) -> None:
+    retries = 0
+    while request:
+        failures = context.plait.run(CopyRecords([page for _, page in request]))
+        again = []
+        for (task, page), failure in zip(request, failures, strict=True):
+            if failure is None:
+                task.copied += sum(map(count_records, page.batches))
+            elif failure.error().retriable and retries < RETRIES_MAX:
+                again.append((task, page))
+            else:
+                fail(task, failure)
+        request = again
+        if again:
+            retries += 1
+            time.sleep(RETRY_S)
+
+
+def fail(task: Task, failure: Failure) -> None:
+    """Raise a transient error, and stop the task for any other."""
+    error = failure.error()
+    if error.retriable or error.unknown:
+        raise Overloaded(error.message)
+    task.problem = task.problem or error.message
+
+
+def add_messages(context: Context, task: Task, records: Sequence[Record]) -> int:
+    """Publish the first of the records to a queue, and return how many. That is 0 if Plait takes none now."""
+    batch = next(build_batches(records))
+    count = count_records(batch)
+    if len(batch.data) > context.site.max_batch_bytes:
+        error: PlaitError = RecordTooLarge("the message does not fit in a request")
+    elif failure := context.plait.run(AddMessages(task.key, task.run, batch.data)):
+        error = failure.error()
+    else:
+        return count
+    if count > 1 and not error.unknown:  # some may fit, or come before an invalid one
+        return add_messages(context, task, records[: (count + 7) // 8])
+    if isinstance(error, RecordTooLarge):
+        raise MirrorError(_too_large(len(batch.data)))
+    if not error.retriable:
+        raise error
+    context.waits_for = f"{task.name} waits for Plait: {error.message}"
+    return 0
+
+
+def _too_large(size_bytes: int) -> str:
+    return (
+        f"a message of {size_bytes:,} bytes is too large; raise Plait's --max-record-bytes and --max-batch-bytes"
+    )
