@@ -10,6 +10,7 @@ import sys
 import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 from plait.bench.harness.process_usage import memory_bytes
@@ -70,7 +71,15 @@ class Processes:
                 **{"cwd": self.folder, "stdin": subprocess.DEVNULL, "stdout": log, "stderr": log} | options,
             )
         self._children.append(child)
+        self._spawn_again = partial(self.spawn, *command, variables=variables, **options)
         return child
+
+    def kill_and_restart(self) -> None:
+        """Do so to the process that was started last."""
+        child = self._children.pop()
+        child.kill()
+        child.wait()
+        self._spawn_again()
 
     def wait_until(self, condition: Callable[[], object], what: str) -> None:
         """Poll `condition`. Raises CompareFailed after a timeout, or if a process exits."""

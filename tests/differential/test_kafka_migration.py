@@ -1,4 +1,4 @@
-"""Follows docs/guides/migrate-from-kafka.md with a Kafka that is in use."""
+"""MirrorMaker 2 copies a Kafka that is in use to Plait."""
 
 import re
 import threading
@@ -21,9 +21,14 @@ from tests.integration.kafka.broker import running_cluster
 from tests.integration.kafka.java_tools import QUICK_START, needs_java, running_tools
 
 pytestmark = [pytest.mark.verify, pytest.mark.timeout(600), needs_java]
-GUIDE = (ROOT / "docs/guides/migrate-from-kafka.md").read_text()
-(PROPERTIES,) = re.findall(r"```properties\n(.*?)```", GUIDE, re.DOTALL)
-KAFKA_GROUP, PLAIT_GROUP, END_OFFSETS, CLEAN_UP = re.findall(r"^kafka-(\S+)\.sh (.*)", GUIDE, re.MULTILINE)
+PROPERTIES = (ROOT / "tests/differential/mirror-maker.properties").read_text()
+KAFKA_GROUP = ("consumer-groups", "--bootstrap-server kafka:9092 --describe --group billing")
+PLAIT_GROUP = ("consumer-groups", "--bootstrap-server plait:9092 --describe --group billing")
+END_OFFSETS = ("get-offsets", "--bootstrap-server plait:9092")
+CLEAN_UP = (
+    "topics",
+    "--bootstrap-server plait:9092 --delete --topic 'heartbeats|mm2-.*\\.internal|kafka\\.checkpoints\\.internal'",
+)
 PARTITIONS, BACKLOG, DELETED = 3, 30_000, 100
 TOPICS = {
     "orders": {"retention.ms": "86400000", "max.message.bytes": "2000000"},

@@ -1,4 +1,4 @@
-"""Runs the commands of docs/guides/migrate-from-rabbitmq.md against a RabbitMQ that is in use."""
+"""RabbitMQ's shovel moves a broker that is in use to Plait."""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ from tests.integration.amqp.broker import ROOT, running_broker, wait_until
 from tests.integration.auth.logins import ADMIN, password_flags
 
 pytestmark = pytest.mark.verify
-GUIDE = (ROOT / "docs/guides/migrate-from-rabbitmq.md").read_text()
-PREFETCH = int(re.findall(r'"src-prefetch-count": (\d+)', GUIDE)[0])
+STEPS = (ROOT / "tests/differential/shovel-steps.txt").read_text()
+PREFETCH = int(re.findall(r'"src-prefetch-count": (\d+)', STEPS)[0])
 BACKLOGS = {f"queue-{number}": 2_500 for number in range(40)}
 FULL_AT, HANG_S = 50, 600
 USERS = """
@@ -100,8 +100,8 @@ def publish_live(port, first, stop):
 
 
 @pytest.mark.timeout(1_200)
-def test_the_guide_moves_every_confirmed_message(tmp_path):
-    copy, shovel, compare, clean_up = re.findall(r"```sh\n(.*?)```", GUIDE, re.DOTALL)
+def test_shovels_move_every_confirmed_message(tmp_path):
+    copy, shovel, compare, clean_up = STEPS.split("---\n")
     old, new, native = free_ports(3)
     flags = [*password_flags(tmp_path), "--amqp", f"127.0.0.1:{new}", "--native", f"127.0.0.1:{native}"]
     stop = threading.Event()

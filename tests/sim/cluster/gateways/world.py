@@ -28,6 +28,7 @@ from tests.sim.cluster.gateways.final_answers import FinalAnswers
 from tests.sim.cluster.gateways.kafka_groups import KafkaGroups
 from tests.sim.cluster.gateways.kafka_transactions import KafkaTransactions
 from tests.sim.cluster.gateways.logins import Logins
+from tests.sim.cluster.gateways.mirrors import Mirrors
 from tests.sim.cluster.gateways.passwords import Passwords
 from tests.sim.cluster.gateways.pending_starts import PendingStarts
 from tests.sim.cluster.gateways.policies import Policies
@@ -69,6 +70,7 @@ WORKLOADS = {
     "share groups": ShareGroups,
     "pending starts": PendingStarts,
     "dead letter targets": DeadLetterTargets,
+    "mirrors": Mirrors,
     "scheduled moves": ScheduledMoves,
 }
 

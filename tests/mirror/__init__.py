@@ -1,0 +1,1 @@
+"""`plait mirror` against the real brokers. `scripts/verify mirror` installs and runs them."""

@@ -1,0 +1,262 @@
+"""Moves from a real Kafka and back."""
+
+import time
+from collections import defaultdict
+from contextlib import closing
+from urllib.request import urlopen
+
+import pytest
+from confluent_kafka import Consumer, Producer
+from confluent_kafka.admin import NewPartitions, OffsetSpec
+
+from tests.chaos.boxes import free_ports
+from tests.conformance.kafka import start_peer
+from tests.mirror.harness import WAIT_S, running_plait, until, working
+from tests.mirror.kafka_clients import Kafka, results
+
+pytestmark = pytest.mark.verify
+
+PARTITIONS = 3
+
+
+@pytest.fixture(scope="module")
+def old(peer):
+    port, controller_port = free_ports(2)
+    settings = (
+        "log.retention.hours=2400",
+        "log.cleaner.backoff.ms=200",
+        "offsets.topic.num.partitions=2",
+        "transaction.state.log.num.partitions=2",
+    )
+    start_peer(peer, *settings, port=port, controller_port=controller_port)
+    return Kafka(f"127.0.0.1:{port}")
+
+
+@pytest.fixture
+def new(plait):
+    return Kafka(plait.address("kafka"))
+
+
+@pytest.fixture
+def source_arguments(old):
+    return [f"kafka://{old.bootstrap}"]
+
+
+class Shop:
+    def __init__(self, name):
+        self.name = name
+        self.sent = 0
+        self.received = defaultdict(list)
+
+    def produce(self, kafka, stop):
+        producer = Producer(kafka.settings(enable_idempotence=True))
+        while not stop.wait(0.002):
+            text = str(self.sent)
+            producer.produce(self.name, text, text, self.sent % PARTITIONS, headers={"n": text})
+            self.sent += 1
+        assert producer.flush(WAIT_S) == 0
+
+    def consume(self, kafka, reset, stop):
+        with closing(Consumer(kafka.settings(group_id=self.name, auto_offset_reset=reset))) as consumer:
+            consumer.subscribe([self.name])
+            while not stop.is_set():
+                for record in consumer.consume(500, 0.1):
+                    assert record.error() is None
+                    self.received[record.partition()].append(int(record.value()))
+
+    def until_read(self, count):
+        until(lambda: sum(map(len, list(self.received.values()))) >= count)
+
+
+def test_running_clients_move_in_and_back_through_kills(operator, old, new, peer, plait, name):
+    old.create(name, PARTITIONS)
+    shop = Shop(name)
+    for direction, source, target in (("from", old, new), ("to", new, old)):
+        source.transact(name, False)
+        with working(shop.produce, source):
+            with working(shop.consume, source, "earliest" if source is old else "error"):
+                shop.until_read(shop.sent + 100)
+                operator.start(direction)
+                operator.kill_each(lambda target=target: max(0, target.offset(name)), plait, peer)
+                operator.until(lambda target=target, end=shop.sent // PARTITIONS: target.offset(name) > end)
+                assert "still has members" in operator.refusal()
+            assert "still written to" in operator.refusal()
+        operator.catch_up()
+        operator.finish()
+        operator.mirror("verify")
+    with working(shop.consume, old, "error"):
+        shop.until_read(shop.sent)
+    for partition in range(PARTITIONS):
+        assert shop.received[partition] == list(range(partition, shop.sent, PARTITIONS))
+        assert old.contents(name, partition) == new.contents(name, partition)
+    assert old.read(name, 1) == new.read(name, 1)
+    assert "offsets differ" in operator.log()
+    assert "published to Plait" in operator.mirror("from", code=1)
+
+
+def test_gaps_and_odd_records_keep_their_offsets(operator, old, new, name, tmp_path):
+    old.create(name, max_message_bytes=5_000_000, retention_ms=-1)
+    old.send(name, range(50))
+    old.trim(name, 20)
+    old.send(name, ["", "x" * 3_000_000], key=b"", headers=[("a", None), ("a", b"\xff"), ("", b"")], timestamp=1)
+    old.transact(name, True, False, True, True, False)
+    until(lambda: old.offset(name) == 72)
+    old.commit(name, name, 55, "state")
+    assert operator.dry_run()[name]["messages"] == 52
+    assert not new.partitions(name)
+    operator.mirror("from", "--once")
+    assert new.read(name) == old.read(name)
+    assert new.read(name, offset=57) == old.read(name, offset=57)
+    assert (new.offset(name, which=OffsetSpec.earliest), new.offset(name)) == (20, 72)
+    assert new.committed(name) == (55, "state")
+    assert not new.send(name, ["own"])
+    assert new.read(name)[-1][0] == 72
+    assert "already finished" in operator.mirror("from")
+    operator.run("backup", tmp_path / "backup")
+    with running_plait(tmp_path / "restored", 1) as restored:
+        operator.run("restore", tmp_path / "backup", "--server", restored.address("native"))
+        assert Kafka(restored.address("kafka")).read(name) == new.read(name)
+
+
+def test_compacted_topic_with_tombstones(operator, old, new, name):
+    old.create(name, cleanup_policy="compact", segment_ms=100, min_cleanable_dirty_ratio=0)
+    producer = Producer(old.settings())
+    for number in range(9_000):
+        producer.produce(name, str(number) if number % 5 else None, "hot" if number % 3 else str(number))
+    producer.flush()
+    until(lambda: old.send(name, ["roll"], key=str(time.time())) or len(old.read(name)) < 4_000)
+    operator.mirror("from", "--once")
+    assert new.read(name) == old.read(name)
+    assert new.config(name, "cleanup.policy") == "compact"
+    operator.mirror("verify")
+
+
+def test_topics_partitions_configs_and_deletions_follow(operator, old, new, plait, name):
+    old.create(name, retention_bytes=10**9)
+    old.send(name, range(10))
+    operator.start("from")
+    operator.catch_up()
+    assert new.config(name, "retention.ms") == str(2400 * 3_600_000)
+    assert new.send(name, ["too early"])
+    assert "still mirrored from" in operator.mirror("to", code=1)
+    assert "lag 0" in operator.run("cluster", "status")
+    with urlopen(f"http://{plait.address('http')}/metrics") as page:
+        assert b'plait_mirror_lag_messages{direction="from"' in page.read()
+    old.trim(name, 4)
+    old.configure(name, "retention.bytes", None)
+    results(old.admin.create_partitions([NewPartitions(name, 2)]))
+    old.create(f"{name}-new")
+    old.send(name, ["added"], partition=1)
+    operator.until(lambda: len(operator.status()) == 2)
+    operator.finish()
+    assert [new.read(name, each) for each in (0, 1)] == [old.read(name, each) for each in (0, 1)]
+    assert new.config(name, "retention.bytes") == "-1"
+
+
+def test_retention_that_overtakes_the_mirror_is_an_error(operator, old, new, name):
+    old.create(name)
+    old.send(name, range(10))
+    operator.start("from")
+    operator.catch_up()
+    operator.kill()
+    old.send(name, range(10))
+    old.trim(name, 15)
+    assert "offsets 10 to 14 of partition 0" in operator.mirror("from", code=1)
+    assert len(new.read(name)) == 10
+    assert operator.status()[0]["state"] == "failed"
+    operator.mirror("from", "--once", "--force")
+    assert new.read(name) == old.read(name)
+
+
+def test_recreated_topic_is_an_error(operator, old, new, name):
+    old.create(name)
+    old.send(name, range(10))
+    mirror = operator.start("from")
+    operator.catch_up()
+    copied = new.read(name)
+    old.delete(name)
+    old.create(name, retention_ms=1_000)
+    old.send(name, range(100, 200))
+    assert mirror.wait(WAIT_S) == 1
+    assert "below the offsets 10" in operator.mirror("from", "--force", code=1)
+    assert "not running" in operator.refusal()
+    operator.run("mirror", "finish", name, "--force")
+    assert new.read(name) == copied
+    assert not new.send(name, ["own"])
+
+
+def test_open_transaction_holds_up_the_finish(operator, old, new, name):
+    old.create(name)
+    producer = old.transact(name, True, None)
+    old.commit(name, name, 7)
+    operator.start("from")
+    operator.until(lambda: new.committed(name) == (4, ""))
+    assert "lags by 3" in operator.refusal()
+    producer.commit_transaction(WAIT_S)
+    operator.finish()
+    assert new.read(name) == old.read(name)
+    assert new.committed(name) == (7, "")
+
+
+def test_second_mirror_fences_the_first_and_rewinds_no_group(operator, old, new, name):
+    old.create(name)
+    old.send(name, range(10))
+    first = operator.start("from")
+    for offset in (5, 2):
+        old.commit(name, name, offset)
+        operator.until(lambda offset=offset: new.committed(name) == (offset, ""))
+    new.commit(name, name, 8)
+    operator.start("from")
+    assert first.wait(WAIT_S) == 1
+    operator.finish()
+    assert new.committed(name) == (8, "")
+
+
+def test_unrelated_topics_of_one_name_are_left_alone(operator, old, new, name):
+    for kafka, retention_ms in ((old, 10**7), (new, 10**8)):
+        kafka.create(name, retention_ms=retention_ms)
+        kafka.send(name, [retention_ms])
+    for direction in ("from", "to"):
+        assert operator.dry_run(direction, code=1)[name]["source"] == "refused"
+        operator.mirror(direction, "--once", "--force", code=1)
+    assert [int(each.config(name, "retention.ms")) for each in (old, new)] == [10**7, 10**8]
+    assert (old.offset(name), new.offset(name)) == (1, 1)
+    assert "is this Plait cluster" in operator.run("mirror", "from", f"kafka://{new.bootstrap}", code=1)
+
+
+def test_way_back_translates_every_offset(operator, old, new, name):
+    new.create(name)
+    new.transact(name, True, False, True, False)
+    for offset in range(13):
+        new.commit(f"{name}-{offset}", name, offset)
+    operator.mirror("to", "--once")
+    assert [old.committed(f"{name}-{offset}")[0] for offset in range(13)] == [
+        0,
+        1,
+        2,
+        3,
+        3,
+        3,
+        3,
+        4,
+        5,
+        6,
+        6,
+        6,
+        6,
+    ]
+    assert old.contents(name) == new.contents(name)
+    operator.mirror("verify")
+
+
+def test_producer_that_returns_too_early_is_noticed(operator, old, new, name):
+    new.create(name)
+    new.send(name, "ab")
+    operator.start("to")
+    operator.catch_up()
+    operator.kill()
+    old.send(name, "X")
+    new.send(name, "cd")
+    assert "another client has written" in operator.mirror("to", "--once", code=1)
+    operator.mirror("to", "--once", "--force")
+    assert b"".join(each[2] for each in old.read(name)) == b"abXcd"

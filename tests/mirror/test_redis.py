@@ -1,0 +1,169 @@
+"""Moves from a real Redis and back."""
+
+from contextlib import suppress
+
+import pytest
+import redis
+
+from tests.compare import brokers
+from tests.mirror.harness import WAIT_S, until, working
+
+pytestmark = pytest.mark.verify
+
+
+@pytest.fixture(scope="module")
+def source_arguments(peer):
+    return [f"redis://127.0.0.1:{brokers.redis(peer, 1).ports['redis']}/3"]
+
+
+@pytest.fixture
+def old(source_arguments):
+    return redis.Redis.from_url(source_arguments[0], protocol=2)
+
+
+@pytest.fixture
+def new(plait):
+    return redis.Redis.from_url(f"redis://{plait.address('redis')}/3", protocol=2)
+
+
+def state(server, key):
+    info = server.xinfo_stream(key)
+    counters = [info[each] for each in ("length", "last-generated-id", "entries-added", "max-deleted-entry-id")]
+    groups = server.xinfo_groups(key)
+    pending = [
+        (each["message_id"], each["consumer"], each["times_delivered"])
+        for group in groups
+        for each in server.xpending_range(key, group["name"], "-", "+", 100_000)
+    ]
+    return counters, groups, pending, server.xrange(key)
+
+
+def add(server, key, numbers):
+    pipeline = server.pipeline(transaction=False)
+    for number in numbers:
+        pipeline.xadd(key, {"n": number}, id=f"{number}-0")
+    pipeline.execute()
+
+
+def length(server, key):
+    with suppress(redis.RedisError):
+        return server.xlen(key)
+    return 0
+
+
+def test_running_clients_move_in_and_back_through_kills(operator, old, new, peer, plait, name):
+    confirmed, received = [], []
+
+    def produce(server, stop):
+        while not stop.wait(0.003):
+            with suppress(redis.RedisError):
+                confirmed.append(server.xadd(name, {"n": len(confirmed)}))
+
+    def consume(server, stop):
+        while not stop.wait(0.01):
+            with suppress(redis.RedisError):
+                for _, entries in server.xreadgroup("g", "c", {name: ">"}):
+                    received.extend(entry_id for entry_id, _ in entries)
+                    server.xack(name, "g", entries[0][0])
+
+    old.xgroup_create(name, "g", "0", mkstream=True)
+    for direction, source, target in (("from", old, new), ("to", new, old)):
+        with working(produce, source):
+            with working(consume, source):
+                operator.start(direction)
+                operator.kill_each(lambda target=target: length(target, name), plait, peer)
+            assert "still written to" in operator.refusal()
+        operator.catch_up()
+        operator.finish()
+        assert state(new, name) == state(old, name)
+        operator.mirror("verify")
+    with working(consume, old):
+        until(lambda: confirmed[-1] in received)
+    assert received == list(dict.fromkeys(received))
+    assert set(confirmed) <= {*received, *(each[0] for each in state(old, name)[2])}
+
+
+def test_empty_trimmed_and_odd_streams(operator, old, new, name):
+    keys = empty, emptied, large, odd = [name.encode() + each for each in (b"a", b"b", b"c", b"\xff %")]
+    old.xgroup_create(empty, "g", "$", mkstream=True)
+    old.xgroup_createconsumer(empty, "g", "idle")
+    add(old, emptied, range(1, 5))
+    old.xtrim(emptied, 0, approximate=False)
+    add(old, large, range(1, 9_000))
+    old.xgroup_create(large, "g", "100")
+    old.xreadgroup("g", "c", {large: ">"}, count=5_000)
+    old.xclaim(large, "g", "other", 0, ["200-0"], idle=500_000)
+    old.execute_command("XNACK", large, "g", "FAIL", "IDS", 1, "300-0")
+    old.xtrim(large, minid="50", approximate=False)
+    old.xdel(large, "7000-0", "8999-0")
+    old.execute_command("XADD", odd, f"5-{2**64 - 1}", "a", "1", "a", "2", b"\xfe", "", "data", "x" * 2_000_000)
+    old.expire(odd, 5_000)
+    assert operator.dry_run()[f"{name}c%db3"]["messages"] == 8_948
+    operator.mirror("from", "--once")
+    for key in keys:
+        assert state(new, key) == state(old, key)
+    assert new.xpending_range(large, "g", "200", "200", 1)[0]["time_since_delivered"] >= 500_000
+    assert 4_000 < new.ttl(odd) <= 5_000
+    operator.mirror("verify")
+    old.xdel(large, "8000-0")
+    assert "differ at 8000-0" in operator.mirror("verify", code=1)
+
+
+def test_removals_follow_and_clients_cannot_change_the_copy(operator, old, new, name):
+    add(old, name, range(1, 20))
+    old.xgroup_create(name, "g", "0")
+    old.xgroup_create(name, "gone", "0")
+    operator.start("from")
+    operator.catch_up()
+    for command in (
+        "XADD {} * a b",
+        "XDEL {} 1-0",
+        "XTRIM {} MAXLEN 0",
+        "XGROUP CREATE {} h 0",
+        "XREADGROUP GROUP g c STREAMS {} >",
+    ):
+        with pytest.raises(redis.ResponseError, match="being mirrored"):
+            new.execute_command(*command.format(name).split())
+    old.xdel(name, "15-0")
+    operator.until(lambda: new.xlen(name) == 18)
+    old.xdel(name, "10-0")
+    old.xtrim(name, minid="4", approximate=False)
+    old.xgroup_destroy(name, "gone")
+    operator.finish()
+    assert state(new, name) == state(old, name)
+
+
+def test_trim_that_overtakes_the_mirror_is_an_error(operator, old, new, name):
+    add(old, name, range(1, 11))
+    operator.start("from")
+    operator.catch_up()
+    operator.kill()
+    add(old, name, range(11, 21))
+    old.xtrim(name, 5, approximate=False)
+    assert "5 entries between 10-0 and 16-0" in operator.mirror("from", code=1)
+    assert new.xlen(name) == 10
+    operator.mirror("from", "--once", "--force")
+    assert state(new, name) == state(old, name)
+
+
+def test_recreated_stream_is_an_error(operator, old, new, name):
+    add(old, name, range(1, 11))
+    mirror = operator.start("from")
+    operator.catch_up()
+    old.delete(name)
+    add(old, name, range(100, 200))
+    assert mirror.wait(WAIT_S) == 1
+    assert "ends at 10-0" in operator.mirror("from", "--force", code=1)
+    assert new.xlen(name) == 10
+
+
+def test_way_back_keeps_what_others_have_written(operator, old, new, name):
+    add(old, name, [1, 2])
+    operator.mirror("from", "--once")
+    add(new, name, [3, 5])
+    add(old, name, [4])
+    assert "rename the key" in operator.mirror("to", "--once", code=1)
+    assert old.xlen(name) == 3
+    old.rename(name, f"was-{name}")
+    operator.mirror("to", "--once")
+    assert state(old, name) == state(new, name)

@@ -1,0 +1,150 @@
+"""Moves from ElasticMQ and back. It keeps its queues in memory, so it is not killed."""
+
+import json
+from contextlib import suppress
+from itertools import count
+
+import boto3
+import pytest
+from botocore.exceptions import ClientError
+
+from tests.compare import brokers
+from tests.mirror.harness import until, working
+
+pytestmark = pytest.mark.verify
+
+ATTRIBUTES = {
+    "text": {"DataType": "String.label", "StringValue": "é"},
+    "number": {"DataType": "Number", "StringValue": "1.5"},
+    "bytes": {"DataType": "Binary", "BinaryValue": b"\xff"},
+}
+
+
+class Sqs:
+    def __init__(self, endpoint):
+        self.endpoint = endpoint
+        self.client = boto3.Session("x", "x").client("sqs", "us-east-1", endpoint_url=endpoint)
+
+    def create(self, name, **attributes):
+        fifo = {"FifoQueue": "true"} if name.endswith(".fifo") else {}
+        self.client.create_queue(QueueName=name, Attributes=attributes | fifo)
+
+    def url(self, name):
+        return self.client.get_queue_url(QueueName=name)["QueueUrl"]
+
+    def attributes(self, name):
+        return self.client.get_queue_attributes(QueueUrl=self.url(name), AttributeNames=["All"])["Attributes"]
+
+    def send(self, name, body, **fields):
+        return self.client.send_message(QueueUrl=self.url(name), MessageBody=str(body), **fields)["MessageId"]
+
+    def take(self, name, limit=10):
+        url = self.url(name)
+        wanted = {"AttributeNames": ["All"], "MessageAttributeNames": ["All"]}
+        for each in self.client.receive_message(
+            QueueUrl=url, MaxNumberOfMessages=limit, WaitTimeSeconds=1, **wanted
+        ).get("Messages", ()):
+            yield each
+            self.client.delete_message(QueueUrl=url, ReceiptHandle=each["ReceiptHandle"])
+
+
+@pytest.fixture(scope="module")
+def old(peer):
+    return Sqs(f"http://127.0.0.1:{brokers.elasticmq(peer, 1).ports['sqs']}")
+
+
+@pytest.fixture
+def new(plait):
+    return Sqs(f"http://{plait.address('sqs')}")
+
+
+@pytest.fixture
+def source_arguments(old):
+    return [old.endpoint]
+
+
+def test_running_clients_move_in_and_back_through_kills(operator, old, new, plait, name):
+    fifo = f"{name}.fifo"
+    received = {name: [], fifo: []}
+    confirmed, numbers = [], count()
+
+    def produce(sqs, stop):
+        while not stop.wait(0.05):
+            with suppress(ClientError):
+                sqs.send(name, number := next(numbers))
+                sqs.send(fifo, number, MessageGroupId=str(number % 2), MessageDeduplicationId=str(number))
+                confirmed.append(number)
+
+    def consume(sqs, queue, stop):
+        while not stop.wait(0.05):
+            with suppress(ClientError):
+                for message in sqs.take(queue):
+                    received[queue].append(int(message["Body"]))
+
+    old.create(name)
+    old.create(fifo)
+    for direction, source, target in (("from", old, new), ("to", new, old)):
+        with working(consume, target, name), working(consume, target, fifo):
+            with working(produce, source):
+                operator.start(direction)
+                operator.kill_each(received[name].__len__, plait)
+                assert "still written to" in operator.refusal()
+            operator.catch_up()
+            operator.finish()
+            until(lambda: all(set(confirmed) <= set(each) for each in received.values()))
+        operator.mirror("verify")
+    for group in (0, 1):
+        in_group = [number for number in received[fifo] if number % 2 == group]
+        assert in_group == sorted(set(in_group))
+
+
+def test_attributes_ids_and_dead_letters(operator, old, new, name):
+    queue, dead = f"{name}.fifo", f"dead-{name}.fifo"
+    old.create(dead)
+    policy = {"deadLetterTargetArn": old.attributes(dead)["QueueArn"], "maxReceiveCount": 3}
+    old.create(queue, VisibilityTimeout="77", RedrivePolicy=json.dumps(policy))
+    ids = [
+        old.send(each, body, MessageGroupId="g", MessageDeduplicationId=body, MessageAttributes=ATTRIBUTES)
+        for each, body in ((queue, "a"), (queue, "b"), (dead, "c"))
+    ]
+    assert {each["name"]: each["messages"] for each in operator.dry_run().values()} == {queue: 2, dead: 1}
+    operator.mirror("from", "--once")
+    attributes = new.attributes(queue)
+    assert attributes["VisibilityTimeout"] == "77"
+    assert json.loads(attributes["RedrivePolicy"]) == policy | {
+        "deadLetterTargetArn": new.attributes(dead)["QueueArn"]
+    }
+    (first,) = new.take(queue, 1)
+    assert (first["MessageId"], first["MessageAttributes"]) == (ids[0], ATTRIBUTES)
+    assert (first["Attributes"]["MessageGroupId"], first["Attributes"]["MessageDeduplicationId"]) == ("g", "a")
+    operator.mirror("to", "--once")  # within the deduplication window of the first sends
+    returned = [*old.take(queue), *old.take(dead)]
+    assert [(each["Body"], each["MessageAttributes"]) for each in returned] == [
+        ("b", ATTRIBUTES),
+        ("c", ATTRIBUTES),
+    ]
+
+
+def test_reused_deduplication_id_drops_nothing(operator, old, new, name):
+    queue = f"{name}.fifo"
+    for sqs in (old, new):
+        sqs.create(queue, ContentBasedDeduplication="true")
+        sqs.send(queue, "same", MessageGroupId="g")
+    operator.mirror("from", "--once")
+    assert len(list(new.take(queue))) == 2
+    assert "is this Plait cluster" in operator.run("mirror", "from", new.endpoint, "--only", queue, code=1)
+
+
+def test_large_and_delayed_messages(operator, old, new, name):
+    old.create(name, DelaySeconds="900")
+    for number in range(10):
+        old.send(name, str(number) * 200_000, DelaySeconds=number // 2)
+    for direction, target in (("from", new), ("to", old)):
+        operator.mirror(direction, "--once")
+        assert target.attributes(name)["ApproximateNumberOfMessages"] == "10"
+
+
+def test_queue_that_was_created_on_plait_returns_by_default(operator, old, new, name):
+    new.create(name)
+    operator.arguments[1:] = []
+    assert name in operator.dry_run("to")
