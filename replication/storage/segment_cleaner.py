@@ -43,6 +43,8 @@ COMPACT_READ_BYTES_MAX = 64 << 20
 """Maximum total input size per compaction. A larger file is compacted alone."""
 COMPACT_SPACE_PERCENT = 25
 """Share of the free disk space that a compaction's output may use."""
+LOW_SPACE_DEAD_PERCENT = 20
+"""While space is low, this share of dead parts is enough for a rewrite. Moved replicas leave such parts."""
 SMALL_FILE_BYTES = 256 * 1024
 """Size under which files are merged once there are SMALL_FILES_MAX of them."""
 SMALL_FILES_MAX = 16
@@ -95,6 +97,8 @@ class SegmentCleaner:
         self._damaged: dict[int, None] = {}  # corrupt files, kept unchanged for inspection
         self._needed_bytes: dict[int, int] = {}  # by file: output size at which compaction ran out of space
         self._split_ns: dict[int, int] = {}  # by file that was a WAL file: when to split it
+        self._used_bytes: dict[int, int] = {}  # by file: the whole size of the parts that are not dead
+        self._is_low_on_space = False  # at the last pass
         self.compaction = CompactionStats()
         self._next_pass_ns = self._polled_ns = 0
 
@@ -105,6 +109,10 @@ class SegmentCleaner:
 
     async def clean(self) -> None:
         """Run one pass of deletion and compaction. Raises StorageFailed."""
+        is_low_on_space = self._space.pressure != "none"
+        if is_low_on_space and not self._is_low_on_space:
+            self._files.changed = True
+        self._is_low_on_space = is_low_on_space
         if not self._files.changed and not self._files.retired:
             return
         self._files.changed = False
@@ -134,6 +142,7 @@ class SegmentCleaner:
         """Mark unneeded segment files for deletion and return the estimated bytes still needed in each other."""
         live_bytes: dict[int, int] = {}
         dense_bytes: dict[int, int] = {}  # size of the parts that are not worth rewriting
+        self._used_bytes = {}
         percent = self._settings.compact_below_percent
         time_slice = TimeSlice(self._environment.clock)
         # Ignore files from a concurrent flush, whose parts are not attached to their logs yet.
@@ -147,6 +156,7 @@ class SegmentCleaner:
                 log.replace_parts(dead, ())
             for part, size_bytes in await self._estimates(log):
                 live_bytes[part.number] = live_bytes.get(part.number, 0) + size_bytes
+                self._used_bytes[part.number] = self._used_bytes.get(part.number, 0) + part.stored_bytes
                 if part.wal_bytes and size_bytes * 100 >= part.stored_bytes * percent:
                     dense_bytes[part.number] = dense_bytes.get(part.number, 0) + part.wal_bytes
             await time_slice.maybe_yield()
@@ -196,7 +206,7 @@ class SegmentCleaner:
                     candidates.append(number)
             elif file.size_bytes < SMALL_FILE_BYTES:
                 small.append(number)
-            elif live_bytes[number] * 100 < file.size_bytes * self._settings.compact_below_percent:
+            elif self._is_worth_rewriting(number, live_bytes[number]):
                 candidates.append(number)
         if len(small) >= SMALL_FILES_MAX:
             candidates += small
@@ -212,6 +222,15 @@ class SegmentCleaner:
             budget_bytes -= live_bytes[number]
             chosen.append(number)
         return chosen
+
+    def _is_worth_rewriting(self, number: int, live_bytes: int) -> bool:
+        file = self._files.files[number]
+        if live_bytes * 100 < file.size_bytes * self._settings.compact_below_percent:
+            return True
+        if not self._is_low_on_space:
+            return False
+        dead_bytes = sum(part.stored_bytes for part in file.parts) - self._used_bytes[number]
+        return dead_bytes * 100 >= file.size_bytes * LOW_SPACE_DEAD_PERCENT
 
     def _space_budget(self) -> int:
         """Return how many bytes a compaction may write, as a share of the free disk space."""
