@@ -136,6 +136,9 @@ class Broker:
         self.stream_groups = StreamGroupService(self.streams, forwarder.incarnation)
         self.consumers = ConsumerService(context, consumer_router, attachments, self.subscriptions, exclusives)
         self.receiver = Receiver(context, self.consumers, forwarder.host)
+        self._add_coordinated_services(context)
+
+    def _add_coordinated_services(self, context: BrokerContext) -> None:
         self.offsets = CommittedOffsets(context)
         self.classic_groups = ClassicGroupService(context)
         self.kafka_groups = KafkaGroups(context)

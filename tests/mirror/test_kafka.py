@@ -131,6 +131,23 @@ def test_compacted_topic_with_tombstones(operator, old, new, name):
     operator.mirror("verify")
 
 
+def test_verify_finds_a_tombstone_that_expired_before_it_was_copied(operator, old, name):
+    old.create(name, cleanup_policy="compact")
+    old.send(name, ["kept"], key="a")
+    old.send(name, ["deleted"], key="b")
+    operator.start("from")
+    operator.catch_up()
+    operator.kill()
+    for key, value in (("segment.ms", "100"), ("delete.retention.ms", "1"), ("min.cleanable.dirty.ratio", "0")):
+        old.configure(name, key, value)
+    producer = Producer(old.settings())
+    producer.produce(name, None, "b")
+    producer.flush()
+    until(lambda: old.send(name, ["roll"], key="c") or b"b" not in [each[1] for each in old.read(name)])
+    operator.mirror("from", "--once")
+    assert "deleted the key of offset 1" in operator.mirror("verify", code=1)
+
+
 def test_topics_partitions_configs_and_deletions_follow(operator, old, new, plait, name):
     old.create(name, retention_bytes=10**9)
     old.send(name, range(10))

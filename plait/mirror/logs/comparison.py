@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Iterator
 from contextlib import closing
 
 from plait.mirror.link import MirrorError
@@ -28,28 +28,55 @@ class Comparison:
         at_target: range,
         tolerates_missing: bool,
         translate: Callable[[int], int] = int,
+        reaches_end: bool = False,
     ) -> str:
-        """Return "" if there is none. Each broker compacts at its own time, so either may lack a record."""
+        """Return "" if there is none. Each broker compacts at its own time, so either may lack a record.
+
+        If the ranges reach the source's end, a key that only the copy has was deleted by a missed tombstone.
+        """
+        only_in_copy: dict[bytes | None, int] = {}
         with (
             closing(read_range(self._source, partition, at_source)) as originals,
             closing(read_range(self._target, partition, at_target)) as copies,
         ):
-            copy = next(copies, None)
-            for original in originals:
-                offset = translate(original.offset)
-                while copy is not None and copy.offset < offset:
-                    if not tolerates_missing:
-                        return f"only the copy has its record at offset {copy.offset}"
-                    copy = next(copies, None)
-                if copy is not None and copy.offset == offset:
+            for original, copy in _pairs(originals, copies, translate):
+                if copy is not None:
+                    only_in_copy.pop(copy.key, None)
+                if original is not None and copy is not None:
                     if self._source.content(original) != self._target.content(copy):
                         return f"the record at offset {original.offset} differs"
-                    copy = next(copies, None)
-                elif not tolerates_missing:
-                    return f"the copy lacks the record at offset {original.offset}"
-            if copy is not None and not tolerates_missing:
-                return f"only the copy has its record at offset {copy.offset}"
+                elif original is not None:
+                    if not tolerates_missing:
+                        return f"the copy lacks the record at offset {original.offset}"
+                    only_in_copy.pop(original.key, None)
+                elif copy is not None:
+                    if not tolerates_missing:
+                        return f"only the copy has its record at offset {copy.offset}"
+                    if reaches_end and copy.value is not None:
+                        only_in_copy[copy.key] = copy.offset
+        if only_in_copy:
+            return f"the source has deleted the key of offset {min(only_in_copy.values())}, and the copy has not"
         return ""
+
+
+def _pairs(
+    originals: Iterator[Record], copies: Iterator[Record], translate: Callable[[int], int]
+) -> Iterator[tuple[Record | None, Record | None]]:
+    """Match the records by offset."""
+    copy = next(copies, None)
+    for original in originals:
+        offset = translate(original.offset)
+        while copy is not None and copy.offset < offset:
+            yield None, copy
+            copy = next(copies, None)
+        if copy is not None and copy.offset == offset:
+            yield original, copy
+            copy = next(copies, None)
+        else:
+            yield original, None
+    while copy is not None:
+        yield None, copy
+        copy = next(copies, None)
 
 
 def read_range(log: Log, partition: Partition, offsets: range) -> Generator[Record, None, None]:

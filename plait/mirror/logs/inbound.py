@@ -88,7 +88,11 @@ class InboundLogs(LogCopier):
             self._positions[partition] = status.copied_end
             start, end = at_source[partition]
             common = range(max(start, in_plait[partition].start), min(end, status.copied_end))
-            found = [self._comparison.first_difference(partition, common, common, is_compacted)]
+            found = [
+                self._comparison.first_difference(
+                    partition, common, common, is_compacted, reaches_end=common.stop == end
+                )
+            ]
             if common.start > start:
                 found.append(f"Plait has deleted offsets {start} to {common.start - 1}")
             if end > status.copied_end:

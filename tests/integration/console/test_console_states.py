@@ -1,10 +1,15 @@
 """The console with authentication, and while nodes are down."""
 
+from concurrent.futures import ThreadPoolExecutor
+
 import pytest
 import trio
 from playwright.sync_api import expect
 
 import plait.blocking
+from plait.mirror.cluster import PlaitCluster
+from plait.mirror_protocol.operations import ClaimName, Update
+from plait.mirror_protocol.registry import Claim, Progress, Report, Route
 from tests.integration.brokers import NODES, Brokers
 from tests.integration.console.pages import act, button, link, notice, row, stat, visit
 from tests.integration.http.client import Api, wait_for_checkpoint
@@ -54,6 +59,26 @@ def test_login_permissions_and_logout(page, tmp_path):
         expect(notice(page, "Permission denied")).to_be_visible()
         admin.delete_user("ann")
         expect(button(page, "Log in")).to_be_visible()
+
+
+@pytest.mark.verify
+def test_lag_and_problem_of_a_mirror(page, tmp_path):
+    async def report(address):
+        async with plait.connect(address) as client:
+            await client.queue("orders")
+            cluster = PlaitCluster(client, address, {})
+            claim = Claim("orders", Route("from", "amqp", "amqp://old:5672"), "run", "")
+            for operation in (
+                ClaimName(claim),
+                Update(Report("run", "", [Progress("orders", 321, "<b>full</b>")])),
+            ):
+                await trio.to_thread.run_sync(cluster.run, operation)
+
+    with running(tmp_path, "--http", "127.0.0.1:0") as broker, ThreadPoolExecutor(1) as thread:
+        thread.submit(trio.run, report, broker.address()).result()
+        page.goto(f"http://{broker.address('http')}/#/nodes")
+        expect(page.get_by_role("region", name="Mirrors")).to_contain_text("321")
+        expect(notice(page, "amqp://old:5672")).to_contain_text("orders: <b>full</b>")
 
 
 def test_restore_from_the_archive(page, tmp_path):

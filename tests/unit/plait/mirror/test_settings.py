@@ -1,0 +1,64 @@
+"""URLs and properties files, as people write them."""
+
+import pytest
+
+from plait.mirror.endpoint import parse_endpoint
+from plait.mirror.kafka.settings import connection_settings, read_properties
+from plait.wire.errors import BadRequest
+
+JAVA = """# a consumer's file
+security.protocol = SASL_SSL
+sasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule required \\
+    username="app" \\
+    password="a b;#=";
+ssl.truststore.type=PEM
+ssl.truststore.location: /ca.pem
+isolation.level=read_uncommitted
+"""
+
+
+def test_url_shows_no_login():
+    endpoint = parse_endpoint("amqps://app:hunter%2F2@a,[::1]:7/%2Fshop?heartbeat=5")
+    assert (endpoint.url, endpoint.password) == ("amqps://a:5671,[::1]:7/%2Fshop", "hunter/2")
+    assert "hunter" not in repr(endpoint) + endpoint.without_secrets("'hunter/2' was refused")
+
+
+@pytest.mark.parametrize(
+    "url",
+    [
+        "app:hunter@h",
+        "amqp://app:hunter",
+        "amqp://app:12/hunter@h",
+        "amqp://app:12?hunter@h",
+        "redis://h/hunter",
+        "kafka://",
+    ],
+)
+def test_invalid_url_is_not_quoted(url):
+    with pytest.raises(BadRequest) as raised:
+        parse_endpoint(url)
+    assert "hunter" not in raised.value.message
+
+
+@pytest.mark.parametrize(("encoding", "newline"), [("utf-8", "\n"), ("utf-8-sig", "\r\n"), ("utf-16", "\r\n")])
+def test_java_properties(tmp_path, encoding, newline):
+    (tmp_path / "file").write_text(JAVA, encoding, newline=newline)
+    assert read_properties(str(tmp_path / "file")) == {
+        "security.protocol": "SASL_SSL",
+        "sasl.username": "app",
+        "sasl.password": "a b;#=",
+        "ssl.ca.location": "/ca.pem",
+    }
+
+
+@pytest.mark.parametrize(
+    ("url", "protocol"),
+    [
+        ("kafka://h", "PLAINTEXT"),
+        ("kafkas://u:p@h", "SASL_SSL"),
+        ("kafkas://h?security.protocol=plaintext", "SSL"),
+        ("kafka://h?security.protocol=ssl", "SSL"),
+    ],
+)
+def test_tls_is_used_if_anything_asks_for_it(url, protocol):
+    assert connection_settings(parse_endpoint(url))["security.protocol"] == protocol
