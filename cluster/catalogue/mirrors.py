@@ -99,7 +99,7 @@ class Mirrors(Struct):
 
     def _report(self, report: Report, now_ms: int) -> None:
         if report.run in self.heartbeats:
-            self.heartbeats[report.run] = Heartbeat(now_ms, report.problem)
+            self.heartbeats[report.run] = Heartbeat(now_ms, report.problem, report.is_connected)
         for progress in report.changed:
             found = self.names.get(progress.name)
             if found is not None and found.run == report.run and found.stage == "following":
@@ -115,6 +115,9 @@ class Mirrors(Struct):
 
     def stopped_runs(self, now_ms: int) -> list[str]:
         return [run for run, beat in self.heartbeats.items() if now_ms - beat.time_ms > SILENT_MS]
+
+    def outages(self) -> dict[str, str]:
+        return {run: beat.problem for run, beat in self.heartbeats.items() if not beat.is_connected}
 
     def describe(self, now_ms: int) -> list[MirrorStatus]:
         by_route: dict[Route, list[Mirrored]] = defaultdict(list)

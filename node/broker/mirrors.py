@@ -93,7 +93,13 @@ class MirrorOperations(BrokerService):
         mirrors = self._catalogue.mirrors
         now_ms = self._clock.wall_ms()
         names = list(mirrors.names.values())
-        return ops.Listing(self._catalogue.version, names, mirrors.stopped_runs(now_ms), mirrors.describe(now_ms))
+        return ops.Listing(
+            self._catalogue.version,
+            names,
+            mirrors.stopped_runs(now_ms),
+            mirrors.outages(),
+            mirrors.describe(now_ms),
+        )
 
     async def _inspect(self, topic: Topic) -> list[ops.PartitionStatus]:
         return await self._call_all([(group, DescribeMirrorRpc()) for group in topic.groups])

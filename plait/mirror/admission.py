@@ -58,7 +58,9 @@ def _check_previous(context: Context, task: Task) -> None:
     if task.item.is_queue:
         # Each attempt counts as a delivery at the source, so a restart loop could reach its delivery limit.
         if previous.problem and not context.job.force:
-            raise MirrorError(f"an earlier mirror stopped: {previous.problem}. Fix that, and then pass --force")
+            raise MirrorError(
+                f"an earlier mirror stopped: {previous.problem}. Fix that, and start it with --force"
+            )
     elif previous.identity != task.item.identity and (context.is_inbound or route.direction == "to"):
         raise recreated_error(context, task)
 
@@ -71,5 +73,5 @@ def recreated_error(context: Context, task: Task) -> MirrorError:
     offsets = ", ".join(map(str, ends[:10])) + (", ..." if len(ends) > 10 else "")
     return MirrorError(
         f"{cause}. Plait has the old one below the offsets {offsets}, and nothing later. "
-        "Delete it in Plait to copy it anew, or keep it with `plait mirror finish --force`"
+        "Keep the copy with `plait mirror finish --force`, or delete it in Plait to begin anew"
     )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import zlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Any, TypeVar
@@ -41,6 +41,8 @@ class PlaitCluster:
         if not self._connection.supports(FEATURE_MIRROR):
             raise UnsupportedVersion("this broker has no mirrors; upgrade all nodes to version 0.4")
         self.namespace = self._connection.namespace
+        self.on_interrupt: Callable[[PlaitCluster], None] | None = None
+        """Runs in a thread before a signal or a timeout ends the process."""
         self._token = trio.lowlevel.current_trio_token()
         self._operations = Cluster(self._send)
         self._has_tls = parse_target(address).scheme == TLS_SCHEME or any(map(login_and_tls.get, _TLS_VARIABLES))

@@ -61,6 +61,7 @@ class Context:
             self.gateway = replace(gateway, path=hosts.get(plait.namespace, plait.namespace))
         self.source = job.other if self.is_inbound else self.gateway
         self.target = self.gateway if self.is_inbound else job.other
+        self.refuse_itself(not set(job.other.hosts).isdisjoint(gateway.hosts))
         self.refresh()
 
     def refresh(self) -> None:

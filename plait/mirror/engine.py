@@ -18,7 +18,7 @@ from plait.mirror.protocols import first_survey, open_link
 from plait.mirror.reporter import Reporter
 from plait.mirror_protocol.operations import ClaimName, ListMirrors, PartitionStatus
 from plait.mirror_protocol.registry import Claim
-from plait.wire.errors import PlaitError
+from plait.wire.errors import NotFound, PlaitError
 
 RETRY_S = 1.0
 CHORE_SHARE = 0.1
@@ -33,6 +33,8 @@ def run_mirror(job: Job, plait: PlaitCluster, reporter: Reporter) -> None:
     while True:
         try:
             context = Context(job, plait, reporter.notice)
+            if _is_all_finished(context, list(reporter.tasks.values())):
+                return
             with open_link(context) as link:
                 items = link.survey() if has_connected else first_survey(link)
                 has_connected = True
@@ -42,22 +44,32 @@ def run_mirror(job: Job, plait: PlaitCluster, reporter: Reporter) -> None:
                 return
         except PlaitError as error:
             if not (error.retriable and has_connected):
+                reporter.outage = f"stopped: {error.message}"
                 raise
             reporter.outage = f"reconnecting: {error.message}"
             time.sleep(RETRY_S)
+
+
+def _is_all_finished(context: Context, tasks: list[Task]) -> bool:
+    """Note the names that were finished by force during an outage."""
+    for task in tasks:
+        found = context.mirrored.get(task.key)
+        task.is_finished |= found is not None and found.run == task.run and found.stage == "finished"
+    return bool(tasks) and not any(task.is_active for task in tasks)
 
 
 @dataclass
 class _Chore:
     work: Callable[[], None]
     interval_s: float
+    share: float = CHORE_SHARE
     due_s: float = 0.0
 
     def run_if_due(self) -> None:
         began_s = time.monotonic()
         if began_s >= self.due_s:
             self.work()
-            self.due_s = began_s + max(self.interval_s, (time.monotonic() - began_s) / CHORE_SHARE)
+            self.due_s = began_s + max(self.interval_s, (time.monotonic() - began_s) / self.share)
 
 
 class _Run:
@@ -80,15 +92,22 @@ class _Run:
         chores = [
             _Chore(self._measure, 0.25 if self._job.once else 1.0),
             _Chore(self._sync, 1.0),
-            _Chore(self._answer_requests, 0.25),
+            _Chore(self._answer_requests, 0.25, share=1.0),
         ]
         if not self._job.once:
             chores.append(_Chore(self._discover, 5.0))
-        waits_for_names = not items and not self._job.once
+        waits_for_names = not items and not self._tasks
+        if waits_for_names:
+            nothing = f"{self._context.source.url} has nothing to mirror"
+            if self._job.once:
+                raise NotFound(f"{nothing}; check the URL")
+            self._context.notice(f"{nothing} yet")
         while self._active() or (waits_for_names and not self._tasks):
             self._link.copy()
             for chore in chores:
                 chore.run_if_due()
+        for task, cause in self._link.find_hidden(list(self._tasks.values()) if self._job.once else []).items():
+            self._context.notice(f"{task.name}: {cause}; run the mirror again when it has stopped")
 
     def _active(self) -> list[Task]:
         """Stop the tasks that have ended, and return the others."""
@@ -164,9 +183,12 @@ class _Run:
         complete = []
         for task, level in self._link.measure(self._active(), with_readers=False).items():
             task.lag = level.lag
+            task.copied_when_measured = task.copied
+            if level.lag_cause and self._job.once and self._goals.get(task) == level.ends:
+                self._context.notice(f"{task.name}: waiting for messages {level.lag_cause}")
             goal = self._goals.setdefault(task, level.ends)
             has_reached = all(position >= end for position, end in zip(level.positions, goal, strict=False))
-            if self._job.once and (has_reached or not level.lag):
+            if self._job.once and ((has_reached and not level.lag_cause) or not level.lag):
                 complete.append(task)
                 if level.lag:
                     self._context.notice(f"{task.name} is still written to; its later messages stay at the source")
@@ -197,7 +219,7 @@ class _Run:
         if found is None:
             task.problem = task.problem or "it was deleted in Plait; start the mirror again to copy it anew"
         elif found.run not in (task.run, task.attempted_run):
-            task.problem = task.problem or "another mirror has taken it over"
+            task.problem = task.problem or "another mirror has taken it over, or Plait was rolled back"
         else:
             task.run = found.run
             task.epoch = found.epoch

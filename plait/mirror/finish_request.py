@@ -5,27 +5,34 @@ from __future__ import annotations
 import secrets
 import time
 from collections.abc import Callable
+from functools import partial
 
 from plait.mirror.cluster import PlaitCluster, in_parts
 from plait.mirror.context import matches
 from plait.mirror.link import MirrorError
-from plait.mirror_protocol.operations import Finish, ListMirrors, Update
-from plait.mirror_protocol.registry import FinishRequest, Mirrored, RequestFinish
-from plait.wire.errors import NotFound
+from plait.mirror_protocol.operations import Finish, Listing, ListMirrors, Update
+from plait.mirror_protocol.registry import PATTERNS_MAX, FinishRequest, Mirrored, RequestFinish
+from plait.wire.errors import BadRequest, NotFound
 
 POLL_S = 0.1
 ANSWER_S = 120.0
 FORCED_ANSWER_S = 15.0
-_ADVICE = "--force finishes anyway, and leaves the rest at the source"
+OUTAGE_S = 3.0
+"""Time for a mirror to report that it has reconnected."""
+_ADVICE = "`plait mirror finish --force` would give up whatever is not copied"
+
+
+def _qualified(plait: PlaitCluster, patterns: list[str]) -> list[str]:
+    prefix = f"{plait.namespace}." if plait.namespace else ""
+    return [prefix + pattern for pattern in patterns or ["*"]]
 
 
 def select(plait: PlaitCluster, names: list[Mirrored], patterns: list[str]) -> list[Mirrored]:
-    prefix = f"{plait.namespace}." if plait.namespace else ""
     chosen: dict[str, Mirrored] = {}
-    for pattern in patterns or ["*"]:
-        found = {each.name: each for each in names if matches(each.name, prefix + pattern)}
+    for pattern in _qualified(plait, patterns):
+        found = {each.name: each for each in names if matches(each.name, pattern)}
         if patterns and not found:
-            raise NotFound(f"{pattern!r} is not mirrored; `plait mirror status` lists the names")
+            raise NotFound(f"{pattern!r} is not mirrored, or not yet; `plait mirror status` lists the names")
         chosen |= found
     return list(chosen.values())
 
@@ -34,21 +41,31 @@ def finish(
     plait: PlaitCluster, patterns: list[str], quiet_ms: int, force: bool, warn: Callable[[str], None]
 ) -> list[str]:
     """Return the names that were finished. Raises MirrorError if a mirror refuses."""
-    chosen = select(plait, list(plait.mirrored().values()), patterns)
+    before = plait.mirrored()
+    chosen = select(plait, list(before.values()), patterns)
     if not chosen:
         raise NotFound("nothing is mirrored; start with `plait mirror from URL`")
     _open(plait, [each for each in chosen if each.stage == "opening"])
     names = [each.name for each in chosen if each.stage == "following"]
-    request = FinishRequest(secrets.token_hex(8), len(names), quiet_ms, force, is_for_all=not patterns)
+    wildcards = tuple(pattern for pattern in _qualified(plait, patterns) if pattern not in before)
+    if len(wildcards) > PATTERNS_MAX:
+        raise BadRequest(f"give at most {PATTERNS_MAX} patterns at a time")
+    request = FinishRequest(secrets.token_hex(8), len(names), quiet_ms, force, wildcards)
+    plait.on_interrupt = partial(_ask, names=names, request=None)
     _ask(plait, names, request)
-    unanswered, reason = _wait(plait, set(names), request)
+    unanswered, reason = _wait(plait, patterns, request)
     if unanswered and force:
         warn(f"{reason}, so the last messages and consumers' positions may be missing")
         _open(plait, unanswered)
     elif unanswered:
         _ask(plait, names, None)
-        raise MirrorError(f"{len(unanswered):,} of {len(names):,} not finished: {reason}. {_ADVICE}")
-    return names
+        others = f" and {len(unanswered) - 1:,} more" if len(unanswered) > 1 else ""
+        raise MirrorError(f"cannot finish {unanswered[0].name}{others}. {reason}. {_ADVICE}")
+    return [
+        each.name
+        for each in select(plait, list(plait.mirrored().values()), patterns)
+        if each != before.get(each.name)
+    ]
 
 
 def _ask(plait: PlaitCluster, names: list[str], request: FinishRequest | None) -> None:
@@ -61,24 +78,29 @@ def _open(plait: PlaitCluster, names: list[Mirrored]) -> None:
         plait.run(Finish({each.name: each.epoch for each in part}))
 
 
-def _wait(plait: PlaitCluster, names: set[str], request: FinishRequest) -> tuple[list[Mirrored], str]:
-    """Return the names that are not finished, and why."""
+def _wait(plait: PlaitCluster, patterns: list[str], request: FinishRequest) -> tuple[list[Mirrored], str]:
+    """Return the names that are not finished, and why. The mirrors may have claimed further ones since."""
     patience_s = FORCED_ANSWER_S if request.force else ANSWER_S + 2 * request.quiet_ms / 1_000
-    deadline_s = time.monotonic() + patience_s
+    began_s = time.monotonic()
     while True:
         listing = plait.run(ListMirrors())
-        left = [each for each in listing.names or () if each.name in names and each.stage != "finished"]
-        reasons = [_why_not(each, request, listing.stopped_runs) for each in left]
+        waited_s = time.monotonic() - began_s
+        chosen = select(plait, listing.names or [], patterns)
+        refusals = {each.run: each.refusal for each in chosen if each.request == request}
+        left = [each for each in chosen if each.stage != "finished"]
+        reasons = [_why_not(each, listing, refusals, waited_s) for each in left]
         if all(reasons):
             return left, "; ".join(dict.fromkeys(reasons))
-        if time.monotonic() > deadline_s:
-            return left, f"the mirror did not answer within {patience_s:g} s"
+        if waited_s > patience_s:
+            return left, f"The mirror did not answer within {patience_s:g} s"
         time.sleep(POLL_S)
 
 
-def _why_not(name: Mirrored, request: FinishRequest, stopped_runs: list[str]) -> str:
-    if name.run in stopped_runs:
-        return f"the mirror {name.route.direction} {name.route.url} is not running"
-    if name.request != request:
-        return "the mirror was restarted, or another request came in between"
-    return name.refusal
+def _why_not(name: Mirrored, listing: Listing, refusals: dict[str, str], waited_s: float) -> str:
+    """`refusals` has each run that was asked, with "" unless it has refused."""
+    mirror = f"The mirror {name.route.direction} {name.route.url}"
+    if name.run in listing.stopped_runs:
+        return f"{mirror} is not running"
+    if name.run in listing.outages and waited_s > OUTAGE_S:
+        return f"{mirror} is {listing.outages[name.run]}"
+    return refusals.get(name.run, f"{mirror} was restarted, or got another request")

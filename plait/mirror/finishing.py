@@ -11,6 +11,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from plait.mirror.cluster import in_parts
+from plait.mirror.context import matches
 from plait.mirror.link import Level, Link, Task
 from plait.mirror_protocol.operations import Finish, Update
 from plait.mirror_protocol.registry import TEXT_CHARACTERS_MAX, FinishRequest, RefuseFinish
@@ -69,9 +70,15 @@ class Finisher:
         if sum(each.request == request for each in self._context.mirrored.values()) < request.names:
             return None  # the request arrives in parts
         self._discover()  # topics and partitions that were added just now
-        if request.is_for_all:
-            unclaimed_or_new = [task for task in self._tasks.values() if task.is_active or not task.run]
-            tasks = list(dict.fromkeys(tasks + unclaimed_or_new))
+        for task in self._tasks.values():
+            is_covered = any(matches(task.key, pattern) for pattern in request.patterns)
+            if is_covered and (task.is_active or not task.run):
+                tasks.append(task)
+        tasks = list(dict.fromkeys(tasks))
+        problems = [f"{task.name}: {task.problem}" for task in tasks if task.problem]
+        if problems and not request.force:
+            self._refuse(request, tasks, problems)
+            return None
         return _Watch(request, tasks, self._measure(tasks), time.monotonic())
 
     def _measure(self, tasks: list[Task]) -> dict[Task, Level]:
@@ -84,21 +91,24 @@ class Finisher:
         for task in watch.tasks:
             if reason := task.problem or _objection(watch.before[task], after[task]):
                 reasons.append(f"{task.name}: {reason}")
+        is_quiet = not reasons
+        if is_quiet and not watch.request.force:
+            reasons = [f"{task.name}: {cause}" for task, cause in self._link.find_hidden(watch.tasks).items()]
         if not reasons or watch.request.force:
             for reason in reasons:
                 self._context.notice(f"finishing by force, although {reason}")
             self.finish(watch.tasks)
-        elif watch.periods < PERIODS_MAX:
+        elif watch.periods < PERIODS_MAX and not is_quiet:
             self._watch = _Watch(watch.request, watch.tasks, after, time.monotonic(), watch.periods + 1)
         else:
-            self._refuse(watch, reasons)
+            self._refuse(watch.request, watch.tasks, reasons)
 
-    def _refuse(self, watch: _Watch, reasons: list[str]) -> None:
+    def _refuse(self, request: FinishRequest, tasks: list[Task], reasons: list[str]) -> None:
         text = "; ".join(reasons[:REASONS_SHOWN])
         if len(reasons) > REASONS_SHOWN:
             text += f"; and {len(reasons) - REASONS_SHOWN:,} more"
-        for keys in in_parts([task.key for task in watch.tasks if task.run]):
-            self._context.plait.run(Update(RefuseFinish(keys, watch.request.id, text[:TEXT_CHARACTERS_MAX])))
+        for keys in in_parts([task.key for task in tasks if task.run]):
+            self._context.plait.run(Update(RefuseFinish(keys, request.id, text[:TEXT_CHARACTERS_MAX])))
 
 
 def _objection(before: Level, after: Level) -> str:
@@ -107,7 +117,7 @@ def _objection(before: Level, after: Level) -> str:
     if after.ends != before.ends:
         return "the source is still written to"
     if after.lag:
-        return f"the mirror lags by {plural(after.lag, 'message')}"
+        return f"the mirror lags by {plural(after.lag, 'message')} {after.lag_cause}".strip()
     if after.reader_state != before.reader_state:
         return "a consumer is still at work at the source"
     return ""

@@ -75,6 +75,7 @@ def _compare_all(link: Link) -> dict[str, list[str]]:
         found = context.mirrored.get(local.name)
         if found and found.route == context.job.route and not local.is_queue and context.wants(name):
             differences[name] = ["the source no longer has it"]
+    compared = []
     for item in link.survey():
         task = admission.new_task(context, item)
         if task.previous is None:
@@ -85,6 +86,9 @@ def _compare_all(link: Link) -> dict[str, list[str]]:
                 if task.previous.identity != item.identity:
                     raise admission.recreated_error(context, task)
                 differences[item.name] = link.compare(task)
-            if task.problem:
-                differences[item.name] = [task.problem]
+            compared.append(task)
+            if problem := task.problem or task.previous.problem:
+                differences[item.name] = [problem]
+    for task, cause in link.find_hidden(compared).items():
+        differences[task.name].append(cause)
     return differences

@@ -32,6 +32,8 @@ class Item:
     """See `Mirrored.identity`."""
     skipped: str = ""
     """Why it is not mirrored."""
+    is_purged: bool = False
+    """Whether its consumer deletes what it has processed, as Kafka Streams does, so that a gap is no loss."""
 
 
 @dataclass
@@ -55,6 +57,7 @@ class Level:
     """Describes the clients that are known to consume at the source."""
     reader_state: object = None
     """Changes when any do."""
+    lag_cause: str = ""
 
     @classmethod
     def of_queue(cls, moved: int, waiting: int, readers: str = "") -> Level:
@@ -75,12 +78,17 @@ class Task:
     epoch: int = 0
     copied: int = 0
     lag: int | None = None
+    copied_when_measured: int = 0
     problem: str = ""
     is_finished: bool = False
 
     @property
     def name(self) -> str:
         return self.item.name
+
+    @property
+    def estimated_lag(self) -> int:
+        return max(0, (self.lag or 0) - (self.copied - self.copied_when_measured))
 
     @property
     def has_begun(self) -> bool:
@@ -148,6 +156,10 @@ class Link(ABC):
     @abstractmethod
     def sync(self, tasks: list[Task], is_last: bool) -> None:
         """Copy all that is not a message: settings, deletions and consumers' positions."""
+
+    def find_hidden(self, tasks: list[Task]) -> dict[Task, str]:
+        """Describe messages of the source that `measure` cannot see. This may take seconds."""
+        return {}
 
     def before_finish(self, task: Task) -> None:
         """The last step, once it is decided."""

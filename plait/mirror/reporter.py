@@ -33,6 +33,7 @@ class Reporter:
         self._plait = plait
         self._noticed: set[str] = set()
         self._reported: dict[Task, Progress] = {}
+        self._reported_problem = ""
         self._heartbeat_due_s = 0.0
         self._line = ""
         self._line_due_s = 0.0
@@ -78,9 +79,9 @@ class Reporter:
 
     def _show_progress(self, tasks: list[Task]) -> None:
         active = [task for task in tasks if task.is_active]
-        lags = [task.lag for task in active if task.lag is not None]
+        lags = [task.estimated_lag for task in active if task.lag is not None]
         lag = f"{sum(lags):,}" if tasks and len(lags) == len(active) else "unknown"
-        line = f"{plural(len(active), 'name')}, {sum(task.copied for task in tasks):,} copied, lag {lag}"
+        line = f"{plural(len(tasks), 'name')}, {sum(task.copied for task in tasks):,} copied, lag {lag}"
         if failed := sum(bool(task.problem) for task in tasks):
             line += f", {failed:,} failed"
         if delay := self._delay():
@@ -98,13 +99,14 @@ class Reporter:
             task: Progress(task.key, task.lag, task.problem[:TEXT_CHARACTERS_MAX]) for task in tasks if task.run
         }
         changed = [task for task in current if current[task] != self._reported.get(task)]
-        if not changed and time.monotonic() < self._heartbeat_due_s:
-            return
         unclaimed = (f"{task.name}: {task.problem}" for task in tasks if task.problem and not task.run)
         problem = self._delay() or next(unclaimed, "")
+        if not changed and problem == self._reported_problem and time.monotonic() < self._heartbeat_due_s:
+            return
         for run in {task.run for task in current if not task.is_finished}:
             progress = [current[task] for task in changed if task.run == run]
             for part in list(in_parts(progress)) or [[]]:
-                self._plait.run(Update(Report(run, problem[:TEXT_CHARACTERS_MAX], part)))
+                self._plait.run(Update(Report(run, problem[:TEXT_CHARACTERS_MAX], part, not self.outage)))
         self._reported = current
+        self._reported_problem = problem
         self._heartbeat_due_s = time.monotonic() + HEARTBEAT_INTERVAL_S

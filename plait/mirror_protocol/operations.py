@@ -79,6 +79,8 @@ class Listing(Struct):
     names: list[Mirrored] | None
     """None if the caller has this version. Lags and problems change without a new one."""
     stopped_runs: list[str] = []
+    outages: dict[str, str] = {}
+    """Why each of these runs cannot reach a broker."""
     routes: list[MirrorStatus] = []
 
 

@@ -10,6 +10,7 @@ from plait.backup_protocol.operations import Count, Id
 
 NAMES_MAX = 500
 """In one request."""
+PATTERNS_MAX = 20
 TEXT_CHARACTERS_MAX = 1_000
 SILENT_MS = 15_000
 """A mirror that has not reported for this long counts as stopped."""
@@ -35,7 +36,8 @@ class FinishRequest(Struct, frozen=True):
     quiet_ms: Count
     """For how long the source must not change."""
     force: bool
-    is_for_all: bool
+    patterns: Annotated[tuple[Text, ...], Meta(max_length=PATTERNS_MAX)]
+    """Those with wildcards. They also cover the names that a mirror has yet to claim."""
 
 
 class Mirrored(Struct, frozen=True, gc=False):
@@ -65,6 +67,7 @@ class Mirrored(Struct, frozen=True, gc=False):
 class Heartbeat(Struct, frozen=True):
     time_ms: int
     problem: str = ""
+    is_connected: bool = True
 
 
 class MirrorStatus(Struct, frozen=True):
@@ -101,6 +104,7 @@ class Report(Struct, tag=True):
     run: Id
     problem: Text
     changed: Annotated[list[Progress], Meta(max_length=NAMES_MAX)]
+    is_connected: bool = True
 
 
 class RequestFinish(Struct, tag=True):

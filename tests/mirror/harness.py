@@ -156,6 +156,8 @@ class Operator:
             self.until_growth(count)
             victim.kill_and_restart()
             time.sleep(0.5)  # for what was in flight
+        time.sleep(2)  # for the mirror's report of the outage
+        self.until(lambda: {each["state"] for each in self.status()} == {"following"})
         self.until_growth(count)
 
     def close(self):

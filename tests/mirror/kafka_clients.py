@@ -2,7 +2,8 @@
 
 from contextlib import closing, suppress
 
-from confluent_kafka import Consumer, ConsumerGroupTopicPartitions, KafkaException, Producer, TopicPartition
+import kafka
+from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic, OffsetSpec
 
 from tests.mirror.harness import WAIT_S, until
@@ -99,14 +100,17 @@ class Kafka:
         return [each[1:] for each in self.read(name, partition, offset)]
 
     def commit(self, group, name, offset, metadata=""):
-        with closing(Consumer(self.settings(group_id=group))) as consumer:
-            consumer.commit(offsets=[TopicPartition(name, 0, offset, metadata)], asynchronous=False)
+        with closing(
+            kafka.KafkaConsumer(bootstrap_servers=self.bootstrap, group_id=group, enable_auto_commit=False)
+        ) as consumer:
+            consumer.commit({kafka.TopicPartition(name, 0): kafka.OffsetAndMetadata(offset, metadata, -1)})
 
     def committed(self, group):
-        (found,) = results(self.admin.list_consumer_group_offsets([ConsumerGroupTopicPartitions(group)]))
+        """confluent-kafka misreads metadata."""
+        with closing(kafka.KafkaAdminClient(bootstrap_servers=self.bootstrap)) as admin:
+            found = admin.list_group_offsets(group)[group]
         return next(
-            ((each.offset, each.metadata or "") for each in found.topic_partitions or () if each.partition == 0),
-            None,
+            ((each.offset, each.metadata or "") for key, each in found.items() if key.partition == 0), None
         )
 
     def config(self, name, key):

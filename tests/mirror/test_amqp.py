@@ -10,6 +10,7 @@ import pytest
 
 from plait.mirror.amqp.link import PREFETCH_MAX
 from tests.compare import brokers
+from tests.compare.mirror import peak_mib
 from tests.mirror.harness import WAIT_S, until, working
 
 pytestmark = [pytest.mark.verify, pytest.mark.filterwarnings("ignore::DeprecationWarning")]
@@ -71,6 +72,7 @@ class Rabbit:
 def source_arguments(peer):
     (port,) = brokers.free_ports(1)
     settings = f"management.tcp.ip = 127.0.0.1\nmanagement.tcp.port = {port}\nmax_message_size = 50000000\n"
+    settings += "collect_statistics_interval = 500\n"
     cluster = brokers.rabbitmq(peer, 1, settings, plugins="rabbitmq_management")
     brokers.wait_for_ports(peer, [port])
     return [f"amqp://127.0.0.1:{cluster.ports['amqp']}", "--management", f"http://127.0.0.1:{port}"]
@@ -171,8 +173,9 @@ def test_properties_and_routes_arrive_unchanged(operator, old, new, name):
     assert (message.delivery_info["exchange"], message.delivery_info["routing_key"]) == ("amq.topic", f"{name}.eu")
     operator.mirror("to", "--once")
     with amqp.Connection(old.address) as connection:
-        returned = connection.channel().basic_get(name, no_ack=True).headers
-    assert (returned["f"], returned["x-original-routing-key"]) == (1.5, f"{name}.eu")
+        returned = connection.channel().basic_get(name, no_ack=True)
+    assert returned.headers == headers | {"x-original-exchange": "amq.topic"}
+    assert returned.delivery_info["routing_key"] == f"{name}.eu"
     assert old.count(f"{name}-cc") == 0
 
 
@@ -231,3 +234,38 @@ def test_temporary_queues_and_plait_itself_are_left_alone(operator, old, new, na
     assert "skipping" in operator.mirror("from", "--once")
     assert old.count(name) == 1
     assert "is this Plait cluster" in operator.run("mirror", "from", f"amqp://{new.address}", code=1)
+
+
+def test_retry_that_returns_is_still_routed_when_it_expires(operator, old, new, name):
+    retry = f"{name}-retry"
+    old.declare(name, {})
+    old.declare(retry, {"x-dead-letter-exchange": "amq.direct", "x-message-ttl": 8_000})
+    with old.channel() as channel:
+        channel.queue_bind(name, "amq.direct", "job")
+        channel.queue_bind(retry, "amq.topic", "job")
+    operator.mirror("from", "--once")
+    new.send("job", range(5), "amq.topic")
+    operator.mirror("to", "--once")
+    until(lambda: old.count(name) == 5)
+
+
+def test_messages_that_a_client_holds_are_not_left_behind(operator, old, new, name):
+    old.declare(name, {})
+    old.send(name, range(3))
+    with old.channel() as channel:
+        channel.basic_get(name)
+        operator.start("from")
+        operator.catch_up()
+        operator.until(lambda: "holds unacknowledged" in operator.mirror("verify", code=None))  # statistics lag
+        assert "holds unacknowledged" in operator.refusal()
+    operator.finish()
+    assert new.numbers(name) == [1, 2, 0]
+
+
+def test_large_backlog_of_large_messages_needs_little_memory(operator, old, new, name):
+    old.declare(name, {})
+    mirror = operator.start("from")
+    operator.catch_up()
+    old.send(name, ["x" * 2_000_000] * 200)
+    operator.until(lambda: new.count(name) == 200)
+    assert peak_mib(mirror.pid) < 300

@@ -3,6 +3,7 @@
 import time
 from collections import defaultdict
 from contextlib import closing
+from random import Random
 from urllib.request import urlopen
 
 import pytest
@@ -277,3 +278,50 @@ def test_producer_that_returns_too_early_is_noticed(operator, old, new, name):
     assert "another client has written" in operator.mirror("to", "--once", code=1)
     operator.mirror("to", "--once", "--force")
     assert b"".join(each[2] for each in old.read(name)) == b"abXcd"
+
+
+def test_metadata_of_any_length_is_exact(operator, old, new, name):
+    old.create(name)
+    for length in range(1, 41):
+        old.commit(f"{name}-{length}", name, 0, "A" * length)
+    operator.mirror("from", "--once")
+    assert [new.committed(f"{name}-{length}")[1] for length in range(1, 41)] == [
+        "A" * each for each in range(1, 41)
+    ]
+
+
+def test_record_that_kafka_refuses_stops_only_its_topic(operator, old, new, name):
+    values = ["a", Random(0).randbytes(1_500_000).hex(), "b"]
+    old.create(name)
+    for each in (name, f"{name}-new"):
+        new.create(each)
+        new.send(each, values)
+    assert "too large" in operator.mirror("to", "--once", code=1)
+    assert old.contents(f"{name}-new") == new.contents(f"{name}-new")
+    old.configure(name, "max.message.bytes", "9000000")
+    operator.mirror("to", "--once")
+    assert old.contents(name) == new.contents(name)
+
+
+def test_purged_repartition_topic_has_no_gap(operator, old, new, name):
+    old.create(topic := f"{name}-repartition")
+    operator.start("from")
+    operator.catch_up()
+    operator.kill()
+    old.send(topic, range(9))
+    old.trim(topic, 5)
+    operator.mirror("from", "--once")
+    assert new.read(topic) == old.read(topic)
+
+
+def test_source_that_was_rolled_back_and_has_grown_again(operator, old, new, peer, name):
+    old.create(name)
+    old.send(name, "abc")
+    operator.start("from")
+    operator.catch_up()
+    operator.kill()
+    next(peer.folder.glob(f"data/{name}-0/*.log")).write_bytes(b"")
+    peer.kill_and_restart()
+    until(lambda: old.offset(name) == 0)
+    old.send(name, "VWXYZ")
+    assert "up to offset 2" in operator.mirror("from", "--once", code=1)

@@ -1,11 +1,13 @@
 """Moves from a real Redis and back."""
 
+import time
 from contextlib import suppress
 
 import pytest
 import redis
 
 from tests.compare import brokers
+from tests.compare.processes import Processes
 from tests.mirror.harness import WAIT_S, until, working
 
 pytestmark = pytest.mark.verify
@@ -167,3 +169,32 @@ def test_way_back_keeps_what_others_have_written(operator, old, new, name):
     old.rename(name, f"was-{name}")
     operator.mirror("to", "--once")
     assert state(old, name) == state(new, name)
+
+
+def test_abandoned_finish_is_withdrawn(operator, old, new, name):
+    add(old, name, [1])
+    operator.start("from")
+    operator.catch_up()
+    operator.run("mirror", "finish", operator.pattern, "--quiet-for", "3s", "--timeout", "1s", code=4)
+    time.sleep(4)
+    assert operator.status()[0]["state"] == "following"
+
+
+def test_finish_covers_names_that_are_not_claimed_yet(operator, old, new, name):
+    add(old, name, [1])
+    operator.start("from")
+    operator.catch_up()
+    for number in range(30):
+        add(old, f"{name}-{number}", [1])
+    assert "finished 31 names" in operator.run("mirror", "finish", operator.pattern)
+
+
+def test_finish_says_that_the_source_is_down(operator, tmp_path, name):
+    with Processes(tmp_path / "redis") as processes:
+        operator.arguments[0] = url = f"redis://127.0.0.1:{brokers.redis(processes, 1).ports['redis']}"
+        assert "nothing to mirror" in operator.run("mirror", "from", url, "--once", code=1)
+        add(redis.Redis.from_url(url), name, [1])
+        operator.start("from")
+        operator.catch_up()
+    assert "is reconnecting" in operator.refusal()
+    operator.finish("--force")

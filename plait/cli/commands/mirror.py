@@ -6,6 +6,7 @@ import os
 import signal
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Annotated
 
@@ -16,8 +17,8 @@ from msgspec import to_builtins
 from plait import Client
 from plait.cli.common.options import DEFAULT_OPTIONS, IN_SECONDS, Flag, Options
 from plait.cli.common.output import emit, print_json, print_line, print_table
-from plait.cli.common.server import choose_server
-from plait.cli.common.session import usage_error, with_client
+from plait.cli.common.server import Server, choose_server
+from plait.cli.common.session import open_client, usage_error, with_client
 from plait.config import exit_codes
 from plait.config.paths import expand_home
 from plait.mirror import finish_request, inspection
@@ -28,14 +29,15 @@ from plait.mirror.engine import run_mirror
 from plait.mirror.kafka.settings import read_properties
 from plait.mirror.link import MirrorError
 from plait.mirror.reporter import Reporter
-from plait.mirror_protocol.operations import ListMirrors
+from plait.mirror_protocol.operations import Listing, ListMirrors
 from plait.mirror_protocol.registry import Direction, Mirrored
 from plait.password_file import read_password_file
-from plait.wire.errors import BadRequest
+from plait.wire.errors import BadRequest, PlaitError
 from plait.wire.plural import plural
 
 app = App(name="mirror", help="Move live queues and topics from another broker, or back.")
 
+WITHDRAW_S = 5.0
 DIFFERENCES_SHOWN = 10
 """For each name. The JSON has all."""
 
@@ -156,7 +158,7 @@ def status(*names: str, options: Options = DEFAULT_OPTIONS) -> int:
     def work(plait: PlaitCluster) -> None:
         listing = plait.run(ListMirrors())
         chosen = sorted(finish_request.select(plait, listing.names or [], list(names)), key=lambda each: each.name)
-        rows = [_status_row(each, listing.stopped_runs) for each in chosen]
+        rows = [_status_row(each, listing) for each in chosen]
         if options.json:
             print_json(rows)
             return
@@ -171,19 +173,21 @@ def status(*names: str, options: Options = DEFAULT_OPTIONS) -> int:
     return _in_thread(options, work)
 
 
-def _status_row(name: Mirrored, stopped_runs: list[str]) -> dict[str, object]:
+def _status_row(name: Mirrored, listing: Listing) -> dict[str, object]:
     state: str = name.stage
     if name.problem:
         state = "failed"
-    elif name.stage == "following" and name.run in stopped_runs:
+    elif name.stage == "following" and name.run in listing.stopped_runs:
         state = "stopped"
+    elif name.stage == "following" and name.run in listing.outages:
+        state = "reconnecting"
     route = name.route
     return {
         "name": name.name,
         "direction": route.direction,
         "url": route.url,
         "state": state,
-        "lag": name.lag,
+        "lag": name.lag if state == "following" else None,
         "problem": name.problem,
     }
 
@@ -200,8 +204,8 @@ def _with_job(
         job = Job(
             direction=direction,
             other=_other_endpoint(url, other),
-            gateway=parse_endpoint(other.gateway) if other.gateway else None,
-            management=parse_endpoint(other.management) if other.management else None,
+            gateway=_parse_option("--gateway", other.gateway),
+            management=_parse_option("--management", other.management),
             only=other.only or [],
             exclude=other.exclude or [],
             once=mode.once,
@@ -214,6 +218,13 @@ def _with_job(
     if job.management is not None and not (job.other.protocol == "amqp" and job.management.url.startswith("http")):
         return usage_error("--management is for RabbitMQ, as in http://HOST:15672")
     return _in_thread(options, lambda plait: work(job, plait, options))
+
+
+def _parse_option(flag: str, url: str | None) -> Endpoint | None:
+    try:
+        return parse_endpoint(url) if url else None
+    except BadRequest as error:
+        raise BadRequest(f"{flag}: {error.message}") from None
 
 
 def _other_endpoint(url: str, other: Other) -> Endpoint:
@@ -242,6 +253,8 @@ def _in_thread(options: Options, work: Callable[[PlaitCluster], None]) -> int:
             await trio.to_thread.run_sync(work, plait, abandon_on_cancel=True)
         except trio.Cancelled:
             is_late = trio.current_time() >= deadline_s
+            with trio.move_on_after(WITHDRAW_S, shield=True), suppress(PlaitError):
+                await _clean_up(plait, server)
             exit_codes.print_error(
                 f"{'timed out' if is_late else 'interrupted'}; `plait mirror status` shows what is left"
             )
@@ -249,6 +262,14 @@ def _in_thread(options: Options, work: Callable[[PlaitCluster], None]) -> int:
             os._exit(exit_codes.TIMED_OUT if is_late else exit_codes.INTERRUPTED)
 
     return with_client(options, connected, (signal.SIGINT, signal.SIGTERM))
+
+
+async def _clean_up(plait: PlaitCluster, server: Server) -> None:
+    """It needs a new connection, because the command's own was cancelled with it."""
+    if plait.on_interrupt is not None:
+        async with open_client(server) as client:
+            again = PlaitCluster(client, server.address, server.login_and_tls())
+            await trio.to_thread.run_sync(plait.on_interrupt, again, abandon_on_cancel=True)
 
 
 def _copy(job: Job, plait: PlaitCluster, options: Options) -> None:

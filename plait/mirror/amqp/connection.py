@@ -55,7 +55,7 @@ class AmqpConnection:
             with warnings.catch_warnings(action="ignore"):
                 client = pika.BlockingConnection([self._parameters(*host) for host in self._endpoint.hosts])
         except (exceptions.AMQPError, OSError, AMQPConnectorException) as error:
-            cause = self._endpoint.without_secrets(str(error) or repr(error))
+            cause = self._endpoint.without_secrets(repr(error))
             is_refused = any(word in cause for word in ("ACCESS_REFUSED", "NOT_ALLOWED", "CERTIFICATE"))
             kind = MirrorError if is_refused else Unavailable
             raise kind(f"cannot connect to {self._endpoint.url}: {cause}") from None
@@ -116,10 +116,15 @@ class AmqpConnection:
         with suppress(exceptions.AMQPError):
             self._client.add_callback_threadsafe(lambda: None)
 
+    @cached_property
+    def for_requests(self) -> AmqpConnection:
+        """On a connection with consumers, a response would come only after all prefetched messages."""
+        return AmqpConnection(self._endpoint, self._resources) if self._has_heartbeats else self
+
     def inspect(self, name: str) -> Any:
         """Return a queue's `message_count` and `consumer_count`, or None if it does not exist."""
         try:
-            with self.short_channel() as channel:
+            with self.for_requests.short_channel() as channel:
                 return channel.queue_declare(name, passive=True).method
         except exceptions.ChannelClosedByBroker as error:
             if is_missing(error):

@@ -32,6 +32,8 @@ class Queue(Struct):
     exclusive: bool = False
     arguments: dict[str, Any] = {}
     effective_policy_definition: Any = None
+    messages: int | None = None
+    messages_unacknowledged: int | None = None
     message_bytes: int | None = None
 
     def setting(self, name: str) -> Any:
@@ -56,6 +58,7 @@ class Definitions:
         self._management = Management(context.job)
         self._queues: dict[str, Queue] = {}
         self._has_listed = False
+        self._routes: set[tuple[str, str, str]] = set()
 
     def list_queues(self) -> dict[str, Queue]:
         try:
@@ -105,12 +108,13 @@ class Definitions:
             else:
                 kind = arguments.get("x-queue-type", "classic")
                 return Queue(name, kind, flags["durable"], flags["auto_delete"], arguments=arguments)
-        raise MirrorError(f"cannot read the arguments of {name}; {IMPORT_ADVICE}")
+        raise MirrorError(f"cannot read the arguments of {name} without `configure`; {IMPORT_ADVICE}")
 
     def create(self, names: list[str], dry_run: bool = False) -> dict[str, str]:
         """Add what Plait lacks. Return the reason for each queue that it refuses."""
         exported = self._export()
         bindings = exported.get("bindings", [])
+        self._note_removed(bindings)
         refused = {}
         for name in () if exported else filter(self._needs_unknown_route, names):
             refused[name] = f"its expired messages would have no route in Plait; {IMPORT_ADVICE}"
@@ -131,6 +135,16 @@ class Definitions:
                 refused[each["name"]] = each["reason"]
             self._context.notice(f"{each['kind']} {each['name']}: {each['reason']}")
         return refused
+
+    def _note_removed(self, bindings: list[dict[str, Any]]) -> None:
+        """Plait's clients may have declared the same binding, so the mirror removes none."""
+        routes = {(each["source"], each["destination"], each["routing_key"]) for each in bindings}
+        for exchange, destination, key in sorted(self._routes - routes):
+            if destination in self._context.local:
+                self._context.notice(
+                    f"RabbitMQ no longer binds {destination} to {exchange} by {key!r}, but Plait does"
+                )
+        self._routes = routes
 
     def _needs_unknown_route(self, name: str) -> bool:
         queue = self._queues.get(name)

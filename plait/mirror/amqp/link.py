@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import FIRST_COMPLETED, ThreadPoolExecutor, wait
 
 from pika import exceptions
 
@@ -24,6 +24,9 @@ from plait.wire.plural import plural
 PREFETCH_MAX = 1_000
 PREFETCH_MIN = 20
 PREFETCH_TOTAL = 4_000
+HELD_BYTES = 32 << 20
+STATISTICS_S = 12.0
+"""By default, the management API's counts are at most this old."""
 STORING_THREADS = 16
 HANDOVER_S = 1.5
 """Time for an earlier mirror to give up its deliveries, which later ones would otherwise overtake."""
@@ -111,7 +114,7 @@ class AmqpLink(Link):
     def notes(self, items: list[Item]) -> list[str]:
         if not self.context.is_inbound:
             return [
-                "messages arrive through the default exchange, with their route in x-original-* headers",
+                "messages keep their routing keys, but arrive through the default exchange or from-plait.QUEUE",
                 "TTLs start again; missing queues are created, but no exchanges or bindings",
                 "the user needs the tag impersonator for messages with another user_id",
             ]
@@ -129,12 +132,16 @@ class AmqpLink(Link):
         for task in tasks:
             with self.guard(task):
                 if self._target.inspect(task.name) is None:
-                    with self._target.short_channel() as channel:
-                        queue = self._queues[task.name]
-                        channel.queue_declare(task.name, durable=queue.durable, arguments=queue.arguments)
-                    self.context.notice(f"created {task.name} at {self.context.target.url}, without bindings")
+                    self._create_in_rabbitmq(self._queues[task.name])
                 elif not task.item.is_queue:
                     check_origin(task, self._target_log)
+
+    def _create_in_rabbitmq(self, queue: Queue) -> None:
+        if queue.setting("dead-letter-exchange"):
+            raise MirrorError("RabbitMQ lacks it; declare it there first, with the routes of its dead letters")
+        with self._target.short_channel() as channel:
+            channel.queue_declare(queue.name, durable=queue.durable, arguments=queue.arguments)
+        self.context.notice(f"created {queue.name} at {self.context.target.url}, without bindings")
 
     def _create_in_plait(self, tasks: list[Task]) -> None:
         refused = self._definitions.create([task.name for task in tasks]) if tasks else {}
@@ -152,8 +159,18 @@ class AmqpLink(Link):
                 may_reject = str(queue.setting("overflow")).startswith("reject")
                 publisher = None if self.context.is_inbound else Publisher(self._target, task.name, may_reject)
                 self._movers[task] = QueueMover(
-                    self.context, task, self._source, self._prefetch, publisher, queue.setting("message-ttl")
+                    self.context,
+                    task,
+                    self._source,
+                    self._prefetch_for(queue),
+                    publisher,
+                    queue.setting("message-ttl"),
                 )
+
+    def _prefetch_for(self, queue: Queue) -> int:
+        if not (queue.messages and queue.message_bytes):
+            return self._prefetch
+        return min(self._prefetch, 2 + HELD_BYTES * queue.messages // queue.message_bytes)
 
     def stop(self, task: Task) -> None:
         self._logs.stop(task)
@@ -162,12 +179,16 @@ class AmqpLink(Link):
                 self._movers.pop(task).close()
 
     def copy(self) -> None:
-        if not self._logs.has_tasks:  # or else the streams' reader does, on the same connection
+        storing = [mover.storing for mover in self._movers.values() if mover.storing is not None]
+        if storing and sum(mover.held_bytes for mover in self._movers.values()) > HELD_BYTES:
+            wait(storing, POLL_S, FIRST_COMPLETED)  # further deliveries stay in the source
+        elif self._logs.has_tasks:
+            self._logs.copy()  # which also receives for the queues
+        else:
             self._source.receive(POLL_S)
         for task, mover in self._movers.items():
             with self.guard(task):
                 mover.step(self._pool)
-        self._logs.copy()
 
     def measure(self, tasks: list[Task], with_readers: bool) -> dict[Task, Level]:
         levels = self._logs.measure([task for task in tasks if not task.item.is_queue])
@@ -180,6 +201,22 @@ class AmqpLink(Link):
     def sync(self, tasks: list[Task], is_last: bool) -> None:
         if is_last and tasks and self.context.is_inbound and not self.context.job.once:
             self._definitions.create([task.name for task in tasks])  # bindings that were added since
+
+    def find_hidden(self, tasks: list[Task]) -> dict[Task, str]:
+        """Only the management API counts what clients hold. It may still count the mirror's deliveries."""
+        deadline_s = time.monotonic() + STATISTICS_S
+        suspects = [task for task in tasks if task.item.is_queue and self.context.is_inbound]
+        while suspects:
+            queues = self._definitions.list_queues()
+            suspects = [
+                task for task in suspects if task.name in queues and queues[task.name].messages_unacknowledged
+            ]
+            if time.monotonic() > deadline_s:
+                break
+            next_look_s = time.monotonic() + 0.5
+            while suspects and time.monotonic() < next_look_s:
+                self.copy()
+        return dict.fromkeys(suspects, "a client of the source holds unacknowledged messages")
 
     def compare(self, task: Task) -> list[str]:
         if not task.item.is_queue:

@@ -81,17 +81,15 @@ def _encoded(text: str | bytes) -> bytes:
     return text.encode() if isinstance(text, str) else text
 
 
-def without_cc(properties: bytes) -> bytes:
-    """RabbitMQ would send a further copy to any queue that the header names."""
-    keys = headers_of(properties).get("CC") if b"CC" in properties else None
-    return properties if keys is None else with_headers(properties, {"x-original-cc": keys}, ("CC",))
+class Returned(Struct, gc=False):
+    routing_key: str | bytes
+    properties: bytes
+    body: bytes
 
 
-def returned_properties(delivery: Delivery, queue: str) -> bytes:
-    """Only the default exchange reaches exactly one queue, so the original route goes into headers."""
-    properties = without_cc(as_published(delivery.properties))
-    if not delivery.exchange and delivery.routing_key == queue:
-        return properties
-    return with_headers(
-        properties, {"x-original-exchange": delivery.exchange, "x-original-routing-key": delivery.routing_key}
-    )
+def to_returned(delivery: Delivery) -> Returned:
+    """Its own exchange would also route it to other queues, so that name goes into a header."""
+    properties = as_published(delivery.properties)
+    if delivery.exchange:
+        properties = with_headers(properties, {"x-original-exchange": delivery.exchange})
+    return Returned(delivery.routing_key, properties, delivery.body)

@@ -1,13 +1,23 @@
-"""Publishes to one of RabbitMQ's queues, on the way back."""
+"""Publishes to one of RabbitMQ's queues, on the way back.
+
+A message keeps its routing keys, because its dead letter is routed by them. Unless they name only the queue, it
+goes through a fanout exchange of that queue alone. The exchange stays, since clients republish through it.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import cached_property
+from hashlib import sha256
 
 from pika import exceptions
 
 from plait.mirror.amqp.connection import AmqpConnection, EncodedProperties, close
+from plait.mirror.amqp.messages import Returned, headers_of
 from plait.mirror.link import MirrorError
+from plait.wire.names import NAME_BYTES_MAX
+
+EXCHANGE_PREFIX = "from-plait."
 
 
 class Publisher:
@@ -31,11 +41,24 @@ class Publisher:
     def _on_return(self, *_: object) -> None:
         self._is_unroutable = True
 
-    def publish(self, messages: Sequence[tuple[bytes, bytes]]) -> int:
-        """Send (properties, body) pairs in order, and return how many are confirmed."""
-        for count, (properties, body) in enumerate(messages):
+    @cached_property
+    def _exchange(self) -> str:
+        name = EXCHANGE_PREFIX + self._queue
+        if len(name.encode()) > NAME_BYTES_MAX:
+            name = EXCHANGE_PREFIX + sha256(name.encode()).hexdigest()
+        self._channel.exchange_declare(name, "fanout", durable=True, auto_delete=True)
+        self._channel.queue_bind(self._queue, name)
+        return name
+
+    def publish(self, messages: Sequence[Returned]) -> int:
+        """Send the messages in order, and return how many are confirmed."""
+        for count, each in enumerate(messages):
+            has_cc = b"CC" in each.properties and "CC" in headers_of(each.properties)
+            exchange = self._exchange if has_cc or each.routing_key != self._queue else ""
             try:
-                self._channel.basic_publish("", self._queue, body, EncodedProperties(properties), mandatory=True)
+                self._channel.basic_publish(
+                    exchange, each.routing_key, each.body, EncodedProperties(each.properties), mandatory=True
+                )
             except exceptions.NackError:
                 return count
             except exceptions.UnroutableError:

@@ -11,7 +11,7 @@ from concurrent.futures import Executor, Future
 from typing import Any
 
 from plait.mirror.amqp.connection import AmqpConnection, EncodedProperties, close
-from plait.mirror.amqp.messages import Delivery, record_headers, returned_properties
+from plait.mirror.amqp.messages import Delivery, record_headers, to_returned
 from plait.mirror.amqp.publisher import Publisher
 from plait.mirror.context import Context
 from plait.mirror.link import Level, MirrorError, Task
@@ -42,13 +42,14 @@ class QueueMover:
         self._held: list[Delivery] = []
         self._records: list[Record] = []
         """The first of those, as Plait stores them."""
+        self.held_bytes = 0
         self._context = context
         self._source = source
         self._prefetch = prefetch
         self._publisher = publisher
         self._ttl_ms = ttl_ms
         self._channel: Any = None
-        self._storing: Future[int] | None = None
+        self.storing: Future[int] | None = None
         self._expected = 0
         """The total that the counts so far promise. They leave out deliveries that are on their way."""
         self._progress_s = time.monotonic()
@@ -66,6 +67,7 @@ class QueueMover:
     def _on_message(self, channel: Any, method: Any, properties: EncodedProperties, body: bytes) -> None:
         if channel is not self._channel:
             return
+        self.held_bytes += len(body)
         self._held.append(
             Delivery(method.delivery_tag, method.exchange, method.routing_key, properties.encoded, body)
         )
@@ -74,7 +76,7 @@ class QueueMover:
         """Plait stores one batch, in a thread of the pool, while the next is received."""
         if self._publisher is None:
             self._translate()
-        if self._storing is not None and not self._storing.done():
+        if self.storing is not None and not self.storing.done():
             return
         self._await_store()
         if not self._held or not self._channel.is_open or time.monotonic() < self._retry_s:
@@ -82,16 +84,16 @@ class QueueMover:
         if self._publisher is not None:
             self._acknowledge(self._publish(self._publisher))
         else:
-            self._storing = pool.submit(add_messages, self._context, self.task, list(self._records))
-            self._storing.add_done_callback(lambda _: self._source.wake())
+            self.storing = pool.submit(add_messages, self._context, self.task, list(self._records))
+            self.storing.add_done_callback(lambda _: self._source.wake())
 
     def _await_store(self) -> None:
-        if (storing := self._storing) is not None:
-            self._storing = None
+        if (storing := self.storing) is not None:
+            self.storing = None
             self._acknowledge(storing.result())
 
     def _publish(self, publisher: Publisher) -> int:
-        count = publisher.publish([(returned_properties(each, self.task.name), each.body) for each in self._held])
+        count = publisher.publish([to_returned(each) for each in self._held])
         if not count:
             self._context.waits_for = f"{self.task.name} is full at {self._context.target.url}"
         return count
@@ -115,6 +117,7 @@ class QueueMover:
         self.task.copied += count
         self._progress_s = now_s
         self._channel.basic_ack(self._held[count - 1].tag, multiple=True)
+        self.held_bytes -= sum(len(each.body) for each in self._held[:count])
         del self._held[:count]
         del self._records[:count]
 
@@ -123,6 +126,7 @@ class QueueMover:
         is_consuming = self._channel is not None and self._channel.is_open and bool(self._channel.consumer_tags)
         counts = self._source.inspect(self.task.name)
         if counts is None:
+            self._context.notice(f"{self.task.name} no longer exists at the source")
             return Level.of_queue(self.task.copied, len(self._held) if self._held and self._channel.is_open else 0)
         others = counts.consumer_count - 1 if is_consuming else counts.consumer_count
         if not is_consuming:
@@ -144,6 +148,7 @@ class QueueMover:
                 close(self._channel)
             self._channel = None
             self._held = []
+            self.held_bytes = 0
             self._records = []
 
     def close(self) -> None:

@@ -9,7 +9,7 @@ from typing import Any
 from pika import exceptions
 
 from plait.mirror.amqp.connection import AmqpConnection, EncodedProperties, close
-from plait.mirror.amqp.messages import STREAM_OFFSET, Delivery, headers_of, record_headers, without_cc
+from plait.mirror.amqp.messages import STREAM_OFFSET, Delivery, Returned, headers_of, record_headers
 from plait.mirror.amqp.publisher import Publisher
 from plait.mirror.link import MirrorError
 from plait.mirror.logs.interface import AppendFailed, Bounds, Chunk, Partition
@@ -18,6 +18,7 @@ from plait.wire.amqp.properties import decode_properties
 from plait.wire.batch import read_headers
 from plait.wire.errors import Unavailable
 from plait.wire.headers.protocols import AMQP_PROPERTIES
+from plait.wire.headers.routing import ROUTING_KEY
 
 PREFETCH = 500
 CHUNK_MESSAGES_MAX = 65_535
@@ -123,9 +124,7 @@ class StreamLog:
             if partition not in self._publishers:
                 self._publishers[partition] = Publisher(self._connection, partition.name, may_reject=False)
             try:
-                confirmed = self._publishers[partition].publish(
-                    [(_properties(one), one.value or b"") for one in each]
-                )
+                confirmed = self._publishers[partition].publish([_returned(one, partition.name) for one in each])
             except (exceptions.ChannelClosedByBroker, MirrorError) as error:
                 raise AppendFailed({partition: str(error)}) from None
             if confirmed < len(each):
@@ -134,7 +133,7 @@ class StreamLog:
 
     def content(self, record: Record) -> object:
         """RabbitMQ stores a stream in another format, which reorders headers and fills in properties."""
-        properties = _properties(record)
+        properties = _returned(record, "").properties
         return record.value, headers_of(properties), decode_properties(properties).get("message_id")
 
 
@@ -142,6 +141,7 @@ def _offset(delivery: Delivery) -> int:
     return int(headers_of(delivery.properties)[STREAM_OFFSET])
 
 
-def _properties(record: Record) -> bytes:
+def _returned(record: Record, stream: str) -> Returned:
     assert isinstance(record.headers, bytes), "`record_headers` has packed them"
-    return without_cc(dict(read_headers(record.headers))[AMQP_PROPERTIES] or b"")
+    headers = dict(read_headers(record.headers))
+    return Returned(headers.get(ROUTING_KEY, stream) or "", headers[AMQP_PROPERTIES] or b"", record.value or b"")

@@ -6,12 +6,15 @@ import logging
 import time
 from collections.abc import Collection, Mapping
 from concurrent.futures import Future
+from contextlib import closing
 from typing import Any, NamedTuple, TypeVar
 
 from confluent_kafka import KafkaError, KafkaException, TopicCollection
 from confluent_kafka.admin import AdminClient
 
+from plait.mirror.context import Context
 from plait.mirror.endpoint import Endpoint
+from plait.mirror.kafka.commit_metadata import MetadataClient
 from plait.mirror.kafka.settings import connection_settings
 from plait.mirror.link import MirrorError
 from plait.wire.errors import Unavailable
@@ -47,7 +50,8 @@ def results(futures: Mapping[K, Future[Any]], *ignored: int) -> dict[K, Any]:
 
 
 class KafkaBroker:
-    def __init__(self, endpoint: Endpoint) -> None:
+    def __init__(self, endpoint: Endpoint, context: Context) -> None:
+        self.notice = context.notice
         self.url = endpoint.url
         self._endpoint = endpoint
         self._errors: list[KafkaError] = []
@@ -61,6 +65,7 @@ class KafkaBroker:
             "allow.auto.create.topics": False,
         }
         self.admin = AdminClient(self.settings | {"error_cb": self._errors.append})
+        self.metadata_client = context.resources.enter_context(closing(MetadataClient(self.settings)))
         self.cluster_id = self._connect()
 
     def _connect(self) -> str:

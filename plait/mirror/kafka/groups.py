@@ -6,21 +6,17 @@ An offset is never beyond what is copied. A group that has gone further in the t
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
-from typing import Any, NamedTuple
+from typing import Any
 
 from confluent_kafka import ConsumerGroupTopicPartitions, KafkaError, KafkaException, TopicPartition
 
 from plait.mirror.context import Context
 from plait.mirror.kafka.broker import REQUEST_S, KafkaBroker, results
+from plait.mirror.kafka.commit_metadata import Commit, has_metadata
 from plait.mirror.logs.copier import LogCopier
 from plait.mirror.logs.interface import Partition
 
 _HAS_MEMBERS = (KafkaError.UNKNOWN_MEMBER_ID, KafkaError.REBALANCE_IN_PROGRESS, KafkaError.ILLEGAL_GENERATION)
-
-
-class Commit(NamedTuple):
-    offset: int
-    metadata: str
 
 
 Commits = dict[str, dict[Partition, Commit]]
@@ -41,13 +37,25 @@ def read_commits(broker: KafkaBroker, groups: Collection[str], topics: Collectio
         futures |= broker.admin.list_consumer_group_offsets(request, request_timeout=REQUEST_S)
     commits: Commits = {}
     for group, found in results(futures, KafkaError.GROUP_ID_NOT_FOUND).items():
-        for each in found.topic_partitions or ():
-            if each.error is not None:
-                raise KafkaException(each.error)
-            if each.topic in topics and each.offset >= 0:
-                commit = Commit(each.offset, each.metadata or "")
-                commits.setdefault(group, {})[Partition(each.topic, each.partition)] = commit
+        if errors := [each.error for each in found.topic_partitions or () if each.error is not None]:
+            raise KafkaException(errors[0])
+        if wanted := [each for each in found.topic_partitions or () if each.topic in topics and each.offset >= 0]:
+            commits[group] = _with_metadata(broker, group, wanted)
     return commits
+
+
+def _with_metadata(broker: KafkaBroker, group: str, committed: list[Any]) -> dict[Partition, Commit]:
+    commits = {Partition(each.topic, each.partition): Commit(each.offset, "") for each in committed}
+    if not (any(map(has_metadata, committed)) and _handles_metadata(broker, group)):
+        return commits
+    exact = broker.metadata_client.read(group)
+    return {partition: exact.get(partition, commit) for partition, commit in commits.items()}
+
+
+def _handles_metadata(broker: KafkaBroker, group: str) -> bool:
+    if not broker.metadata_client.can_log_in:
+        broker.notice(f"the metadata of group {group}'s offsets cannot be copied with this kind of login")
+    return broker.metadata_client.can_log_in
 
 
 def groups_with_members(broker: KafkaBroker, groups: list[str]) -> dict[str, str]:
@@ -69,7 +77,12 @@ class Groups:
         self._copied: dict[tuple[str, Partition], Commit] = {}
 
     def _wanted(self, partitions: set[Partition]) -> Commits:
-        commits = read_commits(self._source, list_groups(self._source), {name for name, _ in partitions})
+        groups = list_groups(self._source)
+        commits = read_commits(self._source, groups, {name for name, _ in partitions})
+        if not groups and self._context.is_inbound:
+            self._context.notice(
+                "Kafka shows no consumer group; if it has any, grant this user Describe on groups"
+            )
         wanted: Commits = {}
         for group, found in commits.items():
             for partition in found.keys() & partitions:
@@ -89,13 +102,13 @@ class Groups:
             self._sync_group(group, commits, current.get(group, {}))
 
     def _sync_group(self, group: str, wanted: dict[Partition, Commit], current: dict[Partition, Commit]) -> None:
-        request = []
+        request = {}
         for partition, commit in wanted.items():
             old = current.get(partition)
             if old == commit:
                 continue
             if old is None or old.offset < commit.offset or old == self._copied.get((group, partition)):
-                request.append(TopicPartition(*partition, commit.offset, commit.metadata))
+                request[partition] = commit
             elif old.offset > commit.offset:
                 self._context.notice(
                     f"group {group} is further in {partition.name} at {self._target.url}, and stays there"
@@ -105,17 +118,26 @@ class Groups:
         else:
             self._context.notice(f"group {group} has members at {self._target.url}, so its offsets cannot follow")
 
-    def _commit(self, group: str, offsets: list[TopicPartition]) -> bool:
+    def _commit(self, group: str, commits: dict[Partition, Commit]) -> bool:
+        """Return False if the group has members."""
+        if any(commit.metadata for commit in commits.values()) and _handles_metadata(self._target, group):
+            codes = self._target.metadata_client.write(group, commits)
+        else:
+            codes = self._commit_offsets(group, commits)
+        if codes and codes[0] not in _HAS_MEMBERS:
+            raise KafkaException(KafkaError(codes[0]))
+        return not codes
+
+    def _commit_offsets(self, group: str, commits: dict[Partition, Commit]) -> list[int]:
+        offsets = [TopicPartition(*partition, commit.offset) for partition, commit in commits.items()]
         request = [ConsumerGroupTopicPartitions(group, offsets)]
-        found = results(
-            self._target.admin.alter_consumer_group_offsets(request, request_timeout=REQUEST_S), *_HAS_MEMBERS
-        )
-        if group not in found:
-            return False
-        errors = [each.error for each in found[group].topic_partitions if each.error is not None]
-        if errors and errors[0].code() not in _HAS_MEMBERS:
-            raise KafkaException(errors[0])
-        return not errors
+        try:
+            found = self._target.admin.alter_consumer_group_offsets(request, request_timeout=REQUEST_S)[
+                group
+            ].result()
+        except KafkaException as error:
+            return [error.args[0].code()]
+        return [each.error.code() for each in found.topic_partitions if each.error is not None]
 
     def differences(self, partitions: set[Partition], may_be_further: bool) -> Iterator[tuple[str, str]]:
         """Yield a topic and a description for each offset that differs."""

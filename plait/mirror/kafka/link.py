@@ -27,6 +27,10 @@ INTERNAL_TOPICS = ("__consumer_offsets", "__transaction_state", "__share_group_s
 CONFIGS_INTERVAL_S = 5.0
 CREATE_S = 120.0
 CREATE_TOPICS = 50
+_RIGHTS = {
+    KafkaError.TOPIC_AUTHORIZATION_FAILED: "Read and DescribeConfigs on the topics, and All for the way back",
+    KafkaError.GROUP_AUTHORIZATION_FAILED: "Describe on the groups, and Read for the way back",
+}
 
 
 class KafkaLink(Link):
@@ -34,8 +38,8 @@ class KafkaLink(Link):
 
     def connect(self) -> None:
         context = self.context
-        self._source = KafkaBroker(context.source)
-        self._target = KafkaBroker(context.target)
+        self._source = KafkaBroker(context.source, context)
+        self._target = KafkaBroker(context.target, context)
         context.refuse_itself(self._source.cluster_id == self._target.cluster_id)
         gateway = self._target if context.is_inbound else self._source
         if gateway.cluster_id != context.site.cluster_id:
@@ -50,6 +54,8 @@ class KafkaLink(Link):
 
     def translate(self, error: Exception) -> PlaitError:
         cause = error.args[0]
+        if cause.code() in _RIGHTS:
+            return MirrorError(f"{cause.str().rstrip('.')}; the user needs {_RIGHTS[cause.code()]}")
         return MirrorError(cause.str()) if is_lasting(cause) else Unavailable(cause.str())
 
     def survey(self) -> list[Item]:
@@ -57,7 +63,13 @@ class KafkaLink(Link):
         topics = self._source.describe(names)
         others = topics if self.context.is_inbound else self._target.describe(names)
         return [
-            Item(name, False, topic.partitions, others[name].identity if name in others else "")
+            Item(
+                name,
+                False,
+                topic.partitions,
+                others[name].identity if name in others else "",
+                is_purged=name.endswith("-repartition"),
+            )
             for name, topic in topics.items()
         ]
 
@@ -91,9 +103,14 @@ class KafkaLink(Link):
         ]
 
     def create(self, tasks: list[Task]) -> None:
+        config = {} if self.context.is_inbound else {"max.message.bytes": str(self.context.site.max_batch_bytes)}
         for part in in_parts(tasks, CREATE_TOPICS):
             existing = self._target.describe([task.name for task in part])
-            new = [NewTopic(task.name, task.item.partitions) for task in part if task.name not in existing]
+            new = [
+                NewTopic(task.name, task.item.partitions, config=config)
+                for task in part
+                if task.name not in existing
+            ]
             futures = self._target.admin.create_topics(new, request_timeout=CREATE_S) if new else {}
             for task in part:
                 with self.guard(task):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict
 from collections.abc import Collection, Mapping
 from functools import cached_property
@@ -24,6 +25,7 @@ from plait.mirror_protocol.operations import RECORDS_MAX
 
 POLL_S = 0.05
 POLL_BYTES = 2 << 20
+_REFUSAL = re.compile(r"for (?P<topic>\S+) \[(?P<partition>\d+)\] .*?failed: (?P<cause>[^(]*\w)")
 _CONSUMER = {
     "group.id": "plait-mirror",  # the client requires one, but never joins or commits
     "enable.auto.commit": False,
@@ -56,6 +58,7 @@ class KafkaLog:
         self._broker = broker
         self._fetch_wait_ms = fetch_wait_ms
         self._assigned: set[Partition] = set()
+        self._known_topics: set[str] = set()
         self._poll_records = 1
         self._producer: Producer | None = None
 
@@ -87,6 +90,10 @@ class KafkaLog:
     def read_from(self, positions: Mapping[Partition, int]) -> None:
         self._consumer.incremental_assign([TopicPartition(*partition, at) for partition, at in positions.items()])
         self._assigned.update(positions)
+        new = {name for name, _ in positions} - self._known_topics
+        self._known_topics |= new
+        if len(new) == 1:  # the client would look its leaders up only within a second
+            self._consumer.list_topics(new.pop(), REQUEST_S)
 
     def stop_reading(self, partitions: Collection[Partition]) -> None:
         self._consumer.incremental_unassign(
@@ -140,10 +147,8 @@ class KafkaLog:
 
         try:
             self._produce(self._producer, records, on_delivery)
-        except KafkaException:  # the producer has failed for good, and the deliveries say why
-            self._producer.flush(REQUEST_S)
-            if not errors:
-                raise
+        except (KafkaException, SystemError) as error:
+            raise AppendFailed(_refused(error)) from None
         if errors:
             raise AppendFailed({partition: error.str() for partition, error in errors if is_lasting(error)})
         unknown = self.bounds(records.keys() - ends.keys())
@@ -169,6 +174,15 @@ class KafkaLog:
     def content(self, record: Record) -> object:
         """On the way back, Kafka may stamp its own time."""
         return record.key, record.value, record.headers, record.timestamp_ms if self._context.is_inbound else None
+
+
+def _refused(error: BaseException | None) -> dict[Partition, str]:
+    """Only the text of a fatal error names the partition. The client may wrap it in SystemErrors."""
+    while error is not None:
+        if isinstance(error, KafkaException) and (found := _REFUSAL.search(error.args[0].str())):
+            return {Partition(found["topic"], int(found["partition"])): found["cause"]}
+        error = error.__cause__
+    return {}
 
 
 def _note_event(message: Any, chunk: Chunk) -> None:

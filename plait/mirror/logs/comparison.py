@@ -21,6 +21,12 @@ class Comparison:
         self._source = source
         self._target = target
 
+    def differing_offsets(self, ranges: dict[Partition, range]) -> dict[Partition, int]:
+        """Compare short ranges of many partitions at once. Only records that both brokers have can differ."""
+        originals = _digests(self._source, ranges)
+        copies = _digests(self._target, ranges)
+        return dict(place for place, digest in originals.items() if copies.get(place, digest) != digest)
+
     def first_difference(
         self,
         partition: Partition,
@@ -57,6 +63,30 @@ class Comparison:
         if only_in_copy:
             return f"the source has deleted the key of offset {min(only_in_copy.values())}, and the copy has not"
         return ""
+
+
+def _digests(log: Log, ranges: dict[Partition, range]) -> dict[tuple[Partition, int], int]:
+    digests = {}
+    left = set(ranges)
+    if ranges:
+        log.read_from({partition: offsets.start for partition, offsets in ranges.items()})
+    deadline_s = time.monotonic() + STALL_S
+    while left:
+        if time.monotonic() > deadline_s:
+            raise Unavailable(f"{min(left).name} sent no records for {STALL_S:g} s")
+        chunks = log.poll()
+        complete = []
+        for partition in left & chunks.keys():
+            deadline_s = time.monotonic() + STALL_S
+            chunk = chunks[partition]
+            for record in chunk.records:
+                if record.offset in ranges[partition]:
+                    digests[partition, record.offset] = hash((record.key, record.value, record.timestamp_ms))
+            if chunk.end >= ranges[partition].stop or chunk.problem or chunk.is_out_of_range:
+                complete.append(partition)
+        log.stop_reading(complete)
+        left.difference_update(complete)
+    return digests
 
 
 def _pairs(

@@ -119,9 +119,12 @@ class LogCopier(ABC):
                 f"partition {partition.number} of the source no longer has the copied offsets {end} to "
                 f"{position - 1}, so it was truncated or created again. Delete the copy to begin anew"
             )
-        if position < start and (position or self._tasks[partition.name].has_begun):
+        task = self._tasks[partition.name]
+        if position < start and (position or task.has_begun) and not task.item.is_purged:
             offsets = f"offsets {position} to {start - 1} of partition {partition.number}"
             gap = f"the source deleted {offsets} before they were copied"
             if not self._context.job.force:
-                raise MirrorError(f"{gap}. Raise its retention; --force continues after the gap")
+                raise MirrorError(
+                    f"{gap}. Raise its retention; start the mirror with --force to continue after the gap"
+                )
             self._context.notice(f"{partition.name}: {gap}")

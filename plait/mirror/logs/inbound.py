@@ -13,6 +13,8 @@ from plait.mirror.records import build_batches
 from plait.mirror.storing import store_pages
 from plait.mirror_protocol.operations import Inspect, Page, PartitionStatus
 
+CHECKED_OFFSETS = 20
+
 
 class InboundLogs(LogCopier):
     def __init__(self, link: Link, source: Log, target: Log, comparison: Comparison) -> None:
@@ -22,14 +24,19 @@ class InboundLogs(LogCopier):
         self._trimmed: dict[Partition, int] = {}
 
     def _resume(self, statuses: dict[Partition, PartitionStatus]) -> None:
+        """A source that was rolled back, or a recreated stream, may have grown past the copy again."""
+        last_records = {}
         for partition, status in statuses.items():
             self._positions[partition] = status.end
-            task = self._tasks[partition.name]
             start, end = self._bounds[partition]
-            if not task.item.identity and status.messages and start < status.end <= end:
-                last = range(status.end - 1, status.end)
-                if self._comparison.first_difference(partition, last, last, tolerates_missing=True):
-                    task.problem = recreated_error(self._context, task).message
+            if status.messages and start < status.end <= end:
+                last_records[partition] = range(max(start, status.end - CHECKED_OFFSETS), status.end)
+        for (name, number), offset in self._comparison.differing_offsets(last_records).items():
+            self._tasks[name].problem = (
+                f"partition {number} of the source has other records than the copy, up to offset {offset}, so "
+                "it was rolled back or created again. "
+                "Keep the copy with `plait mirror finish --force`, or delete it"
+            )
 
     def _store(self, chunks: dict[Partition, Chunk]) -> None:
         """Plait stores these pages while the next ones are read and built."""

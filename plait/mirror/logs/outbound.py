@@ -18,7 +18,7 @@ from plait.mirror.logs.copier import LogCopier
 from plait.mirror.logs.interface import AppendFailed, Bounds, Chunk, Log, Partition, partitions_of
 from plait.mirror.storing import fail
 from plait.mirror_protocol.operations import PARTS_MAX, Inspect, PartitionStatus, PlanReturn, PlanStep, ReturnPlan
-from plait.mirror_protocol.plans import extended, to_source, to_target
+from plait.mirror_protocol.plans import ANCHORS_MAX, extended, to_source, to_target
 from plait.wire.errors import Unavailable
 
 SETTLE_S = 3.0
@@ -163,6 +163,10 @@ class OutboundLogs(LogCopier):
                 continue
             self._plans[partition] = plan
             found = [self._first_difference(partition, plan, plan.anchors[0][0], target, is_compacted)]
+            if plan.anchors[0][1] > plan.same_until and len(plan.anchors) < ANCHORS_MAX:
+                found.append(
+                    f"offsets {plan.same_until} to {plan.anchors[0][1] - 1} of the other broker have no match"
+                )
             if (position := _position(plan, target.end)) < status.end:
                 found.append(f"offsets {position} to {status.end - 1} are not copied")
             differences += [f"partition {partition.number}: {text}" for text in found if text]
@@ -180,7 +184,7 @@ def _lost(partition: Partition, end: int) -> str:
 def _other_writer(partition: Partition, offset: int) -> str:
     return (
         f"another client has written to partition {partition.number} of the other broker, at or after offset "
-        f"{offset}. Stop it; --force then continues, and may repeat the records from there"
+        f"{offset}. Stop it, and start the mirror with --force, which may repeat the records from there"
     )
 
 

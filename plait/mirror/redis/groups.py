@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 
 from plait.mirror.cluster import in_parts
@@ -29,25 +29,31 @@ class Group:
     pending: dict[int, Pending] = field(default_factory=dict)
 
 
-def read_groups(server: RedisServer, key: bytes) -> dict[bytes, Group]:
+def read_groups(
+    server: RedisServer, key: bytes, between_pages: Callable[[], None] = lambda: None
+) -> dict[bytes, Group]:
     """The position is read first, so that every unacknowledged entry before it is among the pending ones."""
+    between_pages()
     groups = {}
     for info in map(parse_map, server.call("XINFO", "GROUPS", key)):
         name = info[b"name"]
         group = groups[name] = Group(parse_id(info[b"last-delivered-id"]), info[b"entries-read"])
         if info[b"pending"]:
-            group.pending = dict(_read_pending(server, key, name))
+            group.pending = dict(_read_pending(server, key, name, between_pages))
         if info[b"consumers"]:
             group.consumers = {parse_map(each)[b"name"] for each in server.call("XINFO", "CONSUMERS", key, name)}
     return groups
 
 
-def _read_pending(server: RedisServer, key: bytes, group: bytes) -> Iterator[tuple[int, Pending]]:
+def _read_pending(
+    server: RedisServer, key: bytes, group: bytes, between_pages: Callable[[], None]
+) -> Iterator[tuple[int, Pending]]:
     after = b"-"
     while rows := server.call("XPENDING", key, group, after, "+", PENDING_PAGE):
         for entry_id, consumer, idle_ms, deliveries in rows:
             yield parse_id(entry_id), Pending(consumer, deliveries, idle_ms)
         after = b"(" + rows[-1][0]
+        between_pages()
 
 
 def changes(key: bytes, wanted: dict[bytes, Group], current: dict[bytes, Group], copied_id: int) -> list[Command]:

@@ -9,6 +9,7 @@ from itertools import islice, zip_longest
 from redis import exceptions
 
 from plait.mapping.redis_keys import key_of, name_of
+from plait.mirror.cluster import in_parts
 from plait.mirror.link import Item, Level, Link, MirrorError, Preview, Task
 from plait.mirror.redis.groups import Group, changes, read_groups
 from plait.mirror.redis.server import RedisServer, format_id, mean_bytes
@@ -18,6 +19,7 @@ from plait.wire.errors import PlaitError, Unavailable
 from plait.wire.plural import plural
 
 BLOCK_MS = 100
+COMMANDS_PER_STEP = 10
 SAMPLE_ENTRIES = 50
 _CREATING_GROUP = "plait-mirror"
 """Only a new group makes an empty stream without using an ID."""
@@ -37,6 +39,7 @@ class RedisLink(Link):
         self._source = RedisServer(self.context.source, self.context)
         self._target = RedisServer(self.context.target, self.context)
         self._copiers: dict[Task, StreamCopier] = {}
+        self._copy_due_s = 0.0
 
     def translate(self, error: Exception) -> PlaitError:
         text = str(error)
@@ -91,6 +94,7 @@ class RedisLink(Link):
 
     def start(self, claimed: dict[Task, list[PartitionStatus]]) -> None:
         for task, (status,) in claimed.items():
+            self._keep_copying()
             with self.guard(task):
                 self._copiers[task] = StreamCopier(
                     self.context, task, _key(task.item), self._source, self._target, status.end
@@ -100,29 +104,42 @@ class RedisLink(Link):
         self._copiers.pop(task, None)
 
     def copy(self) -> None:
-        ready = self._wait_for_entries()
+        self._copy(BLOCK_MS)
+
+    def _keep_copying(self) -> None:
+        """Long work calls this, because a short capped stream soon trims what is not copied."""
+        if time.monotonic() >= self._copy_due_s:
+            self._copy(block_ms=None)
+
+    def _copy(self, block_ms: int | None) -> None:
+        ready = self._find_ready(block_ms)
         for task, copier in self._copiers.items():
-            if copier.key in ready:
+            if copier.key in ready and task.is_active:
                 with self.guard(task):
                     copier.copy()
+        self._copy_due_s = time.monotonic() + BLOCK_MS / 1_000
 
-    def _wait_for_entries(self) -> set[bytes]:
+    def _find_ready(self, block_ms: int | None) -> set[bytes]:
         positions = {copier.key: format_id(copier.last_id) for copier in self._copiers.values()}
+        block = ("BLOCK", block_ms) if block_ms else ()
         try:
-            found = self._source.call(
-                "XREAD", "COUNT", 1, "BLOCK", BLOCK_MS, "STREAMS", *positions, *positions.values()
-            )
+            found = self._source.call("XREAD", "COUNT", 1, *block, "STREAMS", *positions, *positions.values())
         except exceptions.ResponseError:  # there are no streams, or one has an error that its own read will show
-            time.sleep(BLOCK_MS / 1_000)
+            time.sleep((block_ms or 0) / 1_000)
             return set(positions)
         return {key for key, _ in found or ()}
 
     def measure(self, tasks: list[Task], with_readers: bool) -> dict[Task, Level]:
         levels = {}
         for task in tasks:
+            self._keep_copying()
             with self.guard(task):
                 copier = self._copiers[task]
-                state = (read_groups(self._source, copier.key), copier.check().length) if with_readers else None
+                state = (
+                    (read_groups(self._source, copier.key, self._keep_copying), copier.check().length)
+                    if with_readers
+                    else None
+                )
                 levels[task] = replace(copier.measure(), reader_state=state)
         return levels
 
@@ -130,11 +147,12 @@ class RedisLink(Link):
         for task in tasks:
             with self.guard(task):
                 copier = self._copiers[task]
-                wanted = read_groups(self._source, copier.key)
+                wanted = read_groups(self._source, copier.key, self._keep_copying)
+                current = read_groups(self._target, copier.key, self._keep_copying)
                 copier.check()
-                self._target.call_all(
-                    changes(copier.key, wanted, read_groups(self._target, copier.key), copier.last_id)
-                )
+                for commands in in_parts(changes(copier.key, wanted, current, copier.last_id), COMMANDS_PER_STEP):
+                    self._target.call_all(commands)
+                    self._keep_copying()
                 copier.follow_removals()
 
     def before_finish(self, task: Task) -> None:
@@ -153,6 +171,8 @@ class RedisLink(Link):
         differences = []
         if source.last_id > target.last_id:
             differences.append(f"the entries after {format_id(target.last_id)} are not copied")
+        if source.last_id < target.last_id and not is_finished:
+            differences.append(f"the source has lost the entries after {format_id(source.last_id)}")
         common = target.first_id if is_finished else 0, min(source.last_id, target.last_id)
         for original, copy in zip_longest(self._source.entries(key, *common), self._target.entries(key, *common)):
             if original != copy:

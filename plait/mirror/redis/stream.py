@@ -88,7 +88,8 @@ class StreamCopier:
                 self._context.notice(f"{self._task.name}: the copy lacks {gap}")
             else:
                 raise MirrorError(
-                    f"the source trimmed {gap} before they were copied; --force continues after the gap"
+                    f"the source trimmed {gap} before they were copied; "
+                    "start the mirror with --force to continue after the gap"
                 )
         return max(0, missed)
 
@@ -103,7 +104,7 @@ class StreamCopier:
             return MirrorError(
                 f"the source does not continue the copy, which ends at {position}, "
                 "so it was created again or has lost entries. "
-                "Delete it in Plait to copy it anew, or keep it with `plait mirror finish --force`"
+                "Keep the copy with `plait mirror finish --force`, or delete it in Plait to begin anew"
             )
         return MirrorError(
             f"Redis has entries near {position} that Plait lacks, so the IDs cannot be kept. "

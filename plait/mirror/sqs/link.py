@@ -55,7 +55,7 @@ class SqsLink(Link):
                 raise
             raise MirrorError(
                 f"Plait's SQS gateway refused the mirror ({error}); run `plait user key create`, "
-                "and set PLAIT_MIRROR_GATEWAY to https://KEY:SECRET@HOST:PORT"
+                "and set PLAIT_MIRROR_GATEWAY to https://KEY:SECRET@HOST:PORT, with %2F for a / in the secret"
             ) from None
 
     def translate(self, error: Exception) -> PlaitError:
@@ -178,12 +178,14 @@ class SqsLink(Link):
         levels = {}
         for task in tasks:
             with self.guard(task):
-                waiting = sum(self._source.counts(task.name))
-                unsure = (
-                    sum(mover in self._moving for mover in self._movers[task]) * RECEIVE_MESSAGES if waiting else 0
+                counts = self._source.counts(task.name)
+                waiting = sum(counts)
+                running = sum(mover in self._moving for mover in self._movers[task])
+                uncounted = running * RECEIVE_MESSAGES if counts.visible else 0  # deleted, but not yet collected
+                cause = "that are delayed or in flight" if waiting and not counts.visible else ""
+                levels[task] = Level(
+                    waiting, (task.copied + uncounted + waiting,), (task.copied,), lag_cause=cause
                 )
-                # A running move may have deleted messages that it has not counted yet.
-                levels[task] = Level(waiting, (task.copied + unsure + waiting,), (task.copied,))
         return levels
 
     def sync(self, tasks: list[Task], is_last: bool) -> None:

@@ -162,9 +162,11 @@ async def test_compaction_respects_free_disk_space(autojump_clock: MockClock) ->
 
 async def test_low_space_frees_a_moved_replica_from_a_shared_file(autojump_clock):
     disk = new_disk()
-    async with opened(disk, replace(TINY, wal_file_bytes=1 << 20, low_space_bytes=4 << 20)) as store:
+    async with opened(disk, replace(TINY, wal_file_bytes=1 << 19, low_space_bytes=4 << 20)) as store:
         for group in range(1, 41):
             await append(store.create(group), batches(1, 5, 2_000))
+        await append(store.create(99), batches(1, 60, 2_000))
+        await append(store.log(99), batches(61, 1, 2_000))
         await store.flush()
         for group in range(1, 16):
             store.delete(group, lambda error: None)
@@ -174,7 +176,7 @@ async def test_low_space_frees_a_moved_replica_from_a_shared_file(autojump_clock
         disk.capacity_bytes += (3 << 20) - disk.free_bytes()
         await trio.sleep(20)
         assert store.metrics(0).compaction.rewritten == 1
-        assert store.segment_bytes < 0.7 * before
+        assert store.segment_bytes <= before - 15 * 5 * 2_000
         assert len(await replayed(store.log(40))) == 5
 
 

@@ -1,0 +1,78 @@
+"""Reads and writes the commits that have metadata, with kafka-python.
+
+confluent-kafka 2.16 reads that text with whatever follows it in memory, and writes it with an added NUL.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any, NamedTuple
+
+from kafka import KafkaAdminClient, OffsetAndMetadata, TopicPartition
+from kafka.errors import KafkaError
+
+from plait.mirror.logs.interface import Partition
+from plait.wire.errors import Unavailable
+
+_MECHANISMS = (None, "PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512")
+_NAMES = {
+    "bootstrap.servers": "bootstrap_servers",
+    "client.id": "client_id",
+    "security.protocol": "security_protocol",
+    "sasl.mechanism": "sasl_mechanism",
+    "sasl.mechanisms": "sasl_mechanism",
+    "sasl.username": "sasl_plain_username",
+    "sasl.password": "sasl_plain_password",
+    "ssl.ca.location": "ssl_cafile",
+    "ssl.certificate.location": "ssl_certfile",
+    "ssl.key.location": "ssl_keyfile",
+    "ssl.key.password": "ssl_password",
+}
+_HOST_CHECK = "ssl.endpoint.identification.algorithm"
+
+
+class Commit(NamedTuple):
+    offset: int
+    metadata: str
+
+
+def has_metadata(committed: Any) -> bool:
+    try:
+        return bool(committed.metadata)
+    except UnicodeDecodeError:
+        return True
+
+
+class MetadataClient:
+    def __init__(self, settings: dict[str, Any]) -> None:
+        self._settings = {_NAMES[name]: value for name, value in settings.items() if name in _NAMES}
+        self._settings["ssl_check_hostname"] = settings.get(_HOST_CHECK) != "none"
+        has_other_tls = any("ssl." in name for name in settings.keys() - {*_NAMES, _HOST_CHECK})
+        self.can_log_in = self._settings.get("sasl_mechanism") in _MECHANISMS and not has_other_tls
+        self._client: Any = None
+
+    @contextmanager
+    def _connected(self, group: str) -> Iterator[Any]:
+        try:
+            self._client = self._client or KafkaAdminClient(**self._settings)
+            yield self._client
+        except (KafkaError, OSError) as error:
+            raise Unavailable(f"cannot copy the offsets of group {group}: {type(error).__name__}") from None
+
+    def read(self, group: str) -> dict[Partition, Commit]:
+        with self._connected(group) as client:
+            found = client.list_group_offsets(group)[group]
+        return {Partition(*key): Commit(each.offset, each.metadata or "") for key, each in found.items()}
+
+    def write(self, group: str, commits: dict[Partition, Commit]) -> list[int]:
+        """Return the error codes."""
+        request = {
+            TopicPartition(*partition): OffsetAndMetadata(*commit, -1) for partition, commit in commits.items()
+        }
+        with self._connected(group) as client:
+            return [error.errno for error in client.alter_group_offsets(group, request).values() if error.errno]
+
+    def close(self) -> None:
+        if self._client is not None:
+            self._client.close()
