@@ -1,8 +1,13 @@
-"""The quick check of scripts/test, in which a second Plait stands for the other broker."""
+"""Checks in which a second Plait stands for the other broker."""
 
+from contextlib import closing
+
+import kafka
+import pytest
 import redis
 
 import plait.blocking
+from tests.integration.secured import Authority, tls_flags
 from tests.mirror.harness import Operator, running_plait
 from tests.mirror.kafka_clients import Kafka
 
@@ -29,3 +34,49 @@ def test_copy_is_whole_for_every_reader_after_a_crash(tmp_path):
             topic = client.topic("orders", create=False)
             topic.publish("own")
             assert [each.offset for each in topic.read(to_end=True)] == [1, 2, 6, 7, 8, 12]
+
+
+@pytest.mark.verify
+def test_tls_and_logins_on_both_sides(tmp_path):
+    password = "correct-horse-battery"
+    authority = Authority(tmp_path, "ca")
+    (tmp_path / "password").write_text(password)
+    flags = [*tls_flags(authority.issue("server")), "--admin-password-file", str(tmp_path / "password")]
+
+    def admin_of(broker):
+        login = {"sasl_mechanism": "PLAIN", "sasl_plain_username": "admin", "sasl_plain_password": password}
+        return closing(
+            kafka.KafkaAdminClient(
+                bootstrap_servers=broker.address("kafka"),
+                security_protocol="SASL_SSL",
+                ssl_cafile=authority.file,
+                **login,
+            )
+        )
+
+    with (
+        running_plait(tmp_path / "old", 1, *flags) as source,
+        running_plait(tmp_path / "new", 1, *flags) as target,
+    ):
+        url = f"kafkas://admin:{password}@{source.address('kafka')}?sasl.mechanism=SCRAM-SHA-512"
+        operator = Operator(tmp_path, target, url, "orders", "--tls-ca", authority.file)
+        operator.environment |= {
+            "PLAIT_SERVER": f"plaits://admin:{password}@{target.address('native')}",
+            "PLAIT_TLS_CA": authority.file,
+        }
+        operator.run(
+            "topic", "create", "orders", "--server", f"plaits://admin:{password}@{source.address('native')}"
+        )
+        commits = {kafka.TopicPartition("orders", 0): kafka.OffsetAndMetadata(0, "state", -1)}
+        with admin_of(source) as admin:
+            admin.alter_group_offsets("billing", commits)
+        output = operator.run(
+            "mirror", "from", url.replace("battery", "staple"), "--tls-ca", authority.file, code=1
+        )
+        output += operator.mirror("from", "--once") + operator.run("mirror", "status")
+        assert "horse" not in output + target.nodes[0].log.read_text()
+        with admin_of(target) as admin:
+            assert admin.list_group_offsets("billing")["billing"] == commits
+        operator.run("user", "create", "ann", "--password-file", tmp_path / "password")
+        as_ann = f"plaits://ann:{password}@{target.address('native')}"
+        assert "permission_denied" in operator.run("mirror", "status", "--server", as_ann, code=1)
