@@ -33,7 +33,7 @@ FEATURES = 9
    change together, the owners of files, fair queues, delayed retry, strict priorities, the order of equally
    idle Redis entries, deleting a group's staged offsets, slow hosts, the silence limit, partitions' homes,
    `leader_rack`, pipelined stream appends, Kafka's follower reads, reads of the local catalogue,
-   transactions that open with their first batch, quiet links, and placement by topic and by load.
+   transactions that open with their first batch, quiet links, placement by topic and by load, and mirrors.
 """
 FIRST_FEATURE = 0
 """The level that every version supports."""

@@ -3,16 +3,20 @@
 import time
 from collections import defaultdict
 from contextlib import closing
+from itertools import islice
 from random import Random
 from urllib.request import urlopen
 
 import pytest
 from confluent_kafka import Consumer, Producer
 from confluent_kafka.admin import NewPartitions, OffsetSpec
+from kafka import KafkaAdminClient, TopicPartition
+from kafka.admin import OffsetSpec as LocalOffsets
 
+from plait.blocking import connect
 from tests.chaos.boxes import free_ports
 from tests.conformance.kafka import start_peer
-from tests.mirror.harness import WAIT_S, running_plait, until, working
+from tests.mirror.harness import WAIT_S, Operator, running_plait, until, working
 from tests.mirror.kafka_clients import Kafka, results
 
 pytestmark = pytest.mark.verify
@@ -312,6 +316,27 @@ def test_purged_repartition_topic_has_no_gap(operator, old, new, name):
     old.trim(topic, 5)
     operator.mirror("from", "--once")
     assert new.read(topic) == old.read(topic)
+
+
+def test_shared_subscription_and_tiering_work_across_gaps(old, source_arguments, name, tmp_path):
+    old.create(name)
+    old.transact(name, True, False, True, True, False)
+    old.trim(name, 1)
+    flags = "--archive", (tmp_path / "archive").as_uri(), "--archive-interval", "1s"
+    with running_plait(tmp_path / "plait", 1, *flags) as target, connect(target.address("native")) as client:
+        operator = Operator(tmp_path, target, *source_arguments, name)
+        new = Kafka(target.address("kafka"))
+        topic = client.topic(name, local_retention_ms=1)
+        with topic.subscribe("workers", shared=True) as consumer:
+            operator.mirror("from", "--once")
+            topic.publish("own")
+            received = [each.offset for each in islice(consumer, 9)]
+        assert received == [1, 2, 8, 9, 10, 12, 13, 14, 20]
+        with closing(KafkaAdminClient(bootstrap_servers=new.bootstrap)) as admin:
+            request = {TopicPartition(name, 0): LocalOffsets.EARLIEST_LOCAL}
+            until(lambda: [each.offset for each in admin.list_partition_offsets(request).values()] == [21])
+        assert new.read(name)[:-1] == old.read(name)
+        assert new.read(name, offset=16)[0][0] == 20
 
 
 def test_source_that_was_rolled_back_and_has_grown_again(operator, old, new, peer, name):

@@ -40,7 +40,7 @@ would_vote = elections._would_vote
         pytest.param("zones", [0, 1, 3, 4], marks=pytest.mark.verify),
         pytest.param("fairness", [0, 1, 2], marks=pytest.mark.verify),
         pytest.param("groups", [0, 1, 2], marks=pytest.mark.verify),
-        pytest.param("gateways", [0, 1, 3, 28], marks=pytest.mark.verify),
+        pytest.param("gateways", [0, 1, 3, 28, 46], marks=pytest.mark.verify),
     ],
 )
 def test_invariants_hold_and_runs_are_deterministic(layer: str, seeds: list[int]) -> None:

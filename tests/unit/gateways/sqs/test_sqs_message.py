@@ -3,8 +3,8 @@
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from gateways.sqs import message as sqs
 from gateways.sqs.receipts import Receipt, decode_receipt, encode_receipt
+from plait.mapping import sqs
 from plait.wire.batch import Record, packed_headers
 
 NAMES = st.sampled_from(["a", sqs.SQS_TYPES, sqs.MESSAGE_ID, sqs.SQS_ESCAPED, sqs.GROUP_ID]) | st.text(max_size=5)
