@@ -132,7 +132,7 @@ class Duplicates:
     def _open_redis_group(
         self,
         open_group: Callable[..., StreamGroupHandle],
-        stream: Callable[[], str],
+        stream: Callable[[bool], str],
         group: bytes,
         on_read: OnRead,
     ) -> StreamGroupHandle:
@@ -142,10 +142,10 @@ class Duplicates:
         return handle
 
     async def _ack_redis(
-        self, ack: Any, handle: StreamGroupHandle, stream: Callable[[], str], group: bytes, ids: Sequence[int]
+        self, ack: Any, handle: StreamGroupHandle, stream: Callable[[bool], str], group: bytes, ids: Sequence[int]
     ) -> Any:
         """Move the group back first, so that it never looks drained."""
-        key = unpinned(stream())
+        key = unpinned(stream(False))
         groups = (await self._broker.stream_groups.describe(key)).groups
         last_id = next((each.last_id for each in groups if each.name == group), 0)
         first = next((each for each in sorted(ids) if each <= last_id and self._strike(key, (group,), each)), None)

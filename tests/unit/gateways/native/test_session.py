@@ -61,6 +61,7 @@ def test_welcome_has_broker_identity_and_limits() -> None:
                     "cuts",
                     "sha512",
                     "declarations",
+                    "mirror",
                 ],
             },
         )
