@@ -23,7 +23,7 @@ MINIO_VERSION = "2025.01.20.14.49.07"
 HELM_VERSION = "4.2.0"
 KUBERNETES_VERSION = "1.34.3"
 REDIS_VERSION = "8.8.0"
-CLIENTS = ("aio-pika==10.2.1", "confluent-kafka==2.16.2", "pika==1.5.2")
+CLIENTS = ("aio-pika==10.2.1", "confluent-kafka==2.16.2", "kafka-python==3.0.12", "pika==1.5.2")
 NOT_BUILT = (":!docs", ":!tests", ":!examples", ":!deploy", ":!CHANGELOG.md", ":!CONTRIBUTING.md")
 """Git pathspecs of files that cannot change the wheel."""
 
