@@ -73,5 +73,5 @@ def recreated_error(context: Context, task: Task) -> MirrorError:
     offsets = ", ".join(map(str, ends[:10])) + (", ..." if len(ends) > 10 else "")
     return MirrorError(
         f"{cause}. Plait has the old one below the offsets {offsets}, and nothing later. "
-        "Keep the copy with `plait mirror finish --force`, or delete it in Plait to begin anew"
+        "Keep the copy with `plait mirror finish --force`, or delete it in Plait to start again"
     )

@@ -106,8 +106,9 @@ class _Run:
             self._link.copy()
             for chore in chores:
                 chore.run_if_due()
-        for task, cause in self._link.find_hidden(list(self._tasks.values()) if self._job.once else []).items():
-            self._context.notice(f"{task.name}: {cause}; run the mirror again when it has stopped")
+        if self._job.once:
+            for task, cause in self._link.find_hidden(list(self._tasks.values())).items():
+                self._context.notice(f"{task.name}: {cause}; run the mirror again when it has stopped")
 
     def _active(self) -> list[Task]:
         """Stop the tasks that have ended, and return the others."""
@@ -217,7 +218,7 @@ class _Run:
     def _follow(self, task: Task) -> None:
         found = self._context.mirrored.get(task.key)
         if found is None:
-            task.problem = task.problem or "it was deleted in Plait; start the mirror again to copy it anew"
+            task.problem = task.problem or "it was deleted in Plait; restart the mirror to copy it again"
         elif found.run not in (task.run, task.attempted_run):
             task.problem = task.problem or "another mirror has taken it over, or Plait was rolled back"
         else:

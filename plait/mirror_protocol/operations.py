@@ -204,4 +204,4 @@ def decode_operation(data: Buffer) -> Operation[Any]:
 
 
 def used_error(name: str) -> InUse:
-    return InUse(f"{name} has records that were published to Plait; to copy it anew, delete it in Plait first")
+    return InUse(f"{name} has records that were published to Plait; to copy it again, delete it in Plait first")

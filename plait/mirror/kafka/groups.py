@@ -132,9 +132,8 @@ class Groups:
         offsets = [TopicPartition(*partition, commit.offset) for partition, commit in commits.items()]
         request = [ConsumerGroupTopicPartitions(group, offsets)]
         try:
-            found = self._target.admin.alter_consumer_group_offsets(request, request_timeout=REQUEST_S)[
-                group
-            ].result()
+            futures = self._target.admin.alter_consumer_group_offsets(request, request_timeout=REQUEST_S)
+            found = futures[group].result()
         except KafkaException as error:
             return [error.args[0].code()]
         return [each.error.code() for each in found.topic_partitions if each.error is not None]

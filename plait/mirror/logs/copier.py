@@ -117,7 +117,7 @@ class LogCopier(ABC):
         if position > end:
             raise MirrorError(
                 f"partition {partition.number} of the source no longer has the copied offsets {end} to "
-                f"{position - 1}, so it was truncated or created again. Delete the copy to begin anew"
+                f"{position - 1}, so it was truncated or created again. Delete the copy to start again"
             )
         task = self._tasks[partition.name]
         if position < start and (position or task.has_begun) and not task.item.is_purged:

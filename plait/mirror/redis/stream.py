@@ -104,11 +104,11 @@ class StreamCopier:
             return MirrorError(
                 f"the source does not continue the copy, which ends at {position}, "
                 "so it was created again or has lost entries. "
-                "Keep the copy with `plait mirror finish --force`, or delete it in Plait to begin anew"
+                "Keep the copy with `plait mirror finish --force`, or delete it in Plait to start again"
             )
         return MirrorError(
             f"Redis has entries near {position} that Plait lacks, so the IDs cannot be kept. "
-            "Stop its writers and rename the key there, to copy the whole stream anew"
+            "Stop its writers and rename the key there, to copy the whole stream again"
         )
 
     def _write(self, entries: list[Entry]) -> None:
