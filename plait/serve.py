@@ -9,7 +9,6 @@ process adds that directory to `sys.path`.
 
 from __future__ import annotations
 
-import contextlib
 import errno
 import gc
 import os
@@ -20,6 +19,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from plait.config import exit_codes
+from plait.config.allocator import reuse_large_buffers
 from plait.config.descriptors import raise_descriptor_limit
 from plait.config.settings import Settings, SettingsError, unknown_variables
 from plait.config.startup import (
@@ -35,13 +35,6 @@ if TYPE_CHECKING:
 
 PROFILE_VARIABLE = "PLAIT_PROFILE"
 """Environment variable naming the file to which the broker writes cProfile data at exit."""
-MMAP_THRESHOLD_BYTES = 32 << 20
-"""malloc serves buffers up to this size from the heap, avoiding a slow mmap call for each."""
-TRIM_THRESHOLD_BYTES = 64 << 20
-"""Free memory that malloc keeps at the top of the heap instead of returning it to the OS."""
-M_TRIM_THRESHOLD = -1
-M_MMAP_THRESHOLD = -3
-"""glibc's parameter numbers for mallopt(3)."""
 
 
 def serve(settings: Settings) -> int:
@@ -61,7 +54,7 @@ def serve(settings: Settings) -> int:
         exit_codes.print_error(str(error))
         return exit_codes.USAGE
     gc.disable()  # imports create many objects but no garbage
-    _set_up_allocator()
+    reuse_large_buffers()
     _start_logging(settings, plan)
     if count > 1 or joined_shards(settings.data):
         return _report_errors(settings, partial(_supervise, settings, plan, count))
@@ -143,16 +136,6 @@ def use_server_packages() -> None:
     here = os.path.dirname(os.path.abspath(__file__))
     packed = os.path.join(here, "_server")
     sys.path.insert(0, packed if os.path.isdir(packed) else os.path.dirname(here))
-
-
-def _set_up_allocator() -> None:
-    """Make malloc use the heap for large buffers. By default glibc calls mmap from 128 KiB up, which is slow."""
-    import ctypes
-
-    with contextlib.suppress(OSError, AttributeError):  # the C library may not be glibc
-        library = ctypes.CDLL(None)
-        library.mallopt(M_MMAP_THRESHOLD, MMAP_THRESHOLD_BYTES)
-        library.mallopt(M_TRIM_THRESHOLD, TRIM_THRESHOLD_BYTES)
 
 
 def _run_profiled(work: Callable[[], int], file: str) -> int:

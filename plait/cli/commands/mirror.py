@@ -20,6 +20,7 @@ from plait.cli.common.output import emit, print_json, print_line, print_table
 from plait.cli.common.server import Server, choose_server
 from plait.cli.common.session import open_client, usage_error, with_client
 from plait.config import exit_codes
+from plait.config.allocator import reuse_large_buffers
 from plait.config.paths import expand_home
 from plait.mirror import finish_request, inspection
 from plait.mirror.cluster import PlaitCluster
@@ -273,6 +274,7 @@ async def _clean_up(plait: PlaitCluster, server: Server) -> None:
 
 
 def _copy(job: Job, plait: PlaitCluster, options: Options) -> None:
+    reuse_large_buffers()
     reporter = Reporter(plait)
     with reporter.running():
         run_mirror(job, plait, reporter)

@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-from concurrent.futures import Future, ThreadPoolExecutor
-
-from plait.mirror.admission import recreated_error
 from plait.mirror.link import Level, Link, Task
 from plait.mirror.logs.comparison import Comparison
 from plait.mirror.logs.copier import LogCopier
 from plait.mirror.logs.interface import Chunk, Log, Partition, partitions_of
+from plait.mirror.logs.page_sender import PageSender
 from plait.mirror.records import build_batches
-from plait.mirror.storing import store_pages
 from plait.mirror_protocol.operations import Inspect, Page, PartitionStatus
 
 CHECKED_OFFSETS = 20
@@ -19,8 +16,7 @@ CHECKED_OFFSETS = 20
 class InboundLogs(LogCopier):
     def __init__(self, link: Link, source: Log, target: Log, comparison: Comparison) -> None:
         super().__init__(link, source, target, comparison)
-        self._sender = self._context.resources.enter_context(ThreadPoolExecutor(1))
-        self._sending: Future[None] | None = None
+        self._sender = PageSender(link, source)
         self._trimmed: dict[Partition, int] = {}
 
     def _resume(self, statuses: dict[Partition, PartitionStatus]) -> None:
@@ -39,7 +35,6 @@ class InboundLogs(LogCopier):
             )
 
     def _store(self, chunks: dict[Partition, Chunk]) -> None:
-        """Plait stores these pages while the next ones are read and built."""
         pages = []
         for partition, chunk in chunks.items():
             task = self._tasks[partition.name]
@@ -50,22 +45,10 @@ class InboundLogs(LogCopier):
                 task.key, partition.number, task.epoch, self._positions[partition], chunk.end, start, batches
             )
             pages.append((task, page))
-        self.flush()
-        self._sending = self._sender.submit(self._send, pages)
-
-    def _send(self, pages: list[tuple[Task, Page]]) -> None:
-        """The identity is checked after reading, so records of a recreated topic never join the old ones."""
-        tasks = {task for task, _ in pages}
-        identities = self._source.identities([task.name for task in tasks])
-        for task in tasks:
-            if identities.get(task.name) != task.item.identity:
-                with self._link.guard(task):
-                    raise recreated_error(self._context, task)
-        store_pages(self._context, pages)
+        self._sender.send(pages)
 
     def flush(self) -> None:
-        if self._sending is not None:
-            self._sending.result()
+        self._sender.flush()
 
     def measure(self, tasks: list[Task]) -> dict[Task, Level]:
         """Also follow the deletions in idle partitions."""
