@@ -40,6 +40,7 @@ class Finisher:
         self._watch: _Watch | None = None
 
     def finish(self, tasks: list[Task]) -> None:
+        tasks = [task for task in tasks if not task.is_finished]
         for task in tasks:
             if task.is_active:
                 self._link.before_finish(task)
@@ -89,6 +90,8 @@ class Finisher:
         after = self._measure(watch.tasks)
         reasons = []
         for task in watch.tasks:
+            if task.is_finished:  # another request has forced it
+                continue
             if reason := task.problem or _objection(watch.before[task], after[task]):
                 reasons.append(f"{task.name}: {reason}")
         is_quiet = not reasons

@@ -230,8 +230,24 @@ def test_second_mirror_fences_the_first_and_rewinds_no_group(operator, old, new,
     new.commit(name, name, 8)
     operator.start("from")
     assert first.wait(WAIT_S) == 1
-    operator.finish()
+    assert "would skip records" in operator.refusal()
     assert new.committed(name) == (8, "")
+    results(new.admin.delete_consumer_groups([name]))
+    operator.finish()
+    assert new.committed(name) == (2, "")
+
+
+def test_consumers_may_move_before_the_finish(operator, old, new, name):
+    old.create(name)
+    old.send(name, range(10))
+    old.commit(name, name, 4)
+    operator.start("from")
+    operator.until(lambda: new.committed(name) == (4, ""))
+    shop = Shop(name)
+    with working(shop.consume, new, "error"):
+        operator.until(lambda: new.committed(name) == (10, ""))
+        operator.finish()
+    assert shop.received[0] == list(range(4, 10))
 
 
 def test_unrelated_topics_of_one_name_are_left_alone(operator, old, new, name):

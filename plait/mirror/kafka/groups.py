@@ -5,8 +5,8 @@ An offset is never beyond what is copied. A group that has gone further in the t
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
-from typing import Any
+from collections.abc import Collection
+from typing import Any, NamedTuple
 
 from confluent_kafka import ConsumerGroupTopicPartitions, KafkaError, KafkaException, TopicPartition
 
@@ -58,14 +58,31 @@ def _handles_metadata(broker: KafkaBroker, group: str) -> bool:
     return broker.metadata_client.can_log_in
 
 
-def groups_with_members(broker: KafkaBroker, groups: list[str]) -> dict[str, str]:
-    """Return one group for each topic that members are reading."""
-    futures = broker.admin.describe_consumer_groups(groups, request_timeout=REQUEST_S) if groups else {}
-    readers: dict[str, str] = {}
+def topics_being_read(broker: KafkaBroker, groups: Collection[str]) -> dict[str, set[str]]:
+    """Return, by group, the topics that are assigned to its members."""
+    futures = broker.admin.describe_consumer_groups(list(groups), request_timeout=REQUEST_S) if groups else {}
+    topics: dict[str, set[str]] = {group: set() for group in groups}
     for group, found in results(futures, KafkaError.GROUP_ID_NOT_FOUND).items():
         for member in found.members:
-            readers |= {each.topic: group for each in member.assignment.topic_partitions}
-    return readers
+            topics[group].update(partition.topic for partition in member.assignment.topic_partitions)
+    return topics
+
+
+class Difference(NamedTuple):
+    """A group's offset in the target that is not the translation of the source's."""
+
+    group: str
+    partition: Partition
+    wanted: int
+    found: int | None
+
+    @property
+    def is_further(self) -> bool:
+        return self.found is not None and self.found > self.wanted
+
+    def __str__(self) -> str:
+        found = "no offset" if self.found is None else f"offset {self.found}"
+        return f"group {self.group} has {found} in copied partition {self.partition.number}, not {self.wanted}"
 
 
 class Groups:
@@ -76,7 +93,8 @@ class Groups:
         self._logs = logs
         self._copied: dict[tuple[str, Partition], Commit] = {}
 
-    def _wanted(self, partitions: set[Partition]) -> Commits:
+    def wanted(self, partitions: set[Partition]) -> Commits:
+        """Return the source's commits, with the target's offsets."""
         groups = list_groups(self._source)
         commits = read_commits(self._source, groups, {name for name, _ in partitions})
         if not groups and self._context.is_inbound:
@@ -93,7 +111,7 @@ class Groups:
     def sync(self, partitions: set[Partition], is_last: bool) -> None:
         """The last time, also renew offsets that have expired or were deleted in the target."""
         changed: Commits = {}
-        for group, commits in self._wanted(partitions).items():
+        for group, commits in self.wanted(partitions).items():
             for partition, commit in commits.items():
                 if is_last or commit != self._copied.get((group, partition)):
                     changed.setdefault(group, {})[partition] = commit
@@ -138,20 +156,37 @@ class Groups:
             return [error.args[0].code()]
         return [each.error.code() for each in found.topic_partitions if each.error is not None]
 
-    def differences(self, partitions: set[Partition], may_be_further: bool) -> Iterator[tuple[str, str]]:
-        """Yield a topic and a description for each offset that differs."""
-        wanted = self._wanted(partitions)
-        current = read_commits(self._target, wanted, {name for name, _ in partitions})
+    def differences(self, wanted: Commits) -> list[Difference]:
+        topics = {partition.name for commits in wanted.values() for partition in commits}
+        current = read_commits(self._target, wanted, topics)
+        differences = []
         for group, commits in sorted(wanted.items()):
             for partition, commit in sorted(commits.items()):
                 found = current.get(group, {}).get(partition)
-                if (
-                    found is None
-                    or found.offset < commit.offset
-                    or (found.offset > commit.offset and not may_be_further)
-                ):
-                    has = "no offset" if found is None else f"offset {found.offset}"
-                    yield (
-                        partition.name,
-                        f"group {group} has {has} in copied partition {partition.number}, not {commit.offset}",
-                    )
+                found_offset = None if found is None else found.offset
+                if found_offset != commit.offset:
+                    differences.append(Difference(group, partition, commit.offset, found_offset))
+        return differences
+
+    def objections_to_finishing(self, wanted: Commits) -> dict[str, str]:
+        """Return one reason for each topic whose consumers could skip or repeat records.
+
+        A group may be further in the target if it is reading there, because its consumers have moved first.
+        Otherwise a trial may have used its name.
+        """
+        differences = self.differences(wanted)
+        read_in_target = topics_being_read(self._target, {difference.group for difference in differences})
+        objections = {}
+        for difference in differences:
+            topic = difference.partition.name
+            if not difference.is_further:
+                objections[topic] = f"{difference}; stop its members on both brokers"
+            elif topic not in read_in_target[difference.group]:
+                objections[topic] = (
+                    f"{difference}, so it would skip records; "
+                    "reset or delete its offsets on the broker where they are wrong"
+                )
+        for group, topics in topics_being_read(self._source, list_groups(self._source)).items():
+            for topic in topics:
+                objections[topic] = f"group {group} still has members at the source"
+        return objections

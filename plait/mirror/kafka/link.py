@@ -12,7 +12,7 @@ from confluent_kafka.admin import NewPartitions, NewTopic
 from plait.mirror.cluster import in_parts
 from plait.mirror.kafka import configs
 from plait.mirror.kafka.broker import REQUEST_S, KafkaBroker, is_lasting, results
-from plait.mirror.kafka.groups import Groups, groups_with_members, list_groups, read_commits
+from plait.mirror.kafka.groups import Groups, list_groups, read_commits
 from plait.mirror.kafka.log import KafkaLog
 from plait.mirror.link import Item, Level, Link, MirrorError, Preview, Task
 from plait.mirror.logs.comparison import Comparison
@@ -142,15 +142,10 @@ class KafkaLink(Link):
         levels = self._logs.measure(tasks)
         if not with_readers:
             return levels
-        groups = list_groups(self._source)
-        readers = {}
-        partitions = {partition for task in levels for partition in partitions_of(task)}
-        for name, difference in self._groups.differences(partitions, may_be_further=True):
-            readers[name] = f"{difference}; stop its members on both brokers"
-        for name, group in groups_with_members(self._source, groups).items():
-            readers[name] = f"group {group} still has members at the source"
+        wanted = self._groups.wanted({partition for task in levels for partition in partitions_of(task)})
+        readers = self._groups.objections_to_finishing(wanted)
         commits: dict[str, set[object]] = defaultdict(set)
-        for group, found in read_commits(self._source, groups, {task.name for task in levels}).items():
+        for group, found in wanted.items():
             for partition, commit in found.items():
                 commits[partition.name].add((group, partition, commit))
         return {
@@ -193,4 +188,7 @@ class KafkaLink(Link):
             differences += [
                 f"the config {name} differs" for name in configs.changes(source, target, self.context.is_inbound)
             ]
-        return differences + [text for _, text in self._groups.differences(set(partitions_of(task)), is_finished)]
+        for difference in self._groups.differences(self._groups.wanted(set(partitions_of(task)))):
+            if not (is_finished and difference.is_further):
+                differences.append(str(difference))
+        return differences
