@@ -15,7 +15,8 @@ from plait import garbage_collection
 from plait.bench.harness.run import profiled
 from plait.bench.raft.plan import NodeConfig
 from plait.config import logging
-from plait.serve import _set_up_allocator, use_server_packages
+from plait.config.allocator import reuse_large_buffers
+from plait.serve import use_server_packages
 
 
 def main() -> None:
@@ -23,7 +24,7 @@ def main() -> None:
     config = msgspec.json.decode(sys.argv[1], type=NodeConfig)
     gc.disable()
     use_server_packages()
-    _set_up_allocator()
+    reuse_large_buffers()
     logging.configure("console", "warning")
     with profiled(config.profile):
         import trio
