@@ -147,7 +147,6 @@ class Recovery:
             self._coordinators = {group: await replay_coordinator(None) for group in self._coordinators}
         for partition in partitions:
             repair.forget_senders(partition.state)
-            repair.unlock_mirror(partition.state)
             repair.requeue_leases(partition.state)
             repair.discard_unreadable(partition)
         rewound: list[RewoundOffset] = []
@@ -157,6 +156,7 @@ class Recovery:
                 RewoundOffset(*each) for each in repair.rewind_offsets(coordinator, catalogue, self._partitions)
             )
         version = max((repair.newest_catalogue_version(each.state) for each in partitions), default=0)
+        self._align_mirrors(self._partitions | orphans)
         self._fork(node_id, environment.random.getrandbits(DISK_BITS) | 1, version)
         unconfirmed.update(self._adopt(orphans))  # their replicas are unknown
         if self._orphan_strings is not None:
@@ -309,6 +309,18 @@ class Recovery:
             )
 
     # The new cluster
+
+    def _align_mirrors(self, partitions: dict[int, ReplayedPartition]) -> None:
+        following = [name for name in self._catalogue.mirrors.names.values() if name.stage == "following"]
+        inbound_epochs: dict[int, int] = {}
+        for mirrored in following:
+            topic = self._catalogue.topic(mirrored.name)
+            if topic is not None and topic.kind == "topic" and mirrored.route.direction == "from":
+                inbound_epochs |= dict.fromkeys(topic.groups, mirrored.epoch)
+        for group, partition in partitions.items():
+            repair.align_mirror(partition.state, inbound_epochs.get(group))
+        for route in dict.fromkeys(mirrored.route for mirrored in following):
+            self._warnings.append(f"The mirror {route.direction} {route.url} is not finished. Start it again.")
 
     def _fork(self, node_id: int, disk: int, version: int) -> None:
         catalogue, old = self._catalogue, self._survivors[0].identity

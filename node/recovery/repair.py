@@ -87,9 +87,20 @@ def forget_senders(state: PartitionState) -> None:
         subscription.redriven.clear()
 
 
-def unlock_mirror(state: PartitionState) -> None:
-    """The catalogue may have lost the mirror, which could then never finish. A new mirror locks it again."""
-    state.mirror = replace(state.mirror, is_locked=False, next_gaps=None)
+def align_mirror(state: PartitionState, inbound_epoch: int | None) -> None:
+    """Lock a partition against publishes only if `plait mirror finish` can unlock it.
+
+    `inbound_epoch` is that of the mirror which, as far as the catalogue knows, still copies to the partition.
+    """
+    known = replace(state.mirror, next_gaps=None)
+    if inbound_epoch is None:
+        state.mirror = replace(known, is_locked=False)
+        return
+    has_missed_the_claim = known.epoch < inbound_epoch and state.next_offset == known.copied_end
+    if known.is_locked or has_missed_the_claim:
+        state.mirror = replace(known, epoch=inbound_epoch, is_locked=True, is_finished=False)
+    else:  # the catalogue has missed the finish
+        state.mirror = known
 
 
 def requeue_leases(state: PartitionState) -> None:
