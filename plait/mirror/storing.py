@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 import time
 from collections import deque
 from collections.abc import Sequence
@@ -21,6 +22,8 @@ PAGE_BYTES = 400
 """The same for the other fields of a page."""
 RETRY_S = 0.2
 RETRIES_MAX = 50
+_COUNTING = threading.Lock()
+"""Several threads store the pages of one task."""
 
 
 def store_pages(context: Context, pages: Sequence[tuple[Task, Page]]) -> None:
@@ -66,7 +69,8 @@ def _send(context: Context, request: list[tuple[Task, Page]]) -> None:
         again = []
         for (task, page), failure in zip(request, failures, strict=True):
             if failure is None:
-                task.copied += sum(map(count_records, page.batches))
+                with _COUNTING:
+                    task.copied += sum(map(count_records, page.batches))
             elif failure.error().retriable and retries < RETRIES_MAX:
                 again.append((task, page))
             else:

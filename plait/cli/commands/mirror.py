@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import signal
 import sys
@@ -39,6 +40,10 @@ from plait.wire.plural import plural
 app = App(name="mirror", help="Move live queues and topics from another broker, or back.")
 
 WITHDRAW_S = 5.0
+THREAD_SWITCH_S = 0.001
+"""A request changes threads several times, and each time it waits this long for the thread that reads records."""
+YOUNG_OBJECTS_MAX = 50_000
+"""More than one read creates, so that its messages are freed before the garbage collector visits them."""
 DIFFERENCES_SHOWN = 10
 """For each name. The JSON has all."""
 
@@ -168,7 +173,10 @@ def status(*names: str, options: Options = DEFAULT_OPTIONS) -> int:
             return
         print_table(rows, ("name", "direction", "url", "state", "lag"))
         problems = [f"{each.name}: {each.problem}" for each in chosen if each.problem]
-        for problem in dict.fromkeys(problems + [each.problem for each in listing.routes if each.problem]):
+        for route in listing.routes:
+            if route.problem and route.problem not in problems:
+                problems.append(f"{route.direction} {route.url}: {route.problem}")
+        for problem in problems:
             print_line(problem)
 
     return _in_thread(options, work)
@@ -275,6 +283,8 @@ async def _clean_up(plait: PlaitCluster, server: Server) -> None:
 
 def _copy(job: Job, plait: PlaitCluster, options: Options) -> None:
     reuse_large_buffers()
+    sys.setswitchinterval(THREAD_SWITCH_S)
+    gc.set_threshold(YOUNG_OBJECTS_MAX)
     reporter = Reporter(plait)
     with reporter.running():
         run_mirror(job, plait, reporter)

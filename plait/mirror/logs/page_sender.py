@@ -1,12 +1,13 @@
 """Stores pages in Plait while the mirror reads the next ones.
 
-Each set of pages passes two threads. The first asks the source which topics have these names now, so that records
-of a recreated topic never join the old ones. The second stores the sets in order, and none after one that failed.
+For each set of pages, one thread asks the source which topics have these names now, so that records of a
+recreated topic never join the old ones. The pages then go to several writers, which work at the same time. A
+partition always has the same writer, which stores its pages in order, and none after one that failed.
 """
 
 from __future__ import annotations
 
-from collections import deque
+from collections import defaultdict, deque
 from concurrent.futures import Future, ThreadPoolExecutor
 
 from plait.mirror.admission import recreated_error
@@ -15,35 +16,51 @@ from plait.mirror.logs.interface import Log
 from plait.mirror.storing import store_pages
 from plait.mirror_protocol.operations import Page
 
-SETS_IN_FLIGHT = 4
+SETS_IN_FLIGHT = 6
+WRITERS = 3
 
 Pages = list[tuple[Task, Page]]
+Identities = Future[dict[str, str]]
 
 
 class PageSender:
     def __init__(self, link: Link, source: Log) -> None:
-        self._link = link
         self._source = source
         self._checking_thread = link.context.resources.enter_context(ThreadPoolExecutor(1))
-        self._storing_thread = link.context.resources.enter_context(ThreadPoolExecutor(1))
-        self._in_flight: deque[Future[None]] = deque()
+        self._writers = [_Writer(link) for _ in range(WRITERS)]
+        self._in_flight: deque[list[Future[None]]] = deque()
 
     def send(self, pages: Pages) -> None:
         """Wait only for room. Raises the error of an earlier set."""
         self._wait_until_in_flight(SETS_IN_FLIGHT - 1)
-        previous = self._in_flight[-1] if self._in_flight else None
         identities = self._checking_thread.submit(self._source.identities, {task.name for task, _ in pages})
-        self._in_flight.append(self._storing_thread.submit(self._store, pages, identities, previous))
+        by_writer: dict[_Writer, Pages] = defaultdict(list)
+        for task, page in pages:
+            writer = self._writers[(hash(task.name) + page.partition) % WRITERS]
+            by_writer[writer].append((task, page))
+        self._in_flight.append([writer.submit(share, identities) for writer, share in by_writer.items()])
 
     def flush(self) -> None:
         self._wait_until_in_flight(0)
 
     def _wait_until_in_flight(self, count: int) -> None:
         while len(self._in_flight) > count:
-            self._in_flight[0].result()  # a failed set stays, so every later call raises too
+            for stored in self._in_flight[0]:
+                stored.result()  # a failed set stays, so every later call raises too
             self._in_flight.popleft()
 
-    def _store(self, pages: Pages, identities: Future[dict[str, str]], previous: Future[None] | None) -> None:
+
+class _Writer:
+    def __init__(self, link: Link) -> None:
+        self._link = link
+        self._thread = link.context.resources.enter_context(ThreadPoolExecutor(1))
+        self._latest: Future[None] | None = None
+
+    def submit(self, pages: Pages, identities: Identities) -> Future[None]:
+        self._latest = self._thread.submit(self._store, pages, identities, self._latest)
+        return self._latest
+
+    def _store(self, pages: Pages, identities: Identities, previous: Future[None] | None) -> None:
         if previous is not None:
             previous.result()
         for task in {task for task, _ in pages}:
