@@ -27,6 +27,8 @@ class Job:
     exclude: list[str] = field(default_factory=list)
     once: bool = False
     force: bool = False
+    discovered: dict[str, set[str]] = field(default_factory=dict)
+    """The addresses of each Kafka cluster's brokers, by its URL. They are kept for the next connection."""
 
     @property
     def route(self) -> Route:

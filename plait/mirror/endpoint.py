@@ -77,7 +77,12 @@ class Endpoint:
             if self.tls_cert:
                 load_certificate(context, self.tls_cert, self.tls_key)
         except OSError as error:
-            raise BadRequest(f"cannot load the TLS files for {self.url}: {explain(error)}") from None
+            hint = (
+                "; without --tls-key, --tls-cert must include the key"
+                if self.tls_cert and not self.tls_key
+                else ""
+            )
+            raise BadRequest(f"cannot load the TLS files for {self.url}: {explain(error)}{hint}") from None
         return context
 
 

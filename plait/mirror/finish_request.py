@@ -13,13 +13,14 @@ from plait.mirror.link import MirrorError
 from plait.mirror_protocol.operations import Finish, Listing, ListMirrors, Update
 from plait.mirror_protocol.registry import PATTERNS_MAX, FinishRequest, Mirrored, RequestFinish
 from plait.wire.errors import BadRequest, NotFound
+from plait.wire.plural import plural
 
 POLL_S = 0.1
 ANSWER_S = 120.0
 FORCED_ANSWER_S = 15.0
 OUTAGE_S = 3.0
 """Time for a mirror to report that it has reconnected."""
-_ADVICE = "`plait mirror finish --force` would give up whatever is not copied"
+_ADVICE = "Try again once that has changed; `plait mirror finish --force` would give up whatever is not copied"
 
 
 def _qualified(plait: PlaitCluster, patterns: list[str]) -> list[str]:
@@ -59,13 +60,16 @@ def finish(
         _open(plait, unanswered)
     elif unanswered:
         _ask(plait, names, None)
+        if finished := _finished_since(plait, patterns, before):
+            warn(f"finished only {plural(len(finished), 'name')}; `plait mirror status` shows which")
         others = f" and {len(unanswered) - 1:,} more" if len(unanswered) > 1 else ""
         raise MirrorError(f"cannot finish {unanswered[0].name}{others}. {reason}. {_ADVICE}")
-    return [
-        each.name
-        for each in select(plait, list(plait.mirrored().values()), patterns)
-        if each != before.get(each.name)
-    ]
+    return _finished_since(plait, patterns, before)
+
+
+def _finished_since(plait: PlaitCluster, patterns: list[str], before: dict[str, Mirrored]) -> list[str]:
+    chosen = select(plait, list(plait.mirrored().values()), patterns)
+    return [now.name for now in chosen if now.stage == "finished" and now != before.get(now.name)]
 
 
 def _ask(plait: PlaitCluster, names: list[str], request: FinishRequest | None) -> None:

@@ -80,7 +80,8 @@ class Reporter:
     def _show_progress(self, tasks: list[Task]) -> None:
         active = [task for task in tasks if task.is_active]
         lags = [task.estimated_lag for task in active if task.lag is not None]
-        lag = f"{sum(lags):,}" if tasks and len(lags) == len(active) else "unknown"
+        is_lag_known = bool(tasks) and len(lags) == len(active) and not self.outage
+        lag = f"{sum(lags):,}" if is_lag_known else "unknown"
         line = f"{plural(len(tasks), 'name')}, {sum(task.copied for task in tasks):,} copied, lag {lag}"
         if failed := sum(bool(task.problem) for task in tasks):
             line += f", {failed:,} failed"

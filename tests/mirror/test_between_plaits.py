@@ -80,3 +80,46 @@ def test_tls_and_logins_on_both_sides(tmp_path):
         operator.run("user", "create", "ann", "--password-file", tmp_path / "password")
         as_ann = f"plaits://ann:{password}@{target.address('native')}"
         assert "permission_denied" in operator.run("mirror", "status", "--server", as_ann, code=1)
+
+
+@pytest.mark.verify
+def test_mirror_reconnects_while_the_broker_in_its_url_is_down(tmp_path):
+    with (
+        running_plait(tmp_path / "old", 3) as source,
+        running_plait(tmp_path / "new", 1) as target,
+        closing(Operator(tmp_path, target, f"kafka://{source.addresses[0]['kafka']}", "orders")) as operator,
+    ):
+        old = Kafka(source.address("kafka"))
+        old.create("orders")
+        operator.start("from")
+        operator.catch_up()
+        source.nodes[0].kill()
+        target.nodes[0].kill()
+        assert old.send("orders", range(5)) == []
+        operator.until(lambda: "reconnecting" in operator.log())
+        target.nodes[0].start()
+        new = Kafka(target.address("kafka"))
+        operator.until(lambda: new.offset("orders") == 5)
+
+
+@pytest.mark.verify
+def test_recovered_copy_stays_locked_and_catches_up(tmp_path):
+    with (
+        running_plait(tmp_path / "old", 1) as source,
+        running_plait(tmp_path / "new", 1) as target,
+        closing(Operator(tmp_path, target, f"kafka://{source.address('kafka')}", "orders")) as operator,
+    ):
+        old = Kafka(source.address("kafka"))
+        old.create("orders")
+        old.send("orders", range(5))
+        operator.start("from")
+        operator.catch_up()
+        operator.kill()
+        target.nodes[0].kill()
+        old.send("orders", range(5, 10))
+        assert "is not finished" in operator.run("recover", "--data", target.nodes[0].folder / "data", "--yes")
+        target.nodes[0].start()
+        assert "is being mirrored" in operator.run("publish", "orders", "early", code=1)
+        operator.mirror("from", "--once")
+        assert Kafka(target.address("kafka")).read("orders") == old.read("orders")
+        assert "offset 10" in operator.run("publish", "orders", "own")

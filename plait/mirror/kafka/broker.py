@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from concurrent.futures import Future
 from contextlib import closing
 from typing import Any, NamedTuple, TypeVar
@@ -17,6 +17,7 @@ from plait.mirror.endpoint import Endpoint
 from plait.mirror.kafka.commit_metadata import MetadataClient
 from plait.mirror.kafka.settings import connection_settings
 from plait.mirror.link import MirrorError
+from plait.wire.addresses import join_address
 from plait.wire.errors import Unavailable
 
 K = TypeVar("K")
@@ -55,8 +56,11 @@ class KafkaBroker:
         self.url = endpoint.url
         self._endpoint = endpoint
         self._errors: list[KafkaError] = []
+        self._addresses = context.job.discovered.setdefault(self.url, set())
+        self._addresses.update(join_address(host, port) for host, port in endpoint.hosts)
         self.settings: dict[str, Any] = {
             **connection_settings(endpoint),
+            "bootstrap.servers": ",".join(sorted(self._addresses)),
             "logger": _SILENT,
             "log_level": 0,
             "socket.keepalive.enable": True,
@@ -65,8 +69,8 @@ class KafkaBroker:
             "allow.auto.create.topics": False,
         }
         self.admin = AdminClient(self.settings | {"error_cb": self._errors.append})
-        self.metadata_client = context.resources.enter_context(closing(MetadataClient(self.settings)))
         self.cluster_id = self._connect()
+        self.metadata_client = context.resources.enter_context(closing(MetadataClient(self.settings)))
 
     def _connect(self) -> str:
         """librdkafka keeps retrying a refused login, and gives the reason only to a callback."""
@@ -74,7 +78,9 @@ class KafkaBroker:
         while not described.done() and not any(error.code() in _LOGIN_ERRORS for error in self._errors):
             self.admin.poll(0.01)
         if described.done() and described.exception() is None:
-            return str(described.result().cluster_id)
+            cluster = described.result()
+            self._note_brokers(cluster.nodes)
+            return str(cluster.cluster_id)
         causes = [error for error in self._errors if error.code() != KafkaError._ALL_BROKERS_DOWN]
         cause = self._endpoint.without_secrets(causes[-1].str()) if causes else "it did not answer"
         kind = Unavailable if described.done() else MirrorError
@@ -83,7 +89,14 @@ class KafkaBroker:
     def names(self) -> list[str]:
         self.admin.poll(0)
         self._errors.clear()
-        return list(self.admin.list_topics(timeout=REQUEST_S).topics)
+        metadata = self.admin.list_topics(timeout=REQUEST_S)
+        self._note_brokers(metadata.brokers.values())
+        return list(metadata.topics)
+
+    def _note_brokers(self, brokers: Iterable[Any]) -> None:
+        """Add the cluster's brokers to those that the next connection tries, since the URL's may be down."""
+        self._addresses.update(join_address(broker.host, broker.port) for broker in brokers)
+        self.settings["bootstrap.servers"] = ",".join(sorted(self._addresses))
 
     def describe(self, names: Collection[str]) -> dict[str, Topic]:
         """Leaves out the topics that do not exist."""

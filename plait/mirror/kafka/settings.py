@@ -20,9 +20,24 @@ _CONNECTION_PREFIXES = (
     "socket.",
 )
 """The file may be a producer's or a consumer's, whose other settings do not suit a mirror."""
-_JAVA_ONLY = ("ssl.protocol", "ssl.enabled.protocols", "ssl.truststore.password", "ssl.keystore.type")
+_JAVA_ONLY = (
+    "ssl.protocol",
+    "ssl.enabled.protocols",
+    "ssl.truststore.password",
+    "ssl.keystore.type",
+    "sasl.login.callback.handler.class",
+)
+_JAAS_SETTINGS = {
+    "username": "sasl.username",
+    "password": "sasl.password",
+    "clientId": "sasl.oauthbearer.client.id",
+    "clientSecret": "sasl.oauthbearer.client.secret",
+    "scope": "sasl.oauthbearer.scope",
+}
+_JAAS_EXTENSION = "extension_"
+_TOKEN_URL = "sasl.oauthbearer.token.endpoint.url"
 _PROPERTY = re.compile(r"\s*([^#!\s=:]+)\s*[=:\s]\s*(.*?)\s*")
-_JAAS_FIELD = re.compile(r"""\b(username|password)\s*=\s*(?:"((?:[^"\\]|\\.)*)"|'([^']*)'|([^\s;]+))""")
+_JAAS_FIELD = re.compile(r"""\b(\w+)\s*=\s*(?:"((?:[^"\\]|\\.)*)"|'([^']*)'|([^\s;]+))""")
 
 
 def read_properties(path: str) -> dict[str, str]:
@@ -38,10 +53,26 @@ def read_properties(path: str) -> dict[str, str]:
     return _from_java({each[1]: each[2] for each in found if each[1].startswith(_CONNECTION_PREFIXES)})
 
 
+def _unescape(text: str) -> str:
+    return re.sub(r"\\(.)", r"\1", text)
+
+
+def _from_jaas(jaas: str) -> dict[str, str]:
+    settings = {}
+    extensions = []
+    for name, double_quoted, single_quoted, bare in _JAAS_FIELD.findall(jaas):
+        value = _unescape(double_quoted or single_quoted or bare)
+        if name in _JAAS_SETTINGS:
+            settings[_JAAS_SETTINGS[name]] = value
+        elif name.startswith(_JAAS_EXTENSION):
+            extensions.append(f"{name.removeprefix(_JAAS_EXTENSION)}={value}")
+    if extensions:
+        settings["sasl.oauthbearer.extensions"] = ",".join(extensions)
+    return settings
+
+
 def _from_java(properties: dict[str, str]) -> dict[str, str]:
-    jaas = re.sub(r"\\(.)", r"\1", properties.pop("sasl.jaas.config", ""))  # the file's escapes
-    for name, *values in _JAAS_FIELD.findall(jaas):
-        properties[f"sasl.{name}"] = re.sub(r"\\(.)", r"\1", "".join(values))
+    properties |= _from_jaas(_unescape(properties.pop("sasl.jaas.config", "")))
     if properties.pop("ssl.truststore.type", "") == "PEM" and "ssl.truststore.location" in properties:
         properties["ssl.ca.location"] = properties.pop("ssl.truststore.location")
     if properties.get("ssl.keystore.type") == "PEM" and "ssl.keystore.location" in properties:
@@ -53,7 +84,7 @@ def _from_java(properties: dict[str, str]) -> dict[str, str]:
 
 
 def connection_settings(endpoint: Endpoint) -> dict[str, str]:
-    settings = {"client.id": "plait-mirror", **endpoint.options, "bootstrap.servers": endpoint.addresses}
+    settings = {"client.id": "plait-mirror", **endpoint.options}
     if settings.pop("ssl.truststore.location", "") and not endpoint.tls_ca:
         raise BadRequest(
             "a Java truststore cannot be read; export it with `keytool -list -rfc`, and pass --tls-ca"
@@ -72,4 +103,16 @@ def connection_settings(endpoint: Endpoint) -> dict[str, str]:
     settings["security.protocol"] = f"SASL_{transport}" if has_login else transport
     if has_login and "sasl.mechanisms" not in settings:
         settings.setdefault("sasl.mechanism", "PLAIN")
+    if "OAUTHBEARER" in (settings.get("sasl.mechanism"), settings.get("sasl.mechanisms")):
+        _choose_token_source(settings)
     return settings
+
+
+def _choose_token_source(settings: dict[str, str]) -> None:
+    """Without a source, librdkafka would wait for a token and report nothing."""
+    if _TOKEN_URL in settings:
+        settings.setdefault("sasl.oauthbearer.method", "oidc")
+    elif "sasl.oauthbearer.config" not in settings:
+        raise BadRequest(
+            f"OAUTHBEARER needs {_TOKEN_URL} and a client's id and secret; Java login classes cannot run"
+        )

@@ -15,7 +15,7 @@ from plait.mirror.context import Context
 from plait.mirror.endpoint import Endpoint
 from plait.mirror.link import MirrorError
 from plait.mirror_protocol.operations import CONNECTION_PREFIX, RECORDS_MAX
-from plait.wire.errors import BadRequest
+from plait.wire.errors import BadRequest, Unavailable
 
 SEQUENCE_BITS = 64
 TIMEOUT_S = 60
@@ -117,6 +117,13 @@ class RedisServer:
             self.call("PING")
         except (TypeError, ValueError):
             raise BadRequest("the URL has an option that redis-py does not take") from None
+        except (redis.ConnectionError, redis.TimeoutError) as error:
+            cause = endpoint.without_secrets(str(error)).rstrip(".")
+            if isinstance(error, redis.AuthenticationError):
+                raise MirrorError(f"{endpoint.url} refused the login: {cause}") from None
+            if endpoint is context.job.other and endpoint.has_tls and not endpoint.tls_cert:
+                cause += "; if it needs a client certificate, pass --tls-cert"
+            raise Unavailable(f"cannot connect to {endpoint.url}: {cause}") from None
 
     def call(self, *command: bytes | str | int) -> Any:
         return self._client.execute_command(*command)

@@ -62,3 +62,27 @@ def test_java_properties(tmp_path, encoding, newline):
 )
 def test_tls_is_used_if_anything_asks_for_it(url, protocol):
     assert connection_settings(parse_endpoint(url))["security.protocol"] == protocol
+
+
+def test_java_oauth_login(tmp_path):
+    (tmp_path / "file").write_text(
+        "security.protocol=SASL_SSL\n"
+        "sasl.mechanism=OAUTHBEARER\n"
+        "sasl.login.callback.handler.class=OAuthBearerLoginCallbackHandler\n"
+        "sasl.jaas.config=OAuthBearerLoginModule required clientId='app' clientSecret='s' extension_pool=p;\n"
+    )
+    endpoint = parse_endpoint("kafka://h")
+    endpoint.options.update(read_properties(str(tmp_path / "file")))
+    with pytest.raises(BadRequest, match="OAUTHBEARER needs"):
+        connection_settings(endpoint)
+    endpoint.options["sasl.oauthbearer.token.endpoint.url"] = "https://login.example/token"
+    assert connection_settings(endpoint) == {
+        "client.id": "plait-mirror",
+        "security.protocol": "SASL_SSL",
+        "sasl.mechanism": "OAUTHBEARER",
+        "sasl.oauthbearer.method": "oidc",
+        "sasl.oauthbearer.token.endpoint.url": "https://login.example/token",
+        "sasl.oauthbearer.client.id": "app",
+        "sasl.oauthbearer.client.secret": "s",
+        "sasl.oauthbearer.extensions": "pool=p",
+    }
