@@ -1,7 +1,10 @@
 """Moves from a real RabbitMQ and back."""
 
+import os
+import signal
+import subprocess
 import time
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from itertools import count, pairwise
 
 import amqp
@@ -9,9 +12,10 @@ import pika
 import pytest
 
 from plait.mirror.amqp.link import PREFETCH_MAX
-from tests.compare import brokers
+from tests.compare import brokers, install
 from tests.compare.mirror import peak_mib
-from tests.mirror.harness import WAIT_S, until, working
+from tests.compare.processes import Processes
+from tests.mirror.harness import WAIT_S, Operator, until, working
 
 pytestmark = [pytest.mark.verify, pytest.mark.filterwarnings("ignore::DeprecationWarning")]
 
@@ -269,3 +273,26 @@ def test_large_backlog_of_large_messages_needs_little_memory(operator, old, new,
     old.send(name, ["x" * 2_000_000] * 200)
     operator.until(lambda: new.count(name) == 200)
     assert peak_mib(mirror.pid) < 300
+
+
+def test_finish_while_a_node_of_rabbitmq_stays_down(tmp_path, plait, new, name):
+    (port,) = brokers.free_ports(1)
+    with Processes(tmp_path / "rabbitmq") as processes:
+        settings = f"management.tcp.ip = 127.0.0.1\nmanagement.tcp.port = {port}\n"
+        nodes = brokers.rabbitmq(processes, 3, settings, plugins="rabbitmq_management_agent").members
+        plugins = install.rabbitmq() / "lib/rabbitmq/sbin/rabbitmq-plugins"
+        subprocess.run([plugins, "enable", "rabbitmq_management"], env=nodes[1].variables, check=True)
+        old = Rabbit(nodes[1].address("amqp"))
+        old.declare(name, QUORUM)
+        url = "amqp://" + ",".join(node.address("amqp") for node in nodes)
+        with closing(Operator(tmp_path, plait, url, name, "--management", f"http://127.0.0.1:{port}")) as operator:
+            operator.start("from")
+            operator.catch_up()
+            os.killpg(nodes[0].pid, signal.SIGKILL)
+            old.send(name, range(100))
+            operator.until(lambda: new.count(name) == 100)
+            with old.channel() as channel:
+                channel.basic_consume(name, print)
+                assert "consumer" in operator.refusal()
+            until(lambda: "finished 1" in operator.run("mirror", "finish", name, code=None), operator.log)
+    assert new.numbers(name) == list(range(100))

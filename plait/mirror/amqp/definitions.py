@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from contextlib import suppress
 from typing import Any
 
 from msgspec import Struct, convert
@@ -70,6 +71,16 @@ class Definitions:
         self._has_listed = True
         self._queues = {each.name: each for each in listed}
         return self._queues
+
+    def consumer_tags(self) -> dict[str, list[str]]:
+        """Return the consumers on running nodes, by queue. Without the management API, none is known."""
+        tags: dict[str, list[str]] = {}
+        if self._has_listed:
+            with suppress(MirrorError):  # RabbitMQ refuses if its statistics are turned off
+                for consumer in self._management.get("consumers"):
+                    if consumer.get("activity_status") != "suspected_down":
+                        tags.setdefault(consumer["queue"]["name"], []).append(consumer["consumer_tag"])
+        return tags
 
     def _find_named(self, cause: str) -> dict[str, Queue]:
         context = self._context

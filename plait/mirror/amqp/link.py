@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from concurrent.futures import FIRST_COMPLETED, ThreadPoolExecutor, wait
+from dataclasses import replace
 
 from pika import exceptions
 
@@ -196,7 +197,20 @@ class AmqpLink(Link):
             if task.item.is_queue:
                 with self.guard(task):
                     levels[task] = self._movers[task].measure()
+        if with_readers and any(level.readers for level in levels.values()):
+            self._ignore_dead_consumers(levels)
         return levels
+
+    def _ignore_dead_consumers(self, levels: dict[Task, Level]) -> None:
+        """A quorum queue still counts the consumers of a node that is down.
+
+        The management API tells them apart, but it learns of a new consumer some seconds late.
+        """
+        listed = self._definitions.consumer_tags()
+        for task, mover in self._movers.items():
+            is_list_current = time.monotonic() - mover.consumers_changed_s > STATISTICS_S
+            if task in levels and is_list_current and listed.get(task.name) == [mover.consumer_tag]:
+                levels[task] = replace(levels[task], readers="")
 
     def sync(self, tasks: list[Task], is_last: bool) -> None:
         if is_last and tasks and self.context.is_inbound and not self.context.job.once:

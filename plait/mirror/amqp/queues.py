@@ -49,6 +49,9 @@ class QueueMover:
         self._publisher = publisher
         self._ttl_ms = ttl_ms
         self._channel: Any = None
+        self.consumer_tag = ""
+        self._other_consumers = 0
+        self.consumers_changed_s = time.monotonic()
         self.storing: Future[int] | None = None
         self._expected = 0
         """The total that the counts so far promise. They leave out deliveries that are on their way."""
@@ -62,7 +65,7 @@ class QueueMover:
         self._progress_s = time.monotonic()
         self._channel = self._source.channel()
         self._channel.basic_qos(prefetch_count=self._prefetch)
-        self._channel.basic_consume(self.task.name, self._on_message)
+        self.consumer_tag = self._channel.basic_consume(self.task.name, self._on_message)
 
     def _on_message(self, channel: Any, method: Any, properties: EncodedProperties, body: bytes) -> None:
         if channel is not self._channel:
@@ -129,6 +132,9 @@ class QueueMover:
             self._context.notice(f"{self.task.name} no longer exists at the source")
             return Level.of_queue(self.task.copied, len(self._held) if self._held and self._channel.is_open else 0)
         others = counts.consumer_count - 1 if is_consuming else counts.consumer_count
+        if others != self._other_consumers:
+            self._other_consumers = others
+            self.consumers_changed_s = time.monotonic()
         if not is_consuming:
             self._consume()
         readers = f"it still has {plural(others, 'consumer')} at the source" if others > 0 else ""
@@ -137,7 +143,7 @@ class QueueMover:
             return Level.of_queue(self.task.copied, waiting, readers)
         counted = self.task.copied + len(self._held) + counts.message_count
         is_silent = time.monotonic() - self._progress_s > IN_TRANSIT_S
-        self._expected = counted if is_silent or readers else max(counted, self._expected)
+        self._expected = counted if is_silent else max(counted, self._expected)
         return Level.of_queue(self.task.copied, self._expected - self.task.copied, readers)
 
     def _release(self) -> None:
