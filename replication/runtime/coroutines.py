@@ -7,6 +7,7 @@ from it meanwhile: such a call raises before it has any effect, and fails only i
 
 from __future__ import annotations
 
+import sys
 import types
 from collections.abc import Callable, Coroutine, Generator
 from threading import local
@@ -20,9 +21,20 @@ from replication.runtime.promise import THREAD, Promise
 
 T = TypeVar("T")
 _MOVE = object()
-_TRIO_STATE = getattr(trio._core._run, "GLOBAL_RUN_CONTEXT", None) or local()
-"""Holds trio's current task, for which there is no public setter. A test fails if trio moves it."""
 _ADVICE = "a coroutine in the turn must call move_to_task before it uses trio"
+
+
+def _find_trio_state() -> local:
+    """Return the object that holds trio's current task, for which there is no public setter.
+
+    Hiding the task only exposes mistakes in our own coroutines. So if a later trio keeps it elsewhere, the broker
+    runs without that check, and the tests of the check fail.
+    """
+    state = getattr(sys.modules.get("trio._core._run"), "GLOBAL_RUN_CONTEXT", None)
+    return state if isinstance(state, local) else local()
+
+
+_TRIO_STATE = _find_trio_state()
 
 
 @types.coroutine
@@ -48,7 +60,8 @@ class Coroutines(Actor):
         result.when_abandoned(call.cancel)
 
     def handle(self, messages: list[_Call]) -> None:
-        THREAD.is_in_turn, task = True, _TRIO_STATE.__dict__.pop("task", None)
+        THREAD.is_in_turn = True
+        task = _TRIO_STATE.__dict__.pop("task", None)
         try:
             for call in messages:
                 call.step()

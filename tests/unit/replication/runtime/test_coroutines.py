@@ -1,5 +1,6 @@
 """Coroutines that run within the turn: results, order, cancellation and the move to a task."""
 
+import sys
 from contextlib import asynccontextmanager
 from functools import partial
 from types import SimpleNamespace
@@ -8,7 +9,7 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from replication.runtime.coroutines import Coroutines, move_to_task
+from replication.runtime.coroutines import Coroutines, _find_trio_state, move_to_task
 from replication.runtime.promise import Promise
 from tests.unit.replication.runtime.test_actor import running_host
 
@@ -140,3 +141,17 @@ async def test_using_trio_without_a_task_fails_only_that_request(mistake, autoju
         awaited.resolve(7)
         with trio.fail_after(60):
             assert await other.wait() == 7
+
+
+async def test_coroutines_run_on_a_trio_without_the_private_state(monkeypatch):
+    monkeypatch.delitem(sys.modules, "trio._core._run")
+    monkeypatch.setattr("replication.runtime.coroutines._TRIO_STATE", _find_trio_state())
+
+    async def doubled(promise):
+        return 2 * await promise.wait()
+
+    async with running() as (start, _):
+        promise = Promise()
+        result = start(doubled, promise)
+        promise.resolve(21)
+        assert await result.wait() == 42
