@@ -150,7 +150,7 @@ _EXPORTS = {
 }
 _MODULE_OF = {name: home for home, names in _EXPORTS.items() for name in names}
 
-sys.meta_path.append(MovedModuleFinder())
+sys.meta_path.insert(0, MovedModuleFinder())  # first, or a moved package's modules would be loaded twice
 
 __all__ = sorted(["__version__", "blocking", *_MODULE_OF])
 

@@ -37,7 +37,15 @@ from typing import NamedTuple
 ROOT = Path(__file__).resolve().parents[1]
 PR_SET_CHILD_SUBREAPER = 36
 REQUEST_BYTES_MAX = 1 << 20
-PRELOADED = ("plait.cli", "plait.client", "plait.config", "plait.shards", "node", "gateways")
+PRELOADED = (
+    "plait.cli",
+    "plait.client",
+    "plait.config",
+    "plait.server.shards",
+    "plait.server.startup",
+    "node",
+    "gateways",
+)
 """Packages, with all their modules."""
 APPLIED_VARIABLES = {"PYTHONPATH", "PYTHONUNBUFFERED"}
 DEFAULTS = {
@@ -136,7 +144,13 @@ def _preload() -> None:
     sys.modules["rich"] = None  # as `plait serve` imports structlog
     import_module("structlog")
     del sys.modules["rich"]
-    for name in ("plait.serve", "plait.serve_node", "plait.serve_testing", "anyio._backends._trio", "rich.table"):
+    for name in (
+        "plait.server.main",
+        "plait.server.lifecycle",
+        "plait.server.testing",
+        "anyio._backends._trio",
+        "rich.table",
+    ):
         import_module(name)
     for package in PRELOADED:
         for module in pkgutil.walk_packages(import_module(package).__path__, f"{package}."):

@@ -1,1 +1,1 @@
-"""Broker settings and process configuration."""
+"""Settings, values, paths and exit codes that the CLI, the SDK and the broker's process share."""

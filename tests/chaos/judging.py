@@ -22,7 +22,7 @@ from node.partition.actor import Partition
 from node.raft_groups.command_replica import CommandReplica
 from plait.client.client import Client
 from plait.config.settings import parse_address
-from plait.shards.count import shard_folder
+from plait.server.shards.count import shard_folder
 from plait.wire.errors import PlaitError
 from replication.machine.interface import gather_steps, run_steps
 from replication.runtime.real import real_environment

@@ -11,12 +11,11 @@ import sys
 
 import msgspec
 
-from plait import garbage_collection
 from plait.bench.harness.run import profiled
 from plait.bench.raft.plan import NodeConfig
-from plait.config import logging
 from plait.config.allocator import reuse_large_buffers
-from plait.serve import use_server_packages
+from plait.server import garbage_collection, logging
+from plait.server.main import use_server_packages
 
 
 def main() -> None:

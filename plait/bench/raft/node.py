@@ -12,7 +12,7 @@ import msgspec
 import trio
 
 from plait.bench.raft.plan import RAFT_WORKLOAD, NodeConfig, Request, Response
-from plait.garbage_collection import collect_large_heap
+from plait.server.garbage_collection import collect_large_heap
 from plait.wire.errors import NotLeader, Overloaded
 from replication.group.driver import Group
 from replication.machine.interface import Entry, Proposal, Range, RestoreCallback, Role, RoleChange

@@ -20,7 +20,7 @@ from plait.config.platforms import unsupported_platform
 from plait.progress import Progress
 
 if TYPE_CHECKING:
-    from plait.recover import Outcome, Report, TopicReport
+    from plait.server.recover import Outcome, Report, TopicReport
 
 DAMAGE_LINES_MAX = 20
 """Damage listed before the rest is summarized. --json lists all."""
@@ -55,7 +55,7 @@ def recover(
     if problem := unsupported_platform():
         exit_codes.print_error(problem)
         return exit_codes.FAILED
-    import plait.recover
+    import plait.server.recover
 
     refusal: int | None = None
 
@@ -70,10 +70,10 @@ def recover(
         return refusal is None
 
     try:
-        outcome = plait.recover.recover(
+        outcome = plait.server.recover.recover(
             data, merge or [], dry_run, show_and_confirm, _progress, check_peers=not skip_peer_check
         )
-    except plait.recover.RecoveryFailed as error:
+    except plait.server.recover.RecoveryFailed as error:
         exit_codes.print_error(str(error))
         return exit_codes.FAILED
     if refusal is not None:

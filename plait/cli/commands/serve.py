@@ -26,6 +26,6 @@ def run_serve(arguments: Sequence[str]) -> int:
     except SettingsError as error:
         exit_codes.print_error(str(error))
         return exit_codes.USAGE
-    from plait.serve import serve
+    from plait.server.main import serve
 
     return serve(settings)

@@ -16,8 +16,8 @@ import yaml
 import plait
 import plait.blocking
 from plait.config.settings import fields, load
-from plait.config.startup import plan_startup
 from plait.kubernetes.prepare import prepare
+from plait.server.startup.plan import plan_startup
 from tests.compat.processes import wait_until
 from tests.integration.brokers import ROOT, page
 from tests.integration.clusters import free_port

@@ -12,7 +12,7 @@ import trio
 
 import plait
 from plait.broker_process import PLAIT, BrokerProcess
-from plait.config.descriptors import RESERVED_FILES, DescriptorBudget, descriptors_needed
+from plait.server.startup.descriptors import RESERVED_FILES, DescriptorBudget, descriptors_needed
 from plait.wire.addresses import split_address
 from plait.wire.native import responses
 from plait.wire.native.features import OPTION_HEARTBEAT

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 import yaml
 
-from plait.config.secret import cluster_secret
 from plait.config.settings import load
-from plait.config.startup import plan_startup
+from plait.server.startup.plan import plan_startup
+from plait.server.startup.secret import cluster_secret
 from tests.unit.deploy.compose_helpers import COMPOSE, DOCKERFILE, KNOWN, NODES, ROOT, variables
 
 

@@ -9,11 +9,11 @@ import pytest
 
 import plait
 from plait.client.network.environment import ClientEnvironment
-from plait.moved_modules import MOVED, RENAMED
+from plait.moved_modules import MOVED, MOVED_INTERNAL, RENAMED
 from tests.tidy.repository import ROOT
 
 
-@pytest.mark.parametrize(("old", "new"), MOVED.items())
+@pytest.mark.parametrize(("old", "new"), (MOVED | MOVED_INTERNAL).items())
 def test_old_name_is_the_current_module(old, new):
     module = import_module(old)
     assert module is import_module(new)

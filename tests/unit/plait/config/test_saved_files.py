@@ -5,9 +5,9 @@ import os
 import pytest
 
 from plait.cli.common.message_format import LineInvalid, LineReader
-from plait.config.admin_password import admin_password_hash
-from plait.config.secret import cluster_secret
 from plait.config.settings import Settings, SettingsError, load
+from plait.server.startup.admin_password import admin_password_hash
+from plait.server.startup.secret import cluster_secret
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])

@@ -21,8 +21,8 @@ from plait.config.settings import (
     parse_size,
     unknown_variables,
 )
-from plait.config.startup import plan_startup
-from plait.serve_node import node_settings
+from plait.server.lifecycle import node_settings
+from plait.server.startup.plan import plan_startup
 from plait.wire.batch import BatchLimits
 from replication.storage.settings import StorageSettings
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from plait.shards.count import usable_cores
+from plait.server.shards.count import usable_cores
 from replication.runtime.cgroups import cpu_limit, memory_limit_bytes
 from replication.runtime.real import real_memory
 

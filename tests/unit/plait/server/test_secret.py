@@ -8,9 +8,9 @@ import pytest
 
 from plait.cli.main import main
 from plait.config import exit_codes
-from plait.config.secret import SECRET_CHARACTERS_MAX, SECRET_CHARACTERS_MIN, cluster_secret
 from plait.config.settings import Settings, SettingsError, fields, help_text, load
-from plait.config.startup import plan_startup
+from plait.server.startup.plan import plan_startup
+from plait.server.startup.secret import SECRET_CHARACTERS_MAX, SECRET_CHARACTERS_MIN, cluster_secret
 
 SECRET = "correct horse battery staple"
 

@@ -23,13 +23,13 @@ import structlog
 from node.metadata.host import Shard
 from node.metadata.identity import NodeIdentity, read_identity
 from plait.config import exit_codes
-from plait.config.ready import print_banner, remove_ready_file, write_ready_file
 from plait.config.settings import Settings
-from plait.config.startup import StartupPlan
-from plait.shards.count import has_joined, joined_shards, shard_folder
-from plait.shards.link import HEARTBEAT_S, Message, Removed, Started, Stopping, SupervisorLink
-from plait.shards.ports import Ports
-from plait.shards.process import SIGNALS, ShardProcess
+from plait.server.shards.count import has_joined, joined_shards, shard_folder
+from plait.server.shards.link import HEARTBEAT_S, Message, Removed, Started, Stopping, SupervisorLink
+from plait.server.shards.ports import Ports
+from plait.server.shards.process import SIGNALS, ShardProcess
+from plait.server.startup.plan import StartupPlan
+from plait.server.startup.ready import print_banner, remove_ready_file, write_ready_file
 from plait.wire.addresses import join_address
 from plait.wire.errors import StorageDamaged
 from replication.runtime.real import RealDisk

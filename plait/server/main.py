@@ -1,7 +1,7 @@
 """The broker process.
 
-It configures the process, and runs the node (plait/serve_node.py) or the supervisor of several shards
-(plait/shards/).
+It configures the process, and runs the node (plait/server/lifecycle.py) or the supervisor of several shards
+(plait/server/shards/).
 
 The server packages are in plait/_server when installed and in the repository root in a checkout. Only the broker
 process adds that directory to `sys.path`.
@@ -20,18 +20,18 @@ from typing import TYPE_CHECKING
 
 from plait.config import exit_codes
 from plait.config.allocator import reuse_large_buffers
-from plait.config.descriptors import raise_descriptor_limit
 from plait.config.settings import Settings, SettingsError, unknown_variables
-from plait.config.startup import (
+from plait.server.shards.count import joined_shards, shard_count
+from plait.server.startup.descriptors import raise_descriptor_limit
+from plait.server.startup.plan import (
     LISTENERS,
     StartupPlan,
     plan_startup,
 )
-from plait.config.testing import check_testing
-from plait.shards.count import joined_shards, shard_count
+from plait.server.startup.testing import check_testing
 
 if TYPE_CHECKING:
-    from plait.shards.link import SupervisorLink
+    from plait.server.shards.link import SupervisorLink
 
 PROFILE_VARIABLE = "PLAIT_PROFILE"
 """Environment variable naming the file to which the broker writes cProfile data at exit."""
@@ -66,7 +66,7 @@ def _start_logging(settings: Settings, plan: StartupPlan) -> None:
     sys.modules.setdefault("rich", None)  # type: ignore[arg-type]  # None blocks the import
     import structlog
 
-    from plait.config import logging
+    from plait.server import logging
 
     logging.configure(settings.log.format, settings.log.level)
     for name, hint in unknown_variables(os.environ).items():
@@ -78,7 +78,7 @@ def _start_logging(settings: Settings, plan: StartupPlan) -> None:
 def _supervise(settings: Settings, plan: StartupPlan, count: int) -> int:
     from importlib import import_module
 
-    from plait.shards.supervisor import Supervisor
+    from plait.server.shards.supervisor import Supervisor
 
     supervisor = Supervisor(settings, plan, count, _run)
     protocols = {name.removesuffix("_internal") for name in plan.addresses.clients}
@@ -91,7 +91,7 @@ def _run(settings: Settings, plan: StartupPlan, link: SupervisorLink | None = No
     """Run the broker, or one of its shards, and return the exit code."""
     import trio
 
-    from plait.config import logging
+    from plait.server import logging
 
     profile = os.environ.get(PROFILE_VARIABLE, "")
     if link is not None:
@@ -99,7 +99,7 @@ def _run(settings: Settings, plan: StartupPlan, link: SupervisorLink | None = No
         profile = profile and f"{profile}.{link.shard.number}"
 
     def run() -> None:
-        from plait.serve_node import serve_node
+        from plait.server.lifecycle import serve_node
 
         trio.run(serve_node, settings, plan, link)
 
@@ -133,9 +133,10 @@ def _report_errors(settings: Settings, work: Callable[[], int | None]) -> int:
 
 
 def use_server_packages() -> None:
-    here = os.path.dirname(os.path.abspath(__file__))
-    packed = os.path.join(here, "_server")
-    sys.path.insert(0, packed if os.path.isdir(packed) else os.path.dirname(here))
+    package = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
+    installed = os.path.join(package, "_server")
+    checkout = os.path.dirname(package)
+    sys.path.insert(0, installed if os.path.isdir(installed) else checkout)
 
 
 def _run_profiled(work: Callable[[], int], file: str) -> int:

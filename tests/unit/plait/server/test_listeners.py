@@ -8,7 +8,8 @@ import pytest
 
 from plait.cli.main import main
 from plait.config import exit_codes
-from plait.config.listeners import (
+from plait.config.settings import SettingsError, load
+from plait.server.startup.listeners import (
     check_exposure,
     http_listener,
     is_loopback,
@@ -16,8 +17,7 @@ from plait.config.listeners import (
     peer_listener,
     resolve_host,
 )
-from plait.config.settings import SettingsError, load
-from plait.config.startup import plan_startup
+from plait.server.startup.plan import plan_startup
 
 NAMES = {
     "here": ["127.0.0.1", "::1"],

@@ -23,9 +23,9 @@ from node.testing.controls import Controls
 from node.testing.isolation import IsolatingNetwork
 from node.testing.journal import Journal
 from plait.broker_process import TESTING_LOGS_VARIABLE
-from plait.config.ready import Ready, remove_ready_file
 from plait.config.settings import Settings, SettingsError
-from plait.config.testing import MARKER
+from plait.server.startup.ready import Ready, remove_ready_file
+from plait.server.startup.testing import MARKER
 from replication.runtime.environment import Environment
 
 RESPONSE_S = 0.02

@@ -21,9 +21,9 @@ import trio
 
 from plait.config import exit_codes
 from plait.config.paths import expand_home
-from plait.serve import use_server_packages
-from plait.shards.count import FOLDER as SHARDS
-from plait.shards.count import IDENTITY_FILES, shard_folder, stored_shards
+from plait.server.main import use_server_packages
+from plait.server.shards.count import FOLDER as SHARDS
+from plait.server.shards.count import IDENTITY_FILES, shard_folder, stored_shards
 from plait.wire.errors import PlaitError
 
 if TYPE_CHECKING:

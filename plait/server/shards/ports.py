@@ -13,7 +13,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 from plait.config.settings import SettingsError
-from plait.config.startup import OFFSET_SETTING, RABBITMQ_API, Address, Addresses
+from plait.server.startup.plan import OFFSET_SETTING, RABBITMQ_API, Address, Addresses
 from plait.wire.addresses import PORT_MAX, join_address
 
 LOOPBACK = {"0.0.0.0": "127.0.0.1", "::": "::1"}

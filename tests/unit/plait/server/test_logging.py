@@ -8,8 +8,8 @@ from collections.abc import Iterator
 import pytest
 import structlog
 
-from plait.config import logging
-from plait.config.logging import EVENTS_MAX, REPEAT_WINDOW_S, REPEATS_MAX, RateLimiter
+from plait.server import logging
+from plait.server.logging import EVENTS_MAX, REPEAT_WINDOW_S, REPEATS_MAX, RateLimiter
 
 
 @pytest.fixture(autouse=True)

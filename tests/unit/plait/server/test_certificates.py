@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 import pytest
 
 from plait.config.settings import SettingsError, load
-from plait.config.startup import check_authentication, plan_startup
+from plait.server.startup.plan import check_authentication, plan_startup
 from tests.integration.secured import Authority, peer_flags, tls_flags
 
 

@@ -7,7 +7,7 @@ import pytest
 
 PROGRAM = """
 import gc, weakref, trio, trio.testing
-from plait import garbage_collection
+from plait.server import garbage_collection
 
 class Cycle:
     def __init__(self):

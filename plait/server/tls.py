@@ -12,8 +12,8 @@ import trio
 from cluster.auth.certificates import user_names
 from node.monitoring import metrics
 from node.monitoring.prometheus import Page
-from plait.config.certificates import Certificate
 from plait.config.settings import SettingsError
+from plait.server.startup.certificates import Certificate
 from replication.runtime.environment import Environment
 from replication.runtime.tls import TlsNetwork
 

@@ -1,7 +1,7 @@
 import trio
 from trio.testing import MockClock
 
-from plait.serve_archive import BusyTime
+from plait.server.archive import BusyTime
 
 
 def test_busy_time_counts_work_in_progress_and_no_waiting():

@@ -28,15 +28,14 @@ from node.monitoring.health import STOPPING, Health
 from node.monitoring.metrics import put_login_failures
 from node.monitoring.resource_monitor import space_thresholds
 from node.node import Node, NodeSettings
-from plait import garbage_collection
-from plait.config import logging
-from plait.config.ready import Ready, print_banner, remove_ready_file, write_ready_file
-from plait.config.removed import mark_removed
 from plait.config.settings import Settings
-from plait.config.startup import GATEWAY_RECORD_BYTES, HTTP, Address, StartupPlan, check_authentication
-from plait.serve_console import http_routes, warn_if_open
-from plait.serve_gateways import Gateways
-from plait.serve_tls import BrokerTls
+from plait.server import garbage_collection, logging
+from plait.server.console import http_routes, warn_if_open
+from plait.server.gateways import Gateways
+from plait.server.startup.plan import GATEWAY_RECORD_BYTES, HTTP, Address, StartupPlan, check_authentication
+from plait.server.startup.ready import Ready, print_banner, remove_ready_file, write_ready_file
+from plait.server.startup.removed import mark_removed
+from plait.server.tls import BrokerTls
 from plait.wire.addresses import join_address
 from plait.wire.batch import MAX_BATCH_BYTES, MAX_RECORD_BYTES, BatchLimits
 from plait.wire.errors import AlreadyExists
@@ -47,8 +46,8 @@ from replication.storage.settings import StorageSettings
 
 if TYPE_CHECKING:
     from gateways.http.routes import HttpRoutes
-    from plait.serve_testing import Testing
-    from plait.shards.link import SupervisorLink
+    from plait.server.shards.link import SupervisorLink
+    from plait.server.testing import Testing
 
 BATCH_MARGIN_BYTES = 4096
 """Allowance for batch overhead around one record of the maximum size."""
@@ -147,7 +146,7 @@ def _set_up_archive(
     if not settings.archive:
         return (lambda node, metrics: node.removed.wait()), None
     from plait.archive.reader import StoredBlobs
-    from plait.serve_archive import archive_settings, serve_archive
+    from plait.server.archive import archive_settings, serve_archive
 
     checked = archive_settings(settings)
     return partial(serve_archive, checked), StoredBlobs(checked.url, checked.key)
@@ -156,7 +155,7 @@ def _set_up_archive(
 def _set_up_testing(settings: Settings, environment: Environment, health: Health) -> Testing | None:
     if not settings.testing:
         return None
-    from plait.serve_testing import Testing
+    from plait.server.testing import Testing
 
     return Testing(settings, environment, health)
 
@@ -166,7 +165,7 @@ def _join_host(
 ) -> None:
     """Report this shard's start. The first shard then reports on all of them."""
     from node.monitoring.hosts import HostMonitor
-    from plait.shards.link import Started
+    from plait.server.shards.link import Started
 
     monitor = HostMonitor(metrics, node.broker.siblings, environment.tasks)
     if link.shard.number == 0:

@@ -12,8 +12,8 @@ import gateways.http
 from gateways.common.http.policy import ConsolePolicy
 from gateways.http.routes import HttpRoutes
 from node.monitoring.collector import MetricsCollector
-from plait.config.listeners import is_loopback, resolve_host
 from plait.config.settings import Settings
+from plait.server.startup.listeners import is_loopback, resolve_host
 from replication.runtime.environment import Environment
 
 if TYPE_CHECKING:
@@ -21,8 +21,8 @@ if TYPE_CHECKING:
     from gateways.common.listener import Listener
     from node.broker import Broker
     from node.monitoring.health import Health
-    from plait.config.startup import Address
-    from plait.serve_tls import BrokerTls
+    from plait.server.startup.plan import Address
+    from plait.server.tls import BrokerTls
 
 STATIC = os.path.join(os.path.dirname(gateways.http.__file__), "static")
 TOKEN_BYTES = 32

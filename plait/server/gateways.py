@@ -16,11 +16,11 @@ from gateways.native.server import NativeGateway
 from node.broker import Broker
 from node.monitoring.collector import MetricsCollector
 from node.monitoring.health import Health
-from plait.config.descriptors import DescriptorBudget, descriptors_needed
 from plait.config.settings import Settings
-from plait.config.startup import Address, StartupPlan
-from plait.serve_console import http_hosts, rabbitmq_api
-from plait.serve_tls import BrokerTls
+from plait.server.console import http_hosts, rabbitmq_api
+from plait.server.startup.descriptors import DescriptorBudget, descriptors_needed
+from plait.server.startup.plan import Address, StartupPlan
+from plait.server.tls import BrokerTls
 from plait.wire.addresses import join_address
 from replication.runtime.environment import Environment
 

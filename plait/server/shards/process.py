@@ -15,8 +15,8 @@ from typing import NoReturn
 import msgspec
 
 from plait.config import exit_codes
-from plait.config.ready import Ready
-from plait.shards.link import MESSAGE_BYTES_MAX, Message
+from plait.server.shards.link import MESSAGE_BYTES_MAX, Message
+from plait.server.startup.ready import Ready
 
 SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
 BACKOFF_MIN_S = 0.1

@@ -13,7 +13,7 @@ from msgspec import Struct
 
 from node.metadata.host import Shard
 from node.metadata.service import Metadata
-from plait.config.ready import Ready
+from plait.server.startup.ready import Ready
 from plait.wire.errors import OutcomeUnknown
 from replication.runtime.real import Reserved
 

@@ -6,14 +6,6 @@ import os
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
-from plait.config.admin_password import admin_password_hash
-from plait.config.certificates import Certificate, client_certificate, peer_certificate
-from plait.config.descriptors import (
-    DescriptorBudget,
-    descriptor_budget,
-)
-from plait.config.listeners import check_exposure, http_listener, native_listener, peer_listener, resolve_host
-from plait.config.secret import cluster_secret, previous_cluster_secret
 from plait.config.settings import (
     Settings,
     SettingsError,
@@ -21,6 +13,20 @@ from plait.config.settings import (
     parse_address,
     parse_nodes,
 )
+from plait.server.startup.admin_password import admin_password_hash
+from plait.server.startup.certificates import Certificate, client_certificate, peer_certificate
+from plait.server.startup.descriptors import (
+    DescriptorBudget,
+    descriptor_budget,
+)
+from plait.server.startup.listeners import (
+    check_exposure,
+    http_listener,
+    native_listener,
+    peer_listener,
+    resolve_host,
+)
+from plait.server.startup.secret import cluster_secret, previous_cluster_secret
 from plait.wire.addresses import PORT_MAX, join_address
 
 WILDCARD_HOSTS = ("0.0.0.0", "::")

@@ -1,0 +1,10 @@
+"""The broker's process: all that `plait serve` does around a node and its gateways.
+
+`main` checks the settings (`startup/`). It then runs one node (`lifecycle`), or a supervisor with a process for
+each shard (`shards/`). `gateways`, `console`, `tls`, `archive` and `testing` build those services from the
+settings, and give them the files, signals and child processes that the deterministic core may not reach by
+itself. `recover` works on the data directory of a stopped broker.
+
+`plait/config/` stays outside because the CLI and the SDK use it too. So does `plait/kubernetes/`: its programs run
+beside the broker, and released charts start them by their module names.
+"""
