@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
-from tests.manual import commands, limits, metrics, readme, rounds, settings
+from tests.manual import benchmarks, commands, formats, limits, metrics, readme, rounds, settings
 from tests.manual.markdown import replace_parts
 from tests.tidy.repository import ROOT, text_of
 
 PAGES = {
     "README.md": readme.parts,
+    "docs/reference/backup-format.md": formats.backup_parts,
+    "docs/reference/benchmarks.md": benchmarks.loopback_parts,
+    "docs/reference/benchmarks-cloud.md": benchmarks.cloud_parts,
+    "docs/reference/benchmarks-scale.md": benchmarks.scale_parts,
     "docs/reference/commands.md": commands.parts,
     "docs/reference/limits.md": limits.parts,
     "docs/reference/metrics.md": metrics.parts,
+    "docs/reference/partition-export.md": formats.export_parts,
     "docs/reference/settings.md": settings.parts,
     "docs/reference/zones.md": rounds.parts,
 }

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 PART = re.compile(
     r"(?P<begin><!-- (?P<name>[\w ]+): made by scripts/docs -->).*?(?P<end><!-- end of (?P=name) -->)", re.S
@@ -19,6 +19,13 @@ def table(titles: Sequence[str], rows: Iterable[Sequence[str]], numeric_columns:
 
 def cells(row: str) -> list[str]:
     return [cell.strip() for cell in row.strip().strip("|").split("|")]
+
+
+def tables_in(page: str) -> Iterator[tuple[list[str], list[list[str]]]]:
+    """Yield each table's titles and rows."""
+    for text in re.findall(r"(?:^\|.*\n?)+", page, re.M):
+        titles, _, *rows = map(cells, text.splitlines())
+        yield titles, rows
 
 
 def from_help(text: str) -> str:

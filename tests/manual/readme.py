@@ -6,11 +6,10 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from tests.manual.markdown import cells, table
+from tests.manual.benchmarks import RESULTS, results
+from tests.manual.markdown import table, tables_in
 from tests.tidy.repository import text_of
 
-BENCHMARKS = "docs/reference/benchmarks.md"
-CLOUD_BENCHMARKS = "docs/reference/benchmarks-cloud.md"
 CHOSEN_IN_ZONES = {
     "RabbitMQ": [("AMQP, 50 in flight", 3), ("AMQP, consume and ack, prefetch 1", 3)],
     "Kafka": [("Kafka client, produce one at a time, `flush.messages=1`", 3)],
@@ -51,8 +50,7 @@ Rates = dict[str, dict[tuple[str, int], Rate]]
 
 def rows_under(title: str, page: str) -> Iterator[tuple[str, dict[str, str]]]:
     """For the tables whose first title begins with `title`, yield that title and each row by column."""
-    for found in re.findall(r"(?:^\|.*\n?)+", page, re.M):
-        titles, _, *rows = map(cells, found.splitlines())
+    for titles, rows in tables_in(page):
         if titles[0].startswith(title):
             yield from ((titles[0], dict(zip(titles, row, strict=True))) for row in rows)
 
@@ -66,7 +64,7 @@ def read_rates(page: str) -> Rates:
     for title, row in rows_under("Plait / ", page):
         if row["Rate ratio"] != "-":
             found = re.fullmatch(r"\*\*(.+)\*\* \((.+) to (.+)\)", row["Rate ratio"])
-            assert found, f"{BENCHMARKS}: {row[title]} needs a ratio with its range, not {row['Rate ratio']}"
+            assert found, f"{RESULTS}: {row[title]} needs a ratio with its range, not {row['Rate ratio']}"
             of_peer = rates.setdefault(title.split()[2], {})
             of_peer[row[title], int(row["Nodes"])] = Rate(*map(number, found.groups()), found[1])
     return rates
@@ -86,8 +84,7 @@ def performance(in_zones: Rates, on_loopback: Rates) -> str:
 
 
 def zone_rates() -> Rates:
-    sections = text_of(CLOUD_BENCHMARKS).split("\n## ")
-    return read_rates(next(each for each in sections if each.startswith("Zones")))
+    return read_rates(results("Zones"))
 
 
 def headlines(rates: Rates, chosen_by_peer: dict[str, list[tuple[str, int]]]) -> list[tuple[str, ...]]:
@@ -115,7 +112,7 @@ def demo_events() -> int:
 
 
 def parts() -> dict[str, str]:
-    page = text_of(BENCHMARKS)
+    page = results("Loopback")
     rates = read_rates(page)
     rabbitmq = rates["RabbitMQ"].values()
     higher, lower = sum(rate.low > 1 for rate in rabbitmq), sum(rate.high < 1 for rate in rabbitmq)

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from tests.manual import limits, readme
+from plait.backup_protocol.pages import Page
+from plait.backup_protocol.tiers import Blob
+from tests.manual import benchmarks, formats, limits, readme
 from tests.manual.generate import outdated_pages
 from tests.manual.markdown import replace_parts
-from tests.tidy.repository import fail_on, text_of
+from tests.tidy.repository import fail_on
 
 
 def test_generated_parts_are_up_to_date():
@@ -30,7 +32,16 @@ def test_constants_that_share_a_cell_must_be_equal(monkeypatch):
         limits.parts()
 
 
+def test_a_format_shows_a_new_field_and_its_record():
+    class NewPage(Page):
+        extra: list[Blob] | None = None
+
+    text = formats.record_table(NewPage)
+    assert ", `extra`? (Blob) |" in text
+    assert "| Blob | array | `pack`, " in text
+
+
 def test_the_readme_shows_a_new_lowest_ratio():
     added = "\n\n| Plait / Redis 9 | Nodes | Rate ratio |\n|-|-|-|\n| XTRIM | 3 | **0.001** (0.001 to 1.0) |\n"
-    rates = readme.read_rates(text_of(readme.BENCHMARKS) + added)
+    rates = readme.read_rates(benchmarks.results("Loopback") + added)
     assert "| `XTRIM` | Redis, syncing | 3 / 1 | 0.001, a tie |" in readme.performance(readme.zone_rates(), rates)

@@ -1,0 +1,47 @@
+"""Generate the benchmark pages' comparisons from the saved output of scripts/compare."""
+
+from __future__ import annotations
+
+from tests.manual.markdown import table, tables_in
+from tests.tidy.repository import text_of
+
+RESULTS = "tests/compare/results/README.md"
+OMITTED_COLUMNS = ("p50, ms", "CPU ratio", "MB per node", "Ratio")
+MOCK = "Plait / moto"
+
+
+def results(heading: str) -> str:
+    """Return one section of the saved output."""
+    (section,) = [text for text in text_of(RESULTS).split("\n## ") if text.startswith(f"{heading}\n")]
+    return section
+
+
+def summary(heading: str, *also_omitted: str) -> str:
+    """Return the main columns of a section's tables, without the comparisons with a mock."""
+    omitted = OMITTED_COLUMNS + also_omitted
+    texts = []
+    for titles, rows in tables_in(results(heading)):
+        if titles[0].startswith(MOCK):
+            continue
+        columns = [column for column, title in enumerate(titles) if title not in omitted]
+        kept_titles = [titles[column] for column in columns]
+        kept_rows = [[row[column] for column in columns] for row in rows if not row[0].startswith(MOCK)]
+        texts.append(table(kept_titles, kept_rows, numeric_columns=len(columns) - 1))
+    return "\n\n".join(texts)
+
+
+def loopback_parts() -> dict[str, str]:
+    return {"loopback": summary("Loopback")}
+
+
+def cloud_parts() -> dict[str, str]:
+    costs = ("CPU per message, µs", "Bytes between zones per message")
+    return {
+        "zones": summary("Zones", "Nodes"),
+        "regions": summary("Regions", "Nodes", *costs),
+        "slow disks": summary("Slow disks", "Nodes", *costs),
+    }
+
+
+def scale_parts() -> dict[str, str]:
+    return {"tls": summary("TLS", "Nodes"), "shards": summary("Shards", "Nodes")}
