@@ -17,6 +17,8 @@ PYTHON_VERSION = "3.14"
 RABBITMQ_VERSION = "4.2.5"
 KAFKA_VERSION = "4.3.1"
 ELASTICMQ_VERSION = "1.7.1"
+DEBEZIUM_VERSION = "3.7.1.Final"
+POSTGRES_VERSION = "17"
 KEYCLOAK_VERSION = "26.7.3"
 MOTO_VERSION = "5.2.7"
 MINIO_VERSION = "2025.01.20.14.49.07"
@@ -76,6 +78,16 @@ def kafka(artifacts: tuple[str, ...] = ("kafka_2.13", "kafka-tools"), directory:
 def elasticmq() -> Path:
     """Return the directory of ElasticMQ's jars."""
     return _maven("elasticmq", "org.elasticmq", ("elasticmq-server_2.13",), ELASTICMQ_VERSION)
+
+
+def debezium() -> Path:
+    """Return the directory of the jars of Debezium's PostgreSQL connector."""
+    return _maven("debezium", "io.debezium", ("debezium-connector-postgres",), DEBEZIUM_VERSION)
+
+
+def postgres() -> Path:
+    """Return the directory of PostgreSQL's programs."""
+    return _conda("postgres", "postgresql", POSTGRES_VERSION) / "bin"
 
 
 def keycloak() -> Path:
