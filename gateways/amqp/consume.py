@@ -26,19 +26,24 @@ async def _new_consumer(channel: Channel, method: methods.BasicConsume) -> Consu
     name = channel.queue_name(method.queue)
     if name == REPLY_QUEUE:
         return ReplyConsumer(channel, method)
-    found = await find_queue(channel, name, exact=False)
-    if found is None:
+    queue = await find_queue(channel, name, exact=False)
+    if queue is None:
         raise channel.not_found("queue", name)
-    if found.kind == "topic":
-        return StreamConsumer(channel, method, name, found)
+    if queue.kind == "topic":
+        return StreamConsumer(channel, method, name, queue)
     rules = channel.broker.topology.rules(name)
     return QueueConsumer(channel, method, name, rules is not None and rules.is_quorum)
 
 
 async def _consume(channel: Channel, method: methods.BasicConsume) -> None:
     name = channel.queue_name(method.queue)
+    # A temporary queue may exist only on this connection so far; see `exclusive_queues`.
     deferred = channel.session.state(ExclusiveOwner).unused(name) if method.no_ack else None
-    consumer = QueueConsumer(channel, method, name, False) if deferred else await _new_consumer(channel, method)
+    consumer: Consumer
+    if deferred:
+        consumer = QueueConsumer(channel, method, name, is_quorum=False)
+    else:
+        consumer = await _new_consumer(channel, method)
     if channel.closed:
         return
     consumer.consumers.add(consumer)
@@ -56,7 +61,8 @@ async def _consume(channel: Channel, method: methods.BasicConsume) -> None:
 
 async def _cancel(channel: Channel, method: methods.BasicCancel) -> None:
     consumers = channel.state(Consumers)
-    if (consumer := consumers.by_tag.get(method.consumer_tag)) is not None:
+    consumer = consumers.by_tag.get(method.consumer_tag)
+    if consumer is not None:
         await all_of([consumers.remove(consumer)]).wait()
     if not method.no_wait:
         channel.send(methods.BasicCancelOk(method.consumer_tag))
@@ -85,6 +91,7 @@ def _qos(channel: Channel, method: methods.BasicQos) -> None:
 
 
 def _settle(channel: Channel, tag: int, multiple: bool, action: str) -> None:
+    """Apply an ack, nack or reject now, or at tx.commit if the channel is transactional."""
     consumers = channel.state(Consumers)
     unacked = consumers.unacked
     taken = unacked.take(tag, multiple)
@@ -106,7 +113,10 @@ def _ack(channel: Channel, method: methods.BasicAck) -> None:
 
 
 def _nack_action(channel: Channel) -> str:
-    """Return the action that requeues a message which has not failed. That matters for delayed retry."""
+    """Return the action that requeues a message without counting it as failed for delayed retry.
+
+    A cluster with older nodes has only "return", which requeues it as failed.
+    """
     return "nack" if channel.broker.topology.features >= LEVEL_9 else "return"
 
 
@@ -124,7 +134,7 @@ def _recover(channel: Channel, method: methods.BasicRecover | methods.BasicRecov
     if isinstance(method, methods.BasicRecover):
         channel.send(methods.BasicRecoverOk())
     consumers = channel.state(Consumers)
-    consumers.settle(consumers.unacked.take(0, True), _nack_action(channel))
+    consumers.settle(consumers.unacked.take(0, multiple=True), _nack_action(channel))
 
 
 HANDLERS: Handlers = {

@@ -1,4 +1,8 @@
-"""Takes messages from a queue, for a consumer or for basic.get."""
+"""Takes messages from a queue, for a consumer or for basic.get.
+
+The partition's leader *leases* messages to a consumer until they are settled. They arrive in *runs*, each a
+range of consecutive offsets under one lease.
+"""
 
 from __future__ import annotations
 
@@ -37,26 +41,35 @@ class QueueConsumer(Consumer):
         self._written: dict[int, tuple[int, int]] = {}
         """The (lease id, offset) of the last record written, by partition."""
         self._auto_acks: dict[Promise[None], None] = {}
-        self._paused = self._throttled = self._stopped = False
+        """The acks that are in flight for a no-ack consumer, as an ordered set."""
+        self._paused = False
+        self._throttled = False
+        self._stopped = False
         self._error: PlaitError | None = None
         self._end_direct: Callable[[], object] | None = None
 
     def receive_directly(self) -> None:
+        """Let messages for a temporary queue go straight to this no-ack consumer, without being stored."""
         self._end_direct = self.channel.broker.declared.receive_directly(self.queue, self._write_now)
 
     def _write_now(self, value: bytes | None, key: bytes | None, headers: bytes) -> bool:
-        if has_room := self.room > 0:
-            envelope = envelope_from(headers, key, self.queue)
-            self.write([(envelope.route, envelope.properties, value or b"", 0)])
-        return has_room
+        """Deliver a message that bypasses the queue. Return False if the consumer has no room for it."""
+        if self.room <= 0:
+            return False
+        envelope = envelope_from(headers, key, self.queue)
+        self.write([(envelope.route, envelope.properties, value or b"", 0)])
+        return True
 
     async def start(self) -> None:
         client = self.channel.session.client
-        options = ConsumerOptions(self._limit(), 0, client, self._priority, self._exclusive, hold=True)
+        options = ConsumerOptions(
+            self._limit(), lease_ms=0, client=client, priority=self._priority, exclusive=self._exclusive, hold=True
+        )
         attaching = self.channel.broker.consumers.attach(self.queue, "", options, self)
         attaching.then(self._on_attached)
         await all_of([attaching]).wait()
-        if error := attaching.error or self._error:
+        error = attaching.error or self._error
+        if error:
             raise explain_consume(self.channel, self.queue, error)
 
     @property
@@ -67,7 +80,10 @@ class QueueConsumer(Consumer):
         attachment = self._attachment
         if attachment is None or self._stopped:
             return
-        while self._waiting and (room := self.room) > 0:
+        while self._waiting:
+            room = self.room
+            if room <= 0:
+                break
             self._write_some(attachment, room)
         # The limit grows with what was written, so that a client that reads slowly does not reserve the queue.
         if self.default_prefetch < min(2 * self.unacked, PREFETCH_GROWN_MAX) and not self._is_quorum:
@@ -76,7 +92,10 @@ class QueueConsumer(Consumer):
         paused = not (self.active and self.channel.session.delivering)
         if paused != self._paused:
             self._paused = paused
-            attachment.pause() if paused else attachment.resume()
+            if paused:
+                attachment.pause()
+            else:
+                attachment.resume()
         # Leave further messages to other consumers while the channel's limit holds these back.
         throttled = bool(self._waiting and self.consumers.shared_prefetch)
         if throttled != self._throttled:
@@ -105,6 +124,7 @@ class QueueConsumer(Consumer):
         return all_of([self._attachment.detach(cancelled=True, seen=self._written, keep=keep), *self._auto_acks])
 
     def _limit(self) -> int:
+        """Return the lowest prefetch limit that applies. A limit of 0 is not set."""
         limits = () if self.no_ack else (self.prefetch, self.consumers.shared_prefetch)
         return min(filter(None, limits), default=self.default_prefetch)
 
@@ -122,7 +142,7 @@ class QueueConsumer(Consumer):
             self.channel.fail(error)
 
     def on_closed(self, error: PlaitError) -> None:
-        """The queue was deleted or stayed unavailable, or the user may no longer read it."""
+        """Cancel the consumer: its queue was deleted or stayed unavailable, or its user may no longer read it."""
         self._error = error
         if self.active:
             self.cancel()
@@ -130,11 +150,13 @@ class QueueConsumer(Consumer):
     def _write_some(self, attachment: Attachment, room: int) -> None:
         """Write up to `room` messages of the first waiting run."""
         partition, (lease_id, deliveries, run, _), records = self._waiting[0]
-        queue, size_bytes = self.queue, 0
+        queue = self.queue
+        size_bytes = 0
         messages: list[tuple[bytes, bytes, bytes, int]] = []
         redelivered: set[int] = set()
         for record in records:
-            envelope, body = envelope_from(record.packed_headers, record.key, queue), record.value or b""
+            envelope = envelope_from(record.packed_headers, record.key, queue)
+            body = record.value or b""
             properties = envelope.properties
             if deliveries > 1 or envelope.deaths:
                 is_redelivery, properties = mark_redelivery(self.channel, queue, envelope, deliveries)
@@ -144,13 +166,14 @@ class QueueConsumer(Consumer):
             size_bytes += len(body) + len(properties)
             if len(messages) == room or size_bytes >= WRITE_BYTES:
                 break
-        last = messages[-1][3]
-        if last == run.last_offset:
+        _, _, _, last_offset = messages[-1]
+        if last_offset == run.last_offset:
             self._waiting.popleft()
-        self._written[partition] = lease_id, last
+        self._written[partition] = lease_id, last_offset
         self.write(messages, partition, lease_id, redelivered)
         if self.no_ack:
-            acked = attachment.settle_until_applied(partition, "ack", [(lease_id, messages[0][3], last)])
+            _, _, _, first_offset = messages[0]
+            acked = attachment.settle_until_applied(partition, "ack", [(lease_id, first_offset, last_offset)])
             self._auto_acks[acked] = None
             acked.then(self._auto_acks.pop)
 
@@ -163,7 +186,9 @@ class _Fetched:
     ) -> None:
         self._settle = settle
         self.unacked = 0
-        self.queue, self.timeout_ms, self.has_own_timeout = queue, timeout_ms, False
+        self.queue = queue
+        self.timeout_ms = timeout_ms
+        self.has_own_timeout = False
 
     def settle(self, partition: int, action: str, items: Sequence[Item]) -> Promise[None] | None:
         return self._settle(partition, action, items) if items else None  # these acks are never delayed
@@ -179,9 +204,12 @@ class Gets(ChannelState):
         """By (topic id, partition), so that the messages of one partition are requeued together."""
 
     async def get(self, method: methods.BasicGet) -> None:
-        channel, queue = self.channel, self.channel.queue_name(method.queue)
+        channel = self.channel
+        queue = self.channel.queue_name(method.queue)
         request_id = channel.session.env.random.randbytes(8).hex()
-        options = ReceiveOptions(request_id, 0, 1, 0, 0, channel.session.client, hold=True)
+        options = ReceiveOptions(
+            request_id, attempt=0, max_records=1, lease_ms=0, wait_ms=0, client=channel.session.client, hold=True
+        )
         receiving = channel.broker.receiver.receive(queue, "", options)
         try:
             received = await receiving.wait()
@@ -200,14 +228,16 @@ class Gets(ChannelState):
     def _deliver(
         self, received: ReceivedRecords, partition: int, leased: LeasedRun, queue: str, no_ack: bool
     ) -> None:
-        unacked, key = self._consumers.unacked, (received.topic_id, partition)
-        self._sources = {each: source for each, source in self._sources.items() if source.unacked}
+        unacked = self._consumers.unacked
+        key = (received.topic_id, partition)
+        self._sources = {source_key: source for source_key, source in self._sources.items() if source.unacked}
         source = self._sources.setdefault(
             key, _Fetched(received.settle_until_applied, queue, unacked.default_timeout_ms)
         )
         unacked.refresh_timeout(source)
         source.unacked += 1
-        tag = unacked.last_tag = unacked.last_tag + 1
+        unacked.last_tag += 1
+        tag = unacked.last_tag
         unacked.by_tag[tag] = (
             source,
             partition,

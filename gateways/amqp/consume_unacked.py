@@ -41,7 +41,7 @@ class Source(Protocol):
 
 
 Delivery = tuple[Source, int, int, int, int]
-"""(source, partition, lease id, offset, time of the delivery in ns)."""
+"""(source, partition, lease id, offset, time of the delivery in ns). A plain tuple, for speed."""
 
 
 class Unacked:
@@ -55,15 +55,22 @@ class Unacked:
         """In the order of delivery."""
         self._in_transaction: dict[int, Delivery] = {}
         self._unsent: dict[tuple[Source, int, str], list[Item]] = {}
-        self._delayed: dict[tuple[Source, int], None] = {}  # where acks in flight may be delayed
+        """The settlements that are collected until the end of the turn, by (source, partition, action)."""
+        self._delayed: dict[tuple[Source, int], None] = {}
+        """The ordered set of (source, partition) whose leader may be delaying an ack."""
         self._settling: dict[Promise[None], None] = {}
+        """The ordered set of settlements that have not committed."""
         self._unsent_settled: Promise[None] | None = None
+        """Resolves when what is now in `_unsent` has committed."""
         self._timer = trio.CancelScope()
         self._timer_ns = _NEVER_NS
 
     def refresh_timeout(self, source: Source) -> int:
         """Update and return a source's timeout, which a policy may have changed."""
-        if not source.has_own_timeout and (rules := self._channel.broker.topology.rules(source.queue)):
+        if source.has_own_timeout:
+            return source.timeout_ms
+        rules = self._channel.broker.topology.rules(source.queue)
+        if rules:
             given_ms = rules.consumer_timeout_ms
             source.timeout_ms = self.default_timeout_ms if given_ms is None else given_ms
         return source.timeout_ms
@@ -72,7 +79,8 @@ class Unacked:
         """Watch for the timeout of a message that is delivered now, and return the time."""
         now_ns = self._env.clock.monotonic_ns()
         wait_ms = source.timeout_ms if 0 < source.timeout_ms < TIMEOUT_CHECK_MS else TIMEOUT_CHECK_MS
-        if (check_ns := now_ns + wait_ms * NS_PER_MS) < self._timer_ns:
+        check_ns = now_ns + wait_ms * NS_PER_MS
+        if check_ns < self._timer_ns:
             self._set_timer(check_ns)
         return now_ns
 
@@ -86,10 +94,16 @@ class Unacked:
             raise AmqpError(Code.PRECONDITION_FAILED, f"unknown delivery tag {tag}")
         if not multiple:
             return {tag: by_tag.pop(tag)}
-        first, self._first_tag = self._first_tag, tag + 1
-        is_dense = tag - first <= len(by_tag)
-        tags = filter(by_tag.__contains__, range(first, tag + 1)) if is_dense else takewhile(tag.__ge__, by_tag)
-        return {each: by_tag.pop(each) for each in list(tags)}
+        first = self._first_tag
+        self._first_tag = tag + 1
+        # Scan the range of tags or the deliveries, whichever is shorter. The callbacks are built-ins, for speed.
+        if tag - first <= len(by_tag):
+            is_unacked = by_tag.__contains__
+            covered_tags = list(filter(is_unacked, range(first, tag + 1)))
+        else:
+            is_at_most_tag = tag.__ge__
+            covered_tags = list(takewhile(is_at_most_tag, by_tag))
+        return {covered: by_tag.pop(covered) for covered in covered_tags}
 
     def reserve(self, taken: dict[int, Delivery]) -> None:
         """Keep deliveries that an open transaction settles, until `unreserve` or `roll_back`."""
@@ -113,8 +127,10 @@ class Unacked:
             items = unsent.get((source, partition, action))
             if items is None:
                 unsent[source, partition, action] = [(lease_id, offset, offset)]
-            elif (last := items[-1])[2] + 1 == offset and last[0] == lease_id:
-                items[-1] = lease_id, last[1], offset
+                continue
+            last_lease_id, first_offset, last_offset = items[-1]
+            if last_offset + 1 == offset and last_lease_id == lease_id:
+                items[-1] = lease_id, first_offset, offset
             else:
                 items.append((lease_id, offset, offset))
         if unsent and self._unsent_settled is None:
@@ -137,7 +153,7 @@ class Unacked:
         """Stop the timer, and remove and return all deliveries."""
         self._timer.cancel()
         self.roll_back()
-        return list(self.take(0, True).values())
+        return list(self.take(0, multiple=True).values())
 
     def _on_settled(self, settled: Promise[None]) -> None:
         del self._settling[settled]
@@ -155,33 +171,45 @@ class Unacked:
     def _send(self, settled: Promise[None]) -> None:
         if settled is not self._unsent_settled:  # already sent
             return
-        unsent, self._unsent, self._unsent_settled = self._unsent, {}, None
+        unsent = self._unsent
+        self._unsent = {}
+        self._unsent_settled = None
         calls = []
         try:
             for (source, partition, action), items in unsent.items():
-                calls.append(call := source.settle(partition, action, items))
+                call = source.settle(partition, action, items)
+                calls.append(call)
                 if call is not None and action == "ack":
                     self._delayed[source, partition] = None
         except Exception as error:  # this runs at the end of a turn, which a gateway bug must not stop
             self._channel.fail(error)
-        only = calls[0] if len(calls) == 1 else None
-        (only or all_of(calls)).then(settled.complete_from)
+        if len(calls) == 1 and calls[0] is not None:  # the usual case, which needs no further promise
+            calls[0].then(settled.complete_from)
+        else:
+            all_of(calls).then(settled.complete_from)
 
     def _set_timer(self, deadline_ns: int) -> None:
         self._timer.cancel()
-        self._timer, self._timer_ns = trio.CancelScope(), deadline_ns
+        self._timer = trio.CancelScope()
+        self._timer_ns = deadline_ns
         self._channel.session.node.tasks.spawn("amqp consumer timeout", self._watch, self._timer)
 
     async def _watch(self, scope: trio.CancelScope) -> None:
+        """Close the channel when a source's oldest unacknowledged message exceeds its consumer timeout."""
         clock = self._env.clock
         with scope:
             while self._timer_ns != _NEVER_NS:
                 await clock.sleep_until(self._timer_ns)
-                oldest = {each[0]: each for each in reversed(self.by_tag.values())}
-                held, now_ns = [*oldest.values(), *self._in_transaction.values()], clock.monotonic_ns()
+                oldest: dict[Source, Delivery] = {}
+                for delivery in reversed(self.by_tag.values()):
+                    source, _, _, _, _ = delivery
+                    oldest[source] = delivery
+                held = [*oldest.values(), *self._in_transaction.values()]
+                now_ns = clock.monotonic_ns()
                 self._timer_ns = now_ns + TIMEOUT_CHECK_MS * NS_PER_MS if held else _NEVER_NS
                 for source, *_, delivered_ns in held:
-                    if timeout_ms := self.refresh_timeout(source):
+                    timeout_ms = self.refresh_timeout(source)
+                    if timeout_ms:
                         self._timer_ns = min(self._timer_ns, delivered_ns + timeout_ms * NS_PER_MS)
                     if self._timer_ns <= now_ns:
                         self._time_out(source)

@@ -79,8 +79,10 @@ class Consumer:
         if self.no_ack:
             return PREFETCH_DEFAULT
         consumers = self.consumers
-        room = (self.prefetch or consumers.shared_prefetch or self.default_prefetch) - self.unacked
-        return min(room, consumers.shared_prefetch - consumers.held) if consumers.shared_prefetch else room
+        if not consumers.shared_prefetch:
+            return (self.prefetch or self.default_prefetch) - self.unacked
+        own_room = (self.prefetch or consumers.shared_prefetch) - self.unacked
+        return min(own_room, consumers.shared_prefetch - consumers.held)
 
     def write(
         self,
@@ -90,18 +92,23 @@ class Consumer:
         redelivered_offsets: Container[int] = (),
     ) -> None:
         """Deliver at most `room` messages, each given as (`Envelope.route`, properties, body, offset)."""
-        channel, unacked = self.channel, self.consumers.unacked
-        number, frame_max, tag = channel.number, channel.session.frame_max, unacked.last_tag
-        by_tag, delivered_ns = (None, 0) if self.no_ack else (unacked.by_tag, unacked.start_timeout(self))
+        channel = self.channel
+        unacked = self.consumers.unacked
+        number = channel.number
+        frame_max = channel.session.frame_max
+        tag = unacked.last_tag
+        needs_ack = not self.no_ack
+        by_tag = unacked.by_tag
+        delivered_ns = unacked.start_timeout(self) if needs_ack else 0
         encoded: list[bytes] = []
         for route, properties, body, offset in messages:
             tag += 1
             encoded.append(frames.deliver(number, self._encoded_tag, tag, offset in redelivered_offsets, route))
             encoded.append(frames.content(number, properties, body, frame_max))
-            if by_tag is not None:
+            if needs_ack:
                 by_tag[tag] = self, partition, lease_id, offset, delivered_ns
         unacked.last_tag = tag
-        if not self.no_ack:
+        if needs_ack:
             self.unacked += len(messages)
             self.consumers.held += len(messages)
         channel.write([b"".join(encoded)])
@@ -148,22 +155,24 @@ class Consumers(ChannelState):
     def settle(self, taken: dict[int, Delivery], action: str) -> None:
         """Settle deliveries taken from `unacked`, and use the room that this frees."""
         freed: dict[Consumer, None] = {}
-        for delivery in taken.values():
-            if isinstance(source := delivery[0], Consumer):
+        for source, _, _, _, _ in taken.values():
+            if isinstance(source, Consumer):
                 self.held -= 1
                 freed[source] = None
         self.unacked.settle(taken.values(), action)
         if self.shared_prefetch and len(self.by_tag) > 1:
             self.poll()
         else:
-            for consumer in self.by_tag.values() if self.shared_prefetch else freed:
+            with_room = self.by_tag.values() if self.shared_prefetch else freed
+            for consumer in with_room:
                 consumer.poll()
 
     def poll(self) -> None:
         """Let all consumers deliver. They take turns at being first, since they may share a limit."""
         consumers = list(self.by_tag.values())
         if consumers:
-            self.by_tag[consumers[0].tag] = self.by_tag.pop(consumers[0].tag)
+            first_tag = consumers[0].tag
+            self.by_tag[first_tag] = self.by_tag.pop(first_tag)  # move it to the end
         for consumer in consumers:
             consumer.poll()
 
@@ -178,17 +187,23 @@ class Consumers(ChannelState):
 
     def close(self) -> Promise[Any] | None:
         """Requeue the unacknowledged messages, once the settlements that came before have committed."""
-        consumers, self.by_tag = dict.fromkeys(self.by_tag.values()), {}
+        consumers = dict.fromkeys(self.by_tag.values())
+        self.by_tag = {}
         for consumer in consumers:
             consumer.active = False
             consumer.poll()
-        deliveries = self.unacked.close()
-        consumers.update((source, None) for source, *_ in deliveries if isinstance(source, Consumer))
+        from_basic_get: list[Delivery] = []
+        for delivery in self.unacked.close():
+            source, _, _, _, _ = delivery
+            if isinstance(source, Consumer):
+                consumers[source] = None  # a cancelled consumer may still hold messages; `stop` requeues them
+            else:
+                from_basic_get.append(delivery)
         closed: Promise[None] = Promise()
 
         def requeue(_: Promise[None]) -> None:
             with self.channel.session.env.turn:
-                self.unacked.settle([each for each in deliveries if not isinstance(each[0], Consumer)], "return")
+                self.unacked.settle(from_basic_get, "return")
                 ends = [consumer.stop() for consumer in consumers]
                 all_of([self.unacked.settled(), *ends]).then(closed.complete_from)
 

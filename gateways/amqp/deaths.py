@@ -10,7 +10,7 @@ def death_headers(counts: list[DeathCount], had_zero_ttl: bool) -> Table:
     """Return the application headers to set on a delivered record. They replace any that its publisher set."""
     if not counts:
         return {}
-    return {"x-death": [_death(each, had_zero_ttl) for each in counts], **first_and_last_deaths(counts)}
+    return {"x-death": [_death(death, had_zero_ttl) for death in counts], **first_and_last_deaths(counts)}
 
 
 def _death(count: DeathCount, had_zero_ttl: bool) -> Table:
@@ -24,5 +24,6 @@ def _death(count: DeathCount, had_zero_ttl: bool) -> Table:
         "routing-keys": list(count.routing_keys or (queue,)),
     }
     if count.ttl_ms is not None:
-        death["original-expiration"] = "0" if had_zero_ttl else str(count.ttl_ms)  # 0 is stored as 1
+        # An expiration of 0 is stored as a TTL of 1 ms.
+        death["original-expiration"] = "0" if had_zero_ttl else str(count.ttl_ms)
     return death

@@ -14,22 +14,28 @@ from plait.wire.amqp.tables import decode_table
 
 
 def describe_session(session: Session, address: tuple[str, int]) -> dict[str, Any]:
-    channels = [cast(Channel, each) for each in session.channels()]
+    channels = [cast(Channel, channel) for channel in session.channels()]
     properties = json_value(decode_table(session.client_properties))
     name = properties.get("connection_name")
     return {
         "host": address[0],
         "port": address[1],
         "user": session.user,
-        "state": "closing" if session.closing else "blocked" if session.is_blocked else "running",
+        "state": _state(session),
         "auth_mechanism": session.mechanism,
         "channel_max": session.channel_max,
         "frame_max": session.frame_max,
         "timeout": round(session.heartbeat_timeout_s / 2),
         "client_properties": properties,
         **({"user_provided_name": name} if isinstance(name, str) else {}),
-        "channels": [_channel(each) for each in channels if not each.closed],
+        "channels": [_channel(channel) for channel in channels if not channel.closed],
     }
+
+
+def _state(session: Session) -> str:
+    if session.closing:
+        return "closing"
+    return "blocked" if session.is_blocked else "running"
 
 
 def json_value(value: Any) -> Any:
@@ -42,7 +48,8 @@ def json_value(value: Any) -> Any:
 
 
 def _channel(channel: Channel) -> dict[str, Any]:
-    consumers, tracker = channel.existing_state(Consumers), channel.existing_state(PublishTracker)
+    consumers = channel.existing_state(Consumers)
+    tracker = channel.existing_state(PublishTracker)
     return {
         "number": channel.number,
         "transactional": channel.transactional,
@@ -51,7 +58,9 @@ def _channel(channel: Channel) -> dict[str, Any]:
         "messages_unacknowledged": len(consumers.unacked.by_tag) if consumers else 0,
         "prefetch_count": consumers.prefetch if consumers else 0,
         "global_prefetch_count": consumers.shared_prefetch if consumers else 0,
-        "consumers": [_consumer(each) for each in consumers.by_tag.values() if each.active] if consumers else [],
+        "consumers": [_consumer(consumer) for consumer in consumers.by_tag.values() if consumer.active]
+        if consumers
+        else [],
     }
 
 

@@ -33,7 +33,7 @@ async def _declare(channel: Channel, method: methods.ExchangeDeclare) -> None:
 
 
 async def require_exchange(scope: Scope, name: str) -> None:
-    """Look for an exchange, which another node may just have declared."""
+    """Raise 404 unless the exchange exists. This also finds one that another node has just declared."""
     try:
         await scope.call(lambda: scope.broker.exchanges.describe(name))
     except NotFound:
@@ -49,7 +49,9 @@ async def create_exchange(scope: Scope, exchange: ExchangeInfo) -> None:
     try:
         await scope.call(lambda: scope.broker.exchanges.declare(exchange))
     except AlreadyExists as error:
-        field, received, current = error.field, error.received, error.current
+        field = error.field
+        received = error.received
+        current = error.current
         raise AmqpError(
             Code.PRECONDITION_FAILED,
             f"inequivalent arg '{_ARGUMENT_OF.get(field, field)}' for {scope.describe('exchange', name)}: "
@@ -124,12 +126,16 @@ def _binding_errors(scope: Scope, binding: BindingInfo) -> Iterator[None]:
 
 
 def _exchange_binding(method: methods.ExchangeBind | methods.ExchangeUnbind) -> BindingInfo:
-    source, destination = exchange_name(method.source), exchange_name(method.destination)
+    source = exchange_name(method.source)
+    destination = exchange_name(method.destination)
     return BindingInfo(source, destination, "exchange", method.routing_key, plain_value(method.arguments))
 
 
 def _queue_binding(channel: Channel, method: methods.QueueBind | methods.QueueUnbind) -> BindingInfo:
-    """Without a queue name and a routing key, both are the name of the last queue declared."""
+    """Return the binding that a method names.
+
+    If it gives neither a queue nor a routing key, both are the name of the last queue declared.
+    """
     queue = channel.queue_name(method.queue)
     routing_key = method.routing_key if method.queue or method.routing_key else queue
     return BindingInfo(exchange_name(method.exchange), queue, "queue", routing_key, plain_value(method.arguments))
@@ -143,7 +149,11 @@ def exchange_name(exchange: str) -> str:
 
 
 def _quoted(value: str | bool) -> str:
-    return f"'{str(value).lower() if isinstance(value, bool) else value}'" if value != "" else "none"
+    """Format a value as RabbitMQ does in an error text."""
+    if value == "":
+        return "none"
+    text = str(value).lower() if isinstance(value, bool) else value
+    return f"'{text}'"
 
 
 HANDLERS: Handlers = {

@@ -1,4 +1,9 @@
-"""A connection's exclusive queues, including the temporary ones that are not in the catalogue yet."""
+"""A connection's exclusive queues, including the temporary ones that are not in the catalogue yet.
+
+RPC clients declare a server-named exclusive queue for their replies, often one per request. Such a queue is
+*deferred*: the declaration is confirmed at once, and messages go straight to its no-ack consumer. The broker
+creates it in the catalogue (the replicated metadata) only when something needs a real queue.
+"""
 
 from __future__ import annotations
 
@@ -15,11 +20,13 @@ from replication.runtime.promise import Promise
 
 
 class Deferred(Struct):
+    """A queue whose declaration is confirmed, but which is not created yet."""
+
     create: Callable[[], Awaitable[object]]
     auto_delete: bool
     consumer: Consumer | None = None
-    """It starts once the queue is created."""
-    has_begun: bool = False
+    """The queue's consumer, which is started once the queue is created."""
+    is_being_created: bool = False
 
 
 class ExclusiveOwner(SessionState):
@@ -29,20 +36,26 @@ class ExclusiveOwner(SessionState):
         self._deferred: dict[str, Deferred] = {}
 
     def register(self) -> str:
+        """Register the connection as an owner of exclusive queues, and return its owner id."""
         return self._queues.register_owner(self.session.client)
 
     def defer(self, name: str, queue: Deferred) -> bool:
-        if is_deferred := self._queues.defer(name, partial(self._create, name, queue)):
+        """Put off the creation of a queue. Return False if the caller must create it now."""
+        is_deferred = self._queues.defer(name, partial(self._create, name, queue))
+        if is_deferred:
             self._deferred[name] = queue
         return is_deferred
 
     def unused(self, name: str) -> Deferred | None:
         """Return a queue that only this connection knows of, and that has no consumer."""
         queue = self._deferred.get(name)
-        return None if queue is None or queue.has_begun or queue.consumer else queue
+        if queue is None or queue.is_being_created or queue.consumer:
+            return None
+        return queue
 
     def on_stopped(self, consumer: Consumer) -> None:
-        if (queue := self._deferred.get(consumer.queue)) is not None and not queue.has_begun:
+        queue = self._deferred.get(consumer.queue)
+        if queue is not None and not queue.is_being_created:
             queue.consumer = None
             if queue.auto_delete:
                 self.forget(consumer.queue)
@@ -52,7 +65,8 @@ class ExclusiveOwner(SessionState):
         self._queues.forget_deferred(name)
 
     async def _create(self, name: str, queue: Deferred) -> None:
-        queue.has_begun = True
+        """Create a deferred queue and start its consumer, unless the queue has been forgotten meanwhile."""
+        queue.is_being_created = True
         try:
             if name in self._deferred:
                 await queue.create()

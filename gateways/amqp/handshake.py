@@ -1,4 +1,8 @@
-"""The start of a connection: login, tuning and the choice of a virtual host."""
+"""The start of a connection: login, tuning and the choice of a virtual host.
+
+A connection opens only after its login has succeeded, and only on a virtual host that its user may access.
+`_advance` accepts the steps in no other order.
+"""
 
 from __future__ import annotations
 
@@ -40,7 +44,8 @@ def start(session: Session) -> None:
     }
     # PLAIN is first, because some clients take the first mechanism.
     mechanisms = b"PLAIN AMQPLAIN" if session.login.required else b"PLAIN AMQPLAIN ANONYMOUS"
-    mechanisms += b" EXTERNAL" if session.certificate_names else b""
+    if session.certificate_names:
+        mechanisms += b" EXTERNAL"
     session.send(methods.ConnectionStart(0, 9, properties, mechanisms, b"en_US"))
     session.handshake_step = partial(_advance, methods.ConnectionStartOk)
 
@@ -57,21 +62,27 @@ def _advance(expected: type[Method], session: Session, channel: int, command: Co
         _open(session, command)
 
 
-async def _log_in(session: Session, method: methods.ConnectionStartOk) -> None:
-    session.mechanism, session.client_properties = method.mechanism, encode_table(method.client_properties)
+def _note_client(session: Session, method: methods.ConnectionStartOk) -> None:
+    """Record what the client says about itself."""
+    session.mechanism = method.mechanism
+    session.client_properties = encode_table(method.client_properties)
     session.product = method.client_properties.get("product")
     name = method.client_properties.get("connection_name") or session.product
     session.client_name = name if isinstance(name, str) else ""
     capabilities = method.client_properties.get("capabilities")
     if isinstance(capabilities, dict):
         session.capabilities = frozenset(name for name in CAPABILITIES if capabilities.get(name) is True)
+
+
+async def _log_in(session: Session, method: methods.ConnectionStartOk) -> None:
+    _note_client(session, method)
     is_external = method.mechanism == "EXTERNAL" and bool(session.certificate_names)
     user, password = (session.certificate_names[0], "") if is_external else _credentials(method)
     try:
         if is_external and session.login.required:
             await session.login.check_certificate(session.certificate_names)
         elif password is None:
-            session.login.skip()
+            session.login.skip()  # raises if a login is required
         else:
             await session.login.check_password(user, password)
     except AuthenticationFailed:
@@ -89,6 +100,7 @@ async def _log_in(session: Session, method: methods.ConnectionStartOk) -> None:
 
 
 def _credentials(method: methods.ConnectionStartOk) -> tuple[str, str | None]:
+    """Return the user and the password, which is None for an anonymous login. Raises AmqpError."""
     if method.mechanism == "ANONYMOUS":
         return "guest", None  # the name that RabbitMQ gives such a client
     try:
@@ -122,7 +134,9 @@ def _negotiated(name: str, value: int, lowest: int, highest: int) -> int:
 
 
 def _open(session: Session, method: methods.ConnectionOpen) -> None:
-    host, principal, access = method.virtual_host, session.login.principal, session.node.access
+    host = method.virtual_host
+    principal = session.login.principal
+    access = session.node.access
     try:
         namespace = access.namespace_of(host, principal)
         session.broker = BrokerSession(session.node, principal, namespace)

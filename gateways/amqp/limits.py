@@ -16,9 +16,10 @@ LOGIN_BYTES_MAX: Final = 16 * 1024
 HELD_BYTES_MAX: Final = 8 * 1024 * 1024
 """Bytes of waiting commands and uncommitted publishes per connection above which reading pauses."""
 STALLED_BYTES_MAX: Final = 64 * 1024 * 1024
-"""Replaces it once none of them completes, as for a paused node, so that other queues get their messages.
+"""Replaces HELD_BYTES_MAX while none of a connection's publishes completes, as when one queue's node is paused.
 
-It applies until they have drained to half of the usual limit.
+The connection can then still publish to other queues. This limit applies until the held bytes have fallen to half
+of HELD_BYTES_MAX.
 """
 RESPONSE_BYTES_MAX: Final = 16 * 1024 * 1024
 """Responses that may wait behind unread deliveries before reading pauses. A busy consumer can still publish."""

@@ -45,7 +45,9 @@ class Envelope(Struct, frozen=True):
 
 def read_incoming(properties: bytes) -> Incoming:
     """Validate and translate encoded properties. Raises AmqpError."""
-    return (_cached_incoming if len(properties) <= CACHED_BYTES_MAX else _incoming)(properties)
+    if len(properties) <= CACHED_BYTES_MAX:
+        return _cached_incoming(properties)
+    return _incoming(properties)
 
 
 def envelope_of(record: Record, queue: str) -> Envelope:
@@ -54,8 +56,9 @@ def envelope_of(record: Record, queue: str) -> Envelope:
 
 
 def envelope_from(headers: bytes, key: bytes | None, queue: str) -> Envelope:
-    is_cached = len(headers) <= CACHED_BYTES_MAX and key is None
-    return (_cached_envelope if is_cached else _envelope)(headers, key, queue)
+    if len(headers) <= CACHED_BYTES_MAX and key is None:
+        return _cached_envelope(headers, key, queue)
+    return _envelope(headers, key, queue)
 
 
 def _incoming(encoded: bytes) -> Incoming:
@@ -73,7 +76,8 @@ def _envelope(packed: bytes, key: bytes | None, queue: str) -> Envelope:
     published, removed_expiration = _published_properties(headers)
     properties = published or encode_properties(_converted_properties(headers, key))
     deaths = read_counts(pairs)
-    if added := death_headers(deaths, had_zero_ttl=removed_expiration == b"0"):
+    added = death_headers(deaths, had_zero_ttl=removed_expiration == b"0")
+    if added:
         properties = with_headers(properties, added)
     exchange = _short_text(headers.get(EXCHANGE) or b"")
     routing_key = _short_text(headers.get(ROUTING_KEY, queue.encode()) or b"")
@@ -101,6 +105,7 @@ def _published_properties(headers: dict[str, bytes | None]) -> tuple[bytes | Non
 
 
 def _converted_properties(headers: dict[str, bytes | None], key: bytes | None) -> Properties:
+    """Build AMQP properties for a record that was published through another protocol."""
     properties: Properties = {"delivery_mode": b"\2"}
     others = {name: value for name, value in headers.items() if not name.startswith(RESERVED_PREFIXES)}
     for name, header in AMQP_TEXT_PROPERTIES.items():

@@ -22,7 +22,10 @@ from replication.runtime.promise import Promise
 
 
 def _publish(channel: Channel, publish: Publish) -> Awaitable[None] | None:
-    """As in RabbitMQ, a publish that closes the channel discards what follows it, such as the ack of its input."""
+    """Check a message, and store it or add it to the transaction.
+
+    Return what the channel must wait for, if anything.
+    """
     if publish.method.immediate:
         raise AmqpError(Code.NOT_IMPLEMENTED, "immediate=true")
     limit_bytes = channel.broker.limits.max_record_bytes
@@ -38,7 +41,10 @@ def _publish(channel: Channel, publish: Publish) -> Awaitable[None] | None:
     size_bytes = COMMAND_BYTES + publish.body_bytes + len(publish.properties) + 2 * len(message.headers)
     tracker = channel.state(PublishTracker)
     if not channel.transactional:
-        return channel.wait_in_flight(only_publishes=True) if tracker.add(publish, store, size_bytes) else None
+        may_close_channel = tracker.add(publish, store, size_bytes)
+        # As in RabbitMQ, a publish that closes the channel discards the commands after it. One of them may be the
+        # ack of the message that the client is forwarding, so they wait for the outcome.
+        return channel.wait_in_flight(only_publishes=True) if may_close_channel else None
     channel.state(Transaction).add_publish(partial(tracker.add, publish, store, size_bytes), size_bytes)
     if _is_reply(publish.method):
         return None
@@ -64,7 +70,8 @@ def _is_reply(method: methods.BasicPublish) -> bool:
 
 
 def _store(channel: Channel, publish: Publish, message: Incoming, flow: FlowControl) -> Promise[int]:
-    method, client = publish.method, channel.session.client
+    method = publish.method
+    client = channel.session.client
     if _is_reply(method):
         return send_reply(channel, method.routing_key, message.properties, publish.body)
     return channel.broker.exchanges.publish(

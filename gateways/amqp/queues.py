@@ -40,37 +40,41 @@ def locked(scope: Scope, name: str) -> AmqpError:
 
 
 def _declare(channel: Channel, method: methods.QueueDeclare) -> Awaitable[None] | None:
-    if method.exclusive and not (method.queue or method.passive or method.arguments):
-        name, owner = (
-            channel.broker.declared.temporary_name(random_token(channel)),
-            channel.session.state(ExclusiveOwner),
-        )
+    """Declare a queue. A plain server-named exclusive one is created later; see `exclusive_queues`."""
+    is_plain_server_named = not (method.queue or method.passive or method.arguments)
+    if method.exclusive and is_plain_server_named:
+        name = channel.broker.declared.temporary_name(random_token(channel))
+        owner = channel.session.state(ExclusiveOwner)
         create = partial(find_or_create, channel, name, method, owner.register)
         if owner.defer(name, Deferred(create, method.auto_delete)):
-            _confirm_declaration(channel, method, name, 0, 0)
+            _confirm_declaration(channel, method, name, ready=0, consumers=0)
             return None
     return _declare_in_catalogue(channel, method)
 
 
 async def _declare_in_catalogue(channel: Channel, method: methods.QueueDeclare) -> None:
     if is_reply_queue(method.queue):
-        name, counts = method.queue, (0, 1)
+        name = method.queue
+        ready = 0
+        consumers = 1
         if not await reply_consumer_exists(channel, name):
             raise channel.not_found("queue", name)
     elif method.passive:
         name = channel.queue_name(method.queue)
-        found = await find_queue(channel, name, touch=True, exact=False)
-        if found is None:
+        queue = await find_queue(channel, name, touch=True, exact=False)
+        if queue is None:
             raise channel.not_found("queue", name)
-        counts = found.ready, found.consumers
+        ready = queue.ready
+        consumers = queue.consumers
     else:
         name = channel.queue_name(method.queue) if method.queue else f"amq.gen-{random_token(channel)}"
         owner = channel.session.state(ExclusiveOwner).register if method.exclusive else None
-        found = await find_or_create(channel, name, method, owner)
-        counts = (0, 0) if found is None else (found.ready, found.consumers)
+        queue = await find_or_create(channel, name, method, owner)
+        ready = 0 if queue is None else queue.ready
+        consumers = 0 if queue is None else queue.consumers
         if not (method.exclusive or method.auto_delete or channel.session.closing):
             channel.broker.note_declared_queue(name)
-    _confirm_declaration(channel, method, name, *counts)
+    _confirm_declaration(channel, method, name, ready, consumers)
 
 
 def _confirm_declaration(
@@ -94,17 +98,22 @@ async def find_or_create(
         auto_delete=method.auto_delete,
         exclusive=method.exclusive,
     )
-    default_type = scope.broker.hosts.of(scope.broker.names.name).default_queue_type if method.queue else "classic"
+    default_type = "classic"
+    if method.queue:  # the virtual host's default does not apply to a server-named queue
+        default_type = scope.broker.hosts.of(scope.broker.names.name).default_queue_type
     declaration = parse(default_type=default_type)
     for _ in range(DECLARE_ATTEMPTS):
-        found = await find_queue(scope, name, touch=True, exact=False) if method.queue else None
-        if found is not None:
-            if method.exclusive != bool(found.settings.get("exclusive")):
+        existing = await find_queue(scope, name, touch=True, exact=False) if method.queue else None
+        if existing is not None:
+            if method.exclusive != bool(existing.settings.get("exclusive")):
                 raise locked(scope, name)
-            if default_type != "classic" and declared_arguments(found.declared).get("x-queue-type") == "classic":
+            if (
+                default_type != "classic"
+                and declared_arguments(existing.declared).get("x-queue-type") == "classic"
+            ):
                 declaration = parse()  # a new default must not lock out the clients of older queues
-            declaration.check_equivalent(found.kind, found.declared)
-            return found
+            declaration.check_equivalent(existing.kind, existing.declared)
+            return existing
         if method.queue.startswith("amq."):
             raise AmqpError(Code.ACCESS_REFUSED, f"queue name '{name}' contains reserved prefix 'amq.*'")
         if await _create(scope, name, declaration, owner):
@@ -119,7 +128,8 @@ async def _create(scope: Scope, name: str, declaration: Declaration, owner: Call
         raise SettingInvalid(f"invalid arg 'x-overflow' for {declaration.label}: upgrade every node to use it")
     if owner is not None:
         settings |= {"exclusive": owner(), "replicas": 1}
-    is_local = isinstance(scope, Channel)  # a client of the management API is not the queue's user
+    # Prefer this node for the queue only if the client will use it, which one of the management API does not.
+    is_local = isinstance(scope, Channel)
     try:
         await scope.call(lambda: scope.broker.admin.create(declaration.kind, name, settings, is_local=is_local))
     except (AlreadyExists, NotFound):
@@ -128,25 +138,30 @@ async def _create(scope: Scope, name: str, declaration: Declaration, owner: Call
 
 
 async def _delete(channel: Channel, method: methods.QueueDelete) -> None:
-    name, owner, found = channel.queue_name(method.queue), channel.session.state(ExclusiveOwner), None
+    name = channel.queue_name(method.queue)
+    owner = channel.session.state(ExclusiveOwner)
+    queue = None
     if owner.unused(name):
         owner.forget(name)
     else:
-        found = await delete_queue(channel, name, method.if_unused, method.if_empty)
+        queue = await delete_queue(channel, name, method.if_unused, method.if_empty)
     if not method.no_wait:
-        channel.send(methods.QueueDeleteOk(min(found.ready, COUNT_MAX) if found else 0))
+        channel.send(methods.QueueDeleteOk(min(queue.ready, COUNT_MAX) if queue else 0))
 
 
 async def delete_queue(scope: Scope, name: str, if_unused: bool, if_empty: bool) -> QueueStatus | None:
-    """Return the queue as it was, or None if there was none."""
-    found = await find_queue(scope, name)
-    if found is not None:
-        if if_unused and found.consumers:
+    """Delete a queue if it meets the conditions. Raises AmqpError.
+
+    Return the queue as it was, or None if there was none.
+    """
+    queue = await find_queue(scope, name)
+    if queue is not None:
+        if if_unused and queue.consumers:
             raise AmqpError(Code.PRECONDITION_FAILED, f"{scope.describe('queue', name)} in use")
-        has_messages = if_empty and found.ready
-        if has_messages or not await scope.call(lambda: scope.broker.declared.delete(name, found.id, if_empty)):
+        has_messages = if_empty and queue.ready
+        if has_messages or not await scope.call(lambda: scope.broker.declared.delete(name, queue.id, if_empty)):
             raise AmqpError(Code.PRECONDITION_FAILED, f"{scope.describe('queue', name)} not empty")
-    return found
+    return queue
 
 
 async def _purge(channel: Channel, method: methods.QueuePurge) -> None:
@@ -156,14 +171,14 @@ async def _purge(channel: Channel, method: methods.QueuePurge) -> None:
 
 
 async def purge_queue(scope: Scope, name: str) -> int:
-    found = await find_queue(scope, name, exact=False)
-    if found is None:
+    queue = await find_queue(scope, name, exact=False)
+    if queue is None:
         raise scope.not_found("queue", name)
-    if found.kind == "topic":
+    if queue.kind == "topic":
         raise AmqpError(
             Code.NOT_IMPLEMENTED, f"queue.purge not supported by stream queues {scope.describe('queue', name)}"
         )
-    return await scope.call(lambda: scope.broker.queues.purge(name, False, None, found.id))
+    return await scope.call(lambda: scope.broker.queues.purge(name, leased=False, before=None, topic_id=queue.id))
 
 
 HANDLERS: Handlers = {methods.QueueDeclare: _declare, methods.QueueDelete: _delete, methods.QueuePurge: _purge}

@@ -8,14 +8,16 @@ from plait.wire.amqp.properties import with_headers
 
 
 def mark_redelivery(scope: Scope, queue: str, envelope: Envelope, deliveries: int) -> tuple[bool, bytes]:
-    """Return the flag and the properties of a delivery. A classic queue's clients expect no header.
+    """Return the `redelivered` flag and the properties for a delivery. `deliveries` includes this one.
 
-    A quorum queue's first delivery of a dead letter shows how often it was rejected in quorum queues.
+    The properties get `x-delivery-count` only if the queue counts deliveries, which a classic queue does not.
+    When a quorum queue first delivers a dead letter, the count is that of its earlier rejections in quorum
+    queues.
     """
     count = deliveries - 1
     if not count and envelope.deaths and _is_quorum(scope, queue):
-        rejections = (each for each in envelope.deaths if each.reason == "rejected")
-        count = sum(each.count for each in rejections if _is_quorum(scope, each.name or each.queue))
+        rejections = (death for death in envelope.deaths if death.reason == "rejected")
+        count = sum(death.count for death in rejections if _is_quorum(scope, death.name or death.queue))
     if count and scope.broker.topology.counts_deliveries(queue):
         return True, with_headers(envelope.properties, {"x-delivery-count": count})
     return count > 0, envelope.properties

@@ -21,7 +21,7 @@ class Scope:
         self.virtual_host = virtual_host
 
     async def call(self, request: Callable[[], Promise[T]]) -> T:
-        """Make an idempotent request. An election only delays it, because an error would close the connection."""
+        """Make an idempotent request, and retry it during an election: an error would close the connection."""
         return await self.broker.topology.through_election(lambda: request().wait())
 
     def not_found(self, kind: str, name: str) -> AmqpError:

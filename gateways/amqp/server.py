@@ -33,7 +33,7 @@ HANDLERS: channel.Handlers = {
 _new_channel = partial(channel.Channel, HANDLERS)
 
 REFUSAL_LOG_INTERVAL_S = 10
-"""A client of another protocol may reconnect in a loop."""
+"""Minimum time between warnings about an unsupported protocol, whose client may reconnect in a loop."""
 _logger = structlog.get_logger("plait.amqp")
 
 
@@ -65,7 +65,11 @@ class AmqpGateway(Listener):
         return session.outlives_client()
 
     def lets_client_close(self, session: Session) -> bool:
-        """Go's client takes an end of the stream right after close-ok for a failure, on which Watermill hangs."""
+        """Let the client close the socket first after close-ok.
+
+        The Go client reports a failure if the stream ends right after close-ok, and the Watermill library then
+        hangs.
+        """
         return session.has_confirmed_close
 
     def identify(self, session: Session) -> tuple[str, str, str]:
@@ -85,7 +89,8 @@ class AmqpGateway(Listener):
 
     def on_closed(self, connection: Connection) -> None:
         session = self._sessions.pop(connection.number, None)
-        if session is not None and (protocol := session.refused_protocol):
+        if session is not None and session.refused_protocol:
+            protocol = session.refused_protocol
             now_s = self._env.clock.monotonic_ns() / 1e9
             if now_s >= self._quiet_until_s.get(protocol, now_s):
                 self._quiet_until_s[protocol] = now_s + REFUSAL_LOG_INTERVAL_S

@@ -90,27 +90,16 @@ class Session:
         self.refused_protocol = ""
         self.login = node.auth.new_login(driver.peer_host(), self._on_login_revoked, "amqp")
         self.certificate_names = driver.certificate_names()
-        self.handshake_step: Callable[[Session, int, Command], None] | None = None
-        """Takes the next command of the handshake, with its channel number. None before the protocol header."""
-        self.user = ""
-        """The name that the client logged in with, even if authentication is off."""
-        self.virtual_host = ""
-        self.client_name = ""
-        self.mechanism = ""
-        self.client_properties = b""
-        """The encoded table, which is smaller."""
-        self.product: object = None
-        """The client library's name for itself."""
-        self.capabilities: frozenset[str] = frozenset()
-        """The protocol extensions that the client supports."""
-        self.channel_max = CHANNELS_MAX
-        self.frame_max = FRAME_BYTES_MAX
+        self._init_handshake()
         self.delivering = True
         """False while the write buffer is full or the connection is closing."""
         self.transaction_bytes = 0
-        self.established = self.closing = self.reading_paused = False
+        self.established = False
+        self.closing = False
+        self.reading_paused = False
         self.has_confirmed_close = False
-        self.throttle_ms = self.bytes_received = 0
+        self.throttle_ms = 0
+        self.bytes_received = 0
         self.heartbeat_timeout_s = 0.0
         self.write_buffer = WriteBuffer(
             limits.outbox_bytes_high, limits.outbox_bytes_low, driver.output_ready, self._adjust, self._adjust
@@ -124,24 +113,50 @@ class Session:
         self._pause: QuotaPause[Parsed] = QuotaPause(node, self.proceed)
         self._throttle: Throttle | None = None
         """None until the client first exceeds its publish quota."""
-        self._client_left = self._input_ended = self._is_flushing = False
+        self._client_left = False
+        self._input_ended = False
+        self._is_flushing = False
         self._parse_error: AmqpError | None = None
         """Reported after the commands that precede it."""
         self._channels: dict[int, SessionChannel] = {}
         self._states: dict[type[SessionState], SessionState] = {}
-        self._held_bytes = self._pauses = 0
+        self._pauses = 0
+        """How many messages `pause_until` is waiting for."""
+        self._held_bytes = 0
+        """The size of the waiting commands and uncommitted publishes."""
         self._held = HeldInput(node.pressure.input, HELD_BYTES_MAX)
         self._is_stalled = False
         """Whether the connection held much at the last tick, and has released nothing since."""
         self._output_bytes_max = 0
         self._exclusive: trio.CancelScope | None = None
+        """Set while a handler of `run_exclusively` runs."""
         self._blocked: dict[object, None] = {}
+        """The ordered set of publishes for which the connection is blocked."""
         self._draining = False
         self._failure: methods.ConnectionClose | None = None
         self._finishing: Exception | None = None
+        """The error with which the connection closes, at the latest after FINISH_S."""
         self._finishing_s = 0.0
         self._released = False
         self._since_heartbeat_s = 0.0
+
+    def _init_handshake(self) -> None:
+        """Set the fields that `handshake.py` fills in."""
+        self.handshake_step: Callable[[Session, int, Command], None] | None = None
+        """Takes the next command of the handshake, with its channel number. None before the protocol header."""
+        self.user = ""
+        """The name that the client logged in with, even if authentication is off."""
+        self.virtual_host = ""
+        self.client_name = ""
+        self.mechanism = ""
+        self.client_properties = b""
+        """The client's properties, kept encoded to save memory."""
+        self.product: object = None
+        """The client library's name for itself."""
+        self.capabilities: frozenset[str] = frozenset()
+        """The protocol extensions that the client supports."""
+        self.channel_max = CHANNELS_MAX
+        self.frame_max = FRAME_BYTES_MAX
 
     # called by the driver
 
@@ -174,8 +189,12 @@ class Session:
             self._adjust()
 
     def proceed(self) -> None:
-        commands, channels, pause = self._commands, self._channels, self._pause
-        while (commands or pause.deferred) and (not self.reading_paused or self._is_flushing):
+        commands = self._commands
+        channels = self._channels
+        pause = self._pause
+        while commands or pause.deferred:
+            if self.reading_paused and not self._is_flushing:
+                break
             parsed = commands.popleft() if self._throttle is None else self._throttle.next(commands)
             if parsed is None:
                 break
@@ -196,7 +215,11 @@ class Session:
             self._drain(self.disconnect)
 
     def outlives_client(self) -> bool:
-        """Stop delivering, and return True, if a quota may hold back publishes of a client that is gone."""
+        """Handle the client's disconnect. Return True if the session must go on processing its input.
+
+        That is so for a client that has exceeded a quota, whose publishes may still be deferred. Deliveries
+        stop.
+        """
         if self._throttle is not None:
             self._client_left = True
             self._adjust()
@@ -205,7 +228,8 @@ class Session:
     def end_input(self) -> bool:
         """Like `outlives_client`, and disconnect once the commands received so far have taken effect."""
         if self.outlives_client():
-            self._input_ended, self.heartbeat_timeout_s = True, 0
+            self._input_ended = True
+            self.heartbeat_timeout_s = 0
             self.proceed()
         return self._input_ended
 
@@ -218,15 +242,18 @@ class Session:
         if self._throttle is not None and self.product == IMPATIENT_CLIENT and self._pause.is_full:
             self._throttle.overflow_bytes = OVERFLOW_BYTES_PER_TICK
             self.proceed()
+        # Raise the limit on held bytes while no publish completes; see STALLED_BYTES_MAX.
         if self._blocked or self._held_bytes <= HELD_BYTES_MAX // 2:
-            self._held.size_bytes_max, self._is_stalled = HELD_BYTES_MAX, False
+            self._held.size_bytes_max = HELD_BYTES_MAX
+            self._is_stalled = False
         elif self._is_stalled:
             self._held.size_bytes_max = STALLED_BYTES_MAX
             self._adjust()
         else:
             self._is_stalled = True
         self._since_heartbeat_s += TICK_S
-        if self.established and 0 < self.heartbeat_timeout_s / 4 <= self._since_heartbeat_s:
+        interval_s = self.heartbeat_timeout_s / 4  # the timeout here is twice the negotiated one
+        if self.established and interval_s > 0 and self._since_heartbeat_s >= interval_s:
             self._since_heartbeat_s = 0.0
             if not (self.closing or self.write_buffer.size_bytes):
                 self.write_buffer.append([frames.HEARTBEAT_FRAME])
@@ -235,13 +262,16 @@ class Session:
         """Do nothing, because `tick` also runs while reading is paused."""
 
     def take_throttle_ms(self) -> int:
-        throttle_ms, self.throttle_ms = self.throttle_ms, FULL_POLL_MS if self._pause.is_full else 0
+        throttle_ms = self.throttle_ms
+        self.throttle_ms = FULL_POLL_MS if self._pause.is_full else 0
         return throttle_ms
 
     def finish(self, error: PlaitError) -> None:
         self._finishing = error
         if self._throttle is not None and self._pause.deferred:
-            self._throttle.overflow_bytes, self._is_flushing = math.inf, True
+            # Run all deferred publishes in spite of the quota, or they would be lost.
+            self._throttle.overflow_bytes = math.inf
+            self._is_flushing = True
             self.proceed()
             self._is_flushing = False
         self._drain(lambda: self.end(error))
@@ -294,9 +324,11 @@ class Session:
         """Close the connection with an error, which the client gets once its messages are requeued."""
         failure = self.explain(error)
         if self._failure is None:
-            self._failure = methods.ConnectionClose(failure.code, failure.text, *(method.ID if method else (0, 0)))
+            class_id, method_id = method.ID if method else (0, 0)
+            self._failure = methods.ConnectionClose(failure.code, failure.text, class_id, method_id)
             self._finishing = failure
-            self._draining = self.reading_paused = True
+            self._draining = True
+            self.reading_paused = True
             self._commands.clear()
             self._pause.clear()
             self._parse_error = None
@@ -381,10 +413,11 @@ class Session:
         if self.handshake_step is not None:
             return data
         size = len(frames.PROTOCOL_HEADER)
-        self._header, rest = (self._header + data)[:size], (self._header + data)[size:]
+        received = self._header + data
+        self._header = received[:size]
         if self._header in PROTOCOL_HEADERS:
             self._start_handshake(self)
-            return rest
+            return received[size:]
         if len(self._header) == size:
             self.refused_protocol, response = refusal(self._header)
             self.write_buffer.append([response])

@@ -29,6 +29,7 @@ class Throttle:
     def __init__(self, pause: QuotaPause[Parsed]) -> None:
         self._pause = pause
         self._by_channel: Counter[int] = Counter()
+        """The number of deferred commands, by channel number."""
         self.overflow_bytes: float = 0
         """How much may run in spite of the pause."""
 
@@ -36,18 +37,20 @@ class Throttle:
         """Return the next command that may run, and defer those of `received` that must wait."""
         pause = self._pause
         if pause.deferred and (not pause.until_ns or self.overflow_bytes > 0):
-            number, _, size_bytes = parsed = pause.pop()
+            parsed = pause.pop()
+            number, _, size_bytes = parsed
             self._by_channel[number] -= 1
             self.overflow_bytes = max(0, self.overflow_bytes - size_bytes) if pause.deferred else 0
             return parsed
         while received:
-            number, command, size_bytes = parsed = received.popleft()
+            parsed = received.popleft()
+            number, command, size_bytes = parsed
             if type(command) is Publish:
                 waits = bool(pause.until_ns)
+            elif type(command) is methods.ConnectionClose and pause.deferred:
+                waits = True
             else:
-                waits = bool(
-                    self._by_channel[number] or (type(command) is methods.ConnectionClose and pause.deferred)
-                )
+                waits = self._by_channel[number] > 0
             if not waits:
                 return parsed
             self._by_channel[number] += 1

@@ -1,1 +1,5 @@
-"""RabbitMQ's management HTTP API. It translates onto the broker facade, as the AMQP methods do."""
+"""RabbitMQ's management HTTP API. It translates onto the broker facade, as the AMQP methods do.
+
+`server` authenticates a request and builds a `call.Call`. `routes` maps its path to a handler, which returns
+the JSON to send. There is one module for each kind of resource. Begin with `routes.ROUTES`.
+"""

@@ -39,7 +39,8 @@ class Surroundings(msgspec.Struct, frozen=True):
 class ApiError(Exception):
     def __init__(self, status: int, error: str, reason: str, headers: str = "") -> None:
         super().__init__(reason)
-        self.status, self.headers = status, headers
+        self.status = status
+        self.headers = headers
         self.body = {"error": error, "reason": reason}
 
 
@@ -52,6 +53,7 @@ class Status(msgspec.Struct, frozen=True):
 
 
 def stored(created: bool) -> Status:
+    """Return the response to a PUT."""
     return Status(201 if created else 204)
 
 
@@ -63,11 +65,10 @@ def not_authorised(reason: str) -> ApiError:
     return ApiError(401, "not_authorised", reason)
 
 
-def one(found: list[T]) -> T:
-    """Return the first item. Raises 404 if there is none."""
-    if not found:
+def first_or_404(matches: list[T]) -> T:
+    if not matches:
         raise not_found()
-    return found[0]
+    return matches[0]
 
 
 class Call:
@@ -94,7 +95,7 @@ class Call:
         self._sessions: list[BrokerSession] = []
         self._scopes: dict[str, Scope] = {}
         self.cluster = self._open("", qualified_names=True)
-        """The session for what belongs to no virtual host. Its names are keys, so it reaches every queue."""
+        """The session for cluster-wide operations. Its names include the namespace, so it reaches every queue."""
 
     def close(self) -> None:
         for session in self._sessions:
@@ -110,13 +111,17 @@ class Call:
 
     @property
     def client_left(self) -> bool:
+        """Whether the client has disconnected, which clears the request's `cancel`."""
         return self.http.cancel is None
 
     def flag(self, name: str) -> bool:
         return self.query.get(name) == "true"
 
     def body(self, shape: type[T], **more: object) -> T:
-        """Decode the body, in which RabbitMQ also takes numbers and booleans as text, and null for a default."""
+        """Decode the body as `shape`, with `more` overriding its fields. Raises BadRequest.
+
+        As in RabbitMQ, numbers and booleans may be given as text, and null selects a field's default.
+        """
         try:
             parsed = _parse_fields(self.http.body or b"{}", shape)
             given = {name: value for name, value in parsed.items() if value is not None}
@@ -139,7 +144,7 @@ class Call:
         return self.cluster.hosts.of(namespace).vhost
 
     async def find_host(self, vhost: str) -> VirtualHost | None:
-        """Only a missing one needs a quorum."""
+        """Look up a virtual host. If this node does not know it, refresh the metadata and look again."""
         if self.cluster.hosts.named(vhost) is None:
             await self.cluster.topology.refresh().wait()
         return self.cluster.hosts.named(vhost)
@@ -147,9 +152,10 @@ class Call:
     async def host(self, vhost: str) -> VirtualHost:
         """Look up a virtual host for an administrator. Raises 401 or 404."""
         self.require_administrator()
-        if (found := await self.find_host(vhost)) is None:
+        host = await self.find_host(vhost)
+        if host is None:
             raise not_found()
-        return found
+        return host
 
     async def scope(self, vhost: str) -> Scope:
         """Open a virtual host. Raises 404 or 401."""
@@ -171,7 +177,8 @@ class Call:
 
     async def scopes(self, vhost: str | None) -> list[Scope]:
         """Open one virtual host, or all that the user may open."""
-        return [await self.scope(each) for each in (self.vhosts() if vhost is None else [vhost])]
+        names = self.vhosts() if vhost is None else [vhost]
+        return [await self.scope(name) for name in names]
 
     @cached_property
     def node_names(self) -> dict[int, str]:
@@ -207,12 +214,14 @@ def _parse_fields(body: bytes, shape: Any) -> Json:
         raise BadRequest("not_json") from None
     fields = dict(zip(shape.__struct_encode_fields__, raw, strict=True))
     for name, value in fields.items():
-        if len(value) > TABLE_BYTES_MAX and memoryview(value)[0] != ord('"'):
+        is_string = bytes(memoryview(value)[:1]) == b'"'
+        if len(value) > TABLE_BYTES_MAX and not is_string:
             raise BadRequest(f"{name} has {len(value):,} bytes; at most {TABLE_BYTES_MAX:,} are allowed")
     return {name: msgspec.json.decode(value) for name, value in fields.items() if value}
 
 
 @cache
 def _unparsed(shape: Any) -> type[msgspec.Struct]:
+    """Return a struct type with the fields of `shape`, each of which keeps its JSON text unparsed."""
     names = dict(zip(shape.__struct_fields__, shape.__struct_encode_fields__, strict=True))
     return msgspec.defstruct("Unparsed", [(name, msgspec.Raw, msgspec.Raw()) for name in names], rename=names)

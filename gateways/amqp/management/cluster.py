@@ -1,4 +1,4 @@
-"""The overview and the nodes. A node is a host, with the totals of its shards."""
+"""The overview and the nodes. A host that runs several shards (processes) appears as one node."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from msgspec import UNSET
 
 from cluster.exchanges.table import TYPES
 from gateways.amqp.management import connections, exchanges, queues
-from gateways.amqp.management.call import Call, Json, one
+from gateways.amqp.management.call import Call, Json, first_or_404
 from gateways.amqp.management.listing import listing, selector
 from node.broker import NodeStatus
 from plait.version import __version__
@@ -38,9 +38,10 @@ async def enable_feature_flag(call: Call, name: str) -> None:
 
 async def overview(call: Call) -> Json:
     """Sum what the user may see."""
-    figures, visible = await call.rates.figures(), await queues.find_all(call, None)
-    found = [figures.get(each.key) for each in visible]
-    messages, stats = queues.totals(found)
+    figures = await call.rates.figures()
+    visible = await queues.find_all(call, None)
+    queue_figures = [figures.get(queue.key) for queue in visible]
+    messages, stats = queues.totals(queue_figures)
     connected = await connections.find_all(call)
     row = {
         **VERSIONS,
@@ -52,36 +53,35 @@ async def overview(call: Call) -> Json:
         "enable_queue_totals": False,
         "is_op_policy_updating_enabled": True,
         "default_queue_type": "classic",
-        "exchange_types": [{"name": each, "enabled": True} for each in TYPES],
+        "exchange_types": [{"name": kind, "enabled": True} for kind in TYPES],
         "message_stats": stats,
         "queue_totals": messages,
         "object_totals": {
             "connections": len(connected),
-            "channels": sum(len(each.details["channels"]) for each in connected),
-            "consumers": sum(each.row.consumers or 0 for each in found if each is not None),
+            "channels": sum(len(connection.details["channels"]) for connection in connected),
+            "consumers": sum(queue.row.consumers or 0 for queue in queue_figures if queue is not None),
             "exchanges": len(await exchanges.find_all(call, None)),
             "queues": len(visible),
         },
     }
-    return selector(call)(row | ({"listeners": listeners(call)} if call.cluster.topology.is_monitor else {}))
+    select = selector(call)
+    if call.cluster.topology.is_monitor:
+        row["listeners"] = listeners(call)
+    return select(row)
 
 
 def listeners(call: Call) -> list[Json]:
     """List this node's AMQP and management listeners, with RabbitMQ's names for their protocols."""
-    around, node = call.around, call.node_names[call.cluster.topology.node_id]
-    tls = around.certificate_expiry_s() is not None
+    node = call.node_names[call.cluster.topology.node_id]
+    tls = call.around.certificate_expiry_s() is not None
     protocols = {"amqp": "amqp/ssl" if tls else "amqp", "rabbitmq_api": "https" if tls else "http"}
-    return [
-        {
-            "node": node,
-            "protocol": protocols[each.protocol],
-            "ip_address": each.address[0],
-            "port": each.address[1],
-            "tls": tls,
-        }
-        for each in around.listeners
-        if each.protocol in protocols
-    ]
+    rows = []
+    for listener in call.around.listeners:
+        if listener.protocol in protocols:
+            host, port = listener.address
+            protocol = protocols[listener.protocol]
+            rows.append({"node": node, "protocol": protocol, "ip_address": host, "port": port, "tls": tls})
+    return rows
 
 
 async def name(call: Call) -> Json:
@@ -106,17 +106,20 @@ async def memory(call: Call, name: str) -> Json:
 
 
 async def _find(call: Call, name: str) -> Json:
-    return one([each for each in await _rows(call) if each["name"] == name])
+    return first_or_404([row for row in await _rows(call) if row["name"] == name])
 
 
 async def _rows(call: Call) -> list[Json]:
     call.require_monitor()
     status = await call.cluster.cluster.status().wait()
-    return [_row(call, each) for each in status.nodes if each.state != "removed"]
+    return [_row(call, node) for node in status.nodes if node.state != "removed"]
 
 
 def _row(call: Call, status: NodeStatus) -> Json:
-    """As in RabbitMQ, a node that does not respond has no figures."""
+    """Describe a node.
+
+    As in RabbitMQ, a node that does not respond has no figures.
+    """
     row = {
         "name": call.node_names.get(status.node),
         "type": "disc",

@@ -3,26 +3,33 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import NamedTuple
 
-from gateways.amqp.management.call import Call, Json, one
+from gateways.amqp.management.call import Call, Json, first_or_404
 from gateways.amqp.management.listing import lazy_listing, listing, selector
 from node.broker.overview.results import ConnectionDetails
 from plait.wire.addresses import join_address
 from replication.runtime.pacing import paced
 
 DEFAULT_REASON = "Closed via management plugin"
-Consumer = tuple[ConnectionDetails, Json, Json]
-"""A consumer, after its connection and its channel."""
+
+
+class Consumer(NamedTuple):
+    """A consumer with its connection and channel, as `amqp/details.py` describes them."""
+
+    connection: ConnectionDetails
+    channel: Json
+    details: Json
 
 
 async def find_all(call: Call, vhost: str | None = None) -> list[ConnectionDetails]:
     namespace = None if vhost is None else (await call.scope(vhost)).broker.names.name
-    found = await call.cluster.overview.connection_details("amqp").wait()
-    return [each for each in found if namespace in (None, each.info.namespace)]
+    connections = await call.cluster.overview.connection_details("amqp").wait()
+    return [connection for connection in connections if namespace in (None, connection.info.namespace)]
 
 
 async def search(call: Call, vhost: str | None = None) -> object:
-    return await lazy_listing(call, await find_all(call, vhost), _name, lambda each: _row(call, each))
+    return await lazy_listing(call, await find_all(call, vhost), _name, lambda connection: _row(call, connection))
 
 
 async def describe(call: Call, name: str) -> Json:
@@ -34,17 +41,21 @@ async def close(call: Call, name: str) -> None:
 
 
 async def of_user(call: Call, user: str) -> object:
-    return await listing(call, [_row(call, each) for each in await find_all(call) if each.details["user"] == user])
+    return await listing(
+        call, [_row(call, connection) for connection in await find_all(call) if connection.details["user"] == user]
+    )
 
 
 async def close_of_user(call: Call, user: str) -> None:
-    await close_all(call, [each for each in await find_all(call) if each.details["user"] == user])
+    await close_all(
+        call, [connection for connection in await find_all(call) if connection.details["user"] == user]
+    )
 
 
-async def close_all(call: Call, found: list[ConnectionDetails]) -> None:
+async def close_all(call: Call, connections: list[ConnectionDetails]) -> None:
     reason = call.http.headers.get(b"x-reason", b"").decode(errors="replace")[:200] or DEFAULT_REASON
-    for each in found:
-        await call.cluster.overview.close_connection(each.info, reason).wait()
+    for connection in connections:
+        await call.cluster.overview.close_connection(connection.info, reason).wait()
 
 
 async def search_channels(call: Call, vhost: str | None = None) -> object:
@@ -56,37 +67,43 @@ async def channels_of_connection(call: Call, name: str) -> object:
 
 
 async def describe_channel(call: Call, name: str) -> Json:
-    connection = await _find(call, name.rpartition(" (")[0])
-    channel = one([each for each in connection.details["channels"] if _channel_name(connection, each) == name])
+    connection_name, _, _ = name.rpartition(" (")  # see `_channel_name`
+    connection = await _find(call, connection_name)
+    channel = first_or_404(
+        [channel for channel in connection.details["channels"] if _channel_name(connection, channel) == name]
+    )
     await call.rates.figures()
-    consumers = [consumer_row(call, connection, channel, each) for each in channel["consumers"]]
+    consumers = [consumer_row(call, connection, channel, consumer) for consumer in channel["consumers"]]
     return selector(call)(_channel_row(call, connection, channel) | {"consumer_details": consumers})
 
 
 async def search_consumers(call: Call, vhost: str | None = None) -> object:
-    await call.rates.figures()  # which name the single active consumers
-    found = [each async for each in paced(call.env.clock, _consumers(await find_all(call, vhost)))]
+    await call.rates.figures()  # `consumer_row` reads from these which consumer is active
+    consumers = [consumer async for consumer in paced(call.env.clock, _consumers(await find_all(call, vhost)))]
     return await lazy_listing(
-        call, found, lambda each: each[2]["consumer_tag"], lambda each: consumer_row(call, *each)
+        call,
+        consumers,
+        lambda consumer: consumer.details["consumer_tag"],
+        lambda consumer: consumer_row(call, *consumer),
     )
 
 
 async def consumers_by_queue(call: Call, vhost: str | None) -> dict[str, list[Consumer]]:
     """Return the consumers by the key of their queue or stream."""
-    found: dict[str, list[Consumer]] = {}
-    async for each in paced(call.env.clock, _consumers(await find_all(call, vhost))):
-        found.setdefault(each[2]["key"], []).append(each)
-    return found
+    by_queue: dict[str, list[Consumer]] = {}
+    async for consumer in paced(call.env.clock, _consumers(await find_all(call, vhost))):
+        by_queue.setdefault(consumer.details["key"], []).append(consumer)
+    return by_queue
 
 
 async def _find(call: Call, name: str) -> ConnectionDetails:
-    return one([each for each in await find_all(call) if _name(each) == name])
+    return first_or_404([connection for connection in await find_all(call) if _name(connection) == name])
 
 
 async def _list_channels(call: Call, connections: list[ConnectionDetails]) -> object:
-    found = [(each, channel) for each in connections for channel in each.details["channels"]]
+    channels = [(connection, channel) for connection in connections for channel in connection.details["channels"]]
     return await lazy_listing(
-        call, found, lambda each: _channel_name(*each), lambda each: _channel_row(call, *each)
+        call, channels, lambda channel: _channel_name(*channel), lambda channel: _channel_row(call, *channel)
     )
 
 
@@ -94,7 +111,7 @@ def _consumers(connections: list[ConnectionDetails]) -> Iterator[Consumer]:
     for connection in connections:
         for channel in connection.details["channels"]:
             for consumer in channel["consumers"]:
-                yield connection, channel, consumer
+                yield Consumer(connection, channel, consumer)
 
 
 def _name(connection: ConnectionDetails) -> str:
@@ -143,8 +160,13 @@ def _channel_row(call: Call, connection: ConnectionDetails, channel: Json) -> Js
 
 def consumer_row(call: Call, connection: ConnectionDetails, channel: Json, consumer: Json) -> Json:
     figures = call.rates.latest.get(consumer["key"])
-    chosen = figures and figures.traffic.active_consumer
-    status = "up" if chosen is None else "single_active" if chosen in consumer["ids"] else "waiting"
+    active_id = figures.traffic.active_consumer if figures else None
+    if active_id is None:
+        status = "up"
+    elif active_id in consumer["ids"]:
+        status = "single_active"
+    else:
+        status = "waiting"
     return {name: value for name, value in consumer.items() if name not in ("key", "ids")} | {
         "active": status != "waiting",
         "activity_status": status,

@@ -22,29 +22,40 @@ from plait.wire.queue_arguments import parse_declaration
 from replication.runtime.pacing import paced
 
 NOT_SILENT = ("login", "topic permission", "parameter")
-"""What Plait lacks that changes who may do what, or where messages go. Only an error reaches the caller."""
+"""The kinds of unsupported definitions that make an import answer with an error, and not only log a warning.
+
+They change who may do what or where messages go, and an error is the only way to tell the caller.
+"""
 FAILURES_SHOWN = 10
 _logger = structlog.get_logger("plait.gateways.rabbitmq_api")
 
 
 async def export(call: Call, vhost: str | None = None) -> Json:
-    """Like RabbitMQ's, this leaves out exclusive queues."""
+    """Export the definitions of one virtual host, or of the whole cluster.
+
+    Like RabbitMQ's, this leaves out exclusive queues.
+    """
     call.require_administrator()
     clock = call.env.clock
     declared = [
-        await _exported_queue(call, each) async for each in paced(clock, await queues.find_all(call, vhost))
+        await _exported_queue(call, queue) async for queue in paced(clock, await queues.find_all(call, vhost))
     ]
-    exclusive = {(each["vhost"], each["name"]) for each in declared if each.pop("exclusive")}
-    own = [each for each in await exchanges.find_all(call, vhost) if each[1].name not in PREDECLARED]
+    exclusive = set()
+    for queue in declared:
+        is_exclusive = queue.pop("exclusive")  # an export has no such field
+        if is_exclusive:
+            exclusive.add((queue["vhost"], queue["name"]))
+    all_exchanges = await exchanges.find_all(call, vhost)
+    own = [(scope, exchange) for scope, exchange in all_exchanges if exchange.name not in PREDECLARED]
     sections = {
         "parameters": await policies.parameters(call, vhost=vhost),
         "policies": await policies.find_all(call, vhost, operator=False),
-        "queues": [each for each in declared if (each["vhost"], each["name"]) not in exclusive],
-        "exchanges": [exchanges.declaration(*each) async for each in paced(clock, own)],
+        "queues": [queue for queue in declared if (queue["vhost"], queue["name"]) not in exclusive],
+        "exchanges": [exchanges.declaration(scope, exchange) async for scope, exchange in paced(clock, own)],
         "bindings": [
-            exchanges.binding_declaration(host, each)
-            async for host, each in exchanges.find_bindings(call, vhost)
-            if each.to == "exchange" or (host, each.destination) not in exclusive
+            exchanges.binding_declaration(host, binding)
+            async for host, binding in exchanges.find_bindings(call, vhost)
+            if binding.to == "exchange" or (host, binding.destination) not in exclusive
         ],
     }
     head = {"rabbit_version": cluster.API_VERSION, **cluster.VERSIONS}
@@ -53,15 +64,15 @@ async def export(call: Call, vhost: str | None = None) -> Json:
             for row in rows:
                 del row["vhost"]
         return head | sections
-    found = await users.find_all(call)
+    all_users = await users.find_all(call)
     call.cluster.audit("export definitions", "", reads="password hashes").end()
     return (
         head
         | sections
         | {
             "vhosts": [vhosts.declaration(call, name) for name in call.vhosts()],
-            "users": [_exported_user(call, each) for each in found],
-            "permissions": users.permission_rows(call, found),
+            "users": [_exported_user(call, user) for user in all_users],
+            "permissions": users.permission_rows(call, all_users),
             "topic_permissions": [],
             "global_parameters": [],
         }
@@ -69,8 +80,12 @@ async def export(call: Call, vhost: str | None = None) -> Json:
 
 
 async def _exported_queue(call: Call, queue: queues.Queue) -> Json:
-    """RabbitMQ's fields cannot describe what another protocol made or changed, such as a compacted topic."""
-    settings, row = queue.view.declared or queue.view.settings, queues.declaration(queue)
+    """Describe a queue, and add `plait_settings` unless its AMQP declaration gives the same settings again.
+
+    RabbitMQ's fields cannot describe what another protocol made or changed, such as a compacted topic.
+    """
+    settings = queue.view.declared or queue.view.settings
+    row = queues.declaration(queue)
     if settings.rules.by_amqp:
         with suppress(PlaitError):
             flags = {name: row[name] for name in ("durable", "auto_delete")}
@@ -96,24 +111,29 @@ async def load(call: Call, vhost: str | None = None) -> None:
     if vhost is not None:
         await call.scope(vhost)
     try:
-        found = await call.env.tasks.offload("definitions", lambda: parse_definitions(_uploaded(call)))
+        definitions = await call.env.tasks.offload("definitions", lambda: parse_definitions(_uploaded(call)))
     except ValueError as error:
         raise BadRequest(f"the body cannot be imported: {error}") from None
     if vhost is not None:
-        found.vhosts, found.users, found.permissions = [], [], []
-        for item in found.in_hosts():
+        definitions.vhosts = []
+        definitions.users = []
+        definitions.permissions = []
+        for item in definitions.in_hosts():
             item.vhost = vhost
-    for queue in found.queues:
+    for queue in definitions.queues:
         queue.type = None  # RabbitMQ exports this field, but reads only the argument x-queue-type
-    unmapped = (await Importer(call.around.broker, call.principal, call.cluster).run(found)).unmapped
-    for each in unmapped:
-        _logger.warning("not imported", kind=each.kind, vhost=each.vhost, name=each.name, why=each.reason)
-    if failures := [
-        f"{each.kind} {each.name!r:.100}: {each.reason}"
-        for each in unmapped
-        if each.failed or each.kind in NOT_SILENT
-    ]:
-        shown = "; ".join(failures[:FAILURES_SHOWN] + ["the log has the rest"] * (len(failures) > FAILURES_SHOWN))
+    unmapped = (await Importer(call.around.broker, call.principal, call.cluster).run(definitions)).unmapped
+    for note in unmapped:
+        _logger.warning("not imported", kind=note.kind, vhost=note.vhost, name=note.name, why=note.reason)
+    failures = [
+        f"{note.kind} {note.name!r:.100}: {note.reason}"
+        for note in unmapped
+        if note.failed or note.kind in NOT_SILENT
+    ]
+    if failures:
+        shown = "; ".join(failures[:FAILURES_SHOWN])
+        if len(failures) > FAILURES_SHOWN:
+            shown += "; the log has the rest"
         raise BadRequest(f"{len(failures):,} of the definitions failed, and all others were imported: {shown}")
 
 
@@ -124,8 +144,8 @@ def _uploaded(call: Call) -> bytes:
         return call.http.body
     form = message_from_bytes(b"Content-Type: %s\r\n\r\n%s" % (content_type, call.http.body))
     files = [
-        each.get_payload(decode=True)
-        for each in form.walk()
-        if each.get_param("name", header="content-disposition") == "file"
+        part.get_payload(decode=True)
+        for part in form.walk()
+        if part.get_param("name", header="content-disposition") == "file"
     ]
     return files[0] if files and isinstance(files[0], bytes) else b""

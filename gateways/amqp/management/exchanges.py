@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import hashlib
 from collections.abc import AsyncIterator
+from typing import NamedTuple
 from urllib.parse import quote, quote_plus
 
 import msgspec
@@ -13,7 +14,7 @@ from msgspec import Struct
 from gateways.amqp import exchanges as amqp
 from gateways.amqp.details import json_value
 from gateways.amqp.management import queues
-from gateways.amqp.management.call import Call, Json, Status, not_found, one, stored
+from gateways.amqp.management.call import Call, Json, Status, first_or_404, not_found, stored
 from gateways.amqp.management.listing import lazy_listing, selector
 from gateways.amqp.scope import Scope
 from node.broker import BindingInfo, ExchangeInfo
@@ -30,30 +31,40 @@ class NewBinding(Struct):
     arguments: Json = {}
 
 
+class ScopedExchange(NamedTuple):
+    scope: Scope
+    exchange: ExchangeInfo
+
+
+class HostBinding(NamedTuple):
+    vhost: str
+    binding: BindingInfo
+
+
 def real_name(name: str) -> str:
     return "" if name == DEFAULT_ALIAS else name
 
 
-async def find_all(call: Call, vhost: str | None) -> list[tuple[Scope, ExchangeInfo]]:
-    return [
-        (scope, each)
-        for scope in await call.scopes(vhost)
-        for each in await scope.broker.exchanges.names(local=True).wait()
-    ]
+async def find_all(call: Call, vhost: str | None) -> list[ScopedExchange]:
+    exchanges = []
+    for scope in await call.scopes(vhost):
+        for exchange in await scope.broker.exchanges.names(local=True).wait():
+            exchanges.append(ScopedExchange(scope, exchange))
+    return exchanges
 
 
 async def search(call: Call, vhost: str | None = None) -> object:
     return await lazy_listing(
-        call, await find_all(call, vhost), lambda each: each[1].name, lambda each: _row(*each)
+        call, await find_all(call, vhost), lambda scoped: scoped.exchange.name, lambda scoped: _row(*scoped)
     )
 
 
 async def describe(call: Call, vhost: str, name: str) -> Json:
     scope = await call.scope(vhost)
-    found = await _find(scope, real_name(name), local=True) or await _find(scope, real_name(name))
-    if found is None:
+    exchange = await _find(scope, real_name(name), local=True) or await _find(scope, real_name(name))
+    if exchange is None:
         raise not_found()
-    return selector(call)(_row(scope, found))
+    return selector(call)(_row(scope, exchange))
 
 
 async def put(call: Call, vhost: str, name: str) -> Status:
@@ -69,7 +80,8 @@ async def put(call: Call, vhost: str, name: str) -> Status:
 
 
 async def delete(call: Call, vhost: str, name: str) -> None:
-    scope, name = await call.scope(vhost), amqp.exchange_name(real_name(name))
+    scope = await call.scope(vhost)
+    name = amqp.exchange_name(real_name(name))
     if await _find(scope, name) is None:
         raise not_found()
     await amqp.delete_exchange(scope, name, call.flag("if-unused"))
@@ -86,6 +98,7 @@ def _row(scope: Scope, exchange: ExchangeInfo) -> Json:
 
 
 async def _find(scope: Scope, name: str, local: bool = False) -> ExchangeInfo | None:
+    """Look up an exchange. With `local`, use only this node's copy of the metadata, which may be behind."""
     try:
         return await scope.broker.exchanges.describe(name, local=local).wait()
     except NotFound:
@@ -97,11 +110,11 @@ async def _find(scope: Scope, name: str, local: bool = False) -> ExchangeInfo | 
 
 async def find_bindings(
     call: Call, vhost: str | None, source: str | None = None, to: str = "", destination: str | None = None
-) -> AsyncIterator[tuple[str, BindingInfo]]:
+) -> AsyncIterator[HostBinding]:
     """Yield declared bindings with their virtual host. None stands for any."""
     for scope in await call.scopes(vhost):
-        async for each in paced(call.env.clock, scope.broker.exchanges.find_bindings(source, to, destination)):
-            yield scope.virtual_host, each
+        async for binding in paced(call.env.clock, scope.broker.exchanges.find_bindings(source, to, destination)):
+            yield HostBinding(scope.virtual_host, binding)
 
 
 async def search_bindings(
@@ -112,18 +125,21 @@ async def search_bindings(
     *,
     to: str = "",
 ) -> object:
-    """Include the bindings that the default exchange has to every queue."""
-    source = source and real_name(source)
-    found = []
+    """List bindings, including the implicit one from the default exchange to every queue."""
+    if source:
+        source = real_name(source)
+    bindings = []
     if not source and to != "exchange":
-        names = (
-            [each[:2] for each in await queues.find_all(call, vhost)]
-            if destination is None
-            else [(vhost or "", destination)]
-        )
-        found = [(host, BindingInfo("", name, "queue", name)) async for host, name in paced(call.env.clock, names)]
-    found += [each async for each in find_bindings(call, vhost, source, to, destination)]
-    return await lazy_listing(call, found, lambda each: each[1].destination, lambda each: _binding_row(*each))
+        if destination is None:
+            names = [(queue.vhost, queue.name) for queue in await queues.find_all(call, vhost)]
+        else:
+            names = [(vhost or "", destination)]
+        async for host, name in paced(call.env.clock, names):
+            bindings.append(HostBinding(host, BindingInfo("", name, "queue", name)))
+    bindings += [hosted async for hosted in find_bindings(call, vhost, source, to, destination)]
+    return await lazy_listing(
+        call, bindings, lambda hosted: hosted.binding.destination, lambda hosted: _binding_row(*hosted)
+    )
 
 
 async def bindings_to(call: Call, vhost: str, destination: str, *, to: str) -> object:
@@ -161,10 +177,13 @@ def binding_declaration(vhost: str, binding: BindingInfo) -> Json:
 
 
 async def _find_binding(call: Call, vhost: str, source: str, to: str, destination: str, key: str) -> BindingInfo:
-    """Some tools give the routing key itself instead of its encoded form."""
-    found = [each async for _, each in find_bindings(call, vhost, source, to, destination)]
-    plain = [each for each in found if each.routing_key == key and not each.arguments]
-    return one([each for each in found if _properties_key(each) == key] or plain)
+    """Find a binding by its properties key. Raises 404.
+
+    Some tools give the routing key itself instead of its encoded form.
+    """
+    bindings = [binding async for _, binding in find_bindings(call, vhost, source, to, destination)]
+    plain = [binding for binding in bindings if binding.routing_key == key and not binding.arguments]
+    return first_or_404([binding for binding in bindings if _properties_key(binding) == key] or plain)
 
 
 def _binding_row(vhost: str, binding: BindingInfo) -> Json:

@@ -17,14 +17,16 @@ NAMES_SHOWN = 100
 
 
 def _result(reason: str, **details: object) -> Status:
-    return (
-        Status(503, {"status": "failed", "reason": reason, **details}) if reason else Status(200, {"status": "ok"})
-    )
+    """Build the response of a check, which has passed if `reason` is empty."""
+    if reason:
+        return Status(503, {"status": "failed", "reason": reason, **details})
+    return Status(200, {"status": "ok"})
 
 
 async def ready(call: Call) -> Status:
     """The same as /readyz."""
-    return _result("; ".join((await call.around.health.of_host())[1]))
+    _, problems = await call.around.health.of_host()
+    return _result("; ".join(problems))
 
 
 async def aliveness(call: Call, vhost: str) -> Status:
@@ -34,31 +36,38 @@ async def aliveness(call: Call, vhost: str) -> Status:
 
 async def _alarms(call: Call, *, local: bool) -> Status:
     status = await call.around.broker.cluster.status().wait()
-    alarms = [
-        {"node": call.node_names.get(each.node), "resource": resource}
-        for each in status.nodes
-        if not local or each.node == status.asked_node
-        for resource in each.alarms or ()
-    ]
+    alarms = []
+    for node in status.nodes:
+        if not local or node.node == status.asked_node:
+            for resource in node.alarms or ():
+                alarms.append({"node": call.node_names.get(node.node), "resource": resource})
     return _result("There are alarms in effect" if alarms else "", alarms=alarms)
 
 
 async def _quorum_critical(call: Call) -> Status:
     """Fail if stopping this host would leave a replicated partition without a majority."""
-    broker, hosts = call.around.broker, call.cluster.topology.hosts()
-    topology, own = broker.topology, hosts[broker.node_id]
+    broker = call.around.broker
+    hosts = call.cluster.topology.hosts()
+    topology = broker.topology
+    own = hosts[broker.node_id]
 
     def is_critical(group: int) -> bool:
         nodes = topology.replicas(group)
         others = [node for node in nodes if hosts.get(node) != own]
-        return 0 < len(others) < len(nodes) and 2 * sum(map(topology.is_up, others)) <= len(nodes)
+        has_replica_here = len(others) < len(nodes)
+        if not others or not has_replica_here:
+            return False
+        others_up = [node for node in others if topology.is_up(node)]
+        return len(others_up) <= len(nodes) // 2
 
     topics = paced(call.env.clock, list(broker.access.catalogue.topics()))
-    critical = [each.name async for each in topics if any(map(is_critical, each.groups))]
-    shown = [
-        {"name": name, "virtual_host": namespace or ROOT}
-        for namespace, name in map(call.cluster.names.owner, filter(call.cluster.topology.listed, critical))
-    ][:NAMES_SHOWN]
+    critical = [topic.name async for topic in topics if any(map(is_critical, topic.groups))]
+    shown = []
+    for key in critical:
+        if call.cluster.topology.listed(key):  # the user may see it
+            namespace, name = call.cluster.names.owner(key)
+            shown.append({"name": name, "virtual_host": namespace or ROOT})
+    del shown[NAMES_SHOWN:]
     what = "There are queues that would lose their" if shown else "The cluster would lose a"
     reason = f"{what} quorum if this node is shut down"
     return _result(reason if critical or is_critical(METADATA_GROUP) else "", queues=shown)
@@ -67,22 +76,23 @@ async def _quorum_critical(call: Call) -> Status:
 async def _port(call: Call, port: str) -> Status:
     if not port.isascii() or not port.isdigit() or len(port) > 5:
         raise BadRequest(f"a port must be a number, got {port!r:.60}")
-    ports = [each.address[1] for each in call.around.listeners]
+    ports = [listener.address[1] for listener in call.around.listeners]
     if int(port) in ports:
         return Status(200, {"status": "ok", "port": int(port)})
     return _result("No active listener", missing=int(port), ports=ports)
 
 
 async def _protocol(call: Call, names: str) -> Status:
-    protocols = [each["protocol"] for each in cluster.listeners(call)]
-    missing = [each for each in names.lower().split(",") if _PROTOCOL_ALIASES.get(each, each) not in protocols]
+    protocols = [listener["protocol"] for listener in cluster.listeners(call)]
+    missing = [name for name in names.lower().split(",") if _PROTOCOL_ALIASES.get(name, name) not in protocols]
     if not missing:
         return Status(200, {"status": "ok", "protocols": protocols})
     return _result("No active listener", missing=missing, protocols=protocols)
 
 
 async def _certificate(call: Call, within: str, unit: str) -> Status:
-    if unit not in _UNIT_DAYS or not (within.isascii() and within.isdigit() and len(within) < 10):
+    is_number = within.isascii() and within.isdigit() and len(within) < 10
+    if unit not in _UNIT_DAYS or not is_number:
         raise BadRequest(f"give a number and one of {', '.join(_UNIT_DAYS)}, got {within!r:.60} and {unit!r:.60}")
     expiry_s = call.around.certificate_expiry_s()
     until_s = call.env.clock.wall_ms() / 1_000 + int(within) * _UNIT_DAYS[unit] * 86_400
@@ -90,10 +100,8 @@ async def _certificate(call: Call, within: str, unit: str) -> Status:
 
 
 async def _below_connection_limit(call: Call) -> Status:
-    connections, limit = (
-        sum(each.counters.connections_now for each in call.around.listeners),
-        call.around.connections_max,
-    )
+    connections = sum(listener.counters.connections_now for listener in call.around.listeners)
+    limit = call.around.connections_max
     return _result("node connection limit is reached" if connections >= limit else "", limit=limit)
 
 

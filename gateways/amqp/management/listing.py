@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
@@ -25,14 +26,22 @@ async def listing(call: Call, rows: Sequence[Json]) -> object:
 async def lazy_listing(
     call: Call, items: Sequence[T], name_of: Callable[[T], str], row_of: Callable[[T], Json]
 ) -> object:
-    """Build only the rows of the page, unless they must be sorted. As in RabbitMQ, a filter needs a page."""
-    clock, page, total_count = call.env.clock, _page(call), len(items)
+    """Filter, sort and page `items` as the query asks, and return the response.
+
+    `row_of` is called only for the items on the page, unless the list is sorted. As in RabbitMQ, the name
+    filter applies only if the query asks for a page.
+    """
+    clock = call.env.clock
+    page = _page(call)
+    total_count = len(items)
     if page and call.query.get("name"):
         matches = _matcher(call)
-        items = [each async for each in paced(clock, items, ITEMS_PER_CHECK) if matches(name_of(each))]
-    if column := call.query.get("sort"):
-        keys = [_sort_key(row_of(each), column) async for each in paced(clock, items)]
-        items = [items[index] for index in await paced_sorted(clock, range(len(keys)), keys.__getitem__)]
+        items = [item async for item in paced(clock, items, ITEMS_PER_CHECK) if matches(name_of(item))]
+    column = call.query.get("sort")
+    if column:
+        keys = [_sort_key(row_of(item), column) async for item in paced(clock, items)]
+        order = await paced_sorted(clock, range(len(keys)), lambda index: keys[index])
+        items = [items[index] for index in order]
     if call.flag("sort_reverse"):
         items = items[::-1]
     filtered_count = len(items)
@@ -43,7 +52,7 @@ async def lazy_listing(
             reason = f"Page out of range, page: {number} page size: {size}, len: {filtered_count}"
             raise ApiError(400, "page_out_of_range", reason)
     select = selector(call)
-    rows = [msgspec.Raw(msgspec.json.encode(select(row_of(each)))) async for each in paced(clock, items)]
+    rows = [msgspec.Raw(msgspec.json.encode(select(row_of(item)))) async for item in paced(clock, items)]
     if not page:
         return rows
     return {
@@ -51,7 +60,7 @@ async def lazy_listing(
         "item_count": len(rows),
         "items": rows,
         "page": number,
-        "page_count": -(-filtered_count // size),
+        "page_count": math.ceil(filtered_count / size),
         "page_size": size,
         "total_count": total_count,
     }
@@ -59,15 +68,16 @@ async def lazy_listing(
 
 def selector(call: Call) -> Callable[[Json], Json]:
     """Return a function that keeps the `columns` of a row, such as "name,message_stats.publish"."""
-    paths = [each.split(".") for each in call.query.get("columns", "").split(",") if each]
+    paths = [column.split(".") for column in call.query.get("columns", "").split(",") if column]
     if len(paths) > COLUMNS_MAX:
         raise BadRequest(f"at most {COLUMNS_MAX} columns can be chosen, got {len(paths):,}")
     return lambda row: _select(row, paths) if paths else row
 
 
 def _select(value: Any, paths: list[list[str]]) -> Any:
+    """Keep the parts of `value` that `paths` lead to. An empty path keeps all of it."""
     if isinstance(value, list):
-        return [_select(each, paths) for each in value]
+        return [_select(item, paths) for item in value]
     if [] in paths or not isinstance(value, dict):
         return value
     below: dict[str, list[list[str]]] = {}
@@ -77,10 +87,12 @@ def _select(value: Any, paths: list[list[str]]) -> Any:
 
 
 def _page(call: Call) -> tuple[int, int] | None:
+    """Return the number and the size of the requested page, if any."""
     if "page" not in call.query:
         return None
     try:
-        number, size = int(call.query["page"]), int(call.query.get("page_size", PAGE_SIZE_DEFAULT))
+        number = int(call.query["page"])
+        size = int(call.query.get("page_size", PAGE_SIZE_DEFAULT))
     except ValueError:
         raise BadRequest("Pagination parameters are invalid") from None
     if number < 1 or not 1 <= size <= PAGE_SIZE_MAX:

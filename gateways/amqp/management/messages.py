@@ -23,13 +23,13 @@ from plait.wire.amqp.tables import decode_table, encode_table, short
 from plait.wire.batch.records import Record, iterate_run
 from plait.wire.errors import BadRequest, PermissionDenied, PlaitError
 from replication.runtime.pacing import paced
-from replication.runtime.promise import all_of
+from replication.runtime.promise import Promise, all_of
 
 GET_MESSAGES_MAX = 10_000
 GET_BYTES_MAX = 64 << 20
 """A request gets no further messages once it holds this much."""
 PROPERTIES_BYTES_MAX = 128 * 1024 - 20
-"""What fits in the one frame in which an AMQP consumer gets them."""
+"""A message's properties must fit in one AMQP frame."""
 _NUMBER_BYTES = {"delivery_mode": 1, "priority": 1, "timestamp": 8}
 _ACTIONS = {
     "ack_requeue_true": "return",
@@ -57,7 +57,7 @@ class Get(Struct):
 
 
 async def publish(call: Call, vhost: str, exchange: str) -> Json:
-    """Answer once a majority has synced every copy."""
+    """Publish one message, and answer once every queue that it is routed to has committed it."""
     scope = await call.scope(vhost)
     try:
         scope.broker.exchanges.authorize(real_name(exchange), call.body(Route).routing_key)
@@ -65,12 +65,11 @@ async def publish(call: Call, vhost: str, exchange: str) -> Json:
         raise BadRequest(error.message) from None
     request = call.body(Publish)
     try:
-        is_text = request.payload_encoding == "string"
-        body = (
-            request.payload.encode()
-            if is_text
-            else base64.b64decode("".join(request.payload.split()), validate=True)
-        )
+        if request.payload_encoding == "string":
+            body = request.payload.encode()
+        else:
+            without_whitespace = "".join(request.payload.split())
+            body = base64.b64decode(without_whitespace, validate=True)
     except ValueError:
         raise BadRequest("the payload is not valid base64") from None
     message = read_incoming(_encode_properties(request.properties))
@@ -89,23 +88,33 @@ async def publish(call: Call, vhost: str, exchange: str) -> Json:
 
 async def get(call: Call, vhost: str, queue: str) -> list[Json]:
     """Lease the messages, and settle them together. If anything fails, they stay in the queue."""
-    scope, request = await call.scope(vhost), call.body(Get)
+    scope = await call.scope(vhost)
+    request = call.body(Get)
     if request.ackmode not in _ACTIONS:
         raise BadRequest(f"Invalid ackmode value: {request.ackmode:.60}. Valid values are: {', '.join(_ACTIONS)}")
     held: list[ReceivedRecords] = []
     rows: list[Json] = []
-    size_bytes, action = 0, "release"
+    count = min(request.count, GET_MESSAGES_MAX)
+    size_bytes = 0
+    action = "release"
     try:
-        while (wanted := min(request.count, GET_MESSAGES_MAX) - len(rows)) > 0 and size_bytes < GET_BYTES_MAX:
+        while len(rows) < count and size_bytes < GET_BYTES_MAX:
+            wanted = count - len(rows)
             request_id = call.env.random.randbytes(8).hex()
             options = ReceiveOptions(
-                request_id, 0, min(wanted, RECEIVE_RECORDS_MAX), 0, 0, scope.client, hold=True
+                request_id,
+                attempt=0,
+                max_records=min(wanted, RECEIVE_RECORDS_MAX),
+                lease_ms=0,
+                wait_ms=0,
+                client=scope.client,
+                hold=True,
             )
             received = await scope.broker.receiver.receive(queue, "", options).wait()
             held.append(received)
-            leased = [each for runs in received.runs.values() for each in runs]
-            left = received.ready + sum(each.run.count for each in leased)
-            records = ((each.deliveries, record) for each in leased for record in iterate_run(each.run))
+            leased = [lease for runs in received.runs.values() for lease in runs]
+            left = received.ready + sum(lease.run.count for lease in leased)
+            records = ((lease.deliveries, record) for lease in leased for record in iterate_run(lease.run))
             async for deliveries, record in paced(call.env.clock, records):
                 left -= 1
                 size_bytes += len(record.value or b"") + len(record.packed_headers)
@@ -116,26 +125,33 @@ async def get(call: Call, vhost: str, queue: str) -> list[Json]:
     except PlaitError as error:
         raise explain_consume(scope, queue, error) from None
     finally:
-        settling = [
-            received.settle_until_applied(
-                partition, action, [(each.lease_id, each.run.first_offset, each.run.last_offset) for each in runs]
-            )
-            for received in held
-            for partition, runs in received.runs.items()
-        ]
-    await all_of(settling).wait()  # even after a failure, because the messages may have left the queue
+        settling = _settle(held, action)
+    # Return the messages even if settling fails, because they may have left the queue.
+    await all_of(settling).wait()
     return rows
 
 
+def _settle(held: list[ReceivedRecords], action: str) -> list[Promise[None]]:
+    settling = []
+    for received in held:
+        for partition, runs in received.runs.items():
+            ranges = [(leased.lease_id, leased.run.first_offset, leased.run.last_offset) for leased in runs]
+            settling.append(received.settle_until_applied(partition, action, ranges))
+    return settling
+
+
 def _row(scope: Scope, record: Record, queue: str, deliveries: int, request: Get) -> Json:
-    envelope, body = envelope_of(record, queue), bytes(record.value or b"")
+    envelope = envelope_of(record, queue)
+    body = bytes(record.value or b"")
     redelivered, encoded = mark_redelivery(scope, queue, envelope, deliveries)
     properties = {name: _decode_property(name, value) for name, value in decode_properties(encoded).items()}
     shown = body[: request.truncate]
-    payload, encoding = "", "base64"
+    payload = ""
+    encoding = "base64"
     if request.encoding == "auto":
         with suppress(UnicodeDecodeError):
-            payload, encoding = shown.decode(), "string"
+            payload = shown.decode()
+            encoding = "string"
     return {
         "payload_bytes": len(body),
         "redelivered": redelivered,
@@ -154,7 +170,10 @@ def _decode_property(name: str, value: bytes) -> Any:
 
 
 def _encode_properties(given: Json) -> bytes:
-    """Unknown names are ignored, as in RabbitMQ. Raises BadRequest."""
+    """Encode the JSON properties of a message for AMQP.
+
+    Unknown names are ignored, as in RabbitMQ. Raises BadRequest.
+    """
     properties = {}
     for name in PROPERTY_NAMES:
         value = given.get(name)
@@ -165,9 +184,9 @@ def _encode_properties(given: Json) -> bytes:
                 properties[name] = int(value).to_bytes(_NUMBER_BYTES[name], "big")
             elif name == "headers":
                 properties[name] = encode_table(value)
-                decode_table(properties[name])  # which limits the nesting
+                decode_table(properties[name])  # raises if the table is nested too deeply
             else:
-                properties[name] = short(value.encode())[1:]
+                properties[name] = short(value.encode())[1:]  # check the length, and drop its prefix
         except (ValueError, TypeError, AttributeError, ArithmeticError, LookupError, RecursionError, struct.error):
             raise BadRequest(f"the property {name} cannot have the value {value!r:.100}") from None
     encoded = encode_properties(properties)

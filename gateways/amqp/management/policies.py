@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from gateways.amqp.management import vhosts
-from gateways.amqp.management.call import Call, Json, Status, not_found, one, stored
+from gateways.amqp.management.call import Call, Json, Status, first_or_404, not_found, stored
 from gateways.amqp.management.listing import listing
 from gateways.amqp.scope import Scope
 from node.broker import Policy
@@ -12,10 +12,10 @@ from plait.rabbitmq_definitions import Policy as PolicyDefinition
 
 
 async def find_all(call: Call, vhost: str | None, operator: bool) -> list[Json]:
-    scopes = await call.scopes(vhost)
-    return [
-        _row(scope, each) for scope in scopes for each in scope.broker.policies.list() if each.operator == operator
-    ]
+    rows = []
+    for scope in await call.scopes(vhost):
+        rows += [_row(scope, policy) for policy in scope.broker.policies.list() if policy.operator == operator]
+    return rows
 
 
 async def search(call: Call, vhost: str | None = None, *, operator: bool) -> object:
@@ -24,8 +24,10 @@ async def search(call: Call, vhost: str | None = None, *, operator: bool) -> obj
 
 async def describe(call: Call, vhost: str, name: str, *, operator: bool) -> Json:
     scope = await call.scope(vhost)
-    found = await scope.broker.policies.current().wait()
-    return _row(scope, one([each for each in found if (each.name, each.operator) == (name, operator)]))
+    policies = await scope.broker.policies.current().wait()
+    return _row(
+        scope, first_or_404([policy for policy in policies if (policy.name, policy.operator) == (name, operator)])
+    )
 
 
 async def put(call: Call, vhost: str, name: str, *, operator: bool) -> Status:
@@ -37,18 +39,21 @@ async def put(call: Call, vhost: str, name: str, *, operator: bool) -> Status:
 
 
 async def delete(call: Call, vhost: str, name: str, *, operator: bool) -> None:
-    if not await (await call.scope(vhost)).broker.policies.delete(name, operator).wait():
+    scope = await call.scope(vhost)
+    if not await scope.broker.policies.delete(name, operator).wait():
         raise not_found()
 
 
 async def parameters(call: Call, component: str | None = None, vhost: str | None = None) -> list[Json]:
-    """Operator policies and the limits of virtual hosts are the only runtime parameters."""
-    found = [
-        {"vhost": each.pop("vhost"), "component": OPERATOR_POLICY, "name": each.pop("name"), "value": each}
-        for each in await find_all(call, vhost, True)
-    ]
-    found += [each | {"component": VHOST_LIMITS, "name": "limits"} for each in await vhosts.limits(call, vhost)]
-    return [each for each in found if component in (None, each["component"])]
+    """List the runtime parameters. Plait has only operator policies and the limits of virtual hosts."""
+    rows = []
+    for policy in await find_all(call, vhost, operator=True):
+        host = policy.pop("vhost")
+        name = policy.pop("name")
+        rows.append({"vhost": host, "component": OPERATOR_POLICY, "name": name, "value": policy})
+    for limits in await vhosts.limits(call, vhost):
+        rows.append(limits | {"component": VHOST_LIMITS, "name": "limits"})
+    return [row for row in rows if component is None or row["component"] == component]
 
 
 def _row(scope: Scope, policy: Policy) -> Json:

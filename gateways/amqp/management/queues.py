@@ -41,23 +41,26 @@ class Queue(NamedTuple):
 async def find_all(call: Call, vhost: str | None) -> list[Queue]:
     """List the visible queues and topics, sorted by virtual host and name, from this node's catalogue."""
     session = call.cluster if vhost is None else (await call.scope(vhost)).broker
-    found = []
+    queues = []
     for kind in ("queue", "topic"):
         async for view in paced(call.env.clock, await session.topology.topics(kind)):
             key = session.names.qualify(view.name)
             namespace, name = session.names.owner(key) if vhost is None else (vhost, view.name)
-            found.append(Queue(vhost or call.vhost_of(namespace), name, key, view))
-    return sorted(found, key=lambda each: each[:2])
+            queues.append(Queue(vhost or call.vhost_of(namespace), name, key, view))
+    return sorted(queues, key=lambda queue: (queue.vhost, queue.name))
 
 
 async def search(call: Call, vhost: str | None = None) -> object:
-    found = await find_all(call, vhost)
+    queues = await find_all(call, vhost)
     is_bare = call.flag("disable_stats") and not call.flag("enable_queue_totals")
     figures = None if is_bare else await call.rates.figures()
-    needs_consumers = figures is not None and any(_needs_consumers(each.view) for each in found)
+    needs_consumers = figures is not None and any(_needs_consumers(queue.view) for queue in queues)
     consumers = await connections.consumers_by_queue(call, vhost) if needs_consumers else {}
     return await lazy_listing(
-        call, found, lambda each: each.name, lambda each: _row(call, each, figures, consumers.get(each.key, []))
+        call,
+        queues,
+        lambda queue: queue.name,
+        lambda queue: _row(call, queue, figures, consumers.get(queue.key, [])),
     )
 
 
@@ -80,21 +83,31 @@ async def describe(call: Call, vhost: str, name: str) -> Json:
     row = _row(call, queue, figures, consumers)
     if view.kind == "queue" and not row["exclusive"] and scope.broker.topology.rights(name):
         with suppress(PlaitError), trio.move_on_after(CURRENT_S):
-            if status := await scope.broker.declared.status(name, scope.client).wait():
+            status = await scope.broker.declared.status(name, scope.client).wait()
+            if status:
                 row |= _messages(status.ready - status.delayed, status.leased)
                 row |= {"messages_delayed": status.delayed, "consumers": status.consumers, "state": "running"}
-    row["consumer_details"] = [connections.consumer_row(call, *each) for each in consumers]
+    row["consumer_details"] = [connections.consumer_row(call, *consumer) for consumer in consumers]
     return selector(call)(row)
 
 
 async def put(call: Call, vhost: str, name: str) -> Status:
     scope = await call.scope(vhost)
     if scope.broker.topology.topic(name) is None:
-        scope.broker.topology.check_settings("queue", name, {}, "create")  # the rights come before the body
+        scope.broker.topology.check_settings("queue", name, {}, "create")  # check permissions before the body
     queue = call.body(Declared, name=name)
     arguments = ({"x-queue-type": queue.type} if queue.type else {}) | queue.arguments
-    method = methods.QueueDeclare(queue.name, False, queue.durable, False, queue.auto_delete, False, arguments)
-    return stored(await find_or_create(scope, queue.name, method) is None)
+    method = methods.QueueDeclare(
+        queue.name,
+        passive=False,
+        durable=queue.durable,
+        exclusive=False,
+        auto_delete=queue.auto_delete,
+        no_wait=False,
+        arguments=arguments,
+    )
+    existing = await find_or_create(scope, queue.name, method)
+    return stored(created=existing is None)
 
 
 async def delete(call: Call, vhost: str, name: str) -> None:
@@ -110,28 +123,39 @@ def declaration(queue: Queue) -> Json:
     """Describe a queue as it was declared, without policies. One of another protocol counts as a quorum queue."""
     settings = queue.view.declared or queue.view.settings
     arguments = given_arguments(settings.attributes)
-    auto_delete, exclusive = getattr(settings, "auto_delete", False), bool(getattr(settings, "exclusive", None))
-    other = "stream" if queue.view.kind == "topic" else "classic" if auto_delete or exclusive else "quorum"
+    auto_delete = getattr(settings, "auto_delete", False)
+    exclusive = bool(getattr(settings, "exclusive", None))
+    if queue.view.kind == "topic":
+        default_type = "stream"
+    elif auto_delete or exclusive:
+        default_type = "classic"
+    else:
+        default_type = "quorum"
+    queue_type = arguments.setdefault("x-queue-type", default_type)
+    durable = arguments.pop("durable", not exclusive)
     return {
         "name": queue.name,
         "vhost": queue.vhost,
-        "type": arguments.setdefault("x-queue-type", other),
-        "durable": arguments.pop("durable", not exclusive),
+        "type": queue_type,
+        "durable": durable,
         "auto_delete": auto_delete,
         "exclusive": exclusive,
         "arguments": arguments,
     }
 
 
-def totals(found: Iterable[Figures | None]) -> tuple[Json, Json]:
+def totals(queue_figures: Iterable[Figures | None]) -> tuple[Json, Json]:
     """Return the sums of the message counts, and of `message_stats`, over the available queues."""
-    available = [each for each in found if each is not None]
-    ready, leased = sum([_ready(each) for each in available]), sum([_leased(each) for each in available])
-    counts = [sum([each.counts[index] for each in available]) for index in range(len(Counts._fields))]
-    rates = [
-        round(sum([each.rates[index] for each in available if each.rates and index < len(each.rates)]), 1)
-        for index in range(len(counts))
-    ]
+    available = [queue for queue in queue_figures if queue is not None]
+    ready = sum([_ready(queue) for queue in available])
+    leased = sum([_leased(queue) for queue in available])
+    counts = []
+    rates = []
+    known_rates = [queue.rates for queue in available if queue.rates]
+    for counter in range(len(Counts._fields)):
+        counts.append(sum([queue.counts[counter] for queue in available]))
+        rate = sum([of_queue[counter] for of_queue in known_rates if counter < len(of_queue)])
+        rates.append(round(rate, 1))
     return _messages(ready, leased), _message_stats(counts, rates)
 
 
@@ -149,37 +173,44 @@ def _row(
         row["delivery_limit"] = settings.max_deliveries - 1  # RabbitMQ counts only the redeliveries
     elif row["type"] == "quorum":
         row["delivery_limit"] = "unlimited"
-    found = figures.get(queue.key) if figures else None
-    if found is None:
+    own_figures = figures.get(queue.key) if figures else None
+    if own_figures is None:
         is_down = figures is not None and queue.key in call.rates.unavailable
         return row | {"state": "down"} if is_down else row
     replicas = call.cluster.topology.replicas(queue.view, 0)
-    names, active = call.node_names, found.traffic.active_consumer
+    names = call.node_names
+    active = own_figures.traffic.active_consumer
     if active is not None:
-        tags = (each["consumer_tag"] for _, _, each in consumers if active in each["ids"])
+        tags = (consumer["consumer_tag"] for _, _, consumer in consumers if active in consumer["ids"])
         row["single_active_consumer_tag"] = next(tags, None)
     return row | {
         "state": "running",
-        "node": names.get(found.traffic.leader),
-        "leader": names.get(found.traffic.leader),
+        "node": names.get(own_figures.traffic.leader),
+        "leader": names.get(own_figures.traffic.leader),
         "members": [names.get(node) for node in replicas],
         "online": [names.get(node) for node, is_up in replicas.items() if is_up],
-        "consumers": len(consumers) if queue.view.kind == "topic" else found.traffic.attached,
-        "message_bytes": found.row.size_bytes,
-        "messages_delayed": found.row.delayed,
-        **_messages(_ready(found), _leased(found)),
-        "message_stats": _message_stats(found.counts, found.rates or ()),
+        "consumers": len(consumers) if queue.view.kind == "topic" else own_figures.traffic.attached,
+        "message_bytes": own_figures.row.size_bytes,
+        "messages_delayed": own_figures.row.delayed,
+        **_messages(_ready(own_figures), _leased(own_figures)),
+        "message_stats": _message_stats(own_figures.counts, own_figures.rates or ()),
     }
 
 
-def _ready(found: Figures) -> int:
-    """Delayed messages are left out, as in RabbitMQ, where the exchange holds them."""
-    row = found.row
-    return (row.records or 0) - (0 if row.kind == "topic" else (row.leased or 0) + (row.delayed or 0))
+def _ready(figures: Figures) -> int:
+    """Count the messages that are ready for delivery.
+
+    Delayed messages are left out, as in RabbitMQ, where the exchange holds them.
+    """
+    row = figures.row
+    records = row.records or 0
+    if row.kind == "topic":
+        return records
+    return records - (row.leased or 0) - (row.delayed or 0)
 
 
-def _leased(found: Figures) -> int:
-    return 0 if found.row.kind == "topic" else found.row.leased or 0
+def _leased(figures: Figures) -> int:
+    return 0 if figures.row.kind == "topic" else figures.row.leased or 0
 
 
 def _messages(ready: int, leased: int) -> Json:

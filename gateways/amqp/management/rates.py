@@ -35,16 +35,16 @@ class Figures(NamedTuple):
     traffic: Traffic
     counts: Counts
     rates: tuple[float, ...] | None
-    """Per second, for as many of `counts` as can be compared with an earlier sample."""
+    """The change of `counts` per second, in the same order. Only the publish rate after a change of leader."""
 
 
 class _Sample(NamedTuple):
     time_ns: int
     counts: dict[str, tuple[int, Counts] | None]
-    """By key, with the term. None for a queue that did not report."""
+    """The leader's Raft term and the counts, by the queue's key. None for a queue that did not report."""
 
 
-_NEW = Counts(0, 0, 0, 0)
+_ZERO_COUNTS = Counts(0, 0, 0, 0)
 
 
 class Rates:
@@ -62,22 +62,27 @@ class Rates:
         while True:
             with suppress(PlaitError):
                 await self.figures()
-            partitions = sum(each.partitions for each in self._overview.destinations) if self._overview else 0
+            partitions = (
+                sum(destination.partitions for destination in self._overview.destinations) if self._overview else 0
+            )
             await self._clock.sleep_ms(max(SAMPLE_MS, partitions * SAMPLE_MS_PER_PARTITION))
 
     async def figures(self) -> dict[str, Figures]:
-        """Return the figures of each available queue and topic, by key. The caller decides who may see them."""
+        """Return the figures of older available queue and topic, by key. The caller decides who may see them."""
         async with self._lock:
             overview = await self._overviews.get().wait()
             if overview is not self._overview:
                 self.latest = await self._compare(overview)
                 self._overview = overview
-                self.unavailable = {each.name for each in overview.destinations if each.unavailable_partitions}
+                self.unavailable = {
+                    destination.name for destination in overview.destinations if destination.unavailable_partitions
+                }
             return self.latest
 
     async def _compare(self, overview: Overview) -> dict[str, Figures]:
+        """Take a sample, compute the rates since an earlier one, and drop the samples before that one."""
         sample = _Sample(self._overviews.collected_ns, {})
-        old_enough = [each for each in self._samples if sample.time_ns - each.time_ns >= SPAN_MS * 1_000_000]
+        old_enough = [older for older in self._samples if sample.time_ns - older.time_ns >= SPAN_MS * 1_000_000]
         earlier = old_enough[-1] if old_enough else next(iter(self._samples), None)
         figures = {}
         async for row in paced(self._clock, overview.destinations):
@@ -86,7 +91,7 @@ class Rates:
             if traffic is not None and row.published is not None:
                 counts = Counts(row.published, traffic.delivered, traffic.redelivered, traffic.acked)
                 sample.counts[row.name] = traffic.term, counts
-                rates = earlier and _rates(row.name, traffic, counts, earlier, sample.time_ns)
+                rates = _rates(row.name, traffic, counts, earlier, sample.time_ns) if earlier else None
                 figures[row.name] = Figures(row, traffic, counts, rates)
         while old_enough and self._samples[0] is not earlier:
             self._samples.popleft()
@@ -95,12 +100,13 @@ class Rates:
 
 
 def _rates(key: str, traffic: Traffic, counts: Counts, earlier: _Sample, now_ns: int) -> tuple[float, ...] | None:
-    before = earlier.counts.get(key, (traffic.term, _NEW))
+    before = earlier.counts.get(key, (traffic.term, _ZERO_COUNTS))
     if before is None or now_ns <= earlier.time_ns:
         return None
     term, old = before
     if counts.publish < old.publish:  # the queue was created again
-        term, old = traffic.term, _NEW
+        term = traffic.term
+        old = _ZERO_COUNTS
     span_s = (now_ns - earlier.time_ns) / 1e9
     rates = tuple([round(max(0, new - was) / span_s, 1) for new, was in zip(counts, old, strict=True)])
-    return rates if term == traffic.term else rates[:1]  # only the first count survives a change of leader
+    return rates if term == traffic.term else rates[:1]  # only `publish` survives a change of leader

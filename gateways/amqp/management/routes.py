@@ -43,10 +43,10 @@ def _lists(name: str, search: Handler) -> dict[str, Methods]:
 
 
 def _bindings(letter: str, to: str) -> dict[str, Methods]:
-    search, bind, describe, unbind = (
-        partial(each, to=to)
-        for each in (exchanges.search_bindings, exchanges.bind, exchanges.describe_binding, exchanges.unbind)
-    )
+    search = partial(exchanges.search_bindings, to=to)
+    bind = partial(exchanges.bind, to=to)
+    describe = partial(exchanges.describe_binding, to=to)
+    unbind = partial(exchanges.unbind, to=to)
     path = f"bindings/*/e/*/{letter}/*"
     return {path: {"GET": search, "POST": bind}, f"{path}/*": {"GET": describe, "DELETE": unbind}}
 
@@ -138,22 +138,39 @@ def find_route(method: str, path: str) -> tuple[Handler, list[str]]:
     if segments[0] == "exchanges" and segments[2:3] == [""]:  # some tools name the default exchange this way
         segments[2] = exchanges.DEFAULT_ALIAS
     for parts, handlers in _PARTS:
-        if len(parts) == len(segments) and all(
-            each and part in ("*", each) for part, each in zip(parts, segments, strict=True)
-        ):
-            if handler := handlers.get("GET" if method == "HEAD" else method):
-                pairs = zip(parts, segments, strict=True)
-                return handler, [unquote(each, errors="strict") for part, each in pairs if part == "*"]
+        if not _matches(parts, segments):
+            continue
+        handler = handlers.get("GET" if method == "HEAD" else method)
+        if handler is None:
             allowed = ", ".join(handlers)
-            raise ApiError(
-                405, "method_not_allowed", f"{method} is not allowed: use {allowed}", f"Allow: {allowed}\r\n"
-            )
-    name = segments[1] if segments[0] == "parameters" else "amqp10" if segments[-1] == "sessions" else segments[0]
+            reason = f"{method} is not allowed: use {allowed}"
+            raise ApiError(405, "method_not_allowed", reason, f"Allow: {allowed}\r\n")
+        names = [segment for part, segment in zip(parts, segments, strict=True) if part == "*"]
+        return handler, [unquote(name, errors="strict") for name in names]
+    raise _unknown_path_error(method, segments)
+
+
+def _matches(route_parts: list[str], segments: list[str]) -> bool:
+    if len(route_parts) != len(segments) or "" in segments:
+        return False
+    return all(part in ("*", segment) for part, segment in zip(route_parts, segments, strict=True))
+
+
+def _unknown_path_error(method: str, segments: list[str]) -> ApiError:
+    """Build the error for a path without a route. It names the feature if Plait is known to lack it."""
+    if segments[0] == "parameters":
+        name = segments[1]
+    elif segments[-1] == "sessions":
+        name = "amqp10"
+    else:
+        name = segments[0]
     for prefix, feature in UNSUPPORTED.items():
         if name.startswith(prefix):
-            status, error = (400, "bad_request") if method in ("PUT", "DELETE") else (404, "Object Not Found")
-            raise ApiError(status, error, f"Plait does not support {feature}")
-    raise not_found()
+            reason = f"Plait does not support {feature}"
+            if method in ("PUT", "DELETE"):
+                return ApiError(400, "bad_request", reason)
+            return ApiError(404, "Object Not Found", reason)
+    return not_found()
 
 
 def translate(error: AmqpError | PlaitError) -> ApiError:
@@ -170,7 +187,6 @@ def translate(error: AmqpError | PlaitError) -> ApiError:
     if isinstance(error, errors.InternalError | errors.StorageDamaged):
         return ApiError(500, "internal_server_error", error.message)
     is_temporary = error.retriable or isinstance(error, errors.OutcomeUnknown | errors.StorageFull)
-    is_temporary &= not is_lasting_limit(error)
-    return (
-        ApiError(503, error.code, error.message) if is_temporary else ApiError(400, "bad_request", error.message)
-    )
+    if is_temporary and not is_lasting_limit(error):
+        return ApiError(503, error.code, error.message)
+    return ApiError(400, "bad_request", error.message)

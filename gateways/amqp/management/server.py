@@ -25,6 +25,7 @@ BODY_BYTES_MAX = 24 << 20
 READS_MAX = 8
 """Lists and details that are built at a time. Others wait, which bounds the memory for large ones."""
 UNQUEUED = ("health/", "healthchecks/", "aliveness-test/")
+"""The paths that do not count against READS_MAX."""
 CHALLENGE = 'WWW-Authenticate: Basic realm="RabbitMQ Management"\r\n'
 
 
@@ -113,7 +114,8 @@ class ManagementGateway(HttpListener):
         if auth.required and b"authorization" not in request.headers:
             raise ApiError(401, "not_authorized", "this cluster requires Basic credentials", CHALLENGE)
         principal = await check_credentials(auth, request, self.protocol)
-        request.user, user = principal.user, principal.user or "guest"
+        request.user = principal.user
+        user = principal.user or "guest"
         if not auth.required:
             with suppress(AuthenticationFailed):
                 user = basic_credentials(request)[0]
@@ -131,4 +133,7 @@ def _response(result: object) -> HttpResponse:
 
 
 def _carry_on() -> None:
-    """Stands in `HttpRequest.cancel`, which the session clears when the client leaves."""
+    """Do nothing. This is the `cancel` of a request that must complete.
+
+    None would not do, because `Call.client_left` takes it to mean that the client has disconnected.
+    """

@@ -8,7 +8,7 @@ from msgspec import Struct
 
 from cluster.auth.accounts import ADMINISTRATOR
 from cluster.auth.patterns import expression_of
-from gateways.amqp.management.call import Call, Json, Status, not_found, one, stored
+from gateways.amqp.management.call import Call, Json, Status, first_or_404, not_found, stored
 from gateways.amqp.management.listing import listing
 from gateways.common.rabbitmq import accounts
 from node.broker import Grant
@@ -33,13 +33,13 @@ class Names(Struct):
 
 async def whoami(call: Call) -> Json:
     access = call.around.broker.access
-    found = access.catalogue.definitions.users.get(call.user) if access.enforced() else None
-    return {"name": call.user, "tags": list(found.tags) if found else [ADMINISTRATOR]}
+    user = access.catalogue.definitions.users.get(call.user) if access.enforced() else None
+    return {"name": call.user, "tags": list(user.tags) if user else [ADMINISTRATOR]}
 
 
 async def find_all(call: Call) -> list[UserPermissions]:
     call.require_administrator()
-    return sorted(await call.cluster.users.names().wait(), key=lambda each: each.name)
+    return sorted(await call.cluster.users.names().wait(), key=lambda user: user.name)
 
 
 async def search(call: Call) -> object:
@@ -47,7 +47,7 @@ async def search(call: Call) -> object:
 
 
 async def without_permissions(call: Call) -> object:
-    return await listing(call, [row(each) for each in await find_all(call) if not each.permissions])
+    return await listing(call, [row(user) for user in await find_all(call) if not user.permissions])
 
 
 async def describe(call: Call, name: str) -> Json:
@@ -80,11 +80,14 @@ def row(user: UserPermissions) -> Json:
 
 
 async def _find(call: Call, name: str) -> UserPermissions:
-    return one([each for each in await find_all(call) if each.name == name])
+    return first_or_404([user for user in await find_all(call) if user.name == name])
 
 
 def _is_unchecked(call: Call, user: str) -> bool:
-    """Return whether a name is the caller's while authentication is off. Setup scripts grant rights to guest."""
+    """Return whether `user` is the caller's own name while authentication is off.
+
+    The API pretends that this user exists and has every right, because setup scripts grant rights to guest.
+    """
     return user == call.user and not call.around.broker.auth.required
 
 
@@ -92,21 +95,24 @@ def _is_unchecked(call: Call, user: str) -> bool:
 
 
 def permission_rows(call: Call, users: list[UserPermissions], vhost: str | None = None) -> list[Json]:
+    """List the users' permissions in one virtual host, or in all."""
     host = None if vhost is None else call.cluster.hosts.named(vhost)
-    return [
-        {"user": user.name, "vhost": vhost or call.vhost_of(grant.namespace)}
-        | {right: expression_of(getattr(grant, right)) for right in Expressions.__struct_fields__}
-        for user in users
-        for grant in user.permissions
-        if vhost is None or (host and grant.namespace == host.namespace)
-    ]
+    if vhost is not None and host is None:
+        return []
+    rows = []
+    for user in users:
+        for grant in user.permissions:
+            if host is None or grant.namespace == host.namespace:
+                expressions = {right: expression_of(getattr(grant, right)) for right in accounts.RIGHTS}
+                rows.append({"user": user.name, "vhost": vhost or call.vhost_of(grant.namespace), **expressions})
+    return rows
 
 
 async def search_permissions(call: Call, vhost: str | None = None) -> object:
-    found = await find_all(call)
+    all_users = await find_all(call)
     if vhost is not None and not await call.find_host(vhost):
         raise not_found()
-    return await listing(call, permission_rows(call, found, vhost))
+    return await listing(call, permission_rows(call, all_users, vhost))
 
 
 async def permissions_of_user(call: Call, name: str) -> object:
@@ -115,8 +121,8 @@ async def permissions_of_user(call: Call, name: str) -> object:
 
 async def describe_permission(call: Call, vhost: str, user: str) -> Json:
     if _is_unchecked(call, user) and await call.find_host(vhost):
-        return {"user": user, "vhost": vhost} | dict.fromkeys(Expressions.__struct_fields__, ".*")
-    return one(permission_rows(call, [await _find(call, user)], vhost))
+        return {"user": user, "vhost": vhost} | dict.fromkeys(accounts.RIGHTS, ".*")
+    return first_or_404(permission_rows(call, [await _find(call, user)], vhost))
 
 
 async def put_permission(call: Call, vhost: str, user: str) -> Status:
@@ -126,7 +132,8 @@ async def put_permission(call: Call, vhost: str, user: str) -> Status:
         return stored(False)
     with suppress(NotFound):
         await call.cluster.topology.refresh().wait()
-        if host := call.cluster.hosts.named(vhost):
+        host = call.cluster.hosts.named(vhost)
+        if host:
             wanted = accounts.grant_of(call.cluster, host.namespace, call.body(Permission, user=user))
             return stored(await call.cluster.permissions.replace(user, wanted).wait())
     raise BadRequest("vhost_or_user_not_found")
@@ -136,4 +143,5 @@ async def delete_permission(call: Call, vhost: str, user: str) -> None:
     await describe_permission(call, vhost, user)
     if _is_unchecked(call, user):
         raise BadRequest("authentication is off, so every client may do everything; turn it on to revoke rights")
-    await call.cluster.permissions.revoke(user, Grant((await call.host(vhost)).namespace, (), (), ()), True).wait()
+    host = await call.host(vhost)
+    await call.cluster.permissions.revoke(user, Grant(host.namespace, (), (), ()), everything=True).wait()

@@ -24,12 +24,15 @@ async def search(call: Call) -> object:
 
 async def describe(call: Call, name: str) -> Json:
     await call.host(name)
-    return selector(call)((await _rows(call, [name], name))[0])
+    select = selector(call)
+    (row,) = await _rows(call, [name], only=name)
+    return select(row)
 
 
 async def put(call: Call, name: str) -> Status:
     call.require_administrator()
-    return stored(await call.cluster.hosts.put(name, call.body(VirtualHost, name=name).fields(), True).wait())
+    fields = call.body(VirtualHost, name=name).fields()
+    return stored(await call.cluster.hosts.put(name, fields, create=True).wait())
 
 
 async def delete(call: Call, name: str) -> None:
@@ -49,16 +52,16 @@ async def protect(call: Call, name: str) -> None:
 
 
 async def limits(call: Call, vhost: str | None = None) -> list[Json]:
-    hosts, scopes = call.cluster.hosts, await call.scopes(vhost)
-    found = {each.virtual_host: hosts.limits(hosts.of(each.broker.names.name)) for each in scopes}
-    return [{"vhost": name, "value": value} for name, value in found.items() if value]
+    hosts = call.cluster.hosts
+    scopes = await call.scopes(vhost)
+    by_vhost = {scope.virtual_host: hosts.limits(hosts.of(scope.broker.names.name)) for scope in scopes}
+    return [{"vhost": name, "value": value} for name, value in by_vhost.items() if value]
 
 
 async def set_limit(call: Call, vhost: str, name: str) -> None:
     host = await call.host(vhost)
-    await call.cluster.hosts.set_limits(
-        host, {name: call.body(Limit).value if call.http.method == b"PUT" else None}
-    )
+    value = call.body(Limit).value if call.http.method == b"PUT" else None  # DELETE removes the limit
+    await call.cluster.hosts.set_limits(host, {name: value})
 
 
 def declaration(call: Call, name: str) -> Json:
