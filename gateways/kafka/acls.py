@@ -1,4 +1,8 @@
-"""DescribeAcls, CreateAcls and DeleteAcls, on each user's permissions in its default namespace."""
+"""DescribeAcls, CreateAcls and DeleteAcls, on each user's permissions in its default namespace.
+
+The broker's facade checks who may read or change ACLs. An ACL that Plait cannot enforce, such as one for a
+single host, is refused and never stored in a wider form.
+"""
 
 from __future__ import annotations
 
@@ -18,8 +22,12 @@ from node.broker import Grant
 from node.broker.auth.permissions import AclEditor
 from plait.wire.errors import NameInvalid, NotFound, PlaitError
 
-ANY, MATCH, LITERAL, PREFIXED = 1, 2, 3, 4
+ANY = 1
+"""In a filter, Kafka's code for every resource type, pattern type, operation or permission type."""
+MATCH, LITERAL, PREFIXED = 2, 3, 4
+"""Pattern types."""
 DENY, ALLOW = 2, 3
+"""Permission types."""
 USER = "User:"
 RESOURCES = {name: number for number, name in enumerate(stored.RESOURCES, 2)}
 OPERATIONS = {name: number for number, name in enumerate(stored.OPERATIONS, 2)}
@@ -31,7 +39,7 @@ _SHOWN_AS = {
     "create": ("topic", ["create"]),
     "group": ("group", ["read"]),
 }
-"""The ACLs that stand for a pattern from `plait user grant`."""
+"""For each right of `plait user grant`, the resource type and the operations of the ACLs that show it."""
 
 
 class Acl(NamedTuple):
@@ -61,7 +69,8 @@ async def describe_acls(request: Request) -> Response:
             "operation": acl.operation,
             "permission_type": acl.permission_type,
         }
-        resources.setdefault(acl[:3], []).append(entry)
+        resource = (acl.resource_type, acl.resource_name, acl.pattern_type)
+        resources.setdefault(resource, []).append(entry)
     return {
         "resources": [
             {"resource_type": kind, "resource_name": name, "pattern_type": pattern, "acls": acls}
@@ -82,7 +91,8 @@ async def _change_each(
     request: Request, items: list[Any], change: Callable[[AclEditor, dict[str, Grant], Any], Awaitable[Response]]
 ) -> list[Response]:
     try:
-        grants, edit = await _grants(request), request.broker.permissions.acl_editor()
+        grants = await _grants(request)
+        edit = request.broker.permissions.acl_editor()
     except (KafkaError, PlaitError) as error:
         return [request.failure(error)] * len(items)
     results = []
@@ -96,14 +106,15 @@ async def _change_each(
 
 
 async def _create(edit: AclEditor, _: dict[str, Grant], creation: Any) -> Response:
-    rule, user = _rule(creation), creation.principal.removeprefix(USER)
+    rule = _rule(creation)
+    user = creation.principal.removeprefix(USER)
     await edit(EVERYONE if user == "*" else user, "acls", rule, False).wait()
     return {}
 
 
 async def _delete(edit: AclEditor, grants: dict[str, Grant], wanted: Any) -> Response:
-    found = _matching(grants, wanted)
-    sources = dict.fromkeys(source for each in found.values() for source in each)
+    matching = _matching(grants, wanted)
+    sources = dict.fromkeys(source for acl_sources in matching.values() for source in acl_sources)
     if wanted.operation != ANY and any(source.right == "configure" for source in sources):
         raise _refusal(
             "Create, Delete, Alter and AlterConfigs are one configure permission here; remove them without "
@@ -112,19 +123,21 @@ async def _delete(edit: AclEditor, grants: dict[str, Grant], wanted: Any) -> Res
     for user, right, rule in sources:
         with suppress(NotFound):  # another filter or request removed it first
             await edit(user, right, rule, True).wait()
-    return {"matching_acls": [acl._asdict() for acl in found]}
+    return {"matching_acls": [acl._asdict() for acl in matching]}
 
 
 async def _grants(request: Request) -> dict[str, Grant]:
     if not request.session.login.required:
         raise KafkaError(Code.SECURITY_DISABLED, "authentication is off; start a node with --admin-password-file")
-    return await request.broker.permissions.by_principal(request.api is not DESCRIBE_ACLS).wait()
+    return await request.broker.permissions.by_principal(to_change=request.api is not DESCRIBE_ACLS).wait()
 
 
 def _rule(creation: Any) -> str:
     """Return the stored form of an ACL. Raises KafkaError if Plait cannot enforce it."""
-    resource, operation = _word(RESOURCES, creation.resource_type), _word(OPERATIONS, creation.operation)
-    name, is_prefix = creation.resource_name, creation.resource_pattern_type == PREFIXED
+    resource = _word(RESOURCES, creation.resource_type)
+    operation = _word(OPERATIONS, creation.operation)
+    name = creation.resource_name
+    is_prefix = creation.resource_pattern_type == PREFIXED
     if creation.permission_type not in (ALLOW, DENY) or not resource or not operation:
         raise _refusal("a rule allows or denies one operation, or All, on one type of resource")
     if creation.host != "*":
@@ -135,35 +148,58 @@ def _rule(creation: Any) -> str:
         raise _refusal("a rule needs a literal or prefixed resource name")
     if resource == "cluster" and name != stored.CLUSTER:
         raise _refusal("the name of the cluster resource is kafka-cluster")
-    return f"{stored.DENY * (creation.permission_type == DENY)}{resource} {operation} {glob_of(name, is_prefix)}"
+    prefix = stored.DENY if creation.permission_type == DENY else ""
+    return f"{prefix}{resource} {operation} {glob_of(name, is_prefix)}"
 
 
 def _matching(grants: dict[str, Grant], wanted: Any) -> dict[Acl, list[Source]]:
-    found: dict[Acl, list[Source]] = {}
-    for user, grant in grants.items() if wanted.host_filter in (None, "*") else ():
-        for acl, source in _acls(user, grant) if wanted.principal_filter in (None, USER + (user or "*")) else ():
+    """Return the ACLs that match a request's filter, each with the stored rules behind it."""
+    if wanted.host_filter not in (None, "*"):
+        return {}
+    matching: dict[Acl, list[Source]] = {}
+    for user, grant in grants.items():
+        if wanted.principal_filter not in (None, _principal(user)):
+            continue
+        for acl, source in _acls(user, grant):
             if wanted.permission_type in (ANY, acl.permission_type) and _matches(acl, wanted):
-                found.setdefault(acl, []).append(source)
-    return found
+                matching.setdefault(acl, []).append(source)
+    return matching
+
+
+def _principal(user: str) -> str:
+    return USER + (user or "*")
 
 
 def _acls(user: str, grant: Grant) -> Iterator[tuple[Acl, Source]]:
-    """Leaves out the patterns that are neither a name nor a prefix."""
+    """Yield a user's rules as ACLs. Kafka cannot show a pattern that is neither a name nor a prefix."""
     for right in (*_SHOWN_AS, "acls"):
         for rule in getattr(grant, right):
             if right == "acls":
                 resource, operation, glob, allows = stored.parse_acl(rule)
                 operations = [operation]
             else:
-                (resource, operations), glob, allows = _SHOWN_AS[right], rule, True
-            if (pattern := resource_of(glob)) is not None:
-                where = RESOURCES[resource], pattern[0], PREFIXED if pattern[1] else LITERAL, USER + (user or "*")
-                for each in operations:
-                    yield Acl(*where, OPERATIONS[each], "*", ALLOW if allows else DENY), Source(user, right, rule)
+                resource, operations = _SHOWN_AS[right]
+                glob = rule
+                allows = True
+            pattern = resource_of(glob)
+            if pattern is None:
+                continue
+            name, is_prefix = pattern
+            for operation in operations:
+                acl = Acl(
+                    resource_type=RESOURCES[resource],
+                    resource_name=name,
+                    pattern_type=PREFIXED if is_prefix else LITERAL,
+                    principal=_principal(user),
+                    operation=OPERATIONS[operation],
+                    permission_type=ALLOW if allows else DENY,
+                )
+                yield acl, Source(user, right, rule)
 
 
 def _matches(acl: Acl, wanted: Any) -> bool:
-    name, pattern_type = wanted.resource_name_filter, wanted.pattern_type_filter
+    name = wanted.resource_name_filter
+    pattern_type = wanted.pattern_type_filter
     if wanted.resource_type_filter not in (ANY, acl.resource_type) or wanted.operation not in (ANY, acl.operation):
         return False
     if pattern_type != MATCH or name is None:
@@ -172,11 +208,12 @@ def _matches(acl: Acl, wanted: Any) -> bool:
 
 
 def operation_bits(operations: Iterable[str]) -> int:
-    return sum(1 << OPERATIONS[each] for each in operations)
+    return sum(1 << OPERATIONS[operation] for operation in operations)
 
 
 def _word(numbers: dict[str, int], number: int) -> str:
-    return next((word for word, each in numbers.items() if each == number), "")
+    """Return the name that has this code, or "" if none has."""
+    return next((word for word, code in numbers.items() if code == number), "")
 
 
 def _refusal(reason: str) -> KafkaError:

@@ -1,4 +1,4 @@
-"""Runs the items of an administrative request, each with its own result, through elections."""
+"""Runs the items of an administrative request, each with its own result, and retries them during elections."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ class AdminRequest:
         request = self._request
         results: list[dict[str, Any]] = [identify(item) for item in items]
         counts = Counter(tuple(result.values()) for result in results)
-        pending = zip(items, results, strict=True)
+        pending = zip(items, results, strict=True)  # shared by the workers
 
         def fail(result: Response, error: Exception) -> None:
             result |= request.failure(error)
@@ -89,6 +89,6 @@ class AdminRequest:
                 fail(result, error)
             return results
         async with trio.open_nursery() as nursery:
-            for _ in items[:CONCURRENT_ITEMS]:
+            for _ in range(min(len(items), CONCURRENT_ITEMS)):
                 nursery.start_soon(work)
         return results

@@ -16,16 +16,19 @@ _SOFTWARE = re.compile(r"[a-zA-Z0-9]([a-zA-Z0-9.-]*[a-zA-Z0-9])?")
 
 
 def api_versions(request: Request) -> Response:
-    body, apis = request.body, {key: api for key, (api, _) in sorted(request.session.routes.items())}
-    if request.version >= 3 and not all(
-        map(_SOFTWARE.fullmatch, (body.client_software_name, body.client_software_version))
-    ):
-        return {"error_code": Code.INVALID_REQUEST}
+    """List the APIs and features. The body is None if the request's own version is unsupported."""
+    body = request.body
+    apis = {key: api for key, (api, _) in sorted(request.session.routes.items())}
+    if request.version >= 3:
+        for text in (body.client_software_name, body.client_software_version):
+            if not _SOFTWARE.fullmatch(text):
+                return {"error_code": Code.INVALID_REQUEST}
     levels = {
         name: level
         for name, (key, version, level) in FEATURES.items()
         if key in apis and version in apis[key].versions
     }
+    # Transaction protocol 2 (KIP-890) is finalized once every node supports it.
     has_protocol_2 = request.session.node.access.catalogue.features >= LEVEL_8
     return {
         "error_code": Code.UNSUPPORTED_VERSION if body is None else Code.NONE,
@@ -41,7 +44,7 @@ def api_versions(request: Request) -> Response:
         "supported_features": [
             {"name": name, "min_version": 1, "max_version": level} for name, level in levels.items()
         ],
-        "finalized_features_epoch": int(has_protocol_2),  # a client keeps the features of the highest epoch
+        "finalized_features_epoch": 1 if has_protocol_2 else 0,  # clients keep the highest epoch's features
         "finalized_features": [
             {"name": name, "min_version_level": level, "max_version_level": level}
             for name, level in levels.items()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from typing import NamedTuple
 
 from cluster.catalogue.cluster_settings import MOVE_BYTES_PER_S_MIN
 from gateways.kafka.admin_requests import AdminRequest
@@ -14,7 +15,8 @@ from plait.wire.addresses import join_address
 from plait.wire.errors import SettingInvalid
 from plait.wire.setting_limits import QUANTITY_MAX
 
-CLUSTER_SOURCE, BROKER_SOURCE = 3, 4
+CLUSTER_SOURCE = 3
+BROKER_SOURCE = 4
 SYNONYMS = {
     "log.cleaner.delete.retention.ms": "delete.retention.ms",
     "log.cleaner.min.compaction.lag.ms": "min.compaction.lag.ms",
@@ -30,29 +32,41 @@ MOVE_RATE = "leader.replication.throttled.rate"
 
 
 def _rate(text: str) -> int | None:
-    return None if (value := integer(MOVE_BYTES_PER_S_MIN)(text)) > QUANTITY_MAX else value
+    value = integer(MOVE_BYTES_PER_S_MIN)(text)
+    return None if value > QUANTITY_MAX else value
 
 
 def _retention(text: str) -> int | None:
-    """Kafka accepts 0 for a topic but not as the default, where it would delete the records of all topics."""
-    if (value := integer(-1)(text)) == 0:
+    """Parse the default retention time. None is unlimited.
+
+    Kafka accepts 0 for a topic but not as the default, where it would delete the records of all topics.
+    """
+    value = integer(-1)(text)
+    if value == 0:
         raise ValueError("-1 or at least 1")
     return value if 0 < value <= QUANTITY_MAX else None
 
 
-DYNAMIC: dict[str, tuple[str, Type, Callable[[str], int | None]]] = {
-    "log.cleaner.delete.retention.ms": ("kafka_tombstone_ms", Type.LONG, CONFIGS["delete.retention.ms"].parse),
-    "log.cleaner.min.compaction.lag.ms": (
-        "kafka_compact_lag_ms",
-        Type.LONG,
-        CONFIGS["min.compaction.lag.ms"].parse,
+class DynamicConfig(NamedTuple):
+    setting: str
+    """The name of Plait's cluster setting."""
+    kind: Type
+    parse: Callable[[str], int | None]
+
+
+DYNAMIC = {
+    "log.cleaner.delete.retention.ms": DynamicConfig(
+        "kafka_tombstone_ms", Type.LONG, CONFIGS["delete.retention.ms"].parse
     ),
-    "log.retention.bytes": ("kafka_retention_bytes", Type.LONG, CONFIGS["retention.bytes"].parse),
-    "log.retention.ms": ("kafka_retention_ms", Type.LONG, _retention),
-    MOVE_RATE: ("move_bytes_per_s", Type.LONG, _rate),
-    "transaction.max.timeout.ms": ("max_transaction_timeout_ms", Type.INT, integer(1)),
+    "log.cleaner.min.compaction.lag.ms": DynamicConfig(
+        "kafka_compact_lag_ms", Type.LONG, CONFIGS["min.compaction.lag.ms"].parse
+    ),
+    "log.retention.bytes": DynamicConfig("kafka_retention_bytes", Type.LONG, CONFIGS["retention.bytes"].parse),
+    "log.retention.ms": DynamicConfig("kafka_retention_ms", Type.LONG, _retention),
+    MOVE_RATE: DynamicConfig("move_bytes_per_s", Type.LONG, _rate),
+    "transaction.max.timeout.ms": DynamicConfig("max_transaction_timeout_ms", Type.INT, integer(1)),
 }
-"""The cluster setting, type and parser of each config that can be changed."""
+"""The configs that can be changed."""
 _INSTEAD = {
     "auto.create.topics.enable": "start the nodes with --kafka-auto-create-topics",
     "default.replication.factor": "use `plait cluster set default_replicas=N`, which also changes existing topics",
@@ -68,11 +82,13 @@ _INSTEAD = {
 def defaults(request: Request) -> dict[str, str]:
     """Return the dynamic configs whose cluster settings have been set."""
     changed = request.broker.topology.changed_settings()
-    return {
-        name: str(changed[setting]) if changed[setting] is not None else str(LONG_MAX if name == MOVE_RATE else -1)
-        for name, (setting, _, _) in DYNAMIC.items()
-        if setting in changed
-    }
+    texts = {}
+    for name, config in DYNAMIC.items():
+        if config.setting in changed:
+            value = changed[config.setting]
+            unlimited = LONG_MAX if name == MOVE_RATE else -1
+            texts[name] = str(unlimited if value is None else value)
+    return texts
 
 
 def topic_defaults(request: Request) -> dict[str, str]:
@@ -82,25 +98,27 @@ def topic_defaults(request: Request) -> dict[str, str]:
 
 def describe(request: Request, broker: str) -> dict[str, tuple[Type, list[tuple[str, int]]]]:
     """Return the type and the (value, source) pairs of each config of a broker, or with "" of all brokers."""
-    found = {name: (DYNAMIC[name][1], [(value, CLUSTER_SOURCE)]) for name, value in defaults(request).items()}
-    for name, (kind, value) in (_static(request, broker) if broker else {}).items():
-        found.setdefault(name, (kind, []))[1].append((value, BROKER_SOURCE))
-    return found
+    configs = {name: (DYNAMIC[name].kind, [(value, CLUSTER_SOURCE)]) for name, value in defaults(request).items()}
+    if broker:
+        for name, (kind, value) in _static(request, broker).items():
+            _, values = configs.setdefault(name, (kind, []))
+            values.append((value, BROKER_SOURCE))
+    return configs
 
 
 def _static(request: Request, broker: str) -> dict[str, tuple[Type, str]]:
-    topology, options = request.broker.topology, request.session.options
+    topology = request.broker.topology
+    options = request.session.options
     if broker != str(topology.node_id):
         raise KafkaError(
             Code.INVALID_REQUEST, f"this is broker {topology.node_id}, not {broker!r:.100}; ask that one"
         )
     topic = TopicConfigs(None, request.broker.limits.max_record_bytes)
-    listeners = [
-        f"{listener.upper()}://{join_address(each.host, each.port)}"
-        for listener in LISTENERS
-        for each in topology.endpoints(listener)
-        if each.node_id == topology.node_id
-    ]
+    listeners = []
+    for listener in LISTENERS:
+        for endpoint in topology.endpoints(listener):
+            if endpoint.node_id == topology.node_id:
+                listeners.append(f"{listener.upper()}://{join_address(endpoint.host, endpoint.port)}")
     return {
         "advertised.listeners": (Type.LIST, ",".join(listeners)),
         "auto.create.topics.enable": (Type.BOOLEAN, str(options.auto_create_topics).lower()),
@@ -119,8 +137,8 @@ async def alter(request: Request, admin: AdminRequest, broker: str, changes: Map
     Deleting what cannot be set succeeds, because `kafka-reassign-partitions --verify` deletes its throttles.
     """
     values = {name: _parse(broker, name, text) for name, text in changes.items() if text is not None}
-    given = {DYNAMIC[name][0]: value for name, value in values.items()}
-    reset = [DYNAMIC[name][0] for name in changes if name in DYNAMIC and name not in values and not broker]
+    given = {DYNAMIC[name].setting: value for name, value in values.items()}
+    reset = [DYNAMIC[name].setting for name in changes if name in DYNAMIC and name not in values and not broker]
     try:
         request.broker.topology.check_cluster_settings(given)
     except SettingInvalid as error:
@@ -141,6 +159,6 @@ def _parse(broker: str, name: str, text: str) -> int | None:
             f"{name} applies to all nodes; set it with `kafka-configs --entity-type brokers --entity-default`",
         )
     try:
-        return DYNAMIC[name][2](text.strip())
+        return DYNAMIC[name].parse(text.strip())
     except ValueError as error:
         raise KafkaError(Code.INVALID_CONFIG, f"config {name} must be {error}, not {text!r:.100}") from None

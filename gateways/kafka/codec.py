@@ -135,7 +135,9 @@ def read_varint(data: memoryview, position: int) -> tuple[int, int]:
 
 
 def _varint(value: int) -> bytes:
-    return bytes((value,)) if value < 0x80 else bytes((value & 0x7F | 0x80,)) + _varint(value >> 7)
+    if value < 0x80:
+        return bytes((value,))
+    return bytes((value & 0x7F | 0x80,)) + _varint(value >> 7)
 
 
 def _is_fixed(field: Field) -> bool:
@@ -143,7 +145,7 @@ def _is_fixed(field: Field) -> bool:
 
 
 def _layout(fields: list[Field]) -> struct.Struct:
-    return struct.Struct(">" + "".join(_FORMATS[each.kind] for each in fields))
+    return struct.Struct(">" + "".join(_FORMATS[field.kind] for field in fields))
 
 
 def _length_layout(field: Field, of_array: bool) -> struct.Struct:
@@ -152,19 +154,21 @@ def _length_layout(field: Field, of_array: bool) -> struct.Struct:
 
 def _group_fields(fields: list[Field], version: int) -> tuple[list[list[Field]], dict[int, Field]]:
     """Return a version's positional fields, with adjacent fixed-size ones grouped, and its tagged fields."""
-    present = [each for each in fields if version in each.versions]
+    present = [field for field in fields if version in field.versions]
     groups: list[list[Field]] = []
-    for fixed, run in groupby((each for each in present if each.tag is None), _is_fixed):
-        adjacent = list(run)
-        groups += [adjacent] if fixed else [[each] for each in adjacent]
-    return groups, dict(sorted((each.tag, each) for each in present if each.tag is not None))
+    for fixed, run in groupby((field for field in present if field.tag is None), _is_fixed):
+        if fixed:
+            groups.append(list(run))
+        else:
+            groups += [[field] for field in run]
+    return groups, dict(sorted((field.tag, field) for field in present if field.tag is not None))
 
 
 def _struct_class(fields: list[Field]) -> type[Struct]:
-    defaults = {each.name: each.default for each in fields}
-    for each in fields:
-        if each.kind == STRUCT and not (each.array or each.nullable):
-            defaults[each.name] = _struct_class(each.fields)()
+    defaults = {field.name: field.default for field in fields}
+    for field in fields:
+        if field.kind == STRUCT and not (field.array or field.nullable):
+            defaults[field.name] = _struct_class(field.fields)()
     return type("Struct", (Struct,), defaults)
 
 
@@ -186,20 +190,27 @@ _ReadInSteps = Callable[[memoryview, int, _Budget], Steps[tuple[Any, int]]]
 
 
 class _Readers:
+    """Builds the functions that read each kind of field."""
+
     def __init__(self, version: int, flexible: bool) -> None:
         self._version = version
         self._flexible = flexible
 
     def struct(self, fields: list[Field], has_tags: bool = True) -> _Read:
         groups, tagged = _group_fields(fields, self._version)
-        kind, flexible = _struct_class(fields), self._flexible and has_tags
-        steps: list[tuple[Any, Any, int]] = [
-            ([each.name for each in group], _layout(group).unpack_from, _layout(group).size)
-            if _is_fixed(group[0])
-            else (group[0].name, self._field(group[0]), 0)
-            for group in groups
-        ]
-        tags = {tag: (each.name, self._field(each)) for tag, each in tagged.items()}
+        kind = _struct_class(fields)
+        flexible = self._flexible and has_tags
+        # A step is (names, unpack, size) for a group of fixed-size fields, and (name, reader, 0) for any other.
+        # The two forms share one loop, which saves a call for each group.
+        steps: list[tuple[Any, Any, int]] = []
+        for group in groups:
+            first = group[0]
+            if _is_fixed(first):
+                layout = _layout(group)
+                steps.append(([field.name for field in group], layout.unpack_from, layout.size))
+            else:
+                steps.append((first.name, self._field(first), 0))
+        tags = {tag: (field.name, self._field(field)) for tag, field in tagged.items()}
 
         def read(data: memoryview, position: int, budget: _Budget) -> tuple[Any, int]:
             result = kind()
@@ -210,8 +221,10 @@ class _Readers:
                     position += fixed_bytes
                 else:
                     values[names], position = step(data, position, budget)
-            if not flexible or not data[position]:
-                return result, position + flexible
+            if not flexible:
+                return result, position
+            if data[position] == 0:  # no tagged fields
+                return result, position + 1
             count, position = read_varint(data, position)
             budget.spend(count)
             for _ in range(count):
@@ -231,13 +244,13 @@ class _Readers:
         """Read each array in steps, and the fields between them as structs of their own."""
         arrays = []
         others: list[Field] = []
-        for each in fields:
-            if self._is_positional_array(each):
-                arrays.append((self.struct(others, has_tags=False), each.name, self._array_in_steps(each)))
+        for field in fields:
+            if self._is_positional_array(field):
+                arrays.append((self.struct(others, has_tags=False), field.name, self._array_in_steps(field)))
                 others = []
-            elif each.tag is None:
-                others.append(each)
-        read_rest = self.struct(others + [each for each in fields if each.tag is not None])
+            elif field.tag is None:
+                others.append(field)
+        read_rest = self.struct(others + [field for field in fields if field.tag is not None])
         kind = _struct_class(fields)
 
         def read(data: memoryview, position: int, budget: _Budget) -> Steps[tuple[Any, int]]:
@@ -254,8 +267,8 @@ class _Readers:
         return read
 
     def _array_in_steps(self, field: Field) -> _ReadInSteps:
-        read_length = self._length(field, True, self._version in field.nullable)
-        read_item = self._value(field, False)
+        read_length = self._length(field, of_array=True, nullable=self._version in field.nullable)
+        read_item = self._value(field, nullable=False)
         is_nested = any(map(self._is_positional_array, field.fields))
         read_nested = self.struct_in_steps(field.fields) if is_nested else None
 
@@ -287,7 +300,8 @@ class _Readers:
         return self._array(field, nullable) if field.array else self._value(field, nullable)
 
     def _array(self, field: Field, nullable: bool) -> _Read:
-        read_length, read_item = self._length(field, True, nullable), self._value(field, False)
+        read_length = self._length(field, of_array=True, nullable=nullable)
+        read_item = self._value(field, nullable=False)
 
         def read(data: memoryview, position: int, budget: _Budget) -> tuple[Any, int]:
             count, position = read_length(data, position)
@@ -310,8 +324,15 @@ class _Readers:
             read_struct = self.struct(field.fields)
             if not nullable:
                 return read_struct
-            return lambda data, at, budget: (None, at + 1) if data[at] > 127 else read_struct(data, at + 1, budget)
-        read_length, kind = self._length(field, False, nullable), field.kind
+
+            def read_nullable(data: memoryview, position: int, budget: _Budget) -> tuple[Any, int]:
+                if data[position] > 127:  # a negative int8 marks null
+                    return None, position + 1
+                return read_struct(data, position + 1, budget)
+
+            return read_nullable
+        read_length = self._length(field, of_array=False, nullable=nullable)
+        kind = field.kind
 
         def read(data: memoryview, position: int, _: _Budget) -> tuple[Any, int]:
             size, position = read_length(data, position)
@@ -319,7 +340,8 @@ class _Readers:
                 return None, position
             view = data[position : position + size]
             if kind != "string":
-                return view if kind == "records" else view.tobytes(), position + size
+                value = view if kind == "records" else view.tobytes()
+                return value, position + size
             if size > STRING_BYTES_MAX:
                 raise Malformed(f"{field.name} has {size} bytes, and the limit is {STRING_BYTES_MAX}")
             return str(view, "utf-8"), position + size
@@ -329,16 +351,20 @@ class _Readers:
     def _length(
         self, field: Field, of_array: bool, nullable: bool
     ) -> Callable[[memoryview, int], tuple[int, int]]:
-        """A negative length means null."""
-        layout, flexible = _length_layout(field, of_array), self._flexible
+        """Return the reader of a length, which is negative for null. Flexible versions store length + 1."""
+        layout = _length_layout(field, of_array)
+        flexible = self._flexible
 
         def read(data: memoryview, position: int) -> tuple[int, int]:
             if not flexible:
-                length, position = layout.unpack_from(data, position)[0], position + layout.size
-            elif (length := data[position] - 1) < 0x7F:
-                position += 1
+                (length,) = layout.unpack_from(data, position)
+                position += layout.size
             else:
-                length, position = read_varint(data, position)
+                length = data[position]
+                if length < 0x80:  # a varint of one byte, read without a call
+                    position += 1
+                else:
+                    length, position = read_varint(data, position)
                 length -= 1
             if length < 0 and not nullable:
                 raise Malformed(f"{field.name} is null")
@@ -352,7 +378,10 @@ _Write = Callable[[Any, list[Any]], None]
 
 
 class _Writers:
-    """None is encoded as empty in versions where the field cannot be null."""
+    """Builds the functions that write each kind of field.
+
+    None is encoded as empty in versions where the field cannot be null.
+    """
 
     def __init__(self, version: int, flexible: bool) -> None:
         self._version = version
@@ -360,15 +389,21 @@ class _Writers:
 
     def struct(self, fields: list[Field]) -> _Write:
         groups, tagged = _group_fields(fields, self._version)
-        known, flexible = frozenset(each.name for each in fields), self._flexible
-        steps: list[tuple[Any, Any, Any, bool]] = [
-            ([each.name for each in group], [each.default for each in group], _layout(group).pack, True)
-            if _is_fixed(group[0])
-            else (group[0].name, group[0].default, self._field(group[0]), False)
-            for group in groups
-        ]
-        tags = [(tag, each, self._field(each)) for tag, each in tagged.items()]
-        tagged_names = frozenset(each.name for each in tagged.values())
+        known = frozenset(field.name for field in fields)
+        flexible = self._flexible
+        # A step is (names, defaults, pack, True) for a group of fixed-size fields,
+        # and (name, default, writer, False) for any other.
+        steps: list[tuple[Any, Any, Any, bool]] = []
+        for group in groups:
+            first = group[0]
+            if _is_fixed(first):
+                names = [field.name for field in group]
+                defaults = [field.default for field in group]
+                steps.append((names, defaults, _layout(group).pack, True))
+            else:
+                steps.append((first.name, first.default, self._field(first), False))
+        tags = [(tag, field, self._field(field)) for tag, field in tagged.items()]
+        tagged_names = frozenset(field.name for field in tagged.values())
 
         def write(message: Any, parts: list[Any]) -> None:
             if not known.issuperset(message):
@@ -390,7 +425,8 @@ class _Writers:
         nullable = self._version in field.nullable
         if not field.array:
             return self._value(field, nullable)
-        (length, null), write_item = self._length(field, True, nullable), self._value(field, False)
+        length, null = self._length(field, of_array=True, nullable=nullable)
+        write_item = self._value(field, nullable=False)
 
         def write(items: Any, parts: list[Any]) -> None:
             if items is None:
@@ -412,7 +448,8 @@ class _Writers:
             return lambda value, parts: parts[-1].extend(pack(value))
         if field.kind == STRUCT:
             return self.struct(field.fields) if field.array else self._single_struct(field, nullable)
-        (length, null), kind = self._length(field, False, nullable), field.kind
+        length, null = self._length(field, of_array=False, nullable=nullable)
+        kind = field.kind
 
         def write(value: Any, parts: list[Any]) -> None:
             if value is None:
@@ -458,7 +495,12 @@ def _encode_tags(tags: list[tuple[int, Field, _Write]], message: Mapping[str, An
     encoded = []
     for tag, field, write in tags:
         value = message.get(field.name, field.default)
-        if value if field.array and not field.nullable else value != field.default:
-            write(value, parts := [bytearray()])
+        if field.array and not field.nullable:
+            is_set = bool(value)
+        else:
+            is_set = value != field.default
+        if is_set:
+            parts = [bytearray()]
+            write(value, parts)
             encoded.append(b"".join([_varint(tag), _varint(sum(map(len, parts))), *parts]))
     return _varint(len(encoded)) + b"".join(encoded)

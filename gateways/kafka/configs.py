@@ -25,7 +25,8 @@ from plait.wire.errors import InUse
 
 TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP = 2, 4, 8, 16, 32
 """Resource types."""
-TOPIC_SOURCE, DEFAULT_SOURCE = 1, 5
+TOPIC_SOURCE = 1
+DEFAULT_SOURCE = 5
 SET, DELETE, APPEND, SUBTRACT = range(4)
 _UNSUPPORTED = {
     BROKER_LOGGER: "Plait has no broker loggers; start the node with --log-level",
@@ -36,7 +37,8 @@ Changes = Mapping[str, str | None]
 
 
 async def list_config_resources(request: Request) -> Response:
-    topology, known = request.broker.topology, {TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP}
+    topology = request.broker.topology
+    known = {TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP}
     kinds = set(request.body.resource_types or known) if request.version else {CLIENT_METRICS}
     if not kinds <= known:
         raise KafkaError(Code.UNSUPPORTED_VERSION, f"resource type {min(kinds - known)} has no configs")
@@ -45,7 +47,7 @@ async def list_config_resources(request: Request) -> Response:
     names = {
         TOPIC: [topic.name for topic in await topology.topics(right="describe")],
         GROUP: request.broker.share_groups.configured(),
-        BROKER: [str(each.node_id) for each in topology.endpoints(request.session.options.listener)],
+        BROKER: [str(endpoint.node_id) for endpoint in topology.endpoints(request.session.options.listener)],
     }
     return {
         "config_resources": [
@@ -61,31 +63,39 @@ async def describe_configs(request: Request) -> Response:
         if resource.resource_type == BROKER:
             entries = _broker_entries(request, resource.resource_name)
         elif resource.resource_type == GROUP:
-            entries = [_entry(request, *each) for each in group_configs.describe(request, resource.resource_name)]
+            entries = [
+                _entry(request, *config) for config in group_configs.describe(request, resource.resource_name)
+            ]
         else:
             entries = _topic_entries(request, _find_topic(request, resource, "describe_configs"))
         wanted = set(resource.configuration_keys or ())
-        return {"configs": [each for each in entries if not wanted or each["name"] in wanted]}
+        return {"configs": [entry for entry in entries if not wanted or entry["name"] in wanted]}
 
     # Repeats get one result, because they could make a small request's response huge.
     unique = {
-        (each.resource_type, each.resource_name, *(each.configuration_keys or ())): each
-        for each in request.body.resources
+        (resource.resource_type, resource.resource_name, *(resource.configuration_keys or ())): resource
+        for resource in request.body.resources
     }
     return {"results": await AdminRequest(request).each(list(unique.values()), _identify, describe)}
 
 
 def _topic_entries(request: Request, topic: TopicView) -> list[Response]:
-    """A topic's own value comes first even if a policy overrides it, because tools compare and export it."""
+    """Describe a topic's configs.
+
+    A topic's own value comes first even if a policy overrides it, because tools compare and export it.
+    """
     configs = _declared(request, topic)
-    overrides, defaults, entries = configs.overrides(), broker_configs.topic_defaults(request), []
+    overrides = configs.overrides()
+    defaults = broker_configs.topic_defaults(request)
+    entries = []
     declared = topic.declared or topic.settings
     for name, config in sorted(CONFIGS.items()):
         values = [(overrides[name], TOPIC_SOURCE)] if name in overrides else []
+        in_effect = getattr(topic.settings, config.setting, None)
         if config.setting in topic.inherited:
             values = [(defaults[name], broker_configs.CLUSTER_SOURCE)]
-        elif (value := getattr(topic.settings, config.setting, None)) != getattr(declared, config.setting, None):
-            values.append((config.show(value), broker_configs.CLUSTER_SOURCE))
+        elif in_effect != getattr(declared, config.setting, None):  # a policy sets it
+            values.append((config.show(in_effect), broker_configs.CLUSTER_SOURCE))
         if values or name != INTERNAL_CONFIG:
             entries.append(_entry(request, name, config.kind, [*values, (configs.default(name), DEFAULT_SOURCE)]))
     return entries
@@ -107,7 +117,8 @@ def _broker_entries(request: Request, name: str) -> list[Response]:
 
 def _entry(request: Request, name: str, kind: Type, values: list[tuple[str, int]]) -> Response:
     """Describe a config, given its (value, source) pairs in order of precedence."""
-    entry: Response = {"name": name, "value": values[0][0], "config_source": values[0][1], "config_type": kind}
+    first_value, first_source = values[0]
+    entry: Response = {"name": name, "value": first_value, "config_source": first_source, "config_type": kind}
     if request.body.include_synonyms:
         entry["synonyms"] = [{"name": name, "value": value, "source": source} for value, source in values]
     return entry
@@ -123,7 +134,8 @@ async def incremental_alter_configs(request: Request) -> Response:
 
 
 async def _alter(request: Request, changes_of: Callable[[TopicConfigs, Sequence[Any]], Changes]) -> Response:
-    admin, broker = AdminRequest(request), request.broker
+    admin = AdminRequest(request)
+    broker = request.broker
 
     async def alter(resource: Any) -> None:
         _check_form(resource)
@@ -163,34 +175,37 @@ async def _alter(request: Request, changes_of: Callable[[TopicConfigs, Sequence[
 
 
 def _check_form(resource: Any) -> None:
-    if len({each.name for each in resource.configs}) < len(resource.configs):
+    if len({config.name for config in resource.configs}) < len(resource.configs):
         raise KafkaError(Code.INVALID_REQUEST, "the request names a config more than once")
-    for each in resource.configs:
-        if each.value is None and getattr(each, "config_operation", SET) != DELETE:
-            raise KafkaError(Code.INVALID_REQUEST, f"config {each.name!r:.100} has no value; give one or omit it")
+    for config in resource.configs:
+        if config.value is None and getattr(config, "config_operation", SET) != DELETE:
+            raise KafkaError(
+                Code.INVALID_REQUEST, f"config {config.name!r:.100} has no value; give one or omit it"
+            )
 
 
 def _broker_changes(request: Request, given: Sequence[Any]) -> Changes:
     if request.api is ALTER_CONFIGS:
         return dict.fromkeys(broker_configs.defaults(request)) | values_of(given)
-    if any(each.config_operation not in (SET, DELETE) for each in given):
+    if any(config.config_operation not in (SET, DELETE) for config in given):
         raise KafkaError(Code.INVALID_CONFIG, "no broker config that can be changed is a list; set or delete it")
-    values = values_of([each for each in given if each.config_operation == SET])
-    return {each.name: values.get(each.name) for each in given}
+    values = values_of([config for config in given if config.config_operation == SET])
+    return {config.name: values.get(config.name) for config in given}
 
 
 def values_of(given: Sequence[Any]) -> dict[str, str | None]:
     """Return a request's configs by name. Raises KafkaError for one without a value."""
-    for each in given:
-        if each.value is None:
-            raise KafkaError(Code.INVALID_CONFIG, f"config {each.name!r:.100} has no value; give one or omit it")
-    return {each.name: each.value for each in given}
+    for config in given:
+        if config.value is None:
+            raise KafkaError(Code.INVALID_CONFIG, f"config {config.name!r:.100} has no value; give one or omit it")
+    return {config.name: config.value for config in given}
 
 
 def _apply_operations(configs: TopicConfigs, operations: Sequence[Any]) -> Changes:
-    changes = values_of([each for each in operations if each.config_operation != DELETE])
-    for each in operations:
-        name, operation = each.name, each.config_operation
+    changes = values_of([config for config in operations if config.config_operation != DELETE])
+    for config in operations:
+        name = config.name
+        operation = config.config_operation
         if operation == DELETE:
             if name in CONFIGS:  # tools also delete the configs of other Kafka versions
                 changes[name] = None
@@ -198,9 +213,11 @@ def _apply_operations(configs: TopicConfigs, operations: Sequence[Any]) -> Chang
             current = configs.overrides().get(name, configs.default(name))
             if CONFIGS[name].kind is not Type.LIST:
                 raise KafkaError(Code.INVALID_CONFIG, f"config {name} is not a list; set it instead")
-            old, given = ([item.strip() for item in text.split(",")] for text in (current, each.value))
+            old = [item.strip() for item in current.split(",")]
+            given = [item.strip() for item in config.value.split(",")]
             items = old + given if operation == APPEND else [item for item in old if item not in given]
-            changes[name] = ",".join(dict.fromkeys(filter(None, items)))
+            distinct = dict.fromkeys(item for item in items if item)
+            changes[name] = ",".join(distinct)
         elif operation != SET:
             raise KafkaError(Code.INVALID_REQUEST, f"config operation {operation} is unknown")
     return changes

@@ -52,9 +52,8 @@ async def consumer_group_heartbeat(request: Request) -> Response:
         status = await request.broker.kafka_groups.heartbeat(heartbeat).wait()
     except PlaitError as error:
         code = _REASONS.get(error.reason) or group_error_code(request, error)
-        if body.member_epoch == JOIN_EPOCH and await should_retry_join(
-            request, error, body.subscribed_topic_names or ()
-        ):
+        topic_names = body.subscribed_topic_names or ()
+        if body.member_epoch == JOIN_EPOCH and await should_retry_join(request, error, topic_names):
             code = Code.COORDINATOR_LOAD_IN_PROGRESS
         return {"error_code": code, "error_message": request.message(error)}
     interval_ms = request.broker.share_groups.member_configs(body.group_id).number(
@@ -84,11 +83,13 @@ async def _owned(request: Request, owned: list[Any]) -> list[tuple[int, int]]:
             with suppress(KafkaError, PermissionDenied):
                 yield topics.find(topic.topic_id), topic.partitions
 
-    found = list(known())
-    if len(found) < len(owned):  # on a node that is behind, leaving a topic out would release its partitions
+    known_topics = list(known())
+    if len(known_topics) < len(
+        owned
+    ):  # on a node that is behind, leaving a topic out would release its partitions
         await request.broker.topology.refresh().wait()
-        found = list(known())
-    return sorted({(view.topic_id, number) for view, numbers in found for number in numbers})
+        known_topics = list(known())
+    return sorted({(view.topic_id, number) for view, numbers in known_topics for number in numbers})
 
 
 async def consumer_group_describe(request: Request) -> Response:
@@ -135,7 +136,8 @@ def _describe_member(request: Request, member: MemberDescription) -> Response:
         "target_assignment": assignment(member.target),
         "member_type": CONSUMER_MEMBER_TYPE,
     }
-    if (kafka := member.kafka) is None:
+    kafka = member.kafka
+    if kafka is None:
         views = map(request.broker.topology.topic_by_id, member.topic_ids)
         return row | {"subscribed_topic_names": [view.name for view in views if view is not None]}
     return row | {
@@ -148,9 +150,10 @@ def _describe_member(request: Request, member: MemberDescription) -> Response:
 
 
 def _by_topic(request: Request, partitions: list[tuple[int, int]]) -> Iterator[tuple[TopicView, list[int]]]:
-    """Group sorted partitions by topic, without those of deleted topics."""
+    """Group sorted (topic id, partition) pairs by topic, without those of deleted topics."""
     for topic_id, pairs in groupby(partitions, lambda pair: pair[0]):
-        if (view := request.broker.topology.topic_by_id(topic_id)) is not None:
+        view = request.broker.topology.topic_by_id(topic_id)
+        if view is not None:
             yield view, [number for _, number in pairs]
 
 

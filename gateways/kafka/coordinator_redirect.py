@@ -1,7 +1,8 @@
 """Sends the clients of a slow host to their new coordinator.
 
 Every node forwards group and transaction requests, so a client would otherwise stay with the first node that it
-was given. Only regular requests are refused, which clients expect to meet a coordinator that has moved.
+was given. One of its requests is answered with NOT_COORDINATOR, which makes it look the coordinator up again.
+Only the recurring requests in REDIRECTED are used for that, because clients expect the error there.
 """
 
 from __future__ import annotations
@@ -34,23 +35,25 @@ def redirect_or_answer(
 
 
 def _may_refuse(request: Request) -> bool:
-    """A member that leaves would not try again. A commit is refused only to a client without heartbeats."""
+    """Return whether this request is suitable for the redirect."""
     match request.api.name:
         case "ConsumerGroupHeartbeat" | "ShareGroupHeartbeat":
-            return bool(request.body.member_epoch > 0)
+            return bool(request.body.member_epoch > 0)  # a member that is leaving would not try again
         case "OffsetCommit":
+            # Only a client outside a group, which sends no heartbeats, needs to be redirected by its commit.
             return bool(request.body.generation_id_or_member_epoch < 0)
     return True
 
 
 def _has_moved(request: Request) -> bool:
-    topology, listener = request.broker.topology, request.session.options.listener
+    topology = request.broker.topology
+    listener = request.session.options.listener
     key = request.body.transactional_id if request.api.name == "EndTxn" else request.body.group_id
     try:
         coordinator = topology.coordinator(key, listener)
     except PlaitError:
         return False
-    is_reachable = any(each.node_id == coordinator for each in topology.endpoints(listener))
+    is_reachable = any(endpoint.node_id == coordinator for endpoint in topology.endpoints(listener))
     return is_reachable and coordinator != topology.node_id
 
 
@@ -60,7 +63,7 @@ def _refusal(request: Request) -> Response:
         return error
     topics = []
     for topic in request.body.topics:
-        partitions = [{"partition_index": each.partition_index, **error} for each in topic.partitions]
+        partitions = [{"partition_index": partition.partition_index, **error} for partition in topic.partitions]
         row = {"name": topic.name, "partitions": partitions}
         if request.api.name == "OffsetCommit":
             row["topic_id"] = topic.topic_id

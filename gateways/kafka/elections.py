@@ -14,11 +14,15 @@ PREFERRED, UNCLEAN = 0, 1
 
 
 async def elect_leaders(request: Request) -> Response:
-    """A request without topics asks about all of them, and is told only of partitions that need an election."""
-    body, topology = request.body, request.broker.topology
+    """Report for each partition whether it needs an election.
+
+    A request without topics asks about all of them, and is told only of partitions that need an election.
+    """
+    body = request.body
+    topology = request.broker.topology
     await AdminRequest(request, body.timeout_ms).call(topology.refresh)
     everything = body.topic_partitions is None
-    wanted = [(each.topic, each.partitions) for each in body.topic_partitions or ()]
+    wanted = [(topic.topic, topic.partitions) for topic in body.topic_partitions or ()]
     refused = request.refusal("alter").get("error_code", Code.NONE)
     if everything and not refused:
         wanted = [(topic.name, range(topic.partitions)) for topic in await topology.topics(right="move")]
@@ -29,7 +33,8 @@ async def elect_leaders(request: Request) -> Response:
             try:
                 _check_elected(request, name, number)
             except (KafkaError, PlaitError) as error:
-                code, message = request.code(error), request.message(error)
+                code = request.code(error)
+                message = request.message(error)
                 partitions.append({"partition_id": number, "error_code": code, "error_message": message})
             else:
                 if not everything:
@@ -40,7 +45,8 @@ async def elect_leaders(request: Request) -> Response:
 
 
 def _check_elected(request: Request, name: str, number: int) -> None:
-    topics, kind = request.session.state(Topics), request.body.election_type
+    topics = request.session.state(Topics)
+    kind = request.body.election_type
     request.broker.topology.check_cluster("alter")
     if kind not in (PREFERRED, UNCLEAN):
         raise KafkaError(Code.INVALID_REQUEST, f"election type {kind} is unknown")

@@ -190,7 +190,7 @@ _TRANSIENT = {
     Scope.ADMIN: Code.REQUEST_TIMED_OUT,
     Scope.CLUSTER: Code.REQUEST_TIMED_OUT,
 }
-"""Old codes, because clients treat a code that they do not know as permanent."""
+"""The codes for a temporary failure. They are old ones, because clients treat an unknown code as permanent."""
 
 
 def code_of(error: Exception, scope: Scope) -> Code:
@@ -205,7 +205,8 @@ def code_of(error: Exception, scope: Scope) -> Code:
     if error.reason == "archive" and scope is Scope.TOPIC:
         return Code.KAFKA_STORAGE_ERROR
     for kind in type(error).__mro__:
-        if code := _SCOPED[scope].get(kind) or _COMMON.get(kind):
+        code = _SCOPED[scope].get(kind) or _COMMON.get(kind)
+        if code:
             return code
     transient = error.retriable or error.unknown or isinstance(error, errors.Closed)
     return _TRANSIENT[scope] if transient else Code.UNKNOWN_SERVER_ERROR

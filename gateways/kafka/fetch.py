@@ -31,12 +31,14 @@ async def fetch(request: Request) -> Response:
     if body.session_epoch not in (0, -1):
         raise KafkaError(Code.FETCH_SESSION_ID_NOT_FOUND)
     options = FetchOptions(body.min_bytes, body.max_bytes, body.max_wait_ms, reads_uncommitted(body))
-    topics, positions = request.session.state(Topics), request.session.state(FetchPositions)
-    seen: dict[tuple[int, int], PartitionFetch] = {}
+    topics = request.session.state(Topics)
+    positions = request.session.state(FetchPositions)
+    seen: dict[tuple[int, int], PartitionFetch] = {}  # by (topic id, partition)
     by_id = request.version >= FIRST_VERSION_WITH_IDS
     any_replica = body.replica_id == DEBUGGING_REPLICA or (
         body.replica_state is not None and body.replica_state.replica_id == DEBUGGING_REPLICA
     )
+    # A request for many partitions yields to other tasks between its steps.
     is_wide = request.size_bytes >= PACED_REQUEST_BYTES
     by_topic = []
     for topic in body.topics:
@@ -47,11 +49,13 @@ async def fetch(request: Request) -> Response:
                 await request.pacer.admit(1 + len(wanted))
             fetches += _resolve(request, topics, positions, key, wanted, seen, any_replica)
         by_topic.append(fetches)
-    await request.broker.logs.fetch_many([each for fetches in by_topic for each in fetches], options)
-    for count, ((topic_id, _), each) in enumerate(seen.items(), 1):
+    await request.broker.logs.fetch_many(
+        [partition_fetch for fetches in by_topic for partition_fetch in fetches], options
+    )
+    for count, ((topic_id, _), partition_fetch) in enumerate(seen.items(), 1):
         if count % LONG_STEP_ITEMS == 0:
             await take_turn(request.session.env.clock)
-        positions.record(topic_id, each)
+        positions.record(topic_id, partition_fetch)
     aborted = None if options.uncommitted else ()  # the broker has already left out aborted batches
     response: Response = {"responses": []}
     for topic, fetches in zip(body.topics, by_topic, strict=True):
@@ -60,11 +64,11 @@ async def fetch(request: Request) -> Response:
         for step in _in_steps(fetches):
             if is_wide:
                 await request.pacer.admit(1 + len(step))
-            for each in step:
-                result = _response(request, each, aborted)
+            for partition_fetch in step:
+                result = _response(request, partition_fetch, aborted)
                 results.append(result)
                 if result.get("error_code") in HINTED and request.version >= FIRST_VERSION_WITH_HINTS:
-                    add_hint(request, response, topic.topic_id, each.partition, result)
+                    add_hint(request, response, topic.topic_id, partition_fetch.partition, result)
     return response
 
 
@@ -93,23 +97,27 @@ def _resolve(
     try:
         topic = topics.find(key, "read")
     except (KafkaError, PlaitError) as error:
-        return [PartitionFetch("", each.partition, 0, 0, error) for each in wanted]
+        return [PartitionFetch("", requested.partition, 0, 0, error) for requested in wanted]
     fetches = []
-    for each in wanted:
-        if (identity := (topic.topic_id, each.partition)) in seen:
+    for requested in wanted:
+        identity = (topic.topic_id, requested.partition)
+        if identity in seen:
             continue
-        fetches.append(PartitionFetch(topic.name, each.partition, each.fetch_offset, each.partition_max_bytes))
-        seen[identity] = fetches[-1]
+        fetch = PartitionFetch(
+            topic.name, requested.partition, requested.fetch_offset, requested.partition_max_bytes
+        )
+        fetches.append(fetch)
+        seen[identity] = fetch
         try:
             if any_replica:
-                check_partition(topic, each.partition)
+                check_partition(topic, requested.partition)
             elif request.body.rack_id:
-                choose_replica(request, topic, fetches[-1], each.current_leader_epoch)
+                choose_replica(request, topic, fetch, requested.current_leader_epoch)
             else:
-                topics.check_leader(topic, each.partition, each.current_leader_epoch)
-            positions.check(topic.topic_id, fetches[-1])
+                topics.check_leader(topic, requested.partition, requested.current_leader_epoch)
+            positions.check(topic.topic_id, fetch)
         except (KafkaError, PlaitError) as error:
-            fetches[-1].result = error.with_traceback(None)
+            fetch.result = error.with_traceback(None)
     return fetches
 
 
@@ -135,7 +143,8 @@ def _records(fetched: Fetched) -> list[Buffer]:
 
     A client learns its next offset only from batches. Without one, it would fetch the same offset forever.
     """
-    batches, last_offset = list(fetched.batches), fetched.next_offset - 1
+    batches = list(fetched.batches)
+    last_offset = fetched.next_offset - 1
     if not batches or read_header(batches[-1]).last_offset < last_offset:
         batches += assigned(_CONTROL_BATCH, last_offset, leader_epoch=-1)
     return batches
@@ -146,8 +155,9 @@ def _control_batch() -> bytes:
     builder = BatchBuilder()
     builder.append(value=bytes(6), key=b"\0\0\0\1", timestamp_ms=-1)
     batch = bytearray(builder.build())
-    batch[CRC_START + 1] |= CONTROL | TRANSACTIONAL
-    START.pack_into(batch, 0, *START.unpack_from(batch)[:4], checksum(batch))
+    batch[CRC_START + 1] |= CONTROL | TRANSACTIONAL  # the low byte of the attributes
+    *before_crc, _ = START.unpack_from(batch)
+    START.pack_into(batch, 0, *before_crc, checksum(batch))
     return bytes(batch)
 
 

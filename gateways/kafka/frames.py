@@ -50,7 +50,8 @@ class FrameSplitter:
                 return
             data = b"".join(self._chunks)
             self._chunks.clear()
-        view, position = memoryview(data), 0
+        view = memoryview(data)
+        position = 0
         self._needed_bytes = SIZE.size
         while len(data) - position >= SIZE.size:
             (size,) = SIZE.unpack_from(data, position)
@@ -80,7 +81,8 @@ def decode_request_in_steps(api: Api, version: int, frame: memoryview) -> Steps[
 
 def _read_header(api: Api, version: int, frame: memoryview) -> tuple[str, int]:
     """Return the client id and the position of the body."""
-    position = REQUEST_HEADER.size + max(REQUEST_HEADER.unpack_from(frame)[3], 0)
+    _, _, _, client_id_bytes = REQUEST_HEADER.unpack_from(frame)
+    position = REQUEST_HEADER.size + max(client_id_bytes, 0)  # -1 is null
     client_id = str(frame[REQUEST_HEADER.size : position], "utf-8", "replace")
     if version in api.flexible:
         position = _skip_tags(frame, position)
@@ -89,8 +91,9 @@ def _read_header(api: Api, version: int, frame: memoryview) -> tuple[str, int]:
 
 def encode_response(api: Api, version: int, correlation_id: int, response: Mapping[str, Any]) -> list[Buffer]:
     # A client must be able to read the ApiVersions header before it knows the broker's versions.
-    tags = version in api.flexible and api.key != API_VERSIONS_KEY
-    header = bytearray(_RESPONSE_HEADER.size + tags)
+    has_tags = version in api.flexible and api.key != API_VERSIONS_KEY
+    tags_bytes = 1 if has_tags else 0  # a count of 0
+    header = bytearray(_RESPONSE_HEADER.size + tags_bytes)
     parts = _response_encoder(api, version)(response, header)
     _RESPONSE_HEADER.pack_into(header, 0, sum(map(len, parts)) - SIZE.size, correlation_id)
     return parts
@@ -102,7 +105,8 @@ def _skip_tags(frame: memoryview, position: int) -> int:
         if tags > HEADER_TAGS_MAX:
             raise Malformed(f"the header has {tags} tagged fields, and the limit is {HEADER_TAGS_MAX}")
         for _ in range(tags):
-            size, position = read_varint(frame, read_varint(frame, position)[1])
+            _tag, position = read_varint(frame, position)
+            size, position = read_varint(frame, position)
             position += size
     except IndexError:
         raise Malformed("the header is truncated") from None

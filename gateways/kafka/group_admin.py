@@ -10,17 +10,21 @@ from node.broker.kafka.classic_groups import GroupReport
 from plait.wire.errors import NotFound, PlaitError
 
 SHARE = "share"
-GROUP_OPERATIONS = ("read", "delete", "describe", "describe_configs", "alter_configs")
+READER_OPERATIONS = ("read", "delete", "describe")
+GROUP_OPERATIONS = (*READER_OPERATIONS, "describe_configs", "alter_configs")
 
 
 def authorized_operations(request: Request, group: str) -> Response:
-    """Report what the ACLs allow, or without any on the group, what a reader of its topics may do."""
+    """Report the operations that ACLs allow on a group.
+
+    If they allow none, report what any reader of the group's topics may do, unless an ACL denies it.
+    """
     if not request.body.include_authorized_operations:
         return {}
-    acls = {each: request.broker.topology.acl("group", each, group) for each in GROUP_OPERATIONS}
-    allowed = [each for each in acls if acls[each]] or [
-        each for each in GROUP_OPERATIONS[:3] if acls[each] is None
-    ]
+    acls = {operation: request.broker.topology.acl("group", operation, group) for operation in GROUP_OPERATIONS}
+    allowed = [operation for operation in acls if acls[operation]]
+    if not allowed:
+        allowed = [operation for operation in READER_OPERATIONS if acls[operation] is None]
     return {"authorized_operations": operation_bits(allowed)}
 
 
@@ -28,10 +32,10 @@ async def describe_groups(request: Request) -> Response:
     groups = []
     async for name in request.pacer.each(dict.fromkeys(request.body.groups)):
         try:
-            found = _describe(request, name, await request.broker.classic_groups.describe(name).wait())
+            description = _describe(request, name, await request.broker.classic_groups.describe(name).wait())
         except (KafkaError, PlaitError) as error:
-            found = request.failure(error)
-        groups.append({"group_id": name, "group_state": "Dead", **found})
+            description = request.failure(error)
+        groups.append({"group_id": name, "group_state": "Dead", **description})
     return {"groups": groups}
 
 
@@ -47,14 +51,14 @@ def _describe(request: Request, name: str, report: GroupReport | None) -> Respon
         "protocol_data": report.protocol,
         "members": [
             {
-                "member_id": each.member_id,
-                "group_instance_id": each.instance_id,
-                "client_id": each.client_id,
-                "client_host": f"/{each.client_host}",
-                "member_metadata": each.metadata,
-                "member_assignment": each.assignment,
+                "member_id": member.member_id,
+                "group_instance_id": member.instance_id,
+                "client_id": member.client_id,
+                "client_host": f"/{member.client_host}",
+                "member_metadata": member.metadata,
+                "member_assignment": member.assignment,
             }
-            for each in report.members
+            for member in report.members
         ],
         **authorized_operations(request, name),
     }
@@ -62,8 +66,8 @@ def _describe(request: Request, name: str, report: GroupReport | None) -> Respon
 
 async def list_groups(request: Request) -> Response:
     """List only the groups that this node coordinates, because clients ask every node and join the lists."""
-    states = {each.strip().lower() for each in request.body.states_filter}
-    types = {each.lower() for each in request.body.types_filter}
+    states = {state.strip().lower() for state in request.body.states_filter}
+    types = {kind.lower() for kind in request.body.types_filter}
     try:
         reports = await request.broker.classic_groups.coordinated_here()
         shares = await request.broker.share_groups.coordinated_here() if not types or SHARE in types else []
@@ -72,11 +76,13 @@ async def list_groups(request: Request) -> Response:
             return {"error_code": Code.COORDINATOR_LOAD_IN_PROGRESS}
         raise
     groups = []
-    async for each in request.pacer.each(reports):
-        kind = "classic" if each.is_classic else "consumer"
-        if (not states or each.state.lower() in states) and (not types or kind in types):
-            row = {"protocol_type": each.protocol_type, "group_state": each.state, "group_type": kind}
-            groups.append({"group_id": each.name, **row})
+    async for report in request.pacer.each(reports):
+        kind = "classic" if report.is_classic else "consumer"
+        has_wanted_state = not states or report.state.lower() in states
+        has_wanted_type = not types or kind in types
+        if has_wanted_state and has_wanted_type:
+            row = {"protocol_type": report.protocol_type, "group_state": report.state, "group_type": kind}
+            groups.append({"group_id": report.name, **row})
     async for share in request.pacer.each(shares):
         if not states or share.state.lower() in states:
             row = {"protocol_type": SHARE, "group_state": share.state, "group_type": SHARE}

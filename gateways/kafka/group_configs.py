@@ -14,8 +14,10 @@ from gateways.kafka.session import Request
 from gateways.kafka.topic_configs import Type, described, integer
 from plait.wire.errors import NameInvalid, PermissionDenied
 
-GROUP_SOURCE, DEFAULT_SOURCE = 8, 5
-SET, DELETE = 0, 1
+GROUP_SOURCE = 8
+DEFAULT_SOURCE = 5
+SET = 0
+DELETE = 1
 
 
 def describe(request: Request, group: str) -> Iterator[tuple[str, Type, list[tuple[str, int]]]]:
@@ -32,16 +34,17 @@ def describe(request: Request, group: str) -> Iterator[tuple[str, Type, list[tup
 
 
 async def alter(request: Request, admin: AdminRequest, resource: Any) -> None:
-    groups, group = request.broker.share_groups, resource.resource_name
+    groups = request.broker.share_groups
+    group = resource.resource_name
     values: dict[str, str | None] = dict.fromkeys(CONFIGS) if request.api is ALTER_CONFIGS else {}
-    for each in resource.configs:
-        operation = getattr(each, "config_operation", SET)
+    for config in resource.configs:
+        operation = getattr(config, "config_operation", SET)
         if operation not in (SET, DELETE):
-            raise KafkaError(Code.INVALID_CONFIG, f"config {each.name!r:.100} can only be set or deleted")
+            raise KafkaError(Code.INVALID_CONFIG, f"config {config.name!r:.100} can only be set or deleted")
         if operation == SET:
-            values[each.name] = _canonical(each.name, each.value)
-        elif each.name in CONFIGS:
-            values[each.name] = None
+            values[config.name] = _canonical(config.name, config.value)
+        elif config.name in CONFIGS:
+            values[config.name] = None
     _check_name(group)
     try:
         groups.check_configs(group, values)
@@ -60,7 +63,9 @@ def _check_name(group: str) -> None:
 
 def _kind(name: str) -> Type:
     default = CONFIGS[name].default
-    return Type.INT if default.isdigit() else Type.BOOLEAN if default == "true" else Type.STRING
+    if default.isdigit():
+        return Type.INT
+    return Type.BOOLEAN if default == "true" else Type.STRING
 
 
 def _canonical(name: str, text: str) -> str:

@@ -42,7 +42,7 @@ LISTING_PREFIXES = (
     "OffsetFetch",
     "ElectLeaders",
 )
-"""Begin the names of the APIs in which a small request can have a large response."""
+"""The name prefixes of the APIs in which a small request can have a large response."""
 
 _DECLARED: Handlers = {
     **api_versions.HANDLERS,

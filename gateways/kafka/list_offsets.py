@@ -16,13 +16,16 @@ from gateways.kafka.topics import Topics
 from plait.wire.errors import PlaitError, SettingInvalid
 from replication.runtime.pacing import ITEMS_PER_CHECK
 
+EARLIEST_LOCAL = -4
+LATEST_TIERED = -5
+EARLIEST_PENDING_UPLOAD = -6
 _SPECIAL_TIMESTAMPS = {
     -1: ("end", 0),
     -2: ("start", 0),
     -3: ("max_timestamp", 7),
-    -4: ("local", 8),  # the earliest local offset
-    -5: ("local", 9),  # the latest tiered offset
-    -6: ("local", 11),  # the earliest offset that is pending upload
+    EARLIEST_LOCAL: ("local", 8),
+    LATEST_TIERED: ("local", 9),
+    EARLIEST_PENDING_UPLOAD: ("local", 11),
 }
 """The lookup for each negative timestamp, and the first version that has it."""
 PARTITIONS_AT_ONCE = 64
@@ -36,18 +39,21 @@ async def list_offsets(request: Request) -> Response:
     uncommitted = reads_uncommitted(request.body)
 
     async def serve(name: str, partition: int, wanted: Any, epoch: int) -> Response:
-        at, since = (wanted.timestamp, 0)
+        at = wanted.timestamp
         if at < 0:
-            at, since = _SPECIAL_TIMESTAMPS.get(at, ("", request.version + 1))
-        if request.version < since:
-            raise KafkaError(Code.UNSUPPORTED_VERSION)
+            if at not in _SPECIAL_TIMESTAMPS:
+                raise KafkaError(Code.UNSUPPORTED_VERSION)
+            at, first_version = _SPECIAL_TIMESTAMPS[at]
+            if request.version < first_version:
+                raise KafkaError(Code.UNSUPPORTED_VERSION)
         if at == "local":
             return await _tier_offset(request, name, partition, wanted.timestamp)
         located = await request.broker.logs.locate(name, partition, at, uncommitted).wait()
         if at in ("start", "end"):
             # Clients compare positions by epoch first, so an epoch must never be higher than its record's.
             return {"offset": located.offset, "leader_epoch": epoch if at == "end" and uncommitted else -1}
-        if (match := located.match) is None:
+        match = located.match
+        if match is None:
             return {}
         return {"offset": located.offset, "timestamp": match.timestamp_ms, "leader_epoch": match.leader_epoch}
 
@@ -55,10 +61,14 @@ async def list_offsets(request: Request) -> Response:
 
 
 async def _tier_offset(request: Request, name: str, partition: int, timestamp: int) -> Response:
+    """Answer one of tiered storage's lookups, which all follow from the first offset on the local disk."""
     at = "local" if request.broker.topology.features >= LEVEL_8 else "start"
-    found = await request.broker.logs.locate(name, partition, at, True).wait()
-    is_known = timestamp == -4 or found.offset > found.start
-    return {"offset": found.offset - (timestamp == -5), "leader_epoch": -1} if is_known else {}
+    first_local = await request.broker.logs.locate(name, partition, at, uncommitted=True).wait()
+    has_tiered_records = first_local.offset > first_local.start
+    if timestamp != EARLIEST_LOCAL and not has_tiered_records:
+        return {}
+    offset = first_local.offset - 1 if timestamp == LATEST_TIERED else first_local.offset
+    return {"offset": offset, "leader_epoch": -1}
 
 
 async def offset_for_leader_epoch(request: Request) -> Response:
@@ -86,12 +96,15 @@ async def delete_records(request: Request) -> Response:
 async def _each_partition(request: Request, name_field: str, number_field: str, serve: Serve) -> Response:
     """Serve the partitions of a request, each with its own result or error code."""
     topics = request.session.state(Topics)
-    responses, work, seen = [], [], set()
+    responses = []
+    work = []
+    seen = set()
     for wanted in request.body.topics:
         await request.pacer.admit()
         name = getattr(wanted, name_field)
         results = [
-            {number_field: getattr(each, number_field)} async for each in request.pacer.each(wanted.partitions)
+            {number_field: getattr(requested, number_field)}
+            async for requested in request.pacer.each(wanted.partitions)
         ]
         responses.append({name_field: name, "partitions": results})
         try:
@@ -100,24 +113,28 @@ async def _each_partition(request: Request, name_field: str, number_field: str, 
             async for result in request.pacer.each(results):
                 result["error_code"] = request.code(error)
             continue
-        for each, result in zip(wanted.partitions, results, strict=True):
+        for requested, result in zip(wanted.partitions, results, strict=True):
             await request.pacer.admit()
-            if (identity := (topic.topic_id, result[number_field])) in seen:
+            identity = (topic.topic_id, result[number_field])
+            if identity in seen:
                 result["error_code"] = Code.INVALID_REQUEST
             else:
                 seen.add(identity)
-                work.append((topic, each, result))
+                work.append((topic, requested, result))
 
-    # Every worker of a wide request waits for the slice, or the others would go on without the one that does.
+    # The pacer checks its time slice once per ITEMS_PER_CHECK of cost. In a large request every partition costs
+    # that much, so that all workers yield when the slice ends, and not just one.
     cost = ITEMS_PER_CHECK if len(work) > PARTITIONS_AT_ONCE else 0
 
     async def worker() -> None:
         while work:
-            topic, each, result = work.pop()
+            topic, requested, result = work.pop()
             await request.pacer.admit(cost)
             try:
-                epoch = topics.check_leader(topic, result[number_field], getattr(each, "current_leader_epoch", -1))
-                result.update(await serve(topic.name, result[number_field], each, epoch))
+                epoch = topics.check_leader(
+                    topic, result[number_field], getattr(requested, "current_leader_epoch", -1)
+                )
+                result.update(await serve(topic.name, result[number_field], requested, epoch))
             except (KafkaError, PlaitError) as error:
                 result["error_code"] = request.code(error)
 

@@ -9,8 +9,9 @@ from plait.wire.errors import PlaitError
 
 
 async def describe_log_dirs(request: Request) -> Response:
-    topology, asked = request.broker.topology, request.body.topics
-    wanted = {(each.topic, number) for each in asked or () for number in each.partitions}
+    topology = request.broker.topology
+    asked = request.body.topics
+    wanted = {(topic.topic, number) for topic in asked or () for number in topic.partitions}
     try:
         sizes = await topology.replica_bytes()
     except PlaitError as error:  # versions 1 and 2 have no error code, and answer with no directories
@@ -36,10 +37,12 @@ def alter_replica_log_dirs(request: Request) -> Response:
     except PlaitError as error:
         refusal = request.code(error)
     results = []
-    for each in request.body.dirs:
-        is_known = each.path == request.session.options.data_directory
-        code = refusal or (Code.NONE if is_known else Code.LOG_DIR_NOT_FOUND)
-        for topic in each.topics:
+    for directory in request.body.dirs:
+        is_known = directory.path == request.session.options.data_directory
+        code = Code.NONE if is_known else Code.LOG_DIR_NOT_FOUND
+        if refusal:
+            code = refusal
+        for topic in directory.topics:
             partitions = [{"partition_index": number, "error_code": code} for number in topic.partitions]
             results.append({"topic_name": topic.name, "partitions": partitions})
     return {"results": results}

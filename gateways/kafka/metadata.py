@@ -33,18 +33,23 @@ PAGE_PARTITIONS_MAX = 2_000
 """Maximum partitions in one response to DescribeTopicPartitions, as in Kafka."""
 COORDINATOR_SCOPES = {0: Scope.GROUP, 1: Scope.TRANSACTION}
 """The supported key types of FindCoordinator."""
-BROKER_ENDPOINTS, CONTROLLER_ENDPOINTS = 1, 2
+BROKER_ENDPOINTS = 1
+CONTROLLER_ENDPOINTS = 2
 CLUSTER_OPERATIONS = ("create", "alter", "describe", "cluster_action", "describe_configs", "alter_configs")
 
 
 async def metadata(request: Request) -> Response:
     """Describe the live nodes and the topics. Queues appear only when asked for by name or id."""
-    body, topology, topics = request.body, request.broker.topology, request.session.state(Topics)
+    body = request.body
+    topology = request.broker.topology
+    topics = request.session.state(Topics)
     everything = body.topics is None or (request.version == 0 and not body.topics)
-    keys = dict.fromkeys(
-        each.name or "" if each.topic_id == NO_UUID or request.version < 12 else each.topic_id
-        for each in body.topics or ()
-    )
+    keys: dict[str | bytes, None] = {}  # the requested names and topic ids, as an ordered set
+    for wanted in body.topics or ():
+        if request.version >= 12 and wanted.topic_id != NO_UUID:
+            keys[wanted.topic_id] = None
+        else:
+            keys[wanted.name or ""] = None
     is_known = not everything and await _are_known(request, keys)
     is_current = is_known or await topics.refresh()
     failures: dict[str | bytes, Exception] = {}
@@ -52,7 +57,8 @@ async def metadata(request: Request) -> Response:
         failures = await _create_missing(request, [key for key in keys if isinstance(key, str)])
     described: list[Response] = []
     with request.session.shared_partitions.reading() as reader:
-        for topic in await topology.topics(right="describe") if everything else ():
+        all_topics = await topology.topics(right="describe") if everything else ()
+        for topic in all_topics:
             row = await _describe_whole(request, topic, reader)
             if topology.topic_by_id(topic.topic_id) is not None:  # it may have been deleted or denied meanwhile
                 described.append(row)
@@ -62,8 +68,10 @@ async def metadata(request: Request) -> Response:
                 if topics.get(key) is None:
                     if isinstance(key, str):
                         check_new_name(key)
-                    if key in failures or not is_current:
-                        raise failures.get(key) or unconfirmed_error()
+                    if key in failures:
+                        raise failures[key]
+                    if not is_current:
+                        raise unconfirmed_error()
                 described.append(await _describe_whole(request, topics.find(key), reader))
             except (KafkaError, PlaitError) as error:
                 identity = {"name": key} if isinstance(key, str) else {"topic_id": key}
@@ -86,6 +94,7 @@ async def _are_known(request: Request, keys: Iterable[str | bytes]) -> bool:
 
 
 async def _describe_whole(request: Request, topic: TopicView, reader: int) -> Response:
+    """Describe a topic with all its partitions, whose encoding concurrent requests share."""
     encoder = response_encoder(METADATA, request.version).arrays["topics"].arrays["partitions"]
 
     def read(numbers: range) -> EncodedArray:
@@ -103,7 +112,8 @@ async def _describe_whole(request: Request, topic: TopicView, reader: int) -> Re
 
 async def _create_missing(request: Request, names: list[str]) -> dict[str | bytes, Exception]:
     """Create the topics that do not exist, and return the error to report for each one that stays missing."""
-    topics, failures = request.session.state(Topics), dict[str | bytes, Exception]()
+    topics = request.session.state(Topics)
+    failures: dict[str | bytes, Exception] = {}
     settings = {"partitions": request.session.options.default_partitions} | new_topic_settings(request, {})
     creating = KafkaError(Code.LEADER_NOT_AVAILABLE)
 
@@ -125,18 +135,20 @@ async def _create_missing(request: Request, names: list[str]) -> dict[str | byte
                 failures[name] = creating
     with trio.move_on_after(AUTO_CREATE_S):
         async with trio.open_nursery() as nursery:
-            for name in [each for each in names if each in failures][:AUTO_CREATE_MAX]:
+            for name in [name for name in names if name in failures][:AUTO_CREATE_MAX]:
                 nursery.start_soon(create, name)
     return failures
 
 
 async def describe_topic_partitions(request: Request) -> Response:
     """Describe one page of partitions, in order of topic name. A request without names asks for all topics."""
-    body, topics = request.body, request.session.state(Topics)
+    body = request.body
+    topics = request.session.state(Topics)
     is_current = await topics.refresh()
-    names = {each.name for each in body.topics or await request.broker.topology.topics(right="describe")}
+    names = {topic.name for topic in body.topics or await request.broker.topology.topics(right="describe")}
     first_name, first = (body.cursor.topic_name, body.cursor.partition_index) if body.cursor else ("", 0)
-    if first < 0 or (body.cursor and body.topics and first_name not in names):
+    is_cursor_unlisted = body.cursor and body.topics and first_name not in names
+    if first < 0 or is_cursor_unlisted:
         return {"topics": [{"name": name, "error_code": Code.INVALID_REQUEST} for name in sorted(names)]}
     room = max(1, min(body.response_partition_limit, PAGE_PARTITIONS_MAX))
     described: list[Response] = []
@@ -171,7 +183,9 @@ def _listed(replicas: dict[int, bool], factor: int, leader: int) -> dict[int, bo
     if factor != 2 or len(replicas) <= 2:
         return replicas
     first, second, *others = replicas
-    return {node: replicas[node] for node in (first, leader if leader in others else second)}
+    if leader in others:
+        second = leader
+    return {first: replicas[first], second: replicas[second]}
 
 
 def _describe_partition(request: Request, topic: TopicView, number: int) -> Response:
@@ -209,18 +223,28 @@ def describe_cluster(request: Request) -> Response:
 
 
 def _describe_cluster(request: Request, id_field: str) -> Response:
-    topology, listener = request.broker.topology, request.session.options.listener
+    topology = request.broker.topology
+    listener = request.session.options.listener
     described: Response = {
         "brokers": [
-            {id_field: each.node_id, "host": each.host, "port": each.port, "rack": each.rack or None}
-            for each in topology.endpoints(listener)
+            {
+                id_field: endpoint.node_id,
+                "host": endpoint.host,
+                "port": endpoint.port,
+                "rack": endpoint.rack or None,
+            }
+            for endpoint in topology.endpoints(listener)
         ],
         "cluster_id": request.broker.cluster_id,
         # Any node takes admin requests. librdkafka waits for a dead controller until its next metadata refresh.
         "controller_id": topology.node_id,
     }
     if request.body.include_cluster_authorized_operations:
-        allowed = [each for each in (*CLUSTER_OPERATIONS, "idempotent_write") if topology.acl("cluster", each)]
+        allowed = [
+            operation
+            for operation in (*CLUSTER_OPERATIONS, "idempotent_write")
+            if topology.acl("cluster", operation)
+        ]
         described["cluster_authorized_operations"] = operation_bits(allowed) if "describe" in allowed else 0
     return described
 
@@ -232,21 +256,22 @@ def find_coordinator(request: Request) -> Response:
 
 
 def _coordinator(request: Request, key: str) -> Response:
-    topology, listener = request.broker.topology, request.session.options.listener
+    topology = request.broker.topology
+    listener = request.session.options.listener
     scope = COORDINATOR_SCOPES.get(request.body.key_type)
     try:
         if scope is None:
             raise KafkaError(Code.INVALID_REQUEST, f"key type {request.body.key_type} is not supported")
-        (request.broker.kafka_groups if scope is Scope.GROUP else request.broker.producers).authorize(
-            key, "describe"
-        )
+        service = request.broker.kafka_groups if scope is Scope.GROUP else request.broker.producers
+        service.authorize(key, "describe")
         node_id = topology.coordinator(key, listener)
-        for each in topology.endpoints(listener):
-            if each.node_id == node_id:
-                return {"node_id": node_id, "host": each.host, "port": each.port}
+        for endpoint in topology.endpoints(listener):
+            if endpoint.node_id == node_id:
+                return {"node_id": node_id, "host": endpoint.host, "port": endpoint.port}
         raise KafkaError(Code.COORDINATOR_NOT_AVAILABLE, "the coordinator has no leader now; try again")
     except (KafkaError, PlaitError) as error:
-        code, message = request.code(error, scope), request.message(error)
+        code = request.code(error, scope)
+        message = request.message(error)
         return {"error_code": code, "error_message": message, "node_id": NO_NODE, "port": -1}
 
 

@@ -21,22 +21,25 @@ TOPIC_ID_VERSION = 10
 
 
 async def offset_commit(request: Request) -> Response:
-    body, offsets = request.body, []
+    body = request.body
+    offsets = []
     is_wide = request.size_bytes >= PACED_REQUEST_BYTES
-    rows = [[_row(each) for each in topic.partitions] for topic in body.topics]
+    rows = [[_row(partition) for partition in topic.partitions] for topic in body.topics]
     try:
         request.broker.kafka_groups.authorize(body.group_id, "read")
         for topic, view, results in zip(body.topics, await _find(request, body.topics), rows, strict=True):
-            for each, result in zip(topic.partitions, results, strict=True):
+            for partition, result in zip(topic.partitions, results, strict=True):
                 if is_wide:
                     await request.pacer.admit()
-                number, metadata = each.partition_index, each.committed_metadata or ""
+                number = partition.partition_index
+                metadata = partition.committed_metadata or ""
                 if isinstance(view, Code) or not 0 <= number < view.partitions:
                     result["error_code"] = _partition_error(view)
                 elif len(metadata.encode()) > METADATA_BYTES_MAX:
                     result["error_code"] = Code.OFFSET_METADATA_TOO_LARGE
                 else:
-                    offset, epoch = each.committed_offset, each.committed_leader_epoch
+                    offset = partition.committed_offset
+                    epoch = partition.committed_leader_epoch
                     offsets.append(GroupOffset(view.topic_id, number, offset, epoch, metadata))
         if offsets:
             await request.broker.kafka_groups.commit(
@@ -48,12 +51,12 @@ async def offset_commit(request: Request) -> Response:
             for result in results:
                 if result["error_code"] in (Code.NONE, Code.OFFSET_METADATA_TOO_LARGE):
                     result["error_code"] = code
-    return {"topics": [_topic(request, *each) for each in zip(body.topics, rows, strict=True)]}
+    return {"topics": [_topic(request, topic, results) for topic, results in zip(body.topics, rows, strict=True)]}
 
 
 def _commit_error_code(request: Request, error: PlaitError) -> Code:
     if isinstance(error, LimitReached):
-        request.broker.names.error(error)  # counts the limit
+        request.broker.names.error(error)  # called only to record that the limit was reached
         return Code.INVALID_COMMIT_OFFSET_SIZE
     if error.reason == "stale_epoch":
         return Code.STALE_MEMBER_EPOCH if request.version >= 9 else Code.ILLEGAL_GENERATION
@@ -75,20 +78,21 @@ async def _fetch_group(request: Request, group: Any) -> Response:
         topic_ids = [view.topic_id for view in views if isinstance(view, TopicView)]
         fetched = await request.broker.kafka_groups.fetch(group.group_id, topic_ids).wait()
         await request.pacer.admit(len(fetched.offsets))
-        found = _Offsets(request, fetched)
+        stored = _Offsets(request, fetched)
     except PlaitError as error:
         code = _fetch_error_code(request, error)
-        failed = [  # version 1 has no error code for the group
-            _topic(request, topic, [_fetched_row(number, code) for number in topic.partition_indexes])
-            for topic in (group.topics if request.version < 2 else ())
-        ]
+        failed = []
+        if request.version < 2:  # it has no error code for the group
+            for topic in group.topics:
+                rows = [_fetched_row(number, code) for number in topic.partition_indexes]
+                failed.append(_topic(request, topic, rows))
         return {"error_code": code, "topics": failed}
     return {
         "topics": [
             _topic(
                 request,
                 topic,
-                [found.row(view, number) async for number in request.pacer.each(topic.partition_indexes)],
+                [stored.row(view, number) async for number in request.pacer.each(topic.partition_indexes)],
             )
             for topic, view in zip(group.topics, views, strict=True)
         ]
@@ -110,27 +114,30 @@ def _fetch_error_code(request: Request, error: PlaitError) -> Code:
 
 
 async def _fetch_all(request: Request, group: str) -> list[Response]:
-    topology, topics = request.broker.topology, request.session.state(Topics)
+    topology = request.broker.topology
+    topics = request.session.state(Topics)
     await topology.refresh().wait()
     fetched = await request.broker.kafka_groups.fetch(group, None).wait()
     await request.pacer.admit(len(fetched.offsets))
-    found = _Offsets(request, fetched)
-    return [
-        {
-            "name": view.name,
-            "partitions": [found.row(view, each.partition) async for each in request.pacer.each(offsets)],
-        }
-        | ({"topic_id": topics.uuid(view)} if request.version >= TOPIC_ID_VERSION else {})
-        for topic_id, offsets in groupby(fetched.offsets, lambda each: each.topic_id)
-        if (view := topology.topic_by_id(topic_id)) is not None
-    ]
+    stored = _Offsets(request, fetched)
+    results = []
+    for topic_id, offsets in groupby(fetched.offsets, lambda offset: offset.topic_id):
+        view = topology.topic_by_id(topic_id)
+        if view is None:
+            continue
+        rows = [stored.row(view, offset.partition) async for offset in request.pacer.each(offsets)]
+        result: Response = {"name": view.name, "partitions": rows}
+        if request.version >= TOPIC_ID_VERSION:
+            result["topic_id"] = topics.uuid(view)
+        results.append(result)
+    return results
 
 
 class _Offsets:
     """A group's offsets, indexed by partition."""
 
     def __init__(self, request: Request, fetched: FetchedOffsets) -> None:
-        self._stored = {(each.topic_id, each.partition): each for each in fetched.offsets}
+        self._stored = {(offset.topic_id, offset.partition): offset for offset in fetched.offsets}
         self._unstable = set(fetched.unstable if request.body.require_stable else ())
         self._answered: set[tuple[int, int]] = set()
 
@@ -159,12 +166,15 @@ def _fetched_row(number: int, code: Code) -> Response:
 
 
 async def offset_delete(request: Request) -> Response:
-    body, wanted = request.body, dict[int, list[int]]()
+    body = request.body
+    wanted: dict[int, list[int]] = {}  # partition numbers by topic id
     views = await _find(request, body.topics)
     for topic, view in zip(body.topics, views, strict=True):
         if isinstance(view, TopicView):
-            numbers = (each.partition_index for each in topic.partitions)
-            wanted.setdefault(view.topic_id, []).extend(each for each in numbers if 0 <= each < view.partitions)
+            numbers = (partition.partition_index for partition in topic.partitions)
+            wanted.setdefault(view.topic_id, []).extend(
+                number for number in numbers if 0 <= number < view.partitions
+            )
     kept = set(await request.broker.kafka_groups.delete(body.group_id, wanted).wait())
 
     def row(view: TopicView | Code, partition: Any) -> Response:
@@ -174,7 +184,9 @@ async def offset_delete(request: Request) -> Response:
 
     return {
         "topics": [
-            _topic(request, topic, [row(view, each) async for each in request.pacer.each(topic.partitions)])
+            _topic(
+                request, topic, [row(view, partition) async for partition in request.pacer.each(topic.partitions)]
+            )
             for topic, view in zip(body.topics, views, strict=True)
         ]
     }
@@ -182,7 +194,8 @@ async def offset_delete(request: Request) -> Response:
 
 async def _find(request: Request, requested: Sequence[Any]) -> list[TopicView | Code]:
     """Return each requested topic, or the reason why the user cannot have offsets in it."""
-    topics, only_views = request.session.state(Topics), request.api is OFFSET_FETCH
+    topics = request.session.state(Topics)
+    only_views = request.api is OFFSET_FETCH
 
     def find(topic: Any) -> TopicView | Code:
         try:
@@ -194,17 +207,18 @@ async def _find(request: Request, requested: Sequence[Any]) -> list[TopicView | 
         return view
 
     def is_known(topic: Any, view: TopicView | Code) -> bool:
+        """Return False if the result may only be due to this node's metadata being behind."""
         if isinstance(view, Code):
             return view == Code.TOPIC_AUTHORIZATION_FAILED
         return request.api is OFFSET_FETCH or all(
-            each.partition_index < view.partitions for each in topic.partitions
+            partition.partition_index < view.partitions for partition in topic.partitions
         )
 
-    views = [find(each) async for each in request.pacer.each(requested)]
+    views = [find(topic) async for topic in request.pacer.each(requested)]
     if all(map(is_known, requested, views)):
         return views
     await request.broker.topology.refresh().wait()
-    return [find(each) async for each in request.pacer.each(requested)]
+    return [find(topic) async for topic in request.pacer.each(requested)]
 
 
 def _partition_error(view: TopicView | Code) -> Code:

@@ -17,9 +17,9 @@ class PacedEncoder:
     def __init__(self, fields: list[Field], version: int, flexible: bool) -> None:
         self._encode = compile_encoder(fields, version, flexible)
         self.arrays = {
-            each.name: PacedEncoder(each.fields, version, flexible)
-            for each in fields
-            if each.array and each.kind == STRUCT and version in each.versions and each.tag is None
+            field.name: PacedEncoder(field.fields, version, flexible)
+            for field in fields
+            if field.array and field.kind == STRUCT and version in field.versions and field.tag is None
         }
         """The encoder for the items of each array of structs, by field name."""
 
@@ -33,12 +33,16 @@ class PacedEncoder:
     async def with_encoded_arrays(self, message: Mapping[str, Any], pacer: Pacer) -> dict[str, Any]:
         result = dict(message)
         for name, encoder in self.arrays.items():
-            if isinstance(items := message.get(name), list):
+            items = message.get(name)
+            if isinstance(items, list):
                 result[name] = await encoder._encode_paced(items, pacer)
         return result
 
+    def _has_nested_arrays(self, items: list[Any]) -> bool:
+        return any(item.get(name) for name in self.arrays for item in items)
+
     async def _encode_paced(self, items: list[Any], pacer: Pacer) -> EncodedArray | list[Any]:
-        if len(items) <= LONG_STEP_ITEMS and not any(item.get(name) for name in self.arrays for item in items):
+        if len(items) <= LONG_STEP_ITEMS and not self._has_nested_arrays(items):
             await pacer.admit(len(items))
             return items  # it is faster to encode them with their parent
         array = EncodedArray()

@@ -56,10 +56,12 @@ class _Produce:
         self._producer = request.session.state(_Producer)
         self._topics = request.session.state(Topics)
         self._body: Response = {"responses": []}
-        self._pending = 1  # until all batches are submitted
+        self._pending = 1
+        """The batches without a result, plus one until all batches are submitted."""
         self._throttle_ms = 0
         self._failure = ""
         self._joins = request.body.transactional_id and request.version >= PROTOCOL_2_SINCE[PRODUCE.key]
+        """Whether the request itself adds its partitions to the transaction, as in KIP-890."""
 
     def start(self) -> None:
         body = self._request.body
@@ -70,7 +72,8 @@ class _Produce:
                 {"name": topic.name, "topic_id": topic.topic_id, "partition_responses": results}
             )
             for partition in topic.partition_data:
-                results.append(result := {"index": partition.index})
+                result = {"index": partition.index}
+                results.append(result)
                 self._pending += 1
                 self._producer.batches_pending += 1
                 self._submit(key, partition.index, partition.records or b"", result)
@@ -118,7 +121,8 @@ class _Produce:
         promise: Promise[Published] = Promise()
 
         def on_published(published: Promise[Published]) -> None:
-            if joined.value and isinstance(published.error, TransactionAborted):  # the retry learns the truth
+            # If `joined` is true, a new leader may not know the transaction yet. A retry shows if it aborted.
+            if joined.value and isinstance(published.error, TransactionAborted):
                 promise.reject(NotLeader("the transaction could not open here; nothing was stored; try again"))
             else:
                 promise.complete_from(published)
@@ -160,8 +164,9 @@ class _Produce:
     def _needs_leader(self, batch: memoryview | bytes) -> bool:
         """Return whether to send the client to the partition's leader, instead of forwarding the batch.
 
-        A client cannot retry without acks, and without idempotence its later batches overtake the retry. The
-        latter is still sent away from a node that seems cut off, if that node holds no other batch of it.
+        An idempotent producer is always sent there. One with acks=0 never is, since it cannot retry. Any other
+        producer's later batches could overtake its retry. So it is sent away only if this node seems cut off
+        from the cluster, and has no other batch from it.
         """
         if not self._request.body.acks:
             return False

@@ -1,6 +1,7 @@
 """Sends a consumer with `client.rack` to a replica in its rack, and back to the leader (KIP-392).
 
-A follower that cannot serve names the leader as the preferred replica. After an error, librdkafka would stay.
+A follower that cannot serve a fetch names the leader as the preferred replica. It does not answer with an
+error, because librdkafka would then keep fetching from that follower.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from node.broker import PartitionFetch, TopicView
 
 
 class ReadElsewhere(KafkaError):
-    """Stands for a partition's result. The client gets no error, and fetches from `node_id` next."""
+    """Redirects the fetch of a partition. The client gets no error, and fetches from `node_id` next."""
 
     def __init__(self, node_id: int) -> None:
         super().__init__(Code.NONE)
@@ -39,5 +40,6 @@ def choose_replica(request: Request, topic: TopicView, fetch: PartitionFetch, cu
         fetch.nearest = True
     elif not is_near:
         listener = request.session.options.listener
-        if follower := topology.read_replica(topic, fetch.partition, rack, fetch.offset, listener):
+        follower = topology.read_replica(topic, fetch.partition, rack, fetch.offset, listener)
+        if follower:
             raise ReadElsewhere(follower)

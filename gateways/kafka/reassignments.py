@@ -14,24 +14,25 @@ from plait.wire.errors import BadRequest
 
 
 async def alter_partition_reassignments(request: Request) -> Response:
-    body, topology = request.body, request.broker.topology
-    admin, may_resize = AdminRequest(request, body.timeout_ms), body.allow_replication_factor_change
+    body = request.body
+    topology = request.broker.topology
+    admin = AdminRequest(request, body.timeout_ms)
+    may_resize = body.allow_replication_factor_change
 
     async def alter(item: tuple[str, Any]) -> None:
         topology.check_may_move()
-        topic, number, nodes = (
-            request.session.state(Topics).find(item[0], "move"),
-            item[1].partition_index,
-            item[1].replicas,
-        )
+        name, partition = item
+        topic = request.session.state(Topics).find(name, "move")
+        number = partition.partition_index
+        nodes = partition.replicas  # None cancels the reassignment
         check_partition(topic, number)
         if nodes is None and topology.move(topic, number) is None:
             raise KafkaError(Code.NO_REASSIGNMENT_IN_PROGRESS, f"{topic.name}-{number} is not being reassigned")
-        if nodes and not may_resize and len(nodes) != (factor := topology.replication_factor(topic, number)):
-            raise KafkaError(
-                Code.INVALID_REPLICATION_FACTOR,
-                f"this changes the replication factor from {factor} to {len(nodes)}",
-            )
+        if nodes and not may_resize:
+            factor = topology.replication_factor(topic, number)
+            if len(nodes) != factor:
+                reason = f"this changes the replication factor from {factor} to {len(nodes)}"
+                raise KafkaError(Code.INVALID_REPLICATION_FACTOR, reason)
         try:
             await admin.call(lambda: topology.request_move(topic, number, nodes))
         except BadRequest as error:
@@ -49,18 +50,23 @@ async def alter_partition_reassignments(request: Request) -> Response:
 
 
 def _identify(item: tuple[str, Any]) -> dict[str, Hashable]:
-    return {"name": item[0], "partition_index": item[1].partition_index}
+    name, partition = item
+    return {"name": name, "partition_index": partition.partition_index}
 
 
 async def list_partition_reassignments(request: Request) -> Response:
     """Any user may list the moves of the topics that it sees, because `kafka-topics --describe` does."""
-    body, topology = request.body, request.broker.topology
+    body = request.body
+    topology = request.broker.topology
     topology.check_cluster("describe", by_default=True)
     await AdminRequest(request, body.timeout_ms).call(topology.refresh)
-    wanted = {(each.name, number) for each in body.topics or () for number in each.partition_indexes}
+    wanted = {(topic.name, number) for topic in body.topics or () for number in topic.partition_indexes}
     by_topic: dict[str, list[Response]] = {}
     async for topic, number in request.pacer.each(topology.moving()):
-        if (body.topics is None or (topic.name, number) in wanted) and (move := topology.move(topic, number)):
+        if body.topics is not None and (topic.name, number) not in wanted:
+            continue
+        move = topology.move(topic, number)
+        if move:
             before, after = move
             adding = [node for node in after if node not in before]
             removing = [node for node in before if node not in after]

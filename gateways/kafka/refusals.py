@@ -21,7 +21,7 @@ def _refuse(reason: str) -> Callable[[Request], Response]:
 
 
 def refuse_token(request: Request) -> Response:
-    """These responses have no message. Clients explain the code, which Kafka also sends by default."""
+    """Refuse a delegation token request with the code that Kafka sends by default. It can have no message."""
     return {"error_code": Code.DELEGATION_TOKEN_AUTH_DISABLED}
 
 

@@ -1,4 +1,7 @@
-"""Logins with SASL PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 and OAUTHBEARER. A token is renewed as in KIP-368."""
+"""Logins with SASL PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 and OAUTHBEARER. A token is renewed as in KIP-368.
+
+`Session.open` admits the client. It is called here only after the login has checked a password, proof or token.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,8 @@ from gateways.kafka.schemas.sasl import SASL_AUTHENTICATE, SASL_HANDSHAKE
 from gateways.kafka.session import Handlers, Request, Response, Session
 from plait.wire.errors import AuthenticationFailed, PlaitError
 
-PLAIN, OAUTHBEARER = "PLAIN", "OAUTHBEARER"
+PLAIN = "PLAIN"
+OAUTHBEARER = "OAUTHBEARER"
 SCRAM = {1: "SCRAM-SHA-256", 2: "SCRAM-SHA-512"}
 """By Kafka's number for the mechanism."""
 _BEARER = re.compile(r"\x01auth=(?i:bearer) +([^\x01]*)")
@@ -31,11 +35,17 @@ class Exchange:
 
     def begin(self, mechanism: str) -> None:
         self._mechanism = mechanism
-        self._step = {PLAIN: self._plain, OAUTHBEARER: self._bearer}.get(mechanism, self._scram_first)
+        if mechanism == PLAIN:
+            self._step = self._plain
+        elif mechanism == OAUTHBEARER:
+            self._step = self._bearer
+        else:
+            self._step = self._scram_first
 
     async def advance(self, token: bytes) -> bytes:
-        """Raises KafkaError or PlaitError."""
-        step, self._step = self._step, None
+        """Run the next step of the login. Raises KafkaError or PlaitError."""
+        step = self._step
+        self._step = None
         if step is None:
             raise KafkaError(Code.ILLEGAL_SASL_STATE, "no login is in progress; send SaslHandshake first")
         try:
@@ -59,8 +69,8 @@ class Exchange:
         return ""
 
     async def _bearer(self, message: str) -> str:
-        found = _BEARER.search(message)
-        return await self._token(found[1] if found else "")
+        match = _BEARER.search(message)
+        return await self._token(match[1] if match else "")
 
     async def _token(self, token: str) -> str:
         is_renewal = self._session.login.has_token
@@ -80,12 +90,15 @@ class Exchange:
 
 
 def handshake(request: Request) -> Response:
-    session, mechanism = request.session, request.body.mechanism
+    session = request.session
+    mechanism = request.body.mechanism
     exchange = session.state(Exchange)
     mechanisms = [PLAIN, *SCRAM.values()]
-    if mechanism == OAUTHBEARER or session.node.auth.accounts.issuers.by_name:  # its refusal names the fix
+    # Without a token issuer, a client that asks for OAUTHBEARER may still try: the login's error names the fix.
+    if mechanism == OAUTHBEARER or session.node.auth.accounts.issuers.by_name:
         mechanisms.append(OAUTHBEARER)
-    if not (may_begin := exchange.may_begin(mechanism, request.version)) or mechanism not in mechanisms:
+    may_begin = exchange.may_begin(mechanism, request.version)
+    if not may_begin or mechanism not in mechanisms:
         session.close_after_responses()
         code = Code.UNSUPPORTED_SASL_MECHANISM if may_begin else Code.ILLEGAL_SASL_STATE
         return {"error_code": code, "mechanisms": mechanisms}

@@ -20,19 +20,27 @@ SALT_BYTES_MAX = 64
 
 
 async def describe_credentials(request: Request) -> Response:
-    if refusal := request.refusal("describe"):
-        return refusal | {"results": [{"user": each.name} | refusal for each in request.body.users or ()]}
+    refusal = request.refusal("describe")
+    if refusal:
+        return refusal | {"results": [{"user": user.name} | refusal for user in request.body.users or ()]}
     stored = await request.broker.users.credentials().wait()
-    names = Counter(each.name for each in request.body.users or ()) or Counter(filter(stored.get, stored))
+    if request.body.users:
+        names = Counter(user.name for user in request.body.users)
+    else:
+        names = Counter(name for name, credentials in stored.items() if credentials)
     results: list[Response] = []
     for name, count in names.items():
-        found = stored.get(name, {})
+        iterations = stored.get(name, {})
         if count > 1:
             row = request.failure(KafkaError(Code.DUPLICATE_RESOURCE, f"user {name!r:.300} is named twice"))
-        elif not found:
+        elif not iterations:
             row = request.failure(KafkaError(Code.RESOURCE_NOT_FOUND, f"user {name!r:.300} has no credential"))
         else:
-            infos = [{"mechanism": key, "iterations": found[each]} for key, each in SCRAM.items() if each in found]
+            infos = [
+                {"mechanism": key, "iterations": iterations[mechanism]}
+                for key, mechanism in SCRAM.items()
+                if mechanism in iterations
+            ]
             row = {"credential_infos": infos}
         results.append({"user": name, **row})
     return {"results": results}
@@ -40,8 +48,8 @@ async def describe_credentials(request: Request) -> Response:
 
 async def alter_credentials(request: Request) -> Response:
     changes: dict[str, list[Any]] = {}
-    for each in (*request.body.deletions, *request.body.upsertions):
-        changes.setdefault(each.name, []).append(each)
+    for change in (*request.body.deletions, *request.body.upsertions):
+        changes.setdefault(change.name, []).append(change)
     results: list[Response] = []
     for name, wanted in changes.items():
         try:
@@ -64,15 +72,17 @@ async def _alter(request: Request, name: str, changes: list[Any]) -> None:
     mechanism = SCRAM.get(change.mechanism)
     if mechanism is None:
         raise KafkaError(Code.UNSUPPORTED_SASL_MECHANISM, f"use {' or '.join(SCRAM.values())}")
-    password_hash = _verifier(mechanism, change) if hasattr(change, "salt") else ""
+    is_upsertion = hasattr(change, "salt")
+    password_hash = _verifier(mechanism, change) if is_upsertion else ""
     if not password_hash and not await users.has_credential(name, mechanism).wait():
         raise KafkaError(Code.RESOURCE_NOT_FOUND, f"user {name!r:.300} has no {mechanism} credential")
     await users.set_credential(name, mechanism, password_hash).wait()
 
 
 def _verifier(mechanism: str, upsertion: Any) -> str:
-    algorithm = "sha" + mechanism[-3:]
-    salt, salted = bytes(upsertion.salt), bytes(upsertion.salted_password)
+    algorithm = "sha" + mechanism.removeprefix("SCRAM-SHA-")
+    salt = bytes(upsertion.salt)
+    salted = bytes(upsertion.salted_password)
     if upsertion.iterations not in ITERATIONS:
         raise KafkaError(
             Code.UNACCEPTABLE_CREDENTIAL,
@@ -84,8 +94,9 @@ def _verifier(mechanism: str, upsertion: Any) -> str:
             f"the salt must have 1 to {SALT_BYTES_MAX} bytes, and the salted password be a {algorithm} digest",
         )
     stored_key = hashlib.new(algorithm, hmac.digest(salted, b"Client Key", algorithm)).digest()
-    parts = salt, stored_key, hmac.digest(salted, b"Server Key", algorithm)
-    return "{}${}:{}${}:{}".format(mechanism, upsertion.iterations, *(b64encode(each).decode() for each in parts))
+    server_key = hmac.digest(salted, b"Server Key", algorithm)
+    keys = f"{b64encode(stored_key).decode()}:{b64encode(server_key).decode()}"
+    return f"{mechanism}${upsertion.iterations}:{b64encode(salt).decode()}${keys}"
 
 
 HANDLERS: Handlers = {

@@ -42,9 +42,10 @@ class KafkaGateway(Listener):
 
     async def start(self) -> tuple[str, int]:
         host, port = await super().start()
-        advertised = (self._options.advertised_host or host, self._options.advertised_port or port)
-        self._broker.topology.advertise(self.protocol, advertised)
-        self._log.info("advertising", host=advertised[0], port=advertised[1])
+        advertised_host = self._options.advertised_host or host
+        advertised_port = self._options.advertised_port or port
+        self._broker.topology.advertise(self.protocol, (advertised_host, advertised_port))
+        self._log.info("advertising", host=advertised_host, port=advertised_port)
         return host, port
 
     def new_session(self, connection: Connection) -> Session:

@@ -83,6 +83,7 @@ class Request:
 
     @property
     def pacer(self) -> Pacer:
+        """Makes a long request yield to other tasks between time slices."""
         if self._pacer is None:
             self._pacer = Pacer(self.session.env.clock)
         return self._pacer
@@ -96,7 +97,7 @@ class Request:
         if not isinstance(error, KafkaError | PlaitError):
             self.session.driver.on_internal_error(error)
         if isinstance(error, PlaitError) and self.session.established:
-            self.broker.names.error(error)  # counts a limit
+            self.broker.names.error(error)  # called only to record a limit that was reached
         if quota_of(error):
             return Code.POLICY_VIOLATION  # clients do not retry it
         return code_of(error, scope or self.api.scope)
@@ -187,7 +188,8 @@ class Session(PipelinedSession[memoryview, Request]):
         if self.closing:
             return
         self.bytes_received += len(data)
-        frames, waiting = self._waiting, len(self._waiting)
+        frames = self._waiting
+        first_new = len(frames)
         try:
             if not self.established and self.bytes_received > limits.LOGIN_BYTES_MAX and self.login.required:
                 self.login.refuse_size(limits.LOGIN_BYTES_MAX)
@@ -196,17 +198,22 @@ class Session(PipelinedSession[memoryview, Request]):
         except Malformed as error:
             self._refuse(error)
             return
-        self._held_bytes += sum(len(frames[-1 - index]) for index in range(len(frames) - waiting))
+        for index in range(first_new, len(frames)):
+            self._held_bytes += len(frames[index])
         self.proceed()
 
     def proceed(self) -> None:
         if self._dispatching or self.closing:
             return
         self._dispatching = True
-        running, frames = self._running, self._waiting
+        running = self._running
+        frames = self._waiting
         try:
             while True:
-                while running and (output := running[0].output) is not None:
+                while running:
+                    output = running[0].output
+                    if output is None:
+                        break
                     self._held_bytes -= running.popleft().size_bytes
                     if output:
                         self.write_buffer.append(output)
@@ -247,12 +254,15 @@ class Session(PipelinedSession[memoryview, Request]):
         if self.established:
             self.broker.close()  # first, or one connection would count twice
         broker.connect(self._publish_pause.extend, self.driver.abort, self._read_pause.extend)
-        self.broker, self.established, self.bare_tokens = broker, True, False
+        self.broker = broker
+        self.established = True
+        self.bare_tokens = False
 
     def _release(self) -> None:
         self._splitter = FrameSplitter(0)
         self._states.clear()
-        on_close, self.on_close = self.on_close, None
+        on_close = self.on_close
+        self.on_close = None
         if on_close is not None:
             on_close()
 
@@ -284,7 +294,8 @@ class Session(PipelinedSession[memoryview, Request]):
         self._awaited_pause = None
         request = Request(self, api, version, correlation_id, len(frame))
         is_large = request.size_bytes >= limits.PACED_REQUEST_BYTES
-        if is_large and not api.pipelined and key not in LOGIN_KEYS and version in api.versions:
+        needs_pacing = is_large and not api.pipelined and key not in LOGIN_KEYS
+        if needs_pacing and version in api.versions:
             handler = partial(self._answer_large, handler, frame)
         elif version in api.versions:
             request.client_id, request.body = decode_request(api, version, frame)
@@ -361,11 +372,13 @@ class Session(PipelinedSession[memoryview, Request]):
         self.proceed()
 
     def _fail(self, request: Request, error: Exception) -> None:
-        code, message = request.code(error), request.message(error)
-        names = {each.name for each in request.api.response if request.version in each.versions}
+        code = request.code(error)
+        message = request.message(error)
+        names = {field.name for field in request.api.response if request.version in field.versions}
         if "error_code" in names:
-            self._reply(
-                request, {"error_code": code} | ({"error_message": message} if "error_message" in names else {})
-            )
+            response: Response = {"error_code": code}
+            if "error_message" in names:
+                response["error_message"] = message
+            self._reply(request, response)
         else:
             self.disconnect(f"{request.api.name} failed: {message}")

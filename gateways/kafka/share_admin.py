@@ -32,7 +32,7 @@ async def share_group_describe(request: Request) -> Response:
                 "member_epoch": max(1, member.epoch),
                 "client_id": member.client,
                 "client_host": f"/{member.host}",
-                "subscribed_topic_names": [each.topic for each in places],
+                "subscribed_topic_names": [place.topic for place in places],
                 "assignment": {"topic_partitions": list(assigned(request, places))},
             }
             for member, places in group.members
@@ -52,41 +52,49 @@ async def share_group_describe(request: Request) -> Response:
 
 
 async def describe_share_group_offsets(request: Request) -> Response:
-    groups, topics = request.broker.share_groups, request.session.state(Topics)
+    groups = request.broker.share_groups
+    topics = request.session.state(Topics)
 
     async def describe(wanted: Any) -> Response:
         group = await groups.describe(wanted.group_id)
         if wanted.topics is not None:
-            asked = {each.topic_name: each.partitions for each in wanted.topics}
+            asked = {topic.topic_name: topic.partitions for topic in wanted.topics}
         else:
             asked = {name: None for name in (group.topics if group else ()) if topics.get(name)}
-        return {"topics": [await of_topic(wanted.group_id, *each) for each in asked.items()]}
+        return {"topics": [await of_topic(wanted.group_id, name, numbers) for name, numbers in asked.items()]}
 
     async def of_topic(group: str, name: str, numbers: list[int] | None) -> Response:
         try:
-            view, failure = topics.get(name), {}
-            found = await groups.positions(group, name).wait() if view else {}
+            view = topics.get(name)
+            failure = {}
+            positions = await groups.positions(group, name).wait() if view else {}
         except PermissionDenied as error:
-            view, found, failure = None, {}, request.failure(error, Scope.TOPIC)
-        partitions = [
-            {
-                "partition_index": number,
-                "leader_epoch": topics.leader(view, number)[1] if view and number in found else -1,
-                **found.get(number, NO_POSITION)._asdict(),
-                **failure,
-            }
-            for number in (found if numbers is None else numbers)
-        ]
-        return {"topic_name": name, "partitions": partitions} | ({"topic_id": topics.uuid(view)} if view else {})
+            view = None
+            positions = {}
+            failure = request.failure(error, Scope.TOPIC)
+        if numbers is None:
+            numbers = list(positions)
+        partitions = []
+        for number in numbers:
+            epoch = -1
+            if view and number in positions:
+                _, epoch = topics.leader(view, number)
+            position = positions.get(number, NO_POSITION)
+            partitions.append({"partition_index": number, "leader_epoch": epoch, **position._asdict(), **failure})
+        result: Response = {"topic_name": name, "partitions": partitions}
+        if view:
+            result["topic_id"] = topics.uuid(view)
+        return result
 
-    asked = {each.group_id: each for each in request.body.groups}
+    asked = {group.group_id: group for group in request.body.groups}
     return {
-        "groups": [{"group_id": name} | await _outcome(request, describe(each)) for name, each in asked.items()]
+        "groups": [{"group_id": name} | await _outcome(request, describe(group)) for name, group in asked.items()]
     }
 
 
 async def alter_share_group_offsets(request: Request) -> Response:
-    groups, group = request.broker.share_groups, request.body.group_id
+    groups = request.broker.share_groups
+    group = request.body.group_id
 
     async def seek(topic: str, wanted: Any) -> None:
         if wanted.partition_index < 0 or wanted.start_offset < 0:
@@ -97,21 +105,22 @@ async def alter_share_group_offsets(request: Request) -> Response:
     responses = []
     for topic in request.body.topics:
         partitions = [
-            {"partition_index": each.partition_index}
-            | await _outcome(request, seek(topic.topic_name, each), Scope.ADMIN)
-            for each in topic.partitions
+            {"partition_index": partition.partition_index}
+            | await _outcome(request, seek(topic.topic_name, partition), Scope.ADMIN)
+            for partition in topic.partitions
         ]
         responses.append(_identify(request, topic.topic_name) | {"partitions": partitions})
     return {"responses": responses}
 
 
 async def delete_share_group_offsets(request: Request) -> Response:
-    groups, group = request.broker.share_groups, request.body.group_id
+    groups = request.broker.share_groups
+    group = request.body.group_id
     _existing(group, await groups.describe(group, "delete"))
     return {
         "responses": [
             _identify(request, name) | await _outcome(request, groups.delete_offsets(group, name), Scope.ADMIN)
-            for name in dict.fromkeys(each.topic_name for each in request.body.topics)
+            for name in dict.fromkeys(topic.topic_name for topic in request.body.topics)
         ]
     }
 
@@ -128,6 +137,7 @@ def _identify(request: Request, name: str) -> Response:
 
 
 async def _outcome(request: Request, work: Awaitable[Response | None], scope: Scope = Scope.GROUP) -> Response:
+    """Return the response fields that `work` gives, or those that report its error."""
     try:
         return await work or {}
     except (KafkaError, PlaitError) as error:

@@ -1,4 +1,4 @@
-"""ShareFetch and ShareAcknowledge, as pull receives and settlements.
+"""ShareFetch and ShareAcknowledge (KIP-932). Kafka's acquisition lock on a record is a lease in Plait.
 
 A fetch long-polls a single partition directly. With several, it waits until some have records. Those then take
 turns, over as many fetches as their records fill.
@@ -65,9 +65,9 @@ async def share_acknowledge(request: Request) -> Response:
 
 def _listed(body: Any) -> list[tuple[Key, Sequence[Any]]]:
     return [
-        ((topic.topic_id, each.partition_index), each.acknowledgement_batches)
+        ((topic.topic_id, partition.partition_index), partition.acknowledgement_batches)
         for topic in body.topics
-        for each in topic.partitions
+        for partition in topic.partitions
     ]
 
 
@@ -89,7 +89,8 @@ class _Call:
         self._settling: list[tuple[Key, Promise[Any]]] = []
         self._closing: list[Promise[Any] | None] = []
         self._lock_ms: list[int] = []
-        self._has_records = self._has_failed = False
+        self._has_records = False
+        self._has_failed = False
 
     def acknowledge(self) -> None:
         """Start to settle. A node that no longer leads forwards the acknowledgements."""
@@ -99,15 +100,19 @@ class _Call:
             try:
                 if batches:
                     partition = self._partition(key)
-                    self._lock_ms.append(lease_ms := self._lease_ms(partition))
-                    self._settling += [(key, each) for each in partition.acknowledge(batches, lease_ms, may_renew)]
+                    lease_ms = self._lease_ms(partition)
+                    self._lock_ms.append(lease_ms)
+                    self._settling += [
+                        (key, promise) for promise in partition.acknowledge(batches, lease_ms, may_renew)
+                    ]
             except (KafkaError, PlaitError) as error:
                 self._fail(key, error, self._acknowledge_field)
         if body.share_session_epoch == CLOSE_EPOCH:
             self._closing = self.session.close()
 
     async def fetch(self) -> None:
-        body, partitions = self._request.body, {}
+        body = self._request.body
+        partitions = {}
         for key in self.session.wanted:
             try:
                 partition = self._partition(key)
@@ -121,7 +126,8 @@ class _Call:
             if len(partitions) == 1:
                 await self._lease(partitions, dict.fromkeys(partitions, body.max_records), wait_ms)
                 break
-            if is_fresh := not self.session.ready:
+            is_fresh = not self.session.ready
+            if is_fresh:
                 self.session.ready = await self._find_available(partitions, wait_ms)
             await self._lease(partitions, self.session.take_turns(body.max_records, partitions), 0)
             if self._has_records or self._has_failed:
@@ -139,13 +145,19 @@ class _Call:
             if promise.error is not None:
                 self._fail(key, promise.error, self._acknowledge_field)
             elif lost := promise.result().lost:
-                reason = f"the lock on the offsets {lost[0][0]} to {lost[0][1]} has ended; acknowledge sooner"
+                first, last = lost[0]
+                reason = f"the lock on the offsets {first} to {last} has ended; acknowledge sooner"
                 self._fail(key, KafkaError(Code.INVALID_RECORD_STATE, reason), self._acknowledge_field)
         session = self.session
         if len(session.partitions) > len(session.wanted):
             session.partitions = {
-                k: each for k, each in session.partitions.items() if each.held or k in session.wanted
+                key: partition
+                for key, partition in session.partitions.items()
+                if partition.held or key in session.wanted
             }
+        return self._response()
+
+    def _response(self) -> Response:
         by_topic: dict[bytes, list[Response]] = {}
         for (topic_id, number), row in self._rows.items():
             by_topic.setdefault(topic_id, []).append(
@@ -159,18 +171,20 @@ class _Call:
             "acquisition_lock_timeout_ms": min(self._lock_ms or [self._config.number(LOCK_CONFIG)]),
             "responses": [{"topic_id": topic_id, "partitions": rows} for topic_id, rows in by_topic.items()],
             "node_endpoints": [
-                {"node_id": each.node_id, "host": each.host, "port": each.port}
-                for each in endpoints
-                if each.node_id in leaders
+                {"node_id": endpoint.node_id, "host": endpoint.host, "port": endpoint.port}
+                for endpoint in endpoints
+                if endpoint.node_id in leaders
             ],
         }
 
     def _partition(self, key: Key) -> SharePartition:
-        """Raises KafkaError if the partition does not exist."""
-        topic, partition = self._topics.find(key[0], "read"), self.session.partitions.get(key)
+        """Return the session's state of a partition. Raises KafkaError if the partition does not exist."""
+        topic_id, number = key
+        topic = self._topics.find(topic_id, "read")
+        partition = self.session.partitions.get(key)
         if partition is None:
-            check_partition(topic, key[1])
-            partition = SharePartition(self._request.broker, self._request.body.group_id, topic, key[1])
+            check_partition(topic, number)
+            partition = SharePartition(self._request.broker, self._request.body.group_id, topic, number)
             self.session.partitions[key] = partition
         partition.topic = topic
         return partition
@@ -181,37 +195,47 @@ class _Call:
     async def _find_available(self, partitions: dict[Key, SharePartition], wait_ms: int) -> list[tuple[Key, int]]:
         """Return the partitions that have records, and how many, as soon as one has. The order is random."""
         first: Promise[None] = Promise()
-        probes = {key: self._receive(each, 0, 1, wait_ms) for key, each in partitions.items()}
+        # A receive of 0 records leases nothing, and only reports what is available.
+        probes = {
+            key: self._receive(partition, records=0, size_bytes=1, wait_ms=wait_ms)
+            for key, partition in partitions.items()
+        }
         try:
             for probe in probes.values():
                 probe.then(lambda _: first.resolve(None))
-            await (first if wait_ms else all_of(probes.values())).wait()
+            answered = first if wait_ms else all_of(probes.values())
+            await answered.wait()
             await trio.lowlevel.checkpoint()  # the other partitions answer in the same turn
-            found = []
+            available = []
             for key, probe in probes.items():
                 if probe.error is not None:
                     self._fail(key, probe.error)
                 elif probe.value is not None and probe.value.available:
-                    found.append((key, max(1, probe.value.ready)))
+                    available.append((key, max(1, probe.value.ready)))
         finally:
             for probe in probes.values():
                 probe.abandon()
-        self._request.session.env.random.shuffle(found)
-        return found
+        self._request.session.env.random.shuffle(available)
+        return available
 
     async def _lease(self, partitions: dict[Key, SharePartition], counts: dict[Key, int], wait_ms: int) -> None:
-        """Only the last partition may finish a batch, or a fetch could exceed its limit by a batch for each."""
+        """Lease up to `counts[key]` records from each partition.
+
+        Only the last partition may finish a batch, or a fetch could exceed its limit by a batch for each.
+        """
         body = self._request.body
         calls: list[Promise[ReceivedRecords]] = []
         for key, records in counts.items():
-            each, size_bytes = partitions[key], max(1, body.max_bytes // len(counts))
+            partition = partitions[key]
+            size_bytes = max(1, body.max_bytes // len(counts))
             is_batched = body.share_acquire_mode == BATCH_OPTIMIZED and len(calls) == len(counts) - 1
-            calls.append(self._receive(each, records, size_bytes, wait_ms, is_batched))
+            calls.append(self._receive(partition, records, size_bytes, wait_ms, is_batched))
         try:
             await all_of(calls).wait()
         finally:
+            # A suspected poison message is delivered alone, so the other partitions' records are given back.
             leased = [call.value for call in calls if call.value is not None] if len(calls) > 1 else []
-            alone = next((each for each in leased if each.is_isolated), None)
+            alone = next((received for received in leased if received.is_isolated), None)
             for key, call in zip(counts, calls, strict=True):
                 if not call.done:
                     call.abandon()
@@ -228,7 +252,8 @@ class _Call:
         prefix = BATCHES_REQUEST if is_batched and partition.subscription else SHARE_REQUEST
         name = prefix + request.session.env.random.randbytes(12).hex()
         options = ReceiveOptions(name, 0, records, self._lease_ms(partition), wait_ms, request.session.client)
-        options.partition, options.max_bytes = partition.number, size_bytes
+        options.partition = partition.number
+        options.max_bytes = size_bytes
         try:
             return request.broker.receiver.receive(partition.topic.name, partition.subscription, options)
         except PlaitError as error:
@@ -251,30 +276,32 @@ class _Call:
             received.release()
             return
         partition.hold(received)
-        runs = sorted(received.runs[partition.number], key=lambda each: each.run.first_offset)
+        runs = sorted(received.runs[partition.number], key=lambda leased: leased.run.first_offset)
         acquired: list[Response] = []
         for _, deliveries, run, _ in runs:
             count = min(deliveries, DELIVERY_COUNT_MAX)
-            if acquired and (acquired[-1]["last_offset"] + 1, acquired[-1]["delivery_count"]) == (
-                run.first_offset,
-                count,
-            ):
+            is_adjacent = acquired and acquired[-1]["last_offset"] + 1 == run.first_offset
+            if is_adjacent and acquired[-1]["delivery_count"] == count:
                 acquired[-1]["last_offset"] = run.last_offset
             else:
                 acquired.append(
                     {"first_offset": run.first_offset, "last_offset": run.last_offset, "delivery_count": count}
                 )
-        records = batches_of_runs([each.run for each in runs], epoch)
+        records = batches_of_runs([leased.run for leased in runs], epoch)
         self._rows.setdefault(key, {}).update(records=records, acquired_records=acquired)
         self._lock_ms.append(self._lease_ms(partition))
         self._has_records = True
 
     def _fail(self, key: Key, error: Exception, field: str = "error") -> None:
-        request, row = self._request, self._rows.setdefault(key, {})
+        """Report an error for a partition. `field` is the prefix of the response's code and message fields."""
+        request = self._request
+        row = self._rows.setdefault(key, {})
         code = row[f"{field}_code"] = request.code(error, Scope.TOPIC)
         row[f"{field}_message"] = request.message(error)
-        self._has_failed |= field == "error"
-        if code == Code.NOT_LEADER_OR_FOLLOWER and (partition := self.session.partitions.get(key)) is not None:
+        if field == "error":
+            self._has_failed = True
+        partition = self.session.partitions.get(key)
+        if code == Code.NOT_LEADER_OR_FOLLOWER and partition is not None:
             leader, epoch = self._topics.leader(partition.topic, partition.number)
             if leader not in (NO_NODE, request.session.node.node_id):
                 row["current_leader"] = {"leader_id": leader, "leader_epoch": epoch}

@@ -16,8 +16,10 @@ from node.broker.kafka.share_groups import Place, ShareMember
 from plait.wire.errors import PlaitError
 
 SURPLUS_MAX = 3
-"""How many times its share a member may read before it loses partitions. Clients cannot acknowledge the records
-of a partition that they lose, and each member that joins would otherwise shift the partitions of all the others.
+"""A member keeps its old partitions until it would have more than this many times its fair share.
+
+Clients cannot acknowledge the records of a partition that they lose, and each member that joins would otherwise
+shift the partitions of all the others.
 """
 _REASONS = {"inconsistent_protocol": Code.GROUP_ID_NOT_FOUND}
 
@@ -32,10 +34,14 @@ class _LastHeartbeat:
 
 
 async def share_group_heartbeat(request: Request) -> Response:
-    body, groups, last = request.body, request.broker.share_groups, request.session.state(_LastHeartbeat)
+    body = request.body
+    groups = request.broker.share_groups
+    last = request.session.state(_LastHeartbeat)
     names = None if body.subscribed_topic_names is None else sorted(set(body.subscribed_topic_names))
-    client, host = request.client_id or "", request.session.peer_host
+    client = request.client_id or ""
+    host = request.session.peer_host
     member = ShareMember(body.member_id, body.member_epoch, client, host, body.rack_id or None, names)
+    # A heartbeat omits the fields that have not changed, so they come from the member's previous one.
     known = last.member if last.group == body.group_id and body.member_epoch > 0 else None
     if known is not None and known.member == member.member:
         member = replace(
@@ -50,25 +56,39 @@ async def share_group_heartbeat(request: Request) -> Response:
         code = _REASONS.get(error.reason) or group_error_code(request, error)
         return {"error_code": code, "error_message": request.message(error)}
     response = {"member_id": member.member, "member_epoch": member.epoch, "heartbeat_interval_ms": interval_ms}
-    assignment = [{key: each[key] for key in ("topic_id", "partitions")} for each in assigned(request, places)]
-    before = {each["topic_id"]: each["partitions"] for each in last.assignment} if known else {}
-    for each in assignment:
-        both = {*each["partitions"], *before.get(each["topic_id"], ())}
-        if len(both) <= SURPLUS_MAX * len(each["partitions"]):
-            each["partitions"] = sorted(both)
-    if member.epoch >= 0 and (known is None or known.epoch != member.epoch or assignment != last.assignment):
+    assignment = _sticky_assignment(request, places, last.assignment if known else [])
+    is_up_to_date = known is not None and known.epoch == member.epoch and assignment == last.assignment
+    if member.epoch >= 0 and not is_up_to_date:
         member = replace(member, epoch=member.epoch % EPOCH_MAX + 1)
         response |= {"member_epoch": member.epoch, "assignment": {"topic_partitions": assignment}}
-    last.group, last.assignment = body.group_id, assignment
-    last.member = replace(member, topics=[each.topic for each in places]) if member.epoch > 0 else None
+    last.group = body.group_id
+    last.assignment = assignment
+    last.member = replace(member, topics=[place.topic for place in places]) if member.epoch > 0 else None
     return response
 
 
+def _sticky_assignment(request: Request, places: list[Place], previous: list[Response]) -> list[Response]:
+    """Return a member's share of each topic, plus its previous partitions if SURPLUS_MAX allows."""
+    previous_partitions = {topic["topic_id"]: topic["partitions"] for topic in previous}
+    assignment = []
+    for topic in assigned(request, places):
+        partitions = topic["partitions"]
+        with_previous = {*partitions, *previous_partitions.get(topic["topic_id"], ())}
+        if len(with_previous) <= SURPLUS_MAX * len(partitions):
+            partitions = sorted(with_previous)
+        assignment.append({"topic_id": topic["topic_id"], "partitions": partitions})
+    return assignment
+
+
 def assigned(request: Request, places: list[Place]) -> Iterator[Response]:
-    """Yield a member's partitions of each topic or queue that exists."""
+    """Yield a member's partitions of each topic or queue that exists.
+
+    A `Place` is the member's position among those that subscribe to a topic.
+    """
     uuid = request.session.state(Topics).uuid
     for place in places:
-        if (view := request.broker.topology.listed(place.topic, "describe")) is not None:
+        view = request.broker.topology.listed(place.topic, "describe")
+        if view is not None:
             yield {
                 "topic_id": uuid(view),
                 "topic_name": view.name,

@@ -13,7 +13,9 @@ from node.broker import BrokerSession, ReceivedRecords, TopicView
 from plait.wire.errors import PlaitError
 from replication.runtime.promise import Promise
 
-OPEN_EPOCH, CLOSE_EPOCH, EPOCH_MAX = 0, -1, (1 << 31) - 1
+OPEN_EPOCH = 0
+CLOSE_EPOCH = -1
+EPOCH_MAX = (1 << 31) - 1
 GAP, ACCEPT, RELEASE, REJECT, RENEW = range(5)
 ACTIONS = {GAP: "reject", ACCEPT: "ack", RELEASE: "return", REJECT: "reject", RENEW: "extend"}
 """The settle action of each of Kafka's acknowledgement types."""
@@ -42,8 +44,10 @@ class SharePartition:
     def hold(self, received: ReceivedRecords) -> None:
         held = self.held
         for leased in received.runs.get(self.number, ()):
-            held.update(zip(range(leased.run.first_offset, leased.run.last_offset + 1), repeat(leased.lease_id)))
-        for offset in list(islice(held, max(0, len(held) - HELD_MAX))):
+            offsets = range(leased.run.first_offset, leased.run.last_offset + 1)
+            held.update(zip(offsets, repeat(leased.lease_id)))
+        excess = max(0, len(held) - HELD_MAX)
+        for offset in list(islice(held, excess)):  # the oldest
             del held[offset]
 
     def acknowledge(self, batches: Sequence[Any], lease_ms: int, may_renew: bool) -> list[Promise[Any]]:
@@ -51,20 +55,23 @@ class SharePartition:
         ranges = list(_ranges(batches, may_renew))
         items: dict[str, list[Item]] = {}
         for kind, first, last in ranges:
-            found = self._items(first, last)
-            if kind != GAP and sum([high - low + 1 for _, low, high in found]) <= last - first:
+            held_items = self._items(first, last)
+            held_count = sum([high - low + 1 for _, low, high in held_items])
+            if kind != GAP and held_count < last - first + 1:
                 raise KafkaError(
                     Code.INVALID_RECORD_STATE, f"this consumer does not hold the offsets {first} to {last}"
                 )
-            items.setdefault(ACTIONS[kind], []).extend(found)
-        for action, each in items.items():
-            for _, first, last in each if action != "extend" else ():
+            items.setdefault(ACTIONS[kind], []).extend(held_items)
+        for action, action_items in items.items():
+            if action == "extend":  # renewed records stay held
+                continue
+            for _, first, last in action_items:
                 for offset in range(first, last + 1):
                     del self.held[offset]
         return [
-            self._settle(action, each, lease_ms if action == "extend" else 0)
-            for action, each in items.items()
-            if each
+            self._settle(action, action_items, lease_ms if action == "extend" else 0)
+            for action, action_items in items.items()
+            if action_items
         ]
 
     def requeue_all(self) -> Promise[Any] | None:
@@ -75,18 +82,29 @@ class SharePartition:
         return None
 
     def _items(self, first: int, last: int) -> list[Item]:
-        """Return the held records from `first` to `last`."""
+        """Return the held records from `first` to `last`, as runs of consecutive offsets with one lease."""
         held = self.held
         if last - first >= len(held):
-            offsets = sorted([each for each in held if first <= each <= last])
-            runs = groupby(enumerate(offsets), lambda pair: (held[pair[1]], pair[1] - pair[0]))
-            return [(key[0], run[0][1], run[-1][1]) for key, pairs in runs for run in [list(pairs)]]
+            return self._items_in_wide_range(first, last)
         items = []
-        for lease_id, same in groupby(map(held.get, range(first, last + 1))):
+        lease_ids = map(held.get, range(first, last + 1))
+        for lease_id, same in groupby(lease_ids):
             count = len(list(same))
             if lease_id is not None:
                 items.append((lease_id, first, first + count - 1))
             first += count
+        return items
+
+    def _items_in_wide_range(self, first: int, last: int) -> list[Item]:
+        """Like `_items`, but scan the held offsets, because a client can name a huge range."""
+        items: list[Item] = []
+        for offset in sorted([offset for offset in self.held if first <= offset <= last]):
+            lease_id = self.held[offset]
+            if items and self.held.get(offset - 1) == lease_id:
+                _, run_start, _ = items[-1]
+                items[-1] = (lease_id, run_start, offset)
+            else:
+                items.append((lease_id, offset, offset))
         return items
 
     def _settle(self, action: str, items: list[Item], span_ms: int) -> Promise[Any]:
@@ -100,8 +118,12 @@ def _ranges(batches: Sequence[Any], may_renew: bool) -> Iterator[tuple[int, int,
     """Yield (type, first offset, last offset). Raises KafkaError."""
     previous = -1
     for batch in batches:
-        first, last, kinds = batch.first_offset, batch.last_offset, batch.acknowledge_types
-        if not previous < first <= last or len(kinds) not in (1, last - first + 1) or set(kinds) - ACTIONS.keys():
+        first = batch.first_offset
+        last = batch.last_offset
+        kinds = batch.acknowledge_types
+        is_in_order = previous < first <= last
+        has_valid_types = len(kinds) in (1, last - first + 1) and set(kinds) <= ACTIONS.keys()
+        if not (is_in_order and has_valid_types):
             raise KafkaError(
                 Code.INVALID_REQUEST,
                 "acknowledgements must be in order of offset, and have one type from 0 to 4 or one per record",
@@ -141,11 +163,11 @@ class ShareSession:
     def close(self) -> list[Promise[Any] | None]:
         """Requeue the unacknowledged records, as Kafka does."""
         self.is_closed = True
-        return [each.requeue_all() for each in self.partitions.values()]
+        return [partition.requeue_all() for partition in self.partitions.values()]
 
 
 class ShareSessions:
-    """Use `session.state(ShareSessions)`."""
+    """The share sessions of one connection, by (group, member). Use `session.state(ShareSessions)`."""
 
     def __init__(self, session: Session) -> None:
         self._sessions: dict[tuple[str, str], ShareSession] = {}
@@ -157,30 +179,32 @@ class ShareSessions:
         """Return the session of a request. For the closing epoch, the caller must close it. Raises KafkaError."""
         if not group or not member:
             raise KafkaError(Code.INVALID_REQUEST, "a share request needs a group id and a member id")
-        found = self._sessions.get((group, member))
-        if found is not None and found.is_closed:
+        session = self._sessions.get((group, member))
+        if session is not None and session.is_closed:
             del self._sessions[group, member]
-            found = None
+            session = None
         if epoch == OPEN_EPOCH:
-            if found is None and len(self._sessions) >= SESSIONS_MAX:
+            if session is None and len(self._sessions) >= SESSIONS_MAX:
                 raise KafkaError(
                     Code.SHARE_SESSION_LIMIT_REACHED, f"a connection has at most {SESSIONS_MAX} share sessions"
                 )
-            found = self._sessions.setdefault((group, member), ShareSession())
-            found.wanted.clear()
+            session = self._sessions.setdefault((group, member), ShareSession())
+            session.wanted.clear()
             # A delayed fetch on the member's old connection would use up a delivery of the records that it gets.
-            if (replaced := self._newest.get(key := (*self._owner, group, member), found)) is not found:
+            key = (*self._owner, group, member)
+            replaced = self._newest.get(key)
+            if replaced is not None and replaced is not session:
                 replaced.close()
-            self._newest[key] = found
-        elif found is None:
+            self._newest[key] = session
+        elif session is None:
             raise KafkaError(Code.SHARE_SESSION_NOT_FOUND, "this connection has no such share session; open one")
         elif epoch == CLOSE_EPOCH:
             del self._sessions[group, member]
-        elif epoch != found.epoch:
-            raise KafkaError(Code.INVALID_SHARE_SESSION_EPOCH, f"the next epoch is {found.epoch}, not {epoch}")
-        found.epoch = epoch % EPOCH_MAX + 1
-        return found
+        elif epoch != session.epoch:
+            raise KafkaError(Code.INVALID_SHARE_SESSION_EPOCH, f"the next epoch is {session.epoch}, not {epoch}")
+        session.epoch = epoch % EPOCH_MAX + 1
+        return session
 
     def _close(self) -> None:
-        for each in self._sessions.values():
-            each.close()
+        for session in self._sessions.values():
+            session.close()

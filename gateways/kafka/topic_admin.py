@@ -24,8 +24,11 @@ DEFAULT = -1
 
 
 async def create_topics(request: Request) -> Response:
-    body, broker, topics = request.body, request.broker, request.session.state(Topics)
-    admin, configs = AdminRequest(request, body.timeout_ms), TopicConfigs(None, broker.limits.max_record_bytes)
+    body = request.body
+    broker = request.broker
+    topics = request.session.state(Topics)
+    admin = AdminRequest(request, body.timeout_ms)
+    configs = TopicConfigs(None, broker.limits.max_record_bytes)
 
     async def create(topic: Any) -> Response:
         name = topic.name
@@ -35,7 +38,8 @@ async def create_topics(request: Request) -> Response:
             raise exists
         check_new_name(name)
         check_not_internal(name)
-        given, defaults = values_of(topic.configs), topic_defaults(request)
+        given = values_of(topic.configs)
+        defaults = topic_defaults(request)
         sources = dict.fromkeys(defaults, CLUSTER_SOURCE) | dict.fromkeys(given, TOPIC_SOURCE)
         settings = new_topic_settings(request, given) | _layout(request, topic)
         broker.topology.check_settings("topic", name, settings, "create")
@@ -67,12 +71,14 @@ async def create_topics(request: Request) -> Response:
 
 def _layout(request: Request, topic: Any) -> dict[str, Any]:
     """Return the `partitions` and `replicas` settings of a new topic."""
-    partitions, replicas = topic.num_partitions, topic.replication_factor
+    partitions = topic.num_partitions
+    replicas = topic.replication_factor
     if topic.assignments:
         if (partitions, replicas) != (DEFAULT, DEFAULT):
             raise KafkaError(Code.INVALID_REQUEST, "give either a replica assignment or counts, not both")
-        partitions, replicas = len(topic.assignments), len(topic.assignments[0].broker_ids)
-        if sorted(each.partition_index for each in topic.assignments) != list(range(partitions)):
+        partitions = len(topic.assignments)
+        replicas = len(topic.assignments[0].broker_ids)
+        if sorted(assignment.partition_index for assignment in topic.assignments) != list(range(partitions)):
             raise KafkaError(Code.INVALID_REPLICA_ASSIGNMENT, "number the partitions from 0, without gaps")
         _check_assignments(request, topic.assignments, replicas)
     if partitions == DEFAULT:
@@ -85,7 +91,9 @@ def _layout(request: Request, topic: Any) -> dict[str, Any]:
             Code.INVALID_REPLICATION_FACTOR,
             f"the replication factor must be from 1 to {REPLICAS_MAX}, not {replicas}",
         )
-    if replicas > (hosts := len(set(request.broker.topology.active_nodes().values()))):
+    host_of_node = request.broker.topology.active_nodes()
+    hosts = len(set(host_of_node.values()))
+    if replicas > hosts:
         raise KafkaError(
             Code.INVALID_REPLICATION_FACTOR,
             f"replication factor {replicas} exceeds the cluster's {plural(hosts, 'node')}; "
@@ -106,7 +114,7 @@ def _check_assignments(request: Request, assignments: Sequence[Any], replicas: i
     """Accept only the assignment that Plait's own placement is sure to produce: a replica on every host."""
     host_of = request.broker.topology.active_nodes()
     nodes = sorted(set(host_of.values()))
-    named = (sorted(host_of.get(node, 0) for node in each.broker_ids) for each in assignments)
+    named = (sorted(host_of.get(node, 0) for node in assignment.broker_ids) for assignment in assignments)
     if replicas != len(nodes) or any(hosts != nodes for hosts in named):
         raise KafkaError(
             Code.INVALID_REPLICA_ASSIGNMENT,
@@ -115,12 +123,15 @@ def _check_assignments(request: Request, assignments: Sequence[Any], replicas: i
 
 
 async def delete_topics(request: Request) -> Response:
-    body, topics = request.body, request.session.state(Topics)
+    body = request.body
+    topics = request.session.state(Topics)
     admin = AdminRequest(request, body.timeout_ms)
 
     async def delete(item: tuple[str | None, bytes]) -> Response:
         name, topic_id = item
-        if (name is None) == (topic_id == NO_UUID):
+        has_name = name is not None
+        has_id = topic_id != NO_UUID
+        if has_name == has_id:
             raise KafkaError(Code.INVALID_REQUEST, "give either a topic name or a topic id")
         may_delete_any = request.broker.topology.acl("cluster", "delete")
         topic = topics.find(topic_id if name is None else name, "delete_any" if may_delete_any else "describe")
@@ -130,12 +141,18 @@ async def delete_topics(request: Request) -> Response:
             await admin.call(lambda: request.broker.admin.delete(topic.name, topic.topic_id))
         return {"name": topic.name, "topic_id": topics.uuid(topic)}
 
-    items = [(each.name, each.topic_id) for each in body.topics] + [(name, NO_UUID) for name in body.topic_names]
-    return {"responses": await admin.each(items, lambda item: {"name": item[0], "topic_id": item[1]}, delete)}
+    def identify(item: tuple[str | None, bytes]) -> dict[str, Hashable]:
+        name, topic_id = item
+        return {"name": name, "topic_id": topic_id}
+
+    items = [(topic.name, topic.topic_id) for topic in body.topics]
+    items += [(name, NO_UUID) for name in body.topic_names]
+    return {"responses": await admin.each(items, identify, delete)}
 
 
 async def create_partitions(request: Request) -> Response:
-    body, broker = request.body, request.broker
+    body = request.body
+    broker = request.broker
     admin = AdminRequest(request, body.timeout_ms)
 
     async def grow(item: Any) -> None:

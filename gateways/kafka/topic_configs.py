@@ -82,6 +82,8 @@ def _duration(text: str) -> int:
 
 
 def _limit(low: int) -> Callable[[str], int | None]:
+    """Return a parser of a limit. A negative or huge value is None, for unlimited, and 0 becomes 1."""
+
     def parse(text: str) -> int | None:
         value = integer(low)(text)
         return None if value < 0 or value > QUANTITY_MAX else max(value, 1)
@@ -96,21 +98,26 @@ def _show_limit(value: int | None) -> str:
 def _cleanup(text: str) -> str:
     if not text:
         return ""
-    return ",".join(sorted({_one_of("compact", "delete")(each.strip()) for each in text.split(",")}))
+    return ",".join(sorted({_one_of("compact", "delete")(item.strip()) for item in text.split(",")}))
 
 
 def _timestamps(text: str) -> str:
     return "create" if _one_of("CreateTime", "LogAppendTime")(text) == "createtime" else "append"
 
 
+def _show_timestamps(value: str) -> str:
+    return "CreateTime" if value == "create" else "LogAppendTime"
+
+
 def _ratio(text: str) -> float:
     """Parse a number as Java does."""
     value = -1.0
     with suppress(ValueError, OverflowError):
-        if found := _DECIMAL.fullmatch(text[:1_000]):
-            value = float(found[1] or found[2])
-        elif found := _HEXADECIMAL.fullmatch(text):
-            value = float.fromhex(found[1])
+        match = _DECIMAL.fullmatch(text[:1_000])
+        if match:
+            value = float(match[1] or match[2])
+        elif match := _HEXADECIMAL.fullmatch(text):
+            value = float.fromhex(match[1])
     if value < 0 or value > 1:
         raise ValueError("a number from 0 to 1")
     return value
@@ -125,8 +132,10 @@ def _show_ratio(value: float) -> str:
 
 
 def _replicas(text: str) -> None:
-    items = [each.strip() for each in text.split(",")]
-    if set(items) - {""} != {"*"} and not all(re.fullmatch(r"([0-9]+:[0-9]+)?", each) for each in items):
+    items = [item.strip() for item in text.split(",")]
+    is_wildcard = {item for item in items if item} == {"*"}
+    is_list = all(re.fullmatch(r"([0-9]+:[0-9]+)?", item) for item in items)
+    if not (is_wildcard or is_list):
         raise ValueError("* or a list of PARTITION:BROKER")
 
 
@@ -136,7 +145,7 @@ def described(kind: Type, text: str) -> str:
     if kind in (Type.INT, Type.LONG):
         return str(int(text))
     if kind is Type.LIST:
-        items = [each.strip() for each in text.split(",")]
+        items = [item.strip() for item in text.split(",")]
         is_policy = set(items) <= {"compact", "delete"}  # Kafka keeps the repeats in a list of replicas
         return ",".join(dict.fromkeys(items) if is_policy else items)
     if kind is Type.DOUBLE:
@@ -148,9 +157,7 @@ CONFIGS = {
     "cleanup.policy": Config(Type.LIST, "", _cleanup, "cleanup"),
     "delete.retention.ms": Config(Type.LONG, "", _duration, "tombstone_ms"),
     "max.message.bytes": Config(Type.INT, "", integer(0, INT_MAX), "max_record_bytes"),
-    "message.timestamp.type": Config(
-        Type.STRING, "", _timestamps, "timestamps", {"create": "CreateTime", "append": "LogAppendTime"}.__getitem__
-    ),
+    "message.timestamp.type": Config(Type.STRING, "", _timestamps, "timestamps", _show_timestamps),
     "min.compaction.lag.ms": Config(Type.LONG, "", _duration, "compact_lag_ms"),
     "retention.bytes": Config(Type.LONG, "", _limit(-LONG_MAX - 1), "retention_bytes", _show_limit),
     "retention.ms": Config(Type.LONG, "", _limit(-1), "retention_ms", _show_limit),
@@ -208,32 +215,41 @@ class TopicConfigs:
 
     def overrides(self) -> dict[str, str]:
         """Return the configs that were set on the topic, through Kafka or as Plait settings."""
-        found, attributes = {}, self._settings.attributes or {}
+        overrides = {}
+        attributes = self._settings.attributes or {}
         for name, config in CONFIGS.items():
             given = attributes.get(ATTRIBUTE_PREFIX + name)
             is_suspended = self._has_no_cleanup and config.setting in _NO_CLEANUP
             if isinstance(given, str) and (is_suspended or self._is_in_effect(name, given)):
-                found[name] = given
+                overrides[name] = given
             elif config.setting and not is_suspended:
                 default = getattr(_DEFAULTS, config.setting)
-                if (value := getattr(self._settings, config.setting, default)) != default:
-                    found[name] = config.show(value)
+                value = getattr(self._settings, config.setting, default)
+                if value != default:
+                    overrides[name] = config.show(value)
         limits = {setting: getattr(self._settings, setting, None) for setting in _LOCAL_LIMITS.values()}
-        if _local_limits(found) != limits:  # another client has changed them
-            found = {name: text for name, text in found.items() if name not in _TIERING}
-            found |= {name: str(limits[each]) for name, each in _LOCAL_LIMITS.items() if limits[each]}
-            found |= {_TIERED: "true"} if any(limits.values()) else {}
-        return found
+        if _local_limits(overrides) != limits:  # another client has changed them
+            overrides = {name: text for name, text in overrides.items() if name not in _TIERING}
+            overrides |= {name: str(limits[setting]) for name, setting in _LOCAL_LIMITS.items() if limits[setting]}
+            if any(limits.values()):
+                overrides[_TIERED] = "true"
+        return overrides
 
     def to_settings(self, changes: Mapping[str, str | None]) -> dict[str, Any]:
         """Return the settings that apply `changes`, where None restores the default. Raises KafkaError."""
-        settings, attributes = {}, dict(self._settings.attributes or {})
+        settings = {}
+        attributes = dict(self._settings.attributes or {})
         attributes.setdefault(CREATED, kafka_configs.created_by_kafka(attributes))
+        # The cleanup policy and the retention limits depend on each other, so they are translated together.
         if changes and (self._has_no_cleanup or "cleanup.policy" in changes):
             current = self.overrides()
-            related = {name: current.get(name) for name, each in CONFIGS.items() if each.setting in _NO_CLEANUP}
+            related = {
+                name: current.get(name) for name, config in CONFIGS.items() if config.setting in _NO_CLEANUP
+            }
             changes = {**related, **changes}
-        if has_tiering := not _TIERING.isdisjoint(changes):
+        # So are the tiering configs.
+        has_tiering = not _TIERING.isdisjoint(changes)
+        if has_tiering:
             changes = {name: self.overrides().get(name) for name in sorted(_TIERING)} | dict(changes)
         for name, text in changes.items():
             setting = _config(name).setting
@@ -246,13 +262,15 @@ class TopicConfigs:
             if setting:
                 settings[setting] = value
         limits = _local_limits({name: attributes.get(ATTRIBUTE_PREFIX + name) for name in _TIERING})
-        if has_tiering:  # only those that change, because older nodes know neither
+        if has_tiering:  # send only the local limits that change, because older nodes do not know these settings
             settings |= {
                 key: value for key, value in limits.items() if value != getattr(self._settings, key, None)
             }
         if settings.get("cleanup") == "":
             settings |= _NO_CLEANUP
-        return settings | ({"attributes": attributes} if changes else {})
+        if changes:
+            settings["attributes"] = attributes
+        return settings
 
     def _is_in_effect(self, name: str, text: str) -> bool:
         """Return whether a stored config still matches its setting, which other clients can change."""
@@ -263,7 +281,8 @@ class TopicConfigs:
             return False
 
     def _parse(self, name: str, text: str) -> Any:
-        config, limit_bytes = CONFIGS[name], self._record_limit_bytes
+        config = CONFIGS[name]
+        limit_bytes = self._record_limit_bytes
         try:
             value = config.parse(text.strip())
             return max(1, min(value, limit_bytes)) if config.setting == "max_record_bytes" else value
@@ -279,7 +298,9 @@ def _local_limits(configs: Mapping[str, object]) -> dict[str, int | None]:
     for name, setting in _LOCAL_LIMITS.items():
         with suppress(ValueError):
             limits[setting] = _limit(-2)(str(configs.get(name)))
-    return limits if any(limits.values()) else limits | {"local_retention_ms": _CENTURY_MS}
+    if not any(limits.values()):
+        limits["local_retention_ms"] = _CENTURY_MS  # Plait tiers only a topic that has a local limit
+    return limits
 
 
 def new_topic_settings(request: Request, given: Mapping[str, str | None]) -> dict[str, Any]:
@@ -297,7 +318,7 @@ def new_topic_settings(request: Request, given: Mapping[str, str | None]) -> dic
 def _config(name: str) -> Config:
     if name not in CONFIGS:
         # Suggest only for typos: a name with another word, such as remote.retention.ms, means something else.
-        similar = [each for each in CONFIGS if each.count(".") == name.count(".")]
+        similar = [known for known in CONFIGS if known.count(".") == name.count(".")]
         close = get_close_matches(name[:100], similar, n=1, cutoff=0.9)
         hint = f"did you mean {close[0]}?" if close else "remove it"
         raise KafkaError(Code.INVALID_CONFIG, f"topic config {name!r:.100} is unknown or unsupported; {hint}")

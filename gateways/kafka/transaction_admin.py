@@ -28,22 +28,27 @@ KNOWN_STATES = {*STATE_NAMES.values(), "Dead", "PrepareEpochFence"}
 
 async def list_transactions(request: Request) -> Response:
     """List the ids that this node coordinates. Clients ask every node."""
-    body, now_ms = request.body, request.session.env.clock.wall_ms()
-    states, producer_ids = set(body.state_filters), set(body.producer_id_filters)
-    return {
-        "unknown_state_filters": sorted(states - KNOWN_STATES),
-        "transaction_states": [
+    body = request.body
+    now_ms = request.session.env.clock.wall_ms()
+    states = set(body.state_filters)
+    producer_ids = set(body.producer_id_filters)
+    rows = []
+    async for transaction in request.pacer.each(await request.broker.producers.led_here()):
+        state = STATE_NAMES[transaction.state]
+        if states and state not in states:
+            continue
+        if producer_ids and transaction.producer_id not in producer_ids:
+            continue
+        if body.duration_filter >= 0 and now_ms - transaction.began_ms <= body.duration_filter:
+            continue
+        rows.append(
             {
-                "transactional_id": each.name,
-                "producer_id": each.producer_id,
-                "transaction_state": STATE_NAMES[each.state],
+                "transactional_id": transaction.name,
+                "producer_id": transaction.producer_id,
+                "transaction_state": state,
             }
-            async for each in request.pacer.each(await request.broker.producers.led_here())
-            if (not states or STATE_NAMES[each.state] in states)
-            and (not producer_ids or each.producer_id in producer_ids)
-            and (body.duration_filter < 0 or now_ms - each.began_ms > body.duration_filter)
-        ],
-    }
+        )
+    return {"unknown_state_filters": sorted(states - KNOWN_STATES), "transaction_states": rows}
 
 
 async def describe_transactions(request: Request) -> Response:
@@ -57,20 +62,20 @@ async def describe_transactions(request: Request) -> Response:
 
 def _transaction(request: Request, name: str) -> Response:
     try:
-        found = request.broker.producers.describe(name)
+        transaction = request.broker.producers.describe(name)
     except PlaitError as error:
         return {"error_code": request.code(error)}
-    if found is None:
+    if transaction is None:
         return {"error_code": Code.TRANSACTIONAL_ID_NOT_FOUND}
     topics: dict[str, list[int]] = {}
-    for topic, number in found.partitions:
+    for topic, number in transaction.partitions:
         topics.setdefault(topic, []).append(number)
     return {
-        "transaction_state": STATE_NAMES[found.state],
-        "transaction_timeout_ms": found.timeout_ms,
-        "transaction_start_time_ms": -1 if found.state == "idle" else found.began_ms,
-        "producer_id": found.producer_id,
-        "producer_epoch": found.epoch,
+        "transaction_state": STATE_NAMES[transaction.state],
+        "transaction_timeout_ms": transaction.timeout_ms,
+        "transaction_start_time_ms": -1 if transaction.state == "idle" else transaction.began_ms,
+        "producer_id": transaction.producer_id,
+        "producer_epoch": transaction.epoch,
         "topics": [{"topic": topic, "partitions": numbers} for topic, numbers in topics.items()],
     }
 
@@ -95,20 +100,20 @@ async def describe_producers(request: Request) -> Response:
 
 def _producers(request: Request, name: str, number: int) -> Response:
     try:
-        found = request.broker.producers.of_partition(name, number)
+        producers = request.broker.producers.of_partition(name, number)
     except PlaitError as error:
         return request.failure(error)
     return {
         "active_producers": [
             {
-                "producer_id": each.producer_id,
-                "producer_epoch": each.epoch,
-                "last_sequence": each.last_sequence,
-                "last_timestamp": each.last_active_ms,
+                "producer_id": producer.producer_id,
+                "producer_epoch": producer.epoch,
+                "last_sequence": producer.last_sequence,
+                "last_timestamp": producer.last_active_ms,
                 "coordinator_epoch": -1,
-                "current_txn_start_offset": each.first_uncommitted,
+                "current_txn_start_offset": producer.first_uncommitted,
             }
-            for each in found
+            for producer in producers
         ]
     }
 
@@ -127,7 +132,9 @@ async def write_txn_markers(request: Request) -> Response:
         topics = [
             {
                 "name": topic.name,
-                "partitions": [{"partition_index": each, "error_code": code} for each in topic.partition_indexes],
+                "partitions": [
+                    {"partition_index": number, "error_code": code} for number in topic.partition_indexes
+                ],
             }
             for topic in marker.topics
         ]
@@ -137,20 +144,27 @@ async def write_txn_markers(request: Request) -> Response:
 
 async def _abort(request: Request, marker: Any) -> None:
     transactions = request.broker.transactions
-    found = next(
-        (each for each in await transactions.names().wait() if each.producer_id == marker.producer_id), None
+    transaction = next(
+        (
+            candidate
+            for candidate in await transactions.names().wait()
+            if candidate.producer_id == marker.producer_id
+        ),
+        None,
     )
     named = {(topic.name, number) for topic in marker.topics for number in topic.partition_indexes}
-    request.broker.topology.check_cluster("alter", by_default=found is not None)
+    request.broker.topology.check_cluster("alter", by_default=transaction is not None)
     if (
-        found is None
-        or found.state != "ongoing"
-        or named.isdisjoint((each.name, each.partition) for each in found.partitions)
+        transaction is None
+        or transaction.state != "ongoing"
+        or named.isdisjoint((partition.name, partition.partition) for partition in transaction.partitions)
     ):
         raise KafkaError(Code.INVALID_TXN_STATE)
-    if found.epoch != marker.producer_epoch:
+    if transaction.epoch != marker.producer_epoch:
         raise KafkaError(Code.INVALID_PRODUCER_EPOCH)
-    await transactions.end(TransactionKey(found.name, found.producer_id, found.epoch), False).wait()
+    await transactions.end(
+        TransactionKey(transaction.name, transaction.producer_id, transaction.epoch), committed=False
+    ).wait()
 
 
 HANDLERS: Handlers = {

@@ -6,6 +6,7 @@ from collections.abc import Awaitable
 from typing import Any
 
 from gateways.kafka.errors import Code, KafkaError, Scope
+from gateways.kafka.schemas.produce import PRODUCE
 from gateways.kafka.schemas.transactions import (
     ADD_OFFSETS_TO_TXN,
     ADD_PARTITIONS_TO_TXN,
@@ -20,11 +21,12 @@ from node.broker.kafka.consumer_groups import METADATA_BYTES_MAX, GroupOffset
 from node.broker.kafka.transactional_producers import Committer
 from plait.wire import errors
 
-_FENCED_SINCE = {22: 4, 24: 2, 25: 2, 26: 2}
+_INIT_PRODUCER_ID_KEY = 22
+_FENCED_SINCE = {_INIT_PRODUCER_ID_KEY: 4, ADD_PARTITIONS_TO_TXN.key: 2, ADD_OFFSETS_TO_TXN.key: 2, END_TXN.key: 2}
 """By API key, the first version that knows PRODUCER_FENCED."""
-PROTOCOL_2_SINCE = {0: 12, 26: 5, 28: 5}
+PROTOCOL_2_SINCE = {PRODUCE.key: 12, END_TXN.key: 5, TXN_OFFSET_COMMIT.key: 5}
 """By API key, the first version that adds its partitions to the transaction, or raises the epoch."""
-ABORTABLE_SINCE = {0: 11, 28: 4}
+ABORTABLE_SINCE = {PRODUCE.key: 11, TXN_OFFSET_COMMIT.key: 4}
 """By API key, the first version whose writes outside a transaction get TRANSACTION_ABORTABLE."""
 _MEMBER_CODES = {"unknown_member": Code.UNKNOWN_MEMBER_ID, "fenced_instance": Code.FENCED_INSTANCE_ID}
 
@@ -33,7 +35,7 @@ async def init_transactional_producer(request: Request) -> Response:
     body = request.body
     held = ProducerEpoch(body.producer_id, body.producer_epoch)
     try:
-        if (held.producer_id < 0) != (held.epoch < 0):
+        if (held.producer_id < 0) != (held.epoch < 0):  # a client gives both or neither
             raise KafkaError(Code.INVALID_REQUEST)
         given = await request.broker.producers.init(body.transactional_id, body.transaction_timeout_ms, held)
     except (errors.PlaitError, KafkaError) as error:
@@ -49,8 +51,8 @@ async def add_partitions_to_txn(request: Request) -> Response:
     )
     codes: dict[tuple[str, int], Code] = {}
     for topic in body.v3_and_below_topics:
-        found = await _find(request, key.name, topic.name, "write")
-        codes.update({(topic.name, number): _partition_code(found, number) for number in topic.partitions})
+        view = await _find(request, key.name, topic.name, "write")
+        codes.update({(topic.name, number): _partition_code(view, number) for number in topic.partitions})
     if any(codes.values()):
         code = Code.OPERATION_NOT_ATTEMPTED
     else:
@@ -86,22 +88,29 @@ async def end_txn(request: Request) -> Response:
 
 
 async def txn_offset_commit(request: Request) -> Response:
-    body, offsets = request.body, []
+    body = request.body
+    offsets = []
     topics: list[Response] = []
     accepted: list[Response] = []
     for topic in body.topics:
-        found, rows = await _find(request, body.transactional_id, topic.name, "read"), []
-        for each in topic.partitions:
-            number, metadata = each.partition_index, each.committed_metadata or ""
-            code = _partition_code(found, number)
+        view = await _find(request, body.transactional_id, topic.name, "read")
+        rows = []
+        for partition in topic.partitions:
+            number = partition.partition_index
+            metadata = partition.committed_metadata or ""
+            code = _partition_code(view, number)
             if not code and len(metadata.encode()) > METADATA_BYTES_MAX:
                 code = Code.OFFSET_METADATA_TOO_LARGE
             rows.append({"partition_index": number, "error_code": code})
-            if not code and not isinstance(found, Code):
+            if not code and not isinstance(view, Code):
                 accepted.append(rows[-1])
                 offsets.append(
                     GroupOffset(
-                        found.topic_id, number, each.committed_offset, each.committed_leader_epoch, metadata
+                        view.topic_id,
+                        number,
+                        partition.committed_offset,
+                        partition.committed_leader_epoch,
+                        metadata,
                     )
                 )
         topics.append({"name": topic.name, "partitions": rows})
@@ -118,6 +127,7 @@ def _key(body: Any) -> TransactionKey:
 
 
 async def _find(request: Request, transactional_id: str, name: str, right: Right) -> TopicView | Code:
+    """Check the user's rights and look up a topic. Return the error code for its partitions if that fails."""
     try:
         request.broker.producers.authorize(transactional_id)
         if request.api is TXN_OFFSET_COMMIT:
@@ -129,10 +139,10 @@ async def _find(request: Request, transactional_id: str, name: str, right: Right
     return Code.INVALID_TOPIC_EXCEPTION if right == "read" and topic.kind != "topic" else topic
 
 
-def _partition_code(found: TopicView | Code, number: int) -> Code:
-    if isinstance(found, Code):
-        return found
-    return Code.NONE if 0 <= number < found.partitions else Code.UNKNOWN_TOPIC_OR_PARTITION
+def _partition_code(view: TopicView | Code, number: int) -> Code:
+    if isinstance(view, Code):
+        return view
+    return Code.NONE if 0 <= number < view.partitions else Code.UNKNOWN_TOPIC_OR_PARTITION
 
 
 async def _outcome(request: Request, work: Awaitable[None]) -> Code:
