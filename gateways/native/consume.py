@@ -156,7 +156,8 @@ class SessionConsumers:
                 ).then(claimed.complete_from)
 
         def encode(value: tuple[int, Sequence[Sequence[int]]]) -> list[Buffer]:
-            return responses.ok(request.correlation, {"ranges": [[first, last] for first, last, _ in value[1]]})
+            _, ranges = value
+            return responses.ok(request.correlation, {"ranges": [[first, last] for first, last, _ in ranges]})
 
         self._session.reply_with(request.correlation, claimed, encode)
         consumer.promise.then(attached)
@@ -165,7 +166,9 @@ class SessionConsumers:
         """End a consumer, and reply once its leases are requeued. Raises NotFound."""
         consumer = self._find(request.tag)
         self.forget(consumer)
-        seen = None if request.seen is None else {each[0]: (each[1], each[2]) for each in request.seen}
+        seen = None
+        if request.seen is not None:
+            seen = {partition: (lease_id, offset) for partition, lease_id, offset in request.seen}
         promise = consumer.detach(cancelled=True, seen=seen)
         if promise is None:
             self._session.write_buffer.append(responses.ok(request.correlation))
@@ -210,12 +213,17 @@ class SessionConsumers:
 
     def on_request(self, request: Request) -> None:
         """Resume consumers that were paused after a lease timeout, if `request` shows that they are alive."""
-        for consumer in list(self._stalled) if self._stalled else ():
+        if not self._stalled:
+            return
+        for consumer in list(self._stalled):
             if not consumer.probe or (isinstance(request, core.Settle | Claim) and request.tag == consumer.tag):
                 self._stalled.pop(consumer).alive()
 
     def may_reattach(self) -> bool:
-        return all(each.attachment is not None and each.attachment.may_reattach for each in self._by_tag.values())
+        return all(
+            consumer.attachment is not None and consumer.attachment.may_reattach
+            for consumer in self._by_tag.values()
+        )
 
     def forget(self, consumer: _Consumer) -> None:
         self._stalled.pop(consumer, None)
@@ -236,7 +244,8 @@ class SessionConsumers:
 
     def detach_all(self, *, excused: bool = False) -> None:
         """End all consumers and requeue their records. If `excused`, this does not use up `max_deliveries`."""
-        consumers, self._by_tag = self._by_tag, {}
+        consumers = self._by_tag
+        self._by_tag = {}
         for consumer in consumers.values():
             consumer.detach(excused=excused)
 
@@ -253,7 +262,8 @@ class SessionConsumers:
         size_bytes = 0
         for whole in runs:
             fits = len(whole.run.body) <= self._deliver_bytes_max
-            for leased in [whole] if fits else split_run(whole, self._deliver_bytes_max):
+            parts = [whole] if fits else split_run(whole, self._deliver_bytes_max)
+            for leased in parts:
                 length = len(leased.run.body)
                 if not chunks or size_bytes + length > max_bytes or len(chunks[-1]) == DELIVER_RUNS_MAX:
                     chunks.append([])
@@ -279,7 +289,7 @@ def _options(options: dict[str, Any]) -> dict[str, Any]:
 def split_run(leased: Leased, max_bytes: int) -> Iterator[Leased]:
     """Split leased records into parts of at most `max_bytes`, never splitting a record. Raises BatchInvalid."""
     run = leased.run
-    starts = positions(run.body)
+    starts = positions(run.body)  # where each record starts, and then where the last one ends
     body = memoryview(run.body)
     first = 0
     while first < run.count:

@@ -62,6 +62,7 @@ class PublishPipeline:
         self.in_flight_bytes = 0
         self.pending = 0
         self.entry_node = 0
+        """On a client's extra connection to a partition's leader: the node of its main connection. Otherwise 0."""
         self.leader_hints = False
         """Whether the client wants publish responses to name the partition's leader when that is another node."""
 
@@ -76,7 +77,7 @@ class PublishPipeline:
             batch = memoryview(bytes(batch))
         try:
             promise = self._session.broker.publisher.publish(
-                name, partition, batch, self._client, wait_ms, None, not self.pending
+                name, partition, batch, self._client, wait_ms, is_alone=not self.pending
             )
         except PlaitError as error:
             promise = rejected(error)  # keeps the response in order
@@ -133,5 +134,6 @@ class PublishPipeline:
     def _open_queue(self, key: tuple[str, int]) -> _ResponseQueue:
         if len(self._queues) >= RESPONSE_QUEUES_KEPT:
             self._queues = {key: queue for key, queue in self._queues.items() if queue.waiting}
-        queue = self._queues[key] = _ResponseQueue(self, key[0])
+        name, _ = key
+        queue = self._queues[key] = _ResponseQueue(self, name)
         return queue

@@ -50,7 +50,9 @@ class NativeGateway(Listener):
 
     async def send_consumers_away(self) -> None:
         """Let consumers settle and move before this node stops, so that no message is delivered again."""
-        sessions = [each for each in self.established_sessions() if self.consumers_of(each) and each.may_move()]
+        sessions = [
+            session for session in self.established_sessions() if self.consumers_of(session) and session.may_move()
+        ]
         for session in sessions:
             session.suggest_other_host()
         with trio.move_on_after(LEAVE_S):

@@ -119,7 +119,7 @@ class Session:
         """Open transactions by id, with (producer id, epoch) once assigned."""
         self.bytes_received = 0
         self.accepts_pending = False
-        """Whether POSITION responses include pending starts."""
+        """Whether POSITION responses include start positions that are not resolved yet."""
         self.heartbeat_timeout_s = 0.0
         """How long the client may be silent, or 0 if no heartbeat was negotiated."""
         self.write_buffer = WriteBuffer(
@@ -185,7 +185,8 @@ class Session:
         self._suggest_move(responses.SLOW_HOST)
 
     def suggest_nearer_host(self) -> None:
-        if address := self.nearer_address():
+        address = self.nearer_address()
+        if address:
             self._suggest_move(responses.NEARER_HOST, address)
 
     def nearer_address(self) -> str:
@@ -203,7 +204,8 @@ class Session:
 
     def take_throttle_ms(self) -> int:
         """Return and reset the requested pause in reading."""
-        throttle_ms, self.throttle_ms = self.throttle_ms, FULL_POLL_MS if self._pause.is_full else 0
+        throttle_ms = self.throttle_ms
+        self.throttle_ms = FULL_POLL_MS if self._pause.is_full else 0
         return throttle_ms
 
     def finish(self, error: PlaitError) -> None:
@@ -230,7 +232,8 @@ class Session:
         """Requeue all leases and abandon in-flight requests. Idempotent."""
         if self.closed:
             return
-        self.closed = self.closing = True
+        self.closed = True
+        self.closing = True
         self.login.close()
         self.has_requests = False
         self._pause.clear()
@@ -243,7 +246,9 @@ class Session:
         self.publishing.abandon()
         self.consumers.detach_all()
         self.counters.long_polls_now -= self.long_polls
-        pending, self._pending, self.long_polls = self._pending, {}, 0
+        pending = self._pending
+        self._pending = {}
+        self.long_polls = 0
         for promise in pending.values():
             promise.abandon()
 
@@ -271,7 +276,7 @@ class Session:
 
         async def encode() -> list[bytes]:
             return [
-                encode_plain(to_wire(each)) async for each in paced(self.node.overview.clock, await promise.wait())
+                encode_plain(to_wire(item)) async for item in paced(self.node.overview.clock, await promise.wait())
             ]
 
         encoded = spawn(self.node.tasks, "encode list", encode())
@@ -385,7 +390,7 @@ class Session:
         except Exception as error:  # this runs in the broker's task, which a gateway bug must not stop
             self.fail(error)
         if pause.deferred:
-            pause.extend(0)
+            pause.extend(0)  # go on in a later turn
 
     def _request(self, head: list[Any], payload: memoryview) -> None:
         correlation = correlation_of(head)
@@ -394,12 +399,11 @@ class Session:
         try:
             request = parse_request(head)
             kind = request.KIND
-            if not self.established and kind != Hello.KIND and (kind != Authenticate.KIND or self.hello is None):
-                raise BadRequest(
-                    "the first request must be HELLO; the connection ends"
-                    if self.hello is None
-                    else "the login is not complete; the connection ends"
-                )
+            if not self.established and kind != Hello.KIND:
+                if self.hello is None:
+                    raise BadRequest("the first request must be HELLO; the connection ends")
+                if kind != Authenticate.KIND:
+                    raise BadRequest("the login is not complete; the connection ends")
             if payload and not request.HAS_PAYLOAD:
                 raise BadRequest(f"a request of kind {kind} must have no payload")
             if self._pause.until_ns and kind in PUBLISH_KINDS:

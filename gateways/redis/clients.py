@@ -18,13 +18,16 @@ from gateways.redis.table import Command, Handlers
 _NAME = re.compile(rb"[!-~]*")
 _TYPES = (b"normal", b"pubsub", b"master", b"replica", b"slave")
 _REPLIES_TO_DROP = {b"ON": 0, b"SKIP": 2, b"OFF": math.inf}
+"""For each mode of CLIENT REPLY. SKIP drops its own reply and the next."""
 
 
 class Names:
     """What a client says about itself."""
 
     def __init__(self, session: Session) -> None:
-        self.client = self.library = self.library_version = ""
+        self.client = ""
+        self.library = ""
+        self.library_version = ""
 
 
 def checked_name(name: bytes, what: str = "Client names") -> str:
@@ -43,7 +46,8 @@ def set_name(request: Request) -> Reply:
 
 
 def set_info(request: Request) -> Reply:
-    names, (attribute, value) = request.session.state(Names), request.args[2:]
+    names = request.session.state(Names)
+    attribute, value = request.args[2:]
     if attribute.lower() == b"lib-name":
         names.library = checked_name(value, text(attribute))
     elif attribute.lower() == b"lib-ver":
@@ -65,11 +69,13 @@ def reply_mode(request: Request) -> Reply:
 
 
 def list_(request: Request) -> Reply:
-    options, kind, numbers = request.args[2:], b"", None
+    options = request.args[2:]
+    kind = b""
+    numbers = None
     if len(options) == 2 and options[0].upper() == b"TYPE":
         kind = _checked_type(options[1])
     elif len(options) > 1 and options[0].upper() == b"ID":
-        numbers = [integer(each, "Invalid client ID") for each in options[1:]]
+        numbers = [integer(argument, "Invalid client ID") for argument in options[1:]]
     elif options:
         raise RedisError(SYNTAX)
     selection = _Selection(request.session.login.principal.user, kind, numbers)
@@ -77,11 +83,14 @@ def list_(request: Request) -> Reply:
 
 
 def kill(request: Request) -> Reply:
-    me, options = request.session, request.args[2:]
-    kind, numbers, skip_me = b"", None, True
+    me = request.session
+    options = request.args[2:]
+    kind = b""
+    numbers = None
+    skip_me = True
     unsupported = RedisError("syntax error; CLIENT KILL takes the filters ID, TYPE and SKIPME, each once")
     filters = {name.upper(): value for name, value in zip(options[::2], options[1::2], strict=False)}
-    if 2 * len(filters) != len(options):
+    if 2 * len(filters) != len(options):  # a filter is repeated or has no value
         raise unsupported
     for name, value in filters.items():
         if name == b"ID":
@@ -96,9 +105,11 @@ def kill(request: Request) -> Reply:
     kills_me = not skip_me and selection.has(me)
 
     def count(killed: list[int]) -> int:
+        total = sum(killed)
         if kills_me:
             me.close_after_responses()
-        return sum(killed) + kills_me
+            total += 1
+        return total
 
     return on_every_shard(request, _kill, selection, me.number, me.client, then=count)
 
@@ -117,16 +128,17 @@ class _Selection(NamedTuple):
     numbers: list[int] | None
 
     def has(self, session: Session) -> bool:
-        return (
-            session.logged_in
-            and session.login.principal.user == self.user
-            and self.kind in (b"", b"pubsub" if session.subscribed else b"normal")
-            and (self.numbers is None or session.number in self.numbers)
-        )
+        if not session.logged_in or session.login.principal.user != self.user:
+            return False
+        kind = b"pubsub" if session.subscribed else b"normal"
+        if self.kind and self.kind != kind:
+            return False
+        return self.numbers is None or session.number in self.numbers
 
 
 def _selected(context: Context, selection: Sequence[Any]) -> list[Session]:
-    return list(filter(_Selection(*selection).has, context.sessions.values()))
+    wanted = _Selection(*selection)  # it arrives as a plain list from another shard (process) of this host
+    return [session for session in context.sessions.values() if wanted.has(session)]
 
 
 @shard_operation
@@ -136,7 +148,7 @@ def _list(context: Context, selection: Sequence[Any]) -> str:
 
 @shard_operation
 def _kill(context: Context, selection: Sequence[Any], asking_number: int, asking_client: str) -> int:
-    sessions = [each for each in _selected(context, selection) if each.number != asking_number]
+    sessions = [session for session in _selected(context, selection) if session.number != asking_number]
     for session in sessions:
         session.disconnect(f"CLIENT KILL from {asking_client}")
     return len(sessions)
@@ -145,7 +157,7 @@ def _kill(context: Context, selection: Sequence[Any], asking_number: int, asking
 @shard_operation
 def _unblock(context: Context, selection: Sequence[Any], fails: bool) -> int:
     reply = RedisError("client unblocked via CLIENT UNBLOCK", "UNBLOCKED") if fails else NULL_ARRAY
-    return sum(each.unblock(reply) for each in _selected(context, selection))
+    return sum(session.unblock(reply) for session in _selected(context, selection))
 
 
 def _checked_type(kind: bytes) -> bytes:
@@ -155,8 +167,15 @@ def _checked_type(kind: bytes) -> bytes:
 
 
 def _describe(session: Session) -> str:
-    names, transaction = session.state(Names), session.transaction
-    flags = "P" * session.subscribed + "x" * (transaction is not None) + "b" * session.waits
+    names = session.state(Names)
+    transaction = session.transaction
+    flags = ""
+    if session.subscribed:
+        flags += "P"
+    if transaction is not None:
+        flags += "x"
+    if session.waits:
+        flags += "b"
     fields = {
         "id": session.number,
         "addr": f"{session.peer_host}:0",

@@ -10,6 +10,7 @@ from node.broker.redis.streams import SEQUENCE_BITS, SEQUENCE_MAX, StreamEntry
 from plait.mapping.redis import NO_HEADERS, to_fields
 
 _BODY_ONLY = b"*2\r\n$%d\r\n%b\r\n*2\r\n$4\r\ndata\r\n$%d\r\n%b\r\n"
+"""The encoding of [ID, ["data", body]], which is the most common entry."""
 
 
 def entry_reply(entry: StreamEntry) -> Reply:
@@ -19,12 +20,17 @@ def entry_reply(entry: StreamEntry) -> Reply:
 def encode_entries(entries: Sequence[StreamEntry]) -> bytes:
     """Encode the `entry_reply` of each entry, which is the same in RESP2 and RESP3."""
     parts: list[bytes] = []
-    ms_id, prefix = -SEQUENCE_MAX - 1, b""
+    # An ID is one integer: the milliseconds, then SEQUENCE_BITS of sequence number. Neighbouring entries often
+    # share their millisecond, so that part is formatted once, into a template such as b"1700000000000-%d".
+    first_id_of_ms = -SEQUENCE_MAX - 1  # too low for any entry
+    id_template = b""
     for entry_id, _, key, body, headers in entries:
-        if not 0 <= (sequence := entry_id - ms_id) <= SEQUENCE_MAX:  # neighbours often share their millisecond
+        sequence = entry_id - first_id_of_ms
+        if not 0 <= sequence <= SEQUENCE_MAX:  # another millisecond
             sequence = entry_id & SEQUENCE_MAX
-            ms_id, prefix = entry_id - sequence, b"%d-%%d" % (entry_id >> SEQUENCE_BITS)
-        text = prefix % sequence
+            first_id_of_ms = entry_id - sequence
+            id_template = b"%d-%%d" % (entry_id >> SEQUENCE_BITS)
+        text = id_template % sequence
         if key is None and body is not None and headers == NO_HEADERS:
             parts.append(_BODY_ONLY % (len(text), text, len(body), body))
         else:

@@ -30,7 +30,7 @@ class _Source(Struct):
     after_id: int | None
     """Where to read the consumer's pending entries from, or None for new entries."""
     empty: tuple[StreamGroupHandle, Wakeup] | None = None
-    """Set by a read that found nothing."""
+    """After a read that found nothing: the group, and what to wait for before reading again."""
 
     async def read(self, read: GroupRead, group: StreamGroupHandle) -> list[Reply] | None:
         if self.after_id is not None:
@@ -41,7 +41,9 @@ class _Source(Struct):
             return None
         if read.min_idle_ms is None:
             return list(map(delivery_reply, deliveries))
-        return [[*delivery_reply(each), each.idle_ms, each.earlier_deliveries] for each in deliveries]
+        return [
+            [*delivery_reply(delivery), delivery.idle_ms, delivery.earlier_deliveries] for delivery in deliveries
+        ]
 
 
 class _BlockedReads:
@@ -53,10 +55,11 @@ class _BlockedReads:
 
 async def read_group(request: Request) -> Reply:
     name, read, block_ms, streams = _parse(request.args)
-    sources, half = [], len(streams) // 2
-    for key, position in zip(streams[:half], streams[half:], strict=True):
+    sources = []
+    stream_count = len(streams) // 2
+    for key, position in zip(streams[:stream_count], streams[stream_count:], strict=True):
         access = GroupAccess(request, key, name, missing_text(key, name) + " in XREADGROUP with GROUP option")
-        if half > 1:  # a missing group must fail the command before any stream delivers
+        if stream_count > 1:  # a missing group must fail the command before any stream delivers
             await access.require()
         async with access.parsing():
             sources.append(_Source(access, _parse_position(position)))
@@ -66,26 +69,31 @@ async def read_group(request: Request) -> Reply:
     def left_s() -> float:
         return max(0.0, deadline_s - clock.monotonic_ns() / 1e9)
 
-    if (found := await _read_all(sources, read)) or block_ms is None or not request.may_block:
-        return found or NULL_ARRAY
+    by_stream = await _read_all(sources, read)
+    if by_stream or block_ms is None or not request.may_block:
+        return by_stream or NULL_ARRAY
     await move_to_task()
     request.waits = True
     locks = request.session.shared(_BlockedReads).locks
-    where = request.broker.names.name, request.session.database
-    turn = locks.setdefault((*where, name, read.min_idle_ms, *streams), trio.StrictFIFOLock())
-    queued = turn.locked()
+    identity = (request.broker.names.name, request.session.database, name, read.min_idle_ms, *streams)
+    lock = locks.setdefault(identity, trio.StrictFIFOLock())
+    queued = lock.locked()
     with trio.move_on_after(left_s()) as waiting:
-        await turn.acquire()
+        await lock.acquire()
     if waiting.cancelled_caught:
         return NULL_ARRAY
     try:
-        while queued or (left_s() and await _wait(sources, left_s())):
-            if found := await _read_all(sources, read):
-                return found
-            queued = False
+        if queued:  # entries may have arrived while another read had the lock
+            by_stream = await _read_all(sources, read)
+            if by_stream:
+                return by_stream
+        while left_s() and await _wait(sources, left_s()):
+            by_stream = await _read_all(sources, read)
+            if by_stream:
+                return by_stream
         return NULL_ARRAY
     finally:
-        turn.release()
+        lock.release()
 
 
 def delivery_reply(delivery: Delivery) -> Reply:
@@ -93,24 +101,28 @@ def delivery_reply(delivery: Delivery) -> Reply:
 
 
 async def _read_all(sources: list[_Source], read: GroupRead) -> Pairs:
-    found = Pairs()
+    by_stream = Pairs()
     for source in sources:
         if source.after_id is not None:  # Redis then ignores CLAIM for the later streams too
             read = read._replace(min_idle_ms=None)
         try:
             entries = await source.access.run(partial(source.read, read))
         except (RedisError, PlaitError):
-            if found:  # these entries are delivered, so the client must get them
+            if by_stream:  # these entries are delivered, so the client must get them
                 break
             raise
         if entries is not None:
-            found.append((source.access.key, entries))
-    return found
+            by_stream.append((source.access.key, entries))
+    return by_stream
 
 
 async def _wait(sources: list[_Source], timeout_s: float) -> bool:
-    """Return False after the timeout. An error only ends the wait: the next read reports it."""
-    ready, waits = trio.Event(), []
+    """Wait until one of the streams may have entries.
+
+    Return False after the timeout. An error only ends the wait: the next read reports it.
+    """
+    ready = trio.Event()
+    waits = []
     try:
         for source in sources:
             assert source.empty is not None
@@ -130,24 +142,33 @@ async def _wait(sources: list[_Source], timeout_s: float) -> bool:
 def _parse(args: list[bytes]) -> tuple[bytes, GroupRead, int | None, list[bytes]]:
     """Return the group, the read, BLOCK, and the keys followed by their IDs."""
     names: list[bytes] = []
-    limit, no_ack, at = 0, False, 1
-    block_ms = min_idle_ms = None
+    limit = 0
+    no_ack = False
+    at = 1
+    block_ms = None
+    min_idle_ms = None
     while True:
-        option, left = args[at].upper() if at < len(args) else b"", len(args) - at - 1
+        option = args[at].upper() if at < len(args) else b""
+        left = len(args) - at - 1
         if option == b"STREAMS" and left:
             break
         if option == b"NOACK":
-            no_ack, at = True, at + 1
+            no_ack = True
+            at += 1
         elif option == b"GROUP" and left >= 2:
-            names, at = args[at + 1 : at + 3], at + 3
+            names = args[at + 1 : at + 3]
+            at += 3
         elif option == b"COUNT" and left:
-            limit, at = integer(args[at + 1]), at + 2
+            limit = integer(args[at + 1])
+            at += 2
         elif option == b"BLOCK" and left:
-            block_ms, at = integer(args[at + 1], "timeout is not an integer or out of range"), at + 2
+            block_ms = integer(args[at + 1], "timeout is not an integer or out of range")
+            at += 2
             if block_ms < 0:
                 raise RedisError("timeout is negative")
         elif option == b"CLAIM" and left:
-            min_idle_ms, at = integer(args[at + 1], "min-idle-time is not an integer or out of range"), at + 2
+            min_idle_ms = integer(args[at + 1], "min-idle-time is not an integer or out of range")
+            at += 2
             if min_idle_ms < 0:
                 raise RedisError("min-idle-time must be a positive integer")
         else:
@@ -158,8 +179,9 @@ def _parse(args: list[bytes]) -> tuple[bytes, GroupRead, int | None, list[bytes]
         )
     if not names:
         raise RedisError("Missing GROUP option for XREADGROUP")
-    read = GroupRead(names[1], limit if limit > 0 else sys.maxsize, no_ack, min_idle_ms)
-    return names[0], read, block_ms, args[at + 1 :]
+    group, consumer = names
+    read = GroupRead(consumer, limit if limit > 0 else sys.maxsize, no_ack, min_idle_ms)
+    return group, read, block_ms, args[at + 1 :]
 
 
 def _parse_position(position: bytes) -> int | None:

@@ -1,4 +1,4 @@
-"""XGROUP."""
+"""XGROUP. Its arguments are: XGROUP subcommand key group [ID or consumer] [options]."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ async def create(request: Request) -> Reply:
     try:
         _check_length(args, 5, 6, 7, 8)
         last_id = None if args[4] == b"$" else parse_id(args[4])
-    except RedisError:
+    except RedisError:  # Redis reports a missing key before invalid arguments
         if await Keys(request.session).find(args[2]) is None and not make_stream:
             raise RedisError(NO_KEY) from None
         raise
@@ -41,9 +41,10 @@ async def create(request: Request) -> Reply:
 
 
 def _warn_of_retention(stream: TopicView | None, group: bytes) -> None:
-    """Redis removes an entry only when told to, and the protocol has no warnings."""
-    if stream is None or not isinstance(settings := stream.settings, TopicSettings):
+    """Log a warning if the topic removes entries by itself, which a Redis client does not expect."""
+    if stream is None or not isinstance(stream.settings, TopicSettings):
         return
+    settings = stream.settings
     limits = {"retention_ms": settings.retention_ms, "retention_bytes": settings.retention_bytes}
     removers = {name: limit for name, limit in limits.items() if limit and settings.cleanup != "compact"}
     if removers or settings.cleanup != "delete":
@@ -58,7 +59,8 @@ def _warn_of_retention(stream: TopicView | None, group: bytes) -> None:
 
 
 async def set_id(request: Request) -> Reply:
-    args, access = request.args, _access(request)
+    args = request.args
+    access = _access(request)
     _, entries_read = _options(args, allows_make_stream=False)
     async with access.parsing():
         _check_length(args, 5, 7)
@@ -71,7 +73,8 @@ async def set_id(request: Request) -> Reply:
 
 async def destroy(request: Request) -> Reply:
     request.broker.stream_groups.check_may_destroy(request.args[3])
-    if existed := await _access(request).run(StreamGroupHandle.destroy):
+    existed = await _access(request).run(StreamGroupHandle.destroy)
+    if existed:
         _audit(request, "delete group")
     return int(existed)
 
@@ -81,7 +84,8 @@ async def create_consumer(request: Request) -> Reply:
 
 
 async def delete_consumer(request: Request) -> Reply:
-    if pending := await _access(request).run(lambda group: group.delete_consumer(request.args[4])):
+    pending = await _access(request).run(lambda group: group.delete_consumer(request.args[4]))
+    if pending:
         _audit(request, "delete a consumer with pending entries")
     return pending
 
@@ -100,12 +104,18 @@ def _access(request: Request) -> GroupAccess:
 
 def _options(args: list[bytes], allows_make_stream: bool) -> tuple[bool, int | None]:
     """Return MKSTREAM and ENTRIESREAD."""
-    make_stream, entries_read, rest = False, -1, iter(args[5:])
+    make_stream = False
+    entries_read = -1
+    rest = iter(args[5:])
     for option in map(bytes.upper, rest):
         if option == b"MKSTREAM" and allows_make_stream:
             make_stream = True
-        elif option == b"ENTRIESREAD" and (value := next(rest, None)) is not None:
-            if (entries_read := integer(value)) < -1:
+        elif option == b"ENTRIESREAD":
+            value = next(rest, None)
+            if value is None:
+                raise _syntax_error(args)
+            entries_read = integer(value)
+            if entries_read < -1:
                 raise RedisError("value for ENTRIESREAD must be positive or -1")
         else:
             raise _syntax_error(args)

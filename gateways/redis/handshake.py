@@ -18,7 +18,8 @@ REDIS_VERSION = "8.8.0"
 async def auth(request: Request) -> Reply:
     if len(request.args) > 3:
         raise RedisError(SYNTAX)
-    await _log_in(request.session, request.args[1] if len(request.args) == 3 else b"default", request.args[-1])
+    user = request.args[1] if len(request.args) == 3 else b"default"
+    await _log_in(request.session, user, password=request.args[-1])
     return OK
 
 
@@ -36,8 +37,11 @@ async def _log_in(session: Session, user: bytes, password: bytes) -> None:
 
 
 async def hello(request: Request) -> Reply:
-    session, args = request.session, request.args
-    protocol, credentials, name = session.protocol, None, None
+    session = request.session
+    args = request.args
+    protocol = session.protocol
+    credentials = None
+    name = None
     if len(args) > 1:
         protocol = integer(args[1], "Protocol version is not an integer or out of range")
         if protocol not in (2, 3):
@@ -45,9 +49,11 @@ async def hello(request: Request) -> Reply:
     at = 2
     while at < len(args):
         if args[at].upper() == b"AUTH" and at + 2 < len(args):
-            credentials, at = args[at + 1 : at + 3], at + 3
+            credentials = args[at + 1 : at + 3]
+            at += 3
         elif args[at].upper() == b"SETNAME" and at + 1 < len(args):
-            name, at = checked_name(args[at + 1]), at + 2
+            name = checked_name(args[at + 1])
+            at += 2
         else:
             raise RedisError(f"Syntax error in HELLO option '{text(args[at])}'")
     if credentials:
@@ -83,7 +89,8 @@ def select(request: Request) -> Reply:
 
 
 def ping(request: Request) -> Reply:
-    session, message = request.session, request.args[1:]
+    session = request.session
+    message = request.args[1:]
     if len(message) > 1:
         raise wrong_arity("PING")
     if session.subscribed and session.protocol == 2:
@@ -94,8 +101,11 @@ def ping(request: Request) -> Reply:
 def reset(request: Request) -> Reply:
     session = request.session
     session.clear_states()
-    session.protocol, session.database, session.replies_to_drop = 2, 0, 0
-    session.transaction, session.subscribed = None, False
+    session.protocol = 2
+    session.database = 0
+    session.replies_to_drop = 0
+    session.transaction = None
+    session.subscribed = False
     session.log_out()
     return Status("RESET")
 

@@ -45,16 +45,19 @@ class Keys:
 
     async def find(self, key: bytes) -> TopicView | None:
         """Return the key's stream, or None if the key is missing. Raises RedisError for another type."""
-        if (stream := self.cached(key)) is not None:
+        stream = self.cached(key)
+        if stream is not None:
             return stream
         await self.refresh()
         if self.peek(key) is None:
             outcomes = await self._session.broker.keys.run([Operation("stat", [self.name(key)])])
-            if outcomes.items[0].matched:
+            if outcomes.items[0].matched:  # the key holds a string
                 raise RedisError(WRONG_TYPE, "WRONGTYPE")
-        if (state := self.peek(key)) is None:
+        state = self.peek(key)
+        if state is None:
             return None
-        if (stream := self._stream(key, state)) is None:
+        stream = self._stream(key, state)
+        if stream is None:
             raise wrong_type(state)
         return stream
 
@@ -68,15 +71,20 @@ class Keys:
 
     async def create(self, key: bytes) -> TopicView:
         """Like `find`, but creates a missing stream."""
-        while (stream := await self.find(key)) is None:
+        while True:
+            stream = await self.find(key)
+            if stream is not None:
+                return stream
             await self._session.broker.keys.create_topic(self.name(key), STREAM_SETTINGS).wait()
-        return stream
 
     async def run(
         self, key: bytes, operation: Callable[[TopicView], Awaitable[T]], create: bool = False
     ) -> T | None:
         """Run an operation on the key's stream, and again if that is deleted meanwhile. None if there is none."""
-        while (stream := await (self.create(key) if create else self.find(key))) is not None:
+        while True:
+            stream = await self.create(key) if create else await self.find(key)
+            if stream is None:
+                return None
             try:
                 return await operation(stream)
             except NotFound:
@@ -84,7 +92,6 @@ class Keys:
                 current = self.cached(key)
                 if current is not None and current.topic_id == stream.topic_id:
                     raise
-        return None
 
     async def created(self, keys: Sequence[bytes]) -> None:
         """Wait until one of the keys is a stream."""
@@ -106,7 +113,10 @@ def is_created_by_redis(state: KeyState) -> bool:
 def wrong_type(state: KeyState) -> RedisError:
     if type_of(state) == "stream":
         return RedisError(WRONG_TYPE, "WRONGTYPE")
-    found = "a queue" if state.topic.kind == "queue" else f"a topic with {len(state.topic.groups)} partitions"
+    description = (
+        "a queue" if state.topic.kind == "queue" else f"a topic with {len(state.topic.groups)} partitions"
+    )
     return RedisError(
-        f"{WRONG_TYPE}: the name belongs to {found}, and only a topic with one partition is a stream", "WRONGTYPE"
+        f"{WRONG_TYPE}: the name belongs to {description}, and only a topic with one partition is a stream",
+        "WRONGTYPE",
     )

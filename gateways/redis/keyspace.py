@@ -1,4 +1,12 @@
-"""Commands that find and delete keys of any type."""
+"""Commands that find and delete keys of any type.
+
+A key is a string, or a stream, which is a topic with one partition. No command here deletes a queue or any
+other topic, and FLUSHDB and FLUSHALL also keep the streams that Redis clients did not create. Deleting a stream
+needs the configure right, and deleting a string the write right.
+
+DEL, EXISTS and TYPE are batched with the connection's other commands on strings. Their `alone` function runs
+instead if a key names a topic or queue, or if there are very many keys.
+"""
 
 from __future__ import annotations
 
@@ -38,8 +46,10 @@ def delete(request: Request) -> Reply:
     names = Keys(request.session).names(request.args[1:])
 
     async def alone() -> Reply:
-        found = {name: request.broker.keys.peek(name) for name in names}
-        keys = [_Key(b"", name, state) for name, state in found.items() if not state or type_of(state) == "stream"]
+        states = {name: request.broker.keys.peek(name) for name in names}
+        keys = [
+            _Key(b"", name, state) for name, state in states.items() if not state or type_of(state) == "stream"
+        ]
         _require_delete(request, keys)
         return await _delete(request, keys)
 
@@ -50,15 +60,16 @@ def exists(request: Request) -> Reply:
     names = Keys(request.session).names(request.args[1:])
 
     async def alone() -> Reply:
-        found = [(name, request.broker.keys.peek(name)) for name in names]
-        strings = await run_now(request, Operation("stat", [name for name, state in found if state is None]))
-        return strings.matched + sum(type_of(state) == "stream" for _, state in found)
+        states = [(name, request.broker.keys.peek(name)) for name in names]
+        strings = await run_now(request, Operation("stat", [name for name, state in states if state is None]))
+        return strings.matched + sum(type_of(state) == "stream" for _, state in states)
 
     return submit(request, Operation("stat", names), lambda outcome, _: outcome.matched, alone)
 
 
 def type_(request: Request) -> Reply:
-    keys, key = Keys(request.session), request.args[1]
+    keys = Keys(request.session)
+    key = request.args[1]
 
     async def alone() -> Reply:
         return Status(type_of(keys.peek(key)))
@@ -70,7 +81,7 @@ def type_(request: Request) -> Reply:
 async def keys(request: Request) -> Reply:
     pattern = compile_glob(request.args[1])
     pages = _pages(request, [request.session.database])
-    return [each.key async for page in pages for each in page if pattern.fullmatch(each.key)]
+    return [entry.key async for page in pages for entry in page if pattern.fullmatch(entry.key)]
 
 
 class _StreamCounts:
@@ -82,27 +93,32 @@ class _StreamCounts:
 
 
 async def dbsize(request: Request) -> Reply:
-    session, broker = request.session, request.broker
+    session = request.session
+    broker = request.broker
     if broker.names.name or not broker.keys.is_unrestricted:
         return sum([len(page) async for page in _pages(request, [session.database])])
     await broker.keys.refresh()
-    cached, version = session.shared(_StreamCounts), session.node.keys.changed
+    cached = session.shared(_StreamCounts)
+    version = session.node.keys.changed
     if cached.version is not version:
         counts: Counter[int] = Counter()
         for number, (name, state) in enumerate(broker.keys.topics_from(0), 1):
             database, key = key_of(name)
-            counts[database] += key is not None and type_of(state) == "stream"
+            if key is not None and type_of(state) == "stream":
+                counts[database] += 1
             if number % KEYS_PER_STEP == 0:
                 await trio.lowlevel.checkpoint()
-        cached.version, cached.counts = version, counts
+        cached.version = version
+        cached.counts = counts
     return cached.counts[session.database] + await broker.keys.count(session.database)
 
 
 async def scan(request: Request) -> Reply:
-    """A cursor is valid on every node and after changes."""
+    """Return one page of keys. Its cursor is valid on every node, and after keys have changed."""
     cursor, *options = request.args[1:]
-    if not (cursor.isdigit() and len(cursor) <= 20 and (start := int(cursor)) < 2**64):
+    if not cursor.isdigit() or len(cursor) > 20 or int(cursor) >= 2**64:
         raise RedisError("invalid cursor")
+    start = int(cursor)
     names = [name.upper() for name in options[::2]]
     if len(options) % 2 or not {*names} <= {b"MATCH", b"COUNT", b"TYPE"}:
         raise RedisError(SYNTAX)
@@ -110,10 +126,11 @@ async def scan(request: Request) -> Reply:
     count = integer(given[b"COUNT"]) if b"COUNT" in given else SCAN_COUNT_MIN
     if count < 1:
         raise RedisError(SYNTAX)
-    pattern, wanted = compile_glob(given.get(b"MATCH", b"*")), given.get(b"TYPE", b"any").lower()
+    pattern = compile_glob(given.get(b"MATCH", b"*"))
+    wanted = given.get(b"TYPE", b"any").lower()
     end, page = await _page(request, [request.session.database], start, max(count, SCAN_COUNT_MIN))
-    page = [each for each in page if wanted in (b"any", b"stream" if each.stream else b"string")]
-    return [b"%d" % end, [each.key for each in page if pattern.fullmatch(each.key)]]
+    page = [entry for entry in page if wanted in (b"any", b"stream" if entry.stream else b"string")]
+    return [b"%d" % end, [entry.key for entry in page if pattern.fullmatch(entry.key)]]
 
 
 async def flushdb(request: Request) -> Reply:
@@ -129,7 +146,7 @@ async def _flush(request: Request, databases: Container[int]) -> Reply:
         raise RedisError(SYNTAX)
 
     def flushed(page: list[_Key]) -> list[_Key]:
-        return [each for each in page if each.stream is None or is_created_by_redis(each.stream)]
+        return [entry for entry in page if entry.stream is None or is_created_by_redis(entry.stream)]
 
     if not request.broker.keys.is_unrestricted:
         async for page in _pages(request, databases):
@@ -151,39 +168,41 @@ async def _page(request: Request, databases: Container[int], cursor: int, count:
     """Look at about `count` keys, and return the next cursor and those that the user may see."""
     keys = request.broker.keys
     await keys.refresh()
-    found: list[tuple[str, KeyState | None]] = []
+    states: list[tuple[str, KeyState | None]] = []
 
     def in_databases() -> Iterator[_Key]:
-        for name, state in found:
+        for name, state in states:
             database, key = key_of(name)
             if key is not None and database in databases:
                 yield _Key(key, name, state)
 
-    if not 0 < cursor < STRING_CURSORS:
+    is_string_cursor = 0 < cursor < STRING_CURSORS
+    if not is_string_cursor:
         for number, (name, state) in enumerate(keys.topics_from(cursor // STRING_CURSORS)):
             if number >= min(count, KEYS_PER_STEP):
                 return state.topic.topic_id * STRING_CURSORS, list(in_databases())
             if type_of(state) == "stream":
-                found.append((name, state))
+                states.append((name, state))
         cursor = 0
     cursor, names = await keys.scan(cursor, count)
-    found += [(name, None) for name in names]
+    states += [(name, None) for name in names]
     return cursor, list(in_databases())
 
 
-def _require_delete(request: Request, found: list[_Key]) -> None:
-    for each in found:
-        request.broker.keys.require("configure" if each.stream else "write", each.name)
+def _require_delete(request: Request, entries: list[_Key]) -> None:
+    for entry in entries:
+        request.broker.keys.require("configure" if entry.stream else "write", entry.name)
 
 
-async def _delete(request: Request, found: list[_Key]) -> int:
+async def _delete(request: Request, entries: list[_Key]) -> int:
     """Delete keys, and return how many still existed."""
-    deleted, keys = 0, request.broker.keys
-    for start in range(0, len(found), KEYS_PER_STEP):
-        step = found[start : start + KEYS_PER_STEP]
-        streams = [keys.delete_topic(each.name, each.stream.topic.topic_id) for each in step if each.stream]
-        strings = await run_now(request, Operation("delete", [each.name for each in step if not each.stream]))
-        deleted += strings.matched + sum([await each.wait() for each in streams])
+    deleted = 0
+    keys = request.broker.keys
+    for start in range(0, len(entries), KEYS_PER_STEP):
+        step = entries[start : start + KEYS_PER_STEP]
+        streams = [keys.delete_topic(entry.name, entry.stream.topic.topic_id) for entry in step if entry.stream]
+        strings = await run_now(request, Operation("delete", [entry.name for entry in step if not entry.stream]))
+        deleted += strings.matched + sum([await deletion.wait() for deletion in streams])
     return deleted
 
 

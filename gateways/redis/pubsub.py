@@ -27,13 +27,16 @@ class Subscriber:
     def subscribe(self, kind: SubscriptionKind, names: list[bytes]) -> Reply:
         counts = self._session.broker.pubsub.subscribe(kind, names, self._deliver)
         self._session.subscribed = True
-        events = Several(self._event(kind, b"subscribe", *each) for each in zip(names, counts, strict=True))
+        events = Several(
+            self._event(kind, b"subscribe", name, count) for name, count in zip(names, counts, strict=True)
+        )
         subscribed = self._session.broker.pubsub.when_subscribed()
         return events if subscribed is None else subscribed.map(lambda _: events)
 
     def unsubscribe(self, kind: SubscriptionKind, names: list[bytes]) -> Reply:
         """Without names, end all subscriptions of the kind."""
-        pubsub, events = self._session.broker.pubsub, Several()
+        pubsub = self._session.broker.pubsub
+        events = Several()
         own = pubsub.subscriptions[kind]
         for name in names or list(own):
             pubsub.unsubscribe(kind, name)
@@ -46,7 +49,10 @@ class Subscriber:
         self._session.subscribed = False
 
     def _event(self, kind: SubscriptionKind, verb: bytes, name: bytes | None, count: int) -> Push:
-        """Redis counts channels and patterns together, and shard channels separately."""
+        """Build the confirmation of a subscribe or unsubscribe.
+
+        Redis counts channels and patterns together, and shard channels separately.
+        """
         if kind is not SHARD:
             count += len(self._session.broker.pubsub.subscriptions[PATTERN if kind is CHANNEL else CHANNEL])
         return Push([_PREFIXES[kind] + verb, name, count])
@@ -57,7 +63,8 @@ class Subscriber:
             reason = f"the subscriber is more than {UNSENT_BYTES_MAX} bytes behind"
             session.node.access.limits_reached.reached("pubsub_unsent_bytes", reason)
             session.disconnect(reason)
-        session.push(Push([_PREFIXES[kind] + b"message", *([name] if kind is PATTERN else []), channel, message]))
+        pattern = [name] if kind is PATTERN else []
+        session.push(Push([_PREFIXES[kind] + b"message", *pattern, channel, message]))
         return not session.closing
 
 
@@ -81,6 +88,10 @@ def publish(kind: SubscriptionKind, request: Request) -> Reply:
 
 
 def _targets(request: Request) -> tuple[()] | None:
+    """Tell `Overlap` whether a PUBLISH may run alongside others: () if it may, and None if it must run alone.
+
+    Only messages up to ORDERED_BYTES_MAX keep their order when several are in flight.
+    """
     return () if len(request.args[2]) <= ORDERED_BYTES_MAX else None
 
 

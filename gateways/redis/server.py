@@ -37,10 +37,11 @@ class RedisGateway(Listener):
 
     def new_session(self, connection: Connection) -> Session:
         siblings = self._context.node.siblings
-        return Session(self._context, connection.number * siblings.count + siblings.number, connection)
+        client_id = connection.number * siblings.count + siblings.number  # unique among this host's shards
+        return Session(self._context, client_id, connection)
 
     def needs_handshake(self) -> bool:
-        """Connection pools open connections long before their first command."""
+        """Close a silent client only if it must log in. Pools open connections long before their first command."""
         return self._context.node.auth.required
 
     def answers_after_eof(self, session: Session) -> bool:

@@ -1,4 +1,9 @@
-"""Redis state of one connection, without I/O: dispatch and reply order."""
+"""Redis state of one connection, without I/O: dispatch and reply order.
+
+Input moves through three queues: `_unparsed` (bytes that were read ahead), `_waiting` (parsed commands) and
+`_running` (started commands, whose replies are sent in order). `Overlap` decides whether a command may start
+while others run. A client that sends similar XADDs one at a time takes a faster path; see `Session.repeat`.
+"""
 
 from __future__ import annotations
 
@@ -109,6 +114,7 @@ class Transaction:
     failed: bool = False
 
     def add(self, request: Request, context: Context) -> None:
+        """Queue a command. The node's limit is checked once per LARGE_TRANSACTION_BYTES."""
         steps = self.size_bytes // LARGE_TRANSACTION_BYTES
         self.size_bytes += request.size_bytes
         if self.size_bytes // LARGE_TRANSACTION_BYTES > steps and not self.failed:
@@ -169,11 +175,14 @@ class Session(PipelinedSession[Parsed, Request]):
         """Sent after the replies to the commands before it."""
         self._unread_bytes = 0
         """This connection's share of `Context.unread_bytes`."""
-        self._input_ended = self._client_left = False
+        self._input_ended = False
+        self._client_left = False
         self.commands_started = 0
         self.repeat: Callable[[list[bytes]], bool] | None = None
-        """Set by a handler, until another command starts. It gets a command that arrives alone, ahead of dispatch,
-        and returns whether that repeats the last one and has started. It must then call `answer_repeat` later.
+        """A fast path that a handler offers for the next command, if that arrives while nothing else runs.
+
+        It takes the arguments, and returns True if they repeat the last command and it has started them. It must
+        then call `answer_repeat` later. Dispatching any other command clears it.
         """
         self._is_undisturbed = False
         """Whether nothing has happened on the connection since a repeated command started."""
@@ -207,10 +216,14 @@ class Session(PipelinedSession[Parsed, Request]):
             return
         self._dispatching = True
         self._wake_waiter()
-        running, waiting = self._running, self._waiting
+        running = self._running
+        waiting = self._waiting
         try:
             while True:
-                while running and (output := running[0].output) is not None:
+                while running:
+                    output = running[0].output
+                    if output is None:
+                        break
                     request = running.popleft()
                     self._held_bytes -= request.size_bytes
                     if (not self.replies_to_drop or request.pushed) and not self._client_left:
@@ -223,7 +236,9 @@ class Session(PipelinedSession[Parsed, Request]):
                     if self.deferred:
                         self.send_part(bytes(self.deferred))
                         self.deferred.clear()
-                if not waiting or self._finishing or (self.write_buffer.full and not self._may_overfill()):
+                if not waiting or self._finishing:
+                    break
+                if self.write_buffer.full and not self._may_overfill():
                     break
                 if not self._start_next():
                     break
@@ -238,8 +253,10 @@ class Session(PipelinedSession[Parsed, Request]):
             self._is_parsing = True
             self.node.tasks.spawn("redis input", self._parse_next)
         is_idle = not (running or waiting or self._unparsed)
-        if self.queued_unsent and is_idle and (self._input_ended or not self._parser.pending_bytes):
-            self.send_queued(self.queued_unsent)  # the client may be waiting for them
+        if self.queued_unsent and is_idle:
+            is_mid_command = not self._input_ended and self._parser.pending_bytes > 0
+            if not is_mid_command:
+                self.send_queued(self.queued_unsent)  # the client may be waiting for them
         if self._input_ended and (self.blocked or is_idle):
             self.disconnect()
         elif not running:
@@ -256,8 +273,9 @@ class Session(PipelinedSession[Parsed, Request]):
         self.proceed()
 
     def close(self) -> None:
-        """Redis would have run the commands that it has received, so they outlive a client that leaves."""
-        if (self._waiting or self._unparsed) and self.established and not (self._closed_by_broker or self.blocked):
+        """Close the session. If the client has left, first run the commands that it sent, as Redis would have."""
+        has_commands = self.established and (self._waiting or self._unparsed)
+        if has_commands and not self._closed_by_broker and not self.blocked:
             self._client_left = True
             self.end_input()
         else:
@@ -272,7 +290,8 @@ class Session(PipelinedSession[Parsed, Request]):
 
     def end(self, error: PlaitError) -> None:
         """Send the error only if the client cannot take it for the reply to another command."""
-        if not (self._running or self._waiting or self._unparsed or isinstance(error, TimedOut)):
+        is_idle = not (self._running or self._waiting or self._unparsed)
+        if is_idle and not isinstance(error, TimedOut):
             self.push(RedisError(error.message))
         self.disconnect(error.message)
 
@@ -280,6 +299,7 @@ class Session(PipelinedSession[Parsed, Request]):
 
     @property
     def blocked(self) -> bool:
+        """Whether the oldest running command is one that may block. Only those can be cancelled."""
         return bool(self._running) and self._running[0].cancel is not None
 
     @property
@@ -288,7 +308,9 @@ class Session(PipelinedSession[Parsed, Request]):
 
     def upcoming(self) -> Iterator[list[bytes]]:
         """Iterate over the commands that follow the running ones in the transaction or pipeline."""
-        return (each.args for each in self.executing) if self.executing else (each[0] for each in self._waiting)
+        if self.executing:
+            return (request.args for request in self.executing)
+        return (args for args, _ in self._waiting)
 
     async def wait_for_reader(self) -> None:
         """Wait while the client is too far behind in reading its replies."""
@@ -298,17 +320,20 @@ class Session(PipelinedSession[Parsed, Request]):
 
     def unblock(self, reply: Reply) -> bool:
         """Cancel the blocking command and give it `reply`. Return False if there is none."""
-        if not self._running or (cancel := self._running[0].cancel) is None:
+        if not self._running:
             return False
         request = self._running[0]
-        cancel()
+        if request.cancel is None:
+            return False
+        request.cancel()
         self._reply(request, reply)
         return True
 
     def answer_repeat(self, reply: bytes | Promise[Reply]) -> None:
         if self.closing:
             return
-        if self._is_undisturbed and type(reply) is bytes and not (self.deferred or self.reading_paused):
+        has_nothing_else_to_do = self._is_undisturbed and not self.deferred and not self.reading_paused
+        if has_nothing_else_to_do and type(reply) is bytes:  # skip `proceed`
             self._held_bytes -= self._running.popleft().size_bytes
             self.write_buffer.append((encode(reply, self.protocol),))
         else:
@@ -323,7 +348,8 @@ class Session(PipelinedSession[Parsed, Request]):
 
     def clear_states(self) -> None:
         """Drop the features' state, and call `close` on each that has it."""
-        states, self._states = self._states, {}
+        states = self._states
+        self._states = {}
         for state in states.values():
             if hasattr(state, "close"):
                 state.close()
@@ -367,7 +393,9 @@ class Session(PipelinedSession[Parsed, Request]):
                 self.broker.close()
             self.broker = broker
         self.login.close()
-        self.login, self.established, self.logged_in = login, True, True
+        self.login = login
+        self.established = True
+        self.logged_in = True
 
     def log_out(self) -> None:
         """Require a login, unless authentication is off or the client's certificate names a user."""
@@ -376,9 +404,11 @@ class Session(PipelinedSession[Parsed, Request]):
             login = self.new_login()
             login.skip()
             self.log_in(login)
-        elif self.certificate_names and (login := self.new_login()).try_certificate(self.certificate_names):
-            with suppress(LimitReached):
-                self.log_in(login)
+        elif self.certificate_names:
+            login = self.new_login()
+            if login.try_certificate(self.certificate_names):
+                with suppress(LimitReached):
+                    self.log_in(login)
 
     def log_unknown_certificate(self) -> None:
         if self.certificate_names and not any(map(self.node.auth.accounts.exists, self.certificate_names)):
@@ -403,7 +433,8 @@ class Session(PipelinedSession[Parsed, Request]):
         self._unread_bytes = 0
         self._drop_unparsed()
         self._parser = Parser()
-        self.transaction = self.repeat = None
+        self.transaction = None
+        self.repeat = None
         self.clear_states()
 
     def _wake_waiter(self) -> None:
@@ -421,17 +452,19 @@ class Session(PipelinedSession[Parsed, Request]):
         except ProtocolError as error:
             self._protocol_error = RedisError(f"Protocol error: {error}")
             self._drop_unparsed()
-        for command in parsed:
-            self._held_bytes += command[1]
+        for _, size_bytes in parsed:
+            self._held_bytes += size_bytes
         self._waiting += parsed
 
     async def _parse_next(self) -> None:
         """Parse one read's worth of input per task, so that other connections get their turns."""
         clock = self.env.clock
+        # While a large pipeline is still arriving, reading it comes first, or the client's write could time out.
         while self.bytes_received >= self._parsed_at_bytes + limits.ARRIVING_BYTES and not self.reading_paused:
             self._parsed_at_bytes = self.bytes_received
             await clock.sleep_ms(limits.ARRIVING_MS)
-        self._is_parsing, self._parsed_at_bytes = False, self.bytes_received
+        self._is_parsing = False
+        self._parsed_at_bytes = self.bytes_received
         if self._unparsed:
             self._count_unparsed(-len(self._unparsed[0]))
             self._parse(self._unparsed.popleft())
@@ -456,7 +489,10 @@ class Session(PipelinedSession[Parsed, Request]):
         return is_memory_low and size_bytes >= limits.READ_AHEAD_BYTES_MIN
 
     def _may_overfill(self) -> bool:
-        """A client may write a whole pipeline before it reads, and would wait forever for the broker to read."""
+        """Return whether to run further commands although the write buffer is full.
+
+        A client may write a whole pipeline before it reads, and would wait forever for the broker to read.
+        """
         if self._client_left:
             return True
         self._count_unread()
@@ -480,7 +516,8 @@ class Session(PipelinedSession[Parsed, Request]):
             return False
         self._waiting.popleft()
         self._running.append(Request(self, args, size_bytes))
-        self._must_wait = self._is_undisturbed = True
+        self._must_wait = True
+        self._is_undisturbed = True
         self.commands_started += 1
         self.context.counters.commands[self.last_command] += 1
         return True
@@ -492,13 +529,16 @@ class Session(PipelinedSession[Parsed, Request]):
             if self.repeat is not None:
                 self._is_pipelining = True
             return False
-        self._must_wait, self.repeat, self._awaited_pause = True, None, None
+        self._must_wait = True
+        self.repeat = None
+        self._awaited_pause = None
         request = Request(self, *self._waiting[0])
         try:
             command = request.command = self.context.table.find(request.args)
             pause = self._publish_pause if command.name in PUBLISHES else self._read_pause
             if pause.until_ns and (command.name in PUBLISHES or command.name in READS):
-                self._awaited_pause, self._must_wait = pause, False
+                self._awaited_pause = pause
+                self._must_wait = False
                 return False
             if running and not self._overlap.admits(request, running, len(self._waiting) - 1):
                 return False

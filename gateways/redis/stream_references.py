@@ -26,7 +26,7 @@ async def ack_and_delete(request: Request) -> Reply:
 
 
 async def _delete(request: Request, group: bytes | None, options: list[bytes]) -> Reply:
-    ref, ids = _parse(options)
+    references, ids = _parse(options)
 
     async def run(stream: TopicView) -> list[int]:
         try:
@@ -35,9 +35,12 @@ async def _delete(request: Request, group: bytes | None, options: list[bytes]) -
             if group is None or await _has_group(request, stream, group):
                 raise
             return []  # Redis looks for the group before it reads the IDs
-        return await request.broker.stream_admin.delete(stream.name, parsed, ref, group)
+        return await request.broker.stream_admin.delete(stream.name, parsed, references, group)
 
-    return await Keys(request.session).run(request.args[1], run) or [Outcome.NOT_FOUND] * len(ids)
+    outcomes = await Keys(request.session).run(request.args[1], run)
+    if not outcomes:  # the stream or the group is missing
+        return [Outcome.NOT_FOUND] * len(ids)
+    return outcomes
 
 
 async def _has_group(request: Request, stream: TopicView, group: bytes) -> bool:
@@ -49,15 +52,17 @@ async def _has_group(request: Request, stream: TopicView, group: bytes) -> bool:
 
 
 def _parse(options: list[bytes]) -> tuple[References, list[bytes]]:
-    ref, at = None, 0
+    references = None
+    at = 0
     ids: list[bytes] = []
     while at < len(options):
         option = options[at].upper()
         at += 1
-        if option in _REFERENCES and ref is None:
-            ref = _REFERENCES[option]
+        if option in _REFERENCES and references is None:
+            references = _REFERENCES[option]
         elif option == b"IDS" and at < len(options):
-            if (count := integer(options[at], _NOT_POSITIVE)) < 1:
+            count = integer(options[at], _NOT_POSITIVE)
+            if count < 1:
                 raise RedisError(_NOT_POSITIVE)
             ids = options[at + 1 : at + 1 + count]
             if len(ids) < count:
@@ -67,7 +72,7 @@ def _parse(options: list[bytes]) -> tuple[References, list[bytes]]:
             raise RedisError(SYNTAX)
     if not ids:
         raise RedisError("IDS option is required")
-    return ref or References.KEEP, ids
+    return references or References.KEEP, ids
 
 
 HANDLERS: Handlers = {"XDELEX": Command(delete, -5), "XACKDEL": Command(ack_and_delete, -6)}

@@ -50,15 +50,19 @@ class _Plan:
         self.writer = session.broker.streams.writer(name, append)
         self._options = options
         self._rest = append[3:]
+        """The fields of `Append` after the record's key, value and headers."""
         self._keys = session.node.keys
         self._version = self._keys.changed
 
     def parse(self, args: list[bytes]) -> Append | None:
-        """Return None if the plan does not apply to a command."""
+        """Return a command's entry, or None if the plan does not apply to it."""
         at = len(self._options)
-        fields = args[at:]
-        if args[:at] != self._options or not fields or len(fields) % 2 or self._keys.changed is not self._version:
+        if args[:at] != self._options or self._keys.changed is not self._version:
             return None
+        fields = args[at:]
+        if not fields or len(fields) % 2:
+            return None
+        # The same as Append(*to_record(fields), *self._rest), without the Python call of its constructor.
         return tuple.__new__(Append, to_record(fields) + self._rest)
 
 
@@ -75,15 +79,20 @@ class Adder:
 
     def add(self, request: Request) -> Reply:
         """Return a Promise if later commands may start at once, and otherwise a coroutine."""
-        args, session, plan = request.args, self._session, self._plan
+        args = request.args
+        session = self._session
+        plan = self._plan
         is_retrying = self._last_retry is not None and not self._last_retry.done
         is_planned = self._planned_for == (session.broker, session.database) and not is_retrying
-        if not (plan and is_planned and (append := plan.parse(args))):
+        append = plan.parse(args) if plan and is_planned else None
+        if plan is None or append is None:
             append, create, fields_at = _parse_add(args)
             state = self._keys.peek(args[1])
             is_direct = not is_retrying and _is_atomic(append)
-            if state is None or state.is_expired or type_of(state) != "stream" or not is_direct:
-                return self._resolve_and_add(args[1], append, create, None)
+            if not is_direct:
+                return self._resolve_and_add(args[1], append, create, previous=None)
+            if state is None or state.is_expired or type_of(state) != "stream":
+                return self._resolve_and_add(args[1], append, create, previous=None)
             plan = _Plan(session, args[:fields_at], append, create, self._keys.name(args[1]))
             is_reusable = state.deadline_ms is None and not append.producer and fields_at <= _PLAN_ARGUMENTS_MAX
             self._plan = plan if is_reusable else None
@@ -96,7 +105,10 @@ class Adder:
 
     def _repeat(self, args: list[bytes]) -> bool:
         plan = self._plan
-        if plan is None or (append := plan.parse(args)) is None:
+        if plan is None:
+            return False
+        append = plan.parse(args)
+        if append is None:
             return False
         try:
             plan.writer.add(append, partial(self._on_repeated, plan, append))
@@ -114,12 +126,16 @@ class Adder:
 
     def _on_added(self, plan: _Plan, append: Append, reply: Promise[Reply], outcome: int | Exception) -> None:
         if isinstance(outcome, NotFound):  # deleted through another node
-            previous, self._last_retry = self._last_retry, reply
+            previous = self._last_retry
+            self._last_retry = reply
             retry = self._resolve_and_add(plan.key, append, plan.create, previous)
             self._session.node.tasks.spawn("redis retry", complete, reply, retry)
         else:
             result = outcome if isinstance(outcome, Exception) else _reply(outcome)
-            reply.reject(result) if isinstance(result, Exception) else reply.resolve(result)
+            if isinstance(result, Exception):
+                reply.reject(result)
+            else:
+                reply.resolve(result)
 
     async def _resolve_and_add(
         self, key: bytes, append: Append, create: bool, previous: Promise[Reply] | None
@@ -138,19 +154,20 @@ class Adder:
 
     async def _create_upcoming(self, key: bytes) -> None:
         """Create the streams of the XADDs that follow as well, so that their leaders are elected together."""
-        creates = {key: True}  # by the first command on each key
+        creates = {key: True}  # for each key, whether the first command on it would create its stream
         for args in islice(self._session.upcoming(), _LOOK_AHEAD_COMMANDS):
             if args[0].upper() not in _KEEP_OTHER_KEYS or len(args) < 3:
                 break
             creates.setdefault(args[1], _would_create(args))
 
-        async def create(each: bytes) -> None:
+        async def create(stream_key: bytes) -> None:
             with suppress(RedisError, PlaitError):  # its XADD tries again
-                await self._keys.create(each)
+                await self._keys.create(stream_key)
 
         async with trio.open_nursery() as nursery:
-            for each in filter(creates.get, creates):
-                nursery.start_soon(create, each)
+            for stream_key, would_create in creates.items():
+                if would_create:
+                    nursery.start_soon(create, stream_key)
 
 
 def _is_atomic(append: Append) -> bool:
@@ -158,13 +175,17 @@ def _is_atomic(append: Append) -> bool:
 
 
 def _would_create(args: list[bytes]) -> bool:
+    if args[0].upper() != b"XADD" or len(args) < 5:
+        return False
     try:
-        return args[0].upper() == b"XADD" and len(args) >= 5 and _parse_add(args)[1]
+        _, create, _ = _parse_add(args)
     except (RedisError, PlaitError):
         return False
+    return create
 
 
 def _reply(outcome: int) -> bytes | RedisError:
+    """Build XADD's reply. A positive outcome is the new entry's ID, and any other is the reason for a refusal."""
     if outcome > 0:
         return format_id(outcome)
     if outcome == EXHAUSTED:
@@ -178,10 +199,11 @@ def xadd(request: Request) -> Reply:
 
 def _parse_add(args: list[bytes]) -> tuple[Append, bool, int]:
     """Return the entry, whether a missing stream is created, and the position of the first field."""
-    if args[2] == b"*" and len(args) % 2:
+    if args[2] == b"*" and len(args) % 2:  # the usual form: XADD key * field value ...
         return Append(*to_record(args[3:])), True, 3
     options = parse_options(args, is_add=True)
-    requested, fields = args[options.end] if options.end < len(args) else b"*", args[options.end + 1 :]
+    requested = args[options.end] if options.end < len(args) else b"*"
+    fields = args[options.end + 1 :]
     any_sequence = requested.endswith(b"-*")
     if any_sequence and requested.count(b"-") > 1:
         raise RedisError(INVALID_ID)
@@ -192,10 +214,12 @@ def _parse_add(args: list[bytes]) -> tuple[Append, bool, int]:
         raise wrong_arity("xadd")
     if entry_id == 0 and not any_sequence:
         raise RedisError("The ID specified in XADD must be greater than 0-0")
-    producer = token = b""
+    producer = b""
+    token = b""
     if options.producer:
         content = options.token or msgpack.encode(sorted(zip(fields[::2], fields[1::2], strict=True)))
-        producer, token = _digest(options.producer), _digest(content)
+        producer = _digest(options.producer)
+        token = _digest(content)
     append = Append(*to_record(fields), entry_id, any_sequence, options.trim, producer, token)
     return append, options.create, options.end + 1
 
@@ -206,35 +230,48 @@ def _digest(value: bytes) -> bytes:
 
 async def xdel(request: Request) -> Reply:
     def delete(stream: TopicView) -> Awaitable[int]:
-        return request.broker.streams.delete(stream.name, [parse_id(each) for each in request.args[2:]]).wait()
+        return request.broker.streams.delete(
+            stream.name, [parse_id(argument) for argument in request.args[2:]]
+        ).wait()
 
     return await Keys(request.session).run(request.args[1], delete) or 0
 
 
 async def xtrim(request: Request) -> Reply:
-    trim, streams = parse_options(request.args, is_add=False).trim, request.broker.streams
+    trim = parse_options(request.args, is_add=False).trim
+    streams = request.broker.streams
     assert trim is not None, "the parser requires a threshold"
-    return await Keys(request.session).run(request.args[1], lambda each: streams.trim(each.name, trim).wait()) or 0
+    return (
+        await Keys(request.session).run(request.args[1], lambda stream: streams.trim(stream.name, trim).wait())
+        or 0
+    )
 
 
 async def xsetid(request: Request) -> Reply:
-    args, streams = request.args, request.broker.streams
-    last_id, added, max_deleted_id = parse_id(args[2]), None, 0
+    args = request.args
+    streams = request.broker.streams
+    last_id = parse_id(args[2])
+    added = None
+    max_deleted_id = 0
     for at in range(3, len(args), 2):
         word = args[at].upper() if at + 1 < len(args) else b""
         if word == b"ENTRIESADDED":
-            if (added := integer(args[at + 1])) < 0:
+            added = integer(args[at + 1])
+            if added < 0:
                 raise RedisError("entries_added must be positive")
         elif word == b"MAXDELETEDID":
-            if (max_deleted_id := parse_id(args[at + 1])) > last_id:
+            max_deleted_id = parse_id(args[at + 1])
+            if max_deleted_id > last_id:
                 raise RedisError("The ID specified in XSETID is smaller than the provided max_deleted_entry_id")
         else:
             raise RedisError(SYNTAX)
     refusal = await Keys(request.session).run(
         args[1], lambda stream: streams.set_id(stream.name, last_id, added, max_deleted_id).wait()
     )
-    if refusal != "":
-        raise RedisError("no such key" if refusal is None else _SET_ID_ERRORS[refusal])
+    if refusal is None:
+        raise RedisError("no such key")
+    if refusal:
+        raise RedisError(_SET_ID_ERRORS[refusal])
     return OK
 
 

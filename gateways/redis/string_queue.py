@@ -43,7 +43,11 @@ class _Waiting(NamedTuple):
 def submit(
     request: Request, operation: Operation, to_reply: ToReply, alone: Alone | None = None
 ) -> Promise[Reply]:
-    """Queue an operation. `alone`, or else WRONGTYPE, replaces one that names a topic or very many keys."""
+    """Queue an operation on strings, and return the promise of its reply.
+
+    If it names a topic or more than NAMES_MAX keys, `alone` runs in its place. Without `alone`, a topic's name
+    gets WRONGTYPE.
+    """
     waiting = _Waiting(request, operation, to_reply, alone, Promise())
     request.session.state(_StringQueue).add(waiting)
     return waiting.reply
@@ -57,17 +61,19 @@ async def run_now(request: Request, operation: Operation) -> Outcome:
         outcome = _checked((await request.broker.keys.run([part])).items[0])
         total.matched += outcome.matched
         total.values += outcome.values
-        if sum(len(each.data) for each in total.values if each) > REPLY_BYTES_MAX:
-            _checked(Outcome(0, [], "too_large"))
+        if sum(len(value.data) for value in total.values if value) > REPLY_BYTES_MAX:
+            raise _refusal("too_large")
     return total
 
 
 def _checked(outcome: Outcome) -> Outcome:
     if outcome.refusal:
-        raise RedisError(
-            _REFUSALS[outcome.refusal], limit="redis_reply_bytes" if outcome.refusal == "too_large" else ""
-        )
+        raise _refusal(outcome.refusal)
     return outcome
+
+
+def _refusal(reason: str) -> RedisError:
+    return RedisError(_REFUSALS[reason], limit="redis_reply_bytes" if reason == "too_large" else "")
 
 
 class _StringQueue:
@@ -90,7 +96,10 @@ class _StringQueue:
             try:
                 await Keys(self._session).refresh()
                 batch = self._together(batch)
-                await (self._send(batch) if batch else self._run_alone(self._waiting[0]))
+                if batch:
+                    await self._send(batch)
+                else:
+                    await self._run_alone(self._waiting[0])
             except Exception as error:  # the session logs a bug
                 for _ in batch:
                     self._waiting.popleft().reply.reject(error)
@@ -110,26 +119,28 @@ class _StringQueue:
 
         if not can_share(batch[0]):
             return []
-        return [batch[0], *takewhile(can_share, batch[1 : len(first_page([each.operation for each in batch]))])]
+        fitting_count = len(first_page([waiting.operation for waiting in batch]))
+        return [batch[0], *takewhile(can_share, batch[1:fitting_count])]
 
     async def _send(self, batch: list[_Waiting]) -> None:
         try:
-            outcomes = await self._session.broker.keys.run([each.operation for each in batch])
+            outcomes = await self._session.broker.keys.run([waiting.operation for waiting in batch])
         except (StorageFull, LimitReached, BadRequest, NameInvalid, WrongKind):  # only some of them are refused
-            for each in batch:
-                await self._run_alone(each)
+            for waiting in batch:
+                await self._run_alone(waiting)
             return
-        for each, outcome in zip(batch, outcomes.items, strict=False):
+        for waiting, outcome in zip(batch, outcomes.items, strict=False):
             self._waiting.popleft()
             try:
-                each.reply.resolve(each.to_reply(_checked(outcome), outcomes.now_ms))
+                waiting.reply.resolve(waiting.to_reply(_checked(outcome), outcomes.now_ms))
             except Exception as error:  # the session logs a bug
-                each.reply.reject(error)
+                waiting.reply.reject(error)
 
     async def _run_alone(self, waiting: _Waiting) -> None:
         async def run() -> Reply:
-            keys, operation = self._session.broker.keys, waiting.operation
-            topics = [state for name in operation.names if (state := keys.peek(name))]
+            keys = self._session.broker.keys
+            operation = waiting.operation
+            topics = [state for state in map(keys.peek, operation.names) if state]
             if waiting.alone is not None and (topics or len(operation.names) > NAMES_MAX):
                 return await waiting.alone()
             keys.check(operation)

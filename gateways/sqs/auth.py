@@ -1,4 +1,8 @@
-"""Authentication of each request: any key while it is off, and otherwise a signature by a user's access key."""
+"""Authentication of each request: any key while it is off, and otherwise a signature by a user's access key.
+
+While it is on, a request gets a broker session only after its signature has been verified with the key's
+secret.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +16,7 @@ from gateways.sqs.sigv4 import Signature, parse_signature
 from node.broker import BrokerSession
 
 SESSIONS_MAX = 4_096
-"""One is kept for each user and address. The oldest is closed first."""
+"""Maximum cached broker sessions, of which each user and address has one. The oldest is closed first."""
 
 
 class Authenticator:
@@ -64,12 +68,15 @@ class Authenticator:
         request.http.user = key.user
 
     def _attach(self, request: Request, principal: Principal) -> None:
-        sessions, key = self._sessions, (principal, request.http.peer_host)
+        sessions = self._sessions
+        key = (principal, request.http.peer_host)
         if key not in sessions:
             if len(sessions) >= SESSIONS_MAX:
-                sessions.pop(next(iter(sessions))).close()
+                oldest = next(iter(sessions))
+                sessions.pop(oldest).close()
             sessions[key] = BrokerSession(self._node, _client(request, principal), principal.namespace)
-        request.principal, request.broker = principal, sessions[key]
+        request.principal = principal
+        request.broker = sessions[key]
 
 
 def _client(request: Request, principal: Principal = ANONYMOUS) -> Principal:
@@ -77,7 +84,10 @@ def _client(request: Request, principal: Principal = ANONYMOUS) -> Principal:
 
 
 def _refuse_web_pages(request: Request) -> None:
-    """A page can make a browser send a form or a URL to any port, but cannot add Authorization without CORS."""
+    """Refuse a request that a web page has caused, which matters while authentication is off.
+
+    A page can make a browser send a form or a URL to any port, but cannot add Authorization without CORS.
+    """
     headers = request.http.headers
     if b"authorization" not in headers and (
         b"origin" in headers or headers.get(b"sec-fetch-site") in (b"cross-site", b"same-site")

@@ -49,7 +49,11 @@ def ordering_headers(
 
 
 def tagged_message_id(message_id: str, group_id: str) -> str:
-    """End a MessageId with a hash of its group, because a queue remembers only that id of an original."""
+    """Replace the end of a MessageId with a hash of its message group.
+
+    For deduplication, a queue remembers a message's MessageId but not its group. The hash lets
+    `match_earlier_scope` tell whether a remembered message was in a given group.
+    """
     return message_id[:-_TAG_DIGITS] + sha256(group_id.encode()).hexdigest()[:_TAG_DIGITS]
 
 
@@ -63,13 +67,18 @@ async def match_earlier_scope(
     candidates = []
     for headers in unsent:
         values = dict(headers)
-        group_id, dedup_id = ((values[name] or b"").decode() for name in (delivery.GROUP, DEDUP_ID))
-        candidates.append(
-            (group_id, dedup_id if queue.deduplicates_by_group else _id_in_group(group_id, dedup_id))
-        )
-    found = await session.publisher.originals(queue.name, [earlier for _, earlier in candidates]).wait()
+        group_id = (values[delivery.GROUP] or b"").decode()
+        dedup_id = (values[DEDUP_ID] or b"").decode()
+        # The id that the message would have had under the other scope.
+        earlier = dedup_id if queue.deduplicates_by_group else _id_in_group(group_id, dedup_id)
+        candidates.append((group_id, earlier))
+    remembered = await session.publisher.originals(queue.name, [earlier for _, earlier in candidates]).wait()
     for headers, (group_id, earlier) in zip(unsent, candidates, strict=True):
-        if earlier in found and (message_id := found[earlier][1]) == tagged_message_id(message_id, group_id):
+        if earlier not in remembered:
+            continue
+        _, message_id = remembered[earlier]
+        is_same_group = message_id == tagged_message_id(message_id, group_id)
+        if is_same_group:
             headers[:] = [(name, earlier.encode() if name == delivery.DEDUP else value) for name, value in headers]
 
 
@@ -80,15 +89,18 @@ async def originals(
 
     A duplicate gets those of the first message. Raises AwsError if that has been forgotten since.
     """
-    headers = [dict(each) for each in sent]
-    dedup_ids = [(each[delivery.DEDUP] or b"").decode() for each in headers]
-    found = await session.publisher.originals(queue_name, dedup_ids).wait()
-    if not found.keys() >= set(dedup_ids):
+    headers = [dict(pairs) for pairs in sent]
+    dedup_ids = [(values[delivery.DEDUP] or b"").decode() for values in headers]
+    remembered = await session.publisher.originals(queue_name, dedup_ids).wait()
+    if not remembered.keys() >= set(dedup_ids):
         raise AwsError("ServiceUnavailable", "The deduplication interval ended during the request. Try again.")
-    return [
-        (message_id or (each.get(MESSAGE_ID) or b"").decode(), sequence_number(offset))
-        for each, (offset, message_id) in zip(headers, map(found.__getitem__, dedup_ids), strict=True)
-    ]
+    results = []
+    for values, dedup_id in zip(headers, dedup_ids, strict=True):
+        offset, message_id = remembered[dedup_id]
+        if not message_id:
+            message_id = (values.get(MESSAGE_ID) or b"").decode()
+        results.append((message_id, sequence_number(offset)))
+    return results
 
 
 def sequence_number(offset: int) -> str:
@@ -107,7 +119,10 @@ def expired_handle(handle: str) -> AwsError:
 
 
 def _id_in_group(group_id: str, dedup_id: str) -> str:
-    """No client's id contains a space. The hash keeps the pair within the size limit of an id."""
+    """Return a deduplication id that is scoped to one message group.
+
+    It has a space, which no client's id can have. The hash keeps it within the size limit of an id.
+    """
     return "group " + sha256(f"{group_id} {dedup_id}".encode()).hexdigest()
 
 

@@ -31,18 +31,21 @@ def invalid_value(parameter: str, value: object, reason: str) -> AwsError:
 
 def check_range(parameter: str, value: int | None, low: int, high: int) -> None:
     if value is not None and not low <= value <= high:
-        reason = {
-            "MaxNumberOfMessages": f"Must be between {low} and {high}, if provided",
-            "WaitTimeSeconds": f"Must be >= {low} and <= {high}, if provided",
-        }.get(parameter, f"{parameter} must be >= {low} and <= {high}")
+        if parameter == "MaxNumberOfMessages":
+            reason = f"Must be between {low} and {high}, if provided"
+        elif parameter == "WaitTimeSeconds":
+            reason = f"Must be >= {low} and <= {high}, if provided"
+        else:
+            reason = f"{parameter} must be >= {low} and <= {high}"
         raise invalid_value(parameter, value, reason)
 
 
 def checked_body(text: str) -> bytes:
     if not text:
         raise AwsError("MissingParameter", "The request must contain the parameter MessageBody.")
-    if found := FORBIDDEN_CHARACTER.search(text):
-        raise AwsError("InvalidMessageContents", _forbidden(found[0], "the message body"))
+    forbidden = FORBIDDEN_CHARACTER.search(text)
+    if forbidden:
+        raise AwsError("InvalidMessageContents", _forbidden(forbidden[0], "the message body"))
     return text.encode()
 
 
@@ -67,23 +70,25 @@ def checked_attribute(name: str, value: AttributeValue, service: str = SQS) -> A
     shape = "ParameterValueInvalid" if service == SNS else "InvalidParameterValue"
     if not ATTRIBUTE_NAME.fullmatch(name):
         raise AwsError(shape, _name_problem(name))
-    data_type, text = value.data_type, value.string_value or ""
+    data_type = value.data_type
+    text = value.string_value or ""
     is_binary = data_type.startswith("Binary")
-    content, other = (value.binary_value, text) if is_binary else (text.encode(), value.binary_value)
+    content = value.binary_value if is_binary else text.encode()
+    wrong_field = text if is_binary else value.binary_value
     if not DATA_TYPE.fullmatch(data_type) or len(data_type) > DATA_TYPE_CHARACTERS_MAX:
         problem = (
             "has an invalid message attribute type, the set of supported type prefixes is Binary, Number, and "
             "String."
         )
-    elif other:
+    elif wrong_field:
         problem = f"with type '{data_type}' must use field '{'Binary' if is_binary else 'String'}'."
     elif not content and service == SQS:
         message = f"Message (user) attribute '{name}' must contain a non-empty value of type '{data_type}'."
         raise AwsError(shape, message)
     elif not content:
         problem = f"must contain non-empty message attribute value for message attribute type '{data_type}'."
-    elif found := FORBIDDEN_CHARACTER.search(data_type + text):
-        problem = f"is invalid. {_forbidden(found[0], 'its type or value')}"
+    elif forbidden := FORBIDDEN_CHARACTER.search(data_type + text):
+        problem = f"is invalid. {_forbidden(forbidden[0], 'its type or value')}"
     elif data_type.startswith("Number") and not _is_number(text):
         problem = f"must be a number of at most 38 digits, from 10^-128 to 10^126 in magnitude, not '{text:.100}'."
     else:
@@ -94,10 +99,11 @@ def checked_attribute(name: str, value: AttributeValue, service: str = SQS) -> A
 def _name_problem(name: str) -> str:
     if len(name) > 256:
         return "Length of message attribute name must be less than 256 bytes."
-    if found := re.search(r"[^\w.-]", name):
+    forbidden = re.search(r"[^\w.-]", name)
+    if forbidden:
         return (
-            f"Invalid non-alphanumeric character '#x{ord(found[0]):X}' was found in the message attribute name. "
-            "Can only include alphanumeric characters, hyphens, underscores, or dots."
+            f"Invalid non-alphanumeric character '#x{ord(forbidden[0]):X}' was found in the message "
+            "attribute name. Can only include alphanumeric characters, hyphens, underscores, or dots."
         )
     if name != name.strip("."):
         where = "starting" if name[0] == "." else "ending"
@@ -109,19 +115,25 @@ def _name_problem(name: str) -> str:
 
 def without_padding(attribute: Attribute) -> Attribute:
     """Remove a number's leading and trailing zeroes, as SQS does."""
-    if not attribute.data_type.startswith("Number") or not (match := _DECIMAL.fullmatch(attribute.value)):
+    if not attribute.data_type.startswith("Number"):
+        return attribute
+    match = _DECIMAL.fullmatch(attribute.value)
+    if not match:
         return attribute
     sign, whole, fraction = match.groups(b"")
-    return attribute._replace(value=sign + (whole.lstrip(b"0") or b"0") + fraction.rstrip(b"0").removesuffix(b"."))
+    whole = whole.lstrip(b"0") or b"0"
+    fraction = fraction.rstrip(b"0").removesuffix(b".")
+    return attribute._replace(value=sign + whole + fraction)
 
 
 def _is_number(text: str) -> bool:
+    """Return whether the text is 0, or has at most 38 significant digits and a size from 10^-128 to 10^126."""
     match = _NUMBER.fullmatch(text)
     if match is None:
         return False
     whole, fraction, exponent = match.groups("")
     digits = (whole + fraction).lstrip("0")
-    magnitude = len(digits) - len(fraction) - 1 + int(exponent or 0)
+    magnitude = len(digits) - len(fraction) - 1 + int(exponent or 0)  # the power of ten of the first digit
     digits = digits.rstrip("0")
     in_range = -128 <= magnitude < 126 or (magnitude, digits) == (126, "1")
     return not digits or (len(digits) <= NUMBER_DIGITS_MAX and in_range)

@@ -92,7 +92,9 @@ class SqsQueue:
 
     def with_attributes(self, changes: Mapping[str, str | None]) -> dict[str, Any]:
         """Return the settings that store `changes` and keep all other attributes. None removes one."""
-        merged = {**(self.settings.attributes or {}), **{ATTRIBUTE_PREFIX + k: v for k, v in changes.items()}}
+        merged: dict[str, Any] = dict(self.settings.attributes or {})
+        for name, text in changes.items():
+            merged[ATTRIBUTE_PREFIX + name] = text
         return {"attributes": {key: value for key, value in merged.items() if value is not None}}
 
     def _number(self, name: str, default: int, highest: int) -> int:
@@ -142,10 +144,9 @@ async def update_queue(session: BrokerSession, name: str, change: Callable[[SqsQ
     """Apply the settings that `change` computes from the current queue, without losing a concurrent update."""
     for _ in range(UPDATE_ATTEMPTS_MAX):
         queue = await find_queue(session, name, current=True)
-        with suppress(InUse):
-            await session.admin.change(
-                name, change(queue), (queue.id, dict(queue.settings.attributes or {}))
-            ).wait()
+        expected = (queue.id, dict(queue.settings.attributes or {}))
+        with suppress(InUse):  # the queue is no longer as expected
+            await session.admin.change(name, change(queue), expected).wait()
             return
     raise AwsError("RequestThrottled", f"Too many requests are changing queue {name}; try again.")
 
@@ -153,8 +154,10 @@ async def update_queue(session: BrokerSession, name: str, change: Callable[[SqsQ
 def _queue(session: BrokerSession, view: TopicView) -> SqsQueue:
     settings = view.declared or view.settings  # SQS clients compare what they read with what they set
     assert isinstance(settings, QueueSettings)
-    if settings.dead_letter and (name := session.names.unqualify(settings.dead_letter)) != settings.dead_letter:
-        settings = replace(settings, dead_letter=name)
+    if settings.dead_letter:
+        name = session.names.unqualify(settings.dead_letter)
+        if name != settings.dead_letter:
+            settings = replace(settings, dead_letter=name)
     lease_ms = view.settings.lease_ms if view.declared else 0
     return SqsQueue(
         view.name, view.topic_id, len(view.groups), settings, view.created_ms, policy_lease_ms=lease_ms

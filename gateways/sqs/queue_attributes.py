@@ -45,7 +45,9 @@ _CHOICES = {
 }
 """The first choice is the default."""
 _FIFO_ONLY = ("FifoQueue", "ContentBasedDeduplication", "DeduplicationScope", "FifoThroughputLimit")
-_SSE, _KMS_KEY, _KMS_REUSE = "SqsManagedSseEnabled", "KmsMasterKeyId", "KmsDataKeyReusePeriodSeconds"
+_SSE = "SqsManagedSseEnabled"
+_KMS_KEY = "KmsMasterKeyId"
+_KMS_REUSE = "KmsDataKeyReusePeriodSeconds"
 _KMS_REUSE_DEFAULT = "300"
 _OPTIONAL = ("Policy", ALLOW_POLICY, REDRIVE_POLICY, _KMS_KEY, _KMS_REUSE)
 _SETTINGS = {"DelaySeconds": "delay_ms", "MessageRetentionPeriod": "max_age_ms", "VisibilityTimeout": "lease_ms"}
@@ -62,7 +64,8 @@ class Attributes(Struct, frozen=True):
 
     def settings(self, queue: SqsQueue) -> dict[str, Any]:
         """Return the settings that give a queue these attributes. Raises AwsError."""
-        values, merged = self.values, stored_attributes(queue) | self.values
+        values = self.values
+        merged = stored_attributes(queue) | self.values
         if values.get(_KMS_KEY):  # each kind of encryption replaces the other
             values = {_SSE: "false"} | values
         elif values.get(_SSE) == "true":
@@ -81,10 +84,11 @@ class Attributes(Struct, frozen=True):
 
     def differences(self, queue: SqsQueue) -> list[str]:
         """Return the names of those that have another value on a queue."""
-        current = stored_attributes(queue) | {
-            REDRIVE_POLICY: self.values.get(REDRIVE_POLICY, "")
-        }  # compared by effect
-        names = [name for name, text in self.values.items() if current.get(name, "") != text]
+        current = stored_attributes(queue)
+        names = [
+            name for name, text in self.values.items() if name != REDRIVE_POLICY and current.get(name, "") != text
+        ]
+        # The redrive policy is compared by the settings that it gives, not by its text.
         if any(getattr(queue.settings, setting) != value for setting, value in self.redrive.items()):
             names.append(REDRIVE_POLICY)
         return names
@@ -99,10 +103,10 @@ async def parse_attributes(request: Request, queue: SqsQueue, given: Mapping[str
 
 def checked_values(queue: SqsQueue, given: Mapping[str, str]) -> dict[str, str]:
     values = {name: normalize(name, text) for name, text in given.items()}
-    for name in () if queue.fifo else _FIFO_ONLY:
-        if name in values and _CHOICES[name][0] == "false":
-            raise unknown_attribute(name)
-        if name in values:
+    for name in _FIFO_ONLY:
+        if name in values and not queue.fifo:
+            if name in ("FifoQueue", "ContentBasedDeduplication"):
+                raise unknown_attribute(name)
             raise AwsError(
                 "InvalidAttributeName", f"You can specify the {name} only when FifoQueue is set to true."
             )
@@ -138,8 +142,14 @@ def stored_attributes(queue: SqsQueue) -> dict[str, str]:
         _KMS_REUSE: _KMS_REUSE_DEFAULT,
     }
     if queue.fifo:
-        values |= {name: queue.attribute(name) or _CHOICES[name][0] for name in _FIFO_ONLY} | {"FifoQueue": "true"}
-    values |= {name: text for name in _OPTIONAL if (text := queue.attribute(name))}
+        for name in _FIFO_ONLY:
+            default = _CHOICES[name][0]
+            values[name] = queue.attribute(name) or default
+        values["FifoQueue"] = "true"
+    for name in _OPTIONAL:
+        text = queue.attribute(name)
+        if text:
+            values[name] = text
     if ALLOW_POLICY in values:  # earlier releases stored it as it was sent
         with suppress(AwsError):
             values[ALLOW_POLICY] = canonical_policy(ALLOW_POLICY, values[ALLOW_POLICY])
@@ -171,11 +181,12 @@ def normalize(name: str, text: str) -> str:
         return _KMS_REUSE_DEFAULT if name == _KMS_REUSE else ""
     if name in _RANGES:
         low, high = _RANGES[name]
-        if not (text.isascii() and text.isdigit() and len(text) < 10 and low <= int(text) <= high):
+        is_number = text.isascii() and text.isdigit() and len(text) < 10
+        if not is_number or not low <= int(text) <= high:
             raise invalid_value(name, f"it must be a whole number from {low} to {high}, not {text!r:.100}")
         return str(int(text))
     if name in _CHOICES:
-        choice = next((each for each in _CHOICES[name] if each.lower() == text.lower()), None)
+        choice = next((known for known in _CHOICES[name] if known.lower() == text.lower()), None)
         if choice is None:
             raise invalid_value(name, f"it must be {' or '.join(_CHOICES[name])}, not {text!r:.100}")
         return choice
@@ -188,4 +199,4 @@ def normalize(name: str, text: str) -> str:
 
 
 def _seconds(duration_ms: int) -> str:
-    return str(-(-duration_ms // 1_000))
+    return str((duration_ms + 999) // 1_000)  # rounded up

@@ -100,10 +100,12 @@ def allow_statement(label: str, accounts: list[str], service: str, actions: list
 
 def split_statements(policy: dict[str, Any], label: str) -> tuple[list[Any], list[Any]]:
     """Return a policy's statements with the label, and the others."""
-    found = policy.get("Statement", [])
-    statements = found if isinstance(found, list) else [found]
-    labelled = [each for each in statements if isinstance(each, dict) and each.get("Sid") == label]
-    return labelled, [each for each in statements if each not in labelled]
+    given = policy.get("Statement", [])
+    statements = given if isinstance(given, list) else [given]
+    labelled = [
+        statement for statement in statements if isinstance(statement, dict) and statement.get("Sid") == label
+    ]
+    return labelled, [statement for statement in statements if statement not in labelled]
 
 
 def _with_statements(queue: SqsQueue, policy: dict[str, Any], statements: list[Any]) -> dict[str, Any]:

@@ -27,7 +27,8 @@ class UntagQueue(QueueParams):
 
 
 def tags_of(queue: SqsQueue) -> dict[str, str]:
-    prefix, attributes = ATTRIBUTE_PREFIX + _PREFIX, queue.settings.attributes or {}
+    prefix = ATTRIBUTE_PREFIX + _PREFIX
+    attributes = queue.settings.attributes or {}
     return {key.removeprefix(prefix): str(value) for key, value in attributes.items() if key.startswith(prefix)}
 
 
@@ -60,7 +61,7 @@ async def _tag(request: Request, params: TagQueue) -> Result:
 
 
 async def _untag(request: Request, params: UntagQueue) -> Result:
-    _check_keys(params.tag_keys or [""])
+    _check_keys(params.tag_keys or [""])  # no keys get the same error as an empty key
     removed = dict.fromkeys(_PREFIX + key for key in params.tag_keys)
     await update_queue(
         request.broker, request.queue_name(params.queue_url), lambda queue: queue.with_attributes(removed)

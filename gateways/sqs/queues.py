@@ -75,15 +75,18 @@ class SetQueueAttributes(QueueParams):
 
 
 async def _create(request: Request, params: CreateQueue) -> Result:
-    name, broker = request.stored_name(params.queue_name), request.broker
+    name = request.stored_name(params.queue_name)
+    broker = request.broker
     request.context.regions.note_create(request.region)
     if SEPARATOR in name:
         await broker.topology.refresh().wait()
-        if parent := parent_topic(broker, name):
-            return await _subscribe(request, params, parent[0].name, parent[1])
+        parent = parent_topic(broker, name)
+        if parent:
+            topic, subscription = parent
+            return await _subscribe(request, params, topic.name, subscription)
     fifo = params.attributes.get("FifoQueue", "").lower() == "true"
     _check_name(params.queue_name, fifo)
-    new = SqsQueue(name, 0, 1, QueueSettings(), 0)
+    new = SqsQueue(name, id=0, partitions=1, settings=QueueSettings(), created_ms=0)
     attributes = await parse_attributes(request, new, params.attributes)
     if not is_known(broker, name):
         await broker.topology.refresh().wait()
@@ -101,7 +104,8 @@ async def _create(request: Request, params: CreateQueue) -> Result:
             await broker.admin.create("queue", name, settings).wait()
         except AlreadyExists:  # a concurrent request created it, or a topic has the name
             await broker.topology.refresh().wait()
-            if (existing := lookup(broker, name)) is None:
+            existing = lookup(broker, name)
+            if existing is None:
                 raise
     if existing is not None:
         _check_same(existing, attributes, params.tags)
@@ -169,7 +173,8 @@ async def _get_attributes(request: Request, params: GetQueueAttributes) -> Resul
     queue = await find_any(request.broker, request.queue_name(params.queue_url), current=True)
     request.broker.topology.check_visible(queue.topic or queue.name)
     wanted = set(params.attribute_names)
-    if unknown := wanted - _READABLE:
+    unknown = wanted - _READABLE
+    if unknown:
         raise unknown_attribute(min(unknown))
     created = str(queue.created_ms // 1_000)
     values = describe(request, queue) | {
@@ -178,7 +183,8 @@ async def _get_attributes(request: Request, params: GetQueueAttributes) -> Resul
         MODIFIED: queue.attribute(MODIFIED) or created,
     }
     if not wanted.isdisjoint(("All", *_COUNTS)):  # only the counts need the partition's leader
-        values |= zip(_COUNTS, map(str, await _counts(request, queue)), strict=True)
+        for name, count in zip(_COUNTS, await _counts(request, queue), strict=True):
+            values[name] = str(count)
     values = {name: text for name, text in values.items() if name in wanted or "All" in wanted}
     return {"Attributes": values} if values else {}
 
@@ -186,10 +192,10 @@ async def _get_attributes(request: Request, params: GetQueueAttributes) -> Resul
 async def _counts(request: Request, queue: SqsQueue) -> tuple[int, int, int]:
     """Return the values of `_COUNTS`."""
     if queue.subscription:
-        for each in await request.broker.admin.subscriptions(queue.topic).wait():
-            if (each.kind, each.subscription) == ("shared", queue.subscription):
-                leased = each.leased or 0
-                return (each.backlog_records or 0) - leased, leased, 0
+        for subscription in await request.broker.admin.subscriptions(queue.topic).wait():
+            if (subscription.kind, subscription.subscription) == ("shared", queue.subscription):
+                leased = subscription.leased or 0
+                return (subscription.backlog_records or 0) - leased, leased, 0
     elif status := await request.broker.declared.status(queue.name, "").wait():
         return status.ready - status.delayed, status.leased + status.dead_letters, status.delayed
     raise no_such_queue()
@@ -213,30 +219,35 @@ async def _set_attributes(request: Request, params: SetQueueAttributes) -> Resul
 async def _purge(request: Request, params: QueueParams) -> Result:
     queue = await find_any(request.broker, request.queue_name(params.queue_url), current=True)
     check_can_receive(queue)
-    cooldowns, identity = request.context.cooldowns, (queue.id, queue.subscription_id)
+    cooldowns = request.context.cooldowns
+    identity = (queue.id, queue.subscription_id)
     if cooldowns and cooldowns.is_running("purge", identity):
         _, name = request.context.regions.split(queue.name)
         message = f"Only one PurgeQueue operation on {name} is allowed every {COOLDOWN_S} seconds."
         raise AwsError("PurgeQueueInProgress", message)
     if queue.subscription:
-        await request.broker.subscriptions.seek(*queue.source, True, -1, "end", None).wait()
+        # Move the shared subscription to the end of all partitions.
+        await request.broker.subscriptions.seek(
+            *queue.source, shared=True, partition=-1, start="end", start_ms=None
+        ).wait()
     else:
         if queue.fifo:
             await request.broker.queues.forget_dedup_ids(queue.name)
-        await request.broker.queues.purge(queue.name, True, None, queue.id).wait()
+        await request.broker.queues.purge(queue.name, leased=True, before=None, topic_id=queue.id).wait()
     if cooldowns:
         cooldowns.start("purge", identity)
     return {}
 
 
 async def _delete(request: Request, params: QueueParams) -> Result:
-    broker, name = request.broker, request.queue_name(params.queue_url)
+    broker = request.broker
+    name = request.queue_name(params.queue_url)
     queue = await through_failover(request.env.clock, lambda: find_any(broker, name, current=True))
     check_can_receive(queue)
     with suppress(NotFound):  # an earlier attempt, or another request, deleted it
         if queue.subscription:
             await through_failover(
-                request.env.clock, lambda: broker.subscriptions.unsubscribe(*queue.source, True).wait()
+                request.env.clock, lambda: broker.subscriptions.unsubscribe(*queue.source, shared=True).wait()
             )
         else:
             await through_failover(request.env.clock, lambda: broker.admin.delete(name, queue.id).wait())

@@ -52,7 +52,8 @@ def _receive(request: Request, params: ReceiveMessage, queue: SqsQueue) -> Pendi
     check_range("VisibilityTimeout", params.visibility_timeout, 0, VISIBILITY_S_MAX)
     check_range("WaitTimeSeconds", params.wait_time_seconds, 0, WAIT_S_MAX)
     names = params.attribute_names, params.message_system_attribute_names, params.message_attribute_names
-    if (count := sum(map(len, names))) > NAMES_MAX:
+    count = sum(map(len, names))
+    if count > NAMES_MAX:
         raise invalid_parameter(SQS, f"The request names {count} attributes, the limit is {NAMES_MAX}. Use All.")
     attempt_id = params.receive_request_attempt_id if queue.fifo else None
     request_id = fifo.attempt_request_id(attempt_id) if attempt_id else f"{request.env.random.getrandbits(96):x}"
@@ -79,7 +80,7 @@ def _receive(request: Request, params: ReceiveMessage, queue: SqsQueue) -> Pendi
         if not received.runs:
             return {}
         messages = _messages(request, params, queue, received)
-        result = {"Messages": _by_group(list(messages)) if queue.fifo else [each[2] for each in messages]}
+        result = {"Messages": _by_group(list(messages)) if queue.fifo else [message for _, _, message in messages]}
         if visibility_ms and not attempt_id:
             return result
         action = "extend" if visibility_ms else "return"  # a repeated attempt restarts the timeout
@@ -89,6 +90,7 @@ def _receive(request: Request, params: ReceiveMessage, queue: SqsQueue) -> Pendi
 
 
 def _by_group(messages: Sequence[tuple[str, bool, Result]]) -> list[Result]:
+    """Order the results of `_messages` so that those of one message group are adjacent."""
     groups: dict[str, list[Result]] = {}
     for group_id, _, message in messages:
         groups.setdefault(group_id, []).append(message)
@@ -147,9 +149,14 @@ def _messages(
                         system = {name: value for name, value in system.items() if name in system_names}
                     if system:
                         result["Attributes"] = system
-                if message.attributes and (chosen := _chosen(message.attributes, params.message_attribute_names)):
+                chosen = (
+                    _chosen(message.attributes, params.message_attribute_names) if message.attributes else None
+                )
+                if chosen:
                     result["MD5OfMessageAttributes"] = attributes_md5(chosen)
-                    result["MessageAttributes"] = {name: _attribute_value(each) for name, each in chosen.items()}
+                    result["MessageAttributes"] = {
+                        name: _attribute_value(attribute) for name, attribute in chosen.items()
+                    }
                 yield message.group_id, leased.deliveries > 1, result
 
 
@@ -173,7 +180,8 @@ def _system_attributes(
     }
     if queue.fifo:
         attributes["SequenceNumber"] = fifo.sequence_number(record.offset)
-    if deaths := read_deaths(record.headers, request.broker.names.name):
+    deaths = read_deaths(record.headers, request.broker.names.name)
+    if deaths:
         attributes["DeadLetterQueueSourceArn"] = request.arn(SQS, deaths[0].queue)
         attributes["ApproximateReceiveCount"] = str(deliveries + sum(death.deliveries for death in deaths))
         if queue.fifo:
@@ -187,8 +195,10 @@ def _chosen(attributes: Mapping[str, Attribute], names: Sequence[str]) -> Mappin
     wanted = set(names)
     if not wanted.isdisjoint(("All", "*")):
         return attributes
-    prefixes = tuple(name[:-2] for name in wanted if name.endswith(".*"))
-    return {name: each for name, each in attributes.items() if name in wanted or name.startswith(prefixes)}
+    prefixes = tuple(name.removesuffix(".*") for name in wanted if name.endswith(".*"))
+    return {
+        name: attribute for name, attribute in attributes.items() if name in wanted or name.startswith(prefixes)
+    }
 
 
 def _attribute_value(attribute: Attribute) -> Result:

@@ -54,10 +54,10 @@ class _Handle(msgspec.Struct, rename="camel"):
 async def list_sources(request: Request, params: ListSources) -> Result:
     name = request.queue_name(params.queue_url)
     await find_queue(request.broker, name, current=True)
-    sources = [each.name for each in await list_queues(request.broker) if each.settings.dead_letter == name]
-    sources = [each for each in sources if each > params.next_token]
+    sources = [queue.name for queue in await list_queues(request.broker) if queue.settings.dead_letter == name]
+    sources = [name for name in sources if name > params.next_token]
     page = sources[: params.max_results or SOURCES_MAX]
-    result: Result = {"queueUrls": [request.queue_url(each) for each in page]}
+    result: Result = {"queueUrls": [request.queue_url(name) for name in page]}
     if params.max_results and len(page) < len(sources):
         result["NextToken"] = page[-1]
     return result
@@ -73,10 +73,12 @@ async def start_task(request: Request, params: StartTask) -> Result:
 
 async def _start(request: Request, params: StartTask, token: str) -> None:
     source = await _existing_queue(request, "SourceArn", params.source_arn)
-    target = params.destination_arn and await _existing_queue(request, "DestinationArn", params.destination_arn)
+    target = ""  # each message then returns to the queue that it came from
+    if params.destination_arn:
+        target = await _existing_queue(request, "DestinationArn", params.destination_arn)
     if target and source.endswith(FIFO_SUFFIX) != target.endswith(FIFO_SUFFIX):
         raise invalid_parameter(SQS, "The source and the destination must both be FIFO or standard queues.")
-    if all(each.settings.dead_letter != source for each in await list_queues(request.broker)):
+    if all(queue.settings.dead_letter != source for queue in await list_queues(request.broker)):
         raise invalid_parameter(SQS, "Source queue must be configured as a Dead Letter Queue.")
     rate_per_s = params.max_number_of_messages_per_second or 0
     spec = RedriveSpec(token, target, id_header=MESSAGE_ID, rate_per_s=rate_per_s)
@@ -102,7 +104,8 @@ async def cancel_task(request: Request, params: CancelTask) -> Result:
         handle = msgspec.json.decode(b64decode(params.task_handle, validate=True), type=_Handle)
     except (ValueError, msgspec.DecodeError):
         raise invalid_parameter(SQS, "Value for parameter TaskHandle is invalid.")
-    source, queues = await _existing_queue(request, "SourceArn", handle.source_arn), request.broker.queues
+    source = await _existing_queue(request, "SourceArn", handle.source_arn)
+    queues = request.broker.queues
     parts = _by_token(await queues.redrives(source).wait()).get(handle.task_id)
     if parts is None:
         raise AwsError("ResourceNotFoundException", "Task does not exist.")
@@ -110,7 +113,7 @@ async def cancel_task(request: Request, params: CancelTask) -> Result:
         parts = _by_token(await queues.redrives(source, stop=True).wait()).get(handle.task_id, parts)
     elif _status(parts) != "CANCELLED":  # a retry of a cancel succeeds
         raise AwsError("ResourceNotFoundException", "The task has ended. Only a running task can be cancelled.")
-    return {"ApproximateNumberOfMessagesMoved": sum(each.moved for each in parts)}
+    return {"ApproximateNumberOfMessagesMoved": sum(part.moved for part in parts)}
 
 
 async def _existing_queue(request: Request, parameter: str, arn: str) -> str:
@@ -133,24 +136,26 @@ def _by_token(progress: list[RedriveProgress]) -> dict[str, list[TaskRecord]]:
 
 
 def _status(parts: list[TaskRecord]) -> str:
-    states = {each.state for each in parts}
+    """Return a task's status, given its record from each partition. It has failed if messages stayed behind."""
+    states = {part.state for part in parts}
     status = next(status for state, status in _STATUSES.items() if state in states)
-    return "FAILED" if status == "COMPLETED" and any(each.stayed for each in parts) else status
+    return "FAILED" if status == "COMPLETED" and any(part.stayed for part in parts) else status
 
 
 def _describe(request: Request, source_arn: str, parts: list[TaskRecord]) -> Result:
-    first, status = parts[0], _status(parts)
+    first = parts[0]
+    status = _status(parts)
     entry: Result = {
         "Status": status,
         "SourceArn": source_arn,
-        "ApproximateNumberOfMessagesMoved": sum(each.moved for each in parts),
-        "ApproximateNumberOfMessagesToMove": sum(each.total for each in parts),
+        "ApproximateNumberOfMessagesMoved": sum(part.moved for part in parts),
+        "ApproximateNumberOfMessagesToMove": sum(part.total for part in parts),
         "StartedTimestamp": first.started_ms,
     }
     if status == "RUNNING":
         entry["TaskHandle"] = _Handle(first.token, source_arn).encode()
     if status == "FAILED":
-        reason = next(reason for each in parts for reason, _ in each.stayed)
+        reason = next(reason for part in parts for reason, _ in part.stayed)
         missing = reason in (TARGET_DELETED, NO_QUEUE)
         entry["FailureReason"] = _MISSING_QUEUE if missing else "CouldNotDetermineMessageSource"
     if first.target:

@@ -111,14 +111,15 @@ def _prepare(request: Request, queue: SqsQueue, content: Content) -> Outgoing:
     body = checked_body(content.message_body)
     check_range("DelaySeconds", content.delay_seconds, 0, DELAY_S_MAX)
     message = Message(request.context.new_id(), body, {}, request.principal.user, request.trace_header)
-    message.group_id, message.dedup_id = content.message_group_id or "", content.message_deduplication_id or ""
+    message.group_id = content.message_group_id or ""
+    message.dedup_id = content.message_deduplication_id or ""
     if queue.fifo:
         message.message_id = fifo.tagged_message_id(message.message_id, message.group_id)
     result: Result = {"MessageId": message.message_id, "MD5OfMessageBody": body_md5(body)}
     if content.message_attributes:
         attributes = checked_attributes(content.message_attributes)
         result["MD5OfMessageAttributes"] = attributes_md5(attributes)
-        message.attributes = {name: without_padding(each) for name, each in attributes.items()}
+        message.attributes = {name: without_padding(attribute) for name, attribute in attributes.items()}
     if content.message_system_attributes:
         system = checked_system_attributes(content.message_system_attributes)
         message.trace_header = system[TRACE_HEADER].value.decode()
@@ -152,11 +153,12 @@ def _store(
     messages: Sequence[Outgoing | AwsError],
     respond: Callable[[list[Result | Exception]], Result],
 ) -> Pending:
+    """Publish the messages. If a FIFO queue's DeduplicationScope may just have changed, first look for retries."""
     if not (queue.fifo and queue.changed_in_dedup_window(request.env.clock.wall_ms())):
         return _publish(request, queue, messages, respond)
 
     async def after_matching() -> Result:
-        unsent = [each.headers for each in messages if isinstance(each, Outgoing)]
+        unsent = [message.headers for message in messages if isinstance(message, Outgoing)]
         await fifo.match_earlier_scope(request.broker, queue, unsent)
         return await result_of(_publish(request, queue, messages, respond))
 
@@ -170,23 +172,28 @@ def _publish(
     respond: Callable[[list[Result | Exception]], Result],
 ) -> Pending:
     """Publish the valid messages in order, then call `respond` with the outcome of each."""
-    publish, client = request.broker.exchanges.publish, f"sqs/{request.http.peer_host}"
+    publish = request.broker.exchanges.publish
+    client = f"sqs/{request.http.peer_host}"
     copies: list[Promise[int]] = [
-        rejected(each) if isinstance(each, AwsError) else publish("", queue.name, each.body, each.headers, client)
-        for each in messages
+        rejected(message)
+        if isinstance(message, AwsError)
+        else publish("", queue.name, message.body, message.headers, client)
+        for message in messages
     ]
     if not queue.fifo:
         return when_done(copies, lambda: respond(list(map(_outcome, messages, copies))))
 
     async def respond_with_originals() -> Result:
-        await when_done(copies, dict).wait()
+        await when_done(copies, dict).wait()  # only waits: the result is an unused empty dict
         stored = [
-            each for each, copy in zip(messages, copies, strict=True) if isinstance(each, Outgoing) and copy.value
+            message
+            for message, copy in zip(messages, copies, strict=True)
+            if isinstance(message, Outgoing) and copy.value
         ]
         if stored:
-            originals = await fifo.originals(request.broker, queue.name, [each.headers for each in stored])
-            for each, (message_id, sequence_number) in zip(stored, originals, strict=True):
-                each.result.update(MessageId=message_id, SequenceNumber=sequence_number)
+            originals = await fifo.originals(request.broker, queue.name, [message.headers for message in stored])
+            for message, (message_id, sequence_number) in zip(stored, originals, strict=True):
+                message.result.update(MessageId=message_id, SequenceNumber=sequence_number)
         return respond(list(map(_outcome, messages, copies)))
 
     return respond_with_originals()

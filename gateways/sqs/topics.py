@@ -15,26 +15,39 @@ SEPARATOR = ":"
 
 def lookup_any(session: BrokerSession, name: str) -> SqsQueue | None:
     """Like `lookup`, but also find topics and their shared subscriptions."""
-    if parent := parent_topic(session, name):
+    parent = parent_topic(session, name)
+    if parent:
         topic, subscription = parent
-        found = session.topology.subscription(topic, subscription)
-        if found is None:
+        shared = session.topology.subscription(topic, subscription)
+        if shared is None:
             return None
+        dead_letter = shared.settings.dead_letter
+        if dead_letter:
+            dead_letter = session.names.unqualify(dead_letter)
         settings = QueueSettings(
             lease_ms=_settings(topic).lease_ms,
             max_age_ms=_settings(topic).retention_ms,
-            max_deliveries=found.settings.max_deliveries,
-            dead_letter=found.settings.dead_letter and session.names.unqualify(found.settings.dead_letter),
+            max_deliveries=shared.settings.max_deliveries,
+            dead_letter=dead_letter,
         )
-        source = topic.name, subscription, found.subscription_id
-        return SqsQueue(name, topic.topic_id, topic.partitions, settings, found.created_ms, *source)
-    if queue := lookup(session, name):
+        return SqsQueue(
+            name,
+            topic.topic_id,
+            topic.partitions,
+            settings,
+            shared.created_ms,
+            topic=topic.name,
+            subscription=subscription,
+            subscription_id=shared.subscription_id,
+        )
+    queue = lookup(session, name)
+    if queue:
         return queue
     view = session.topology.topic(name, "use")
     if view is None:
         return None
     settings = QueueSettings(lease_ms=_settings(view).lease_ms, max_age_ms=_settings(view).retention_ms)
-    return SqsQueue(name, view.topic_id, view.partitions, settings, view.created_ms, name)
+    return SqsQueue(name, view.topic_id, view.partitions, settings, view.created_ms, topic=name)
 
 
 async def find_any(session: BrokerSession, name: str, current: bool = False) -> SqsQueue:

@@ -13,7 +13,9 @@ def definitions(session: Session, request: BackupDefinitions, _: memoryview) -> 
     session.reply_with(
         request.correlation,
         session.broker.backup.definitions(request.with_strings),
-        lambda found: responses.ok(request.correlation, found.unavailable, payload=[found.entries]),
+        lambda definitions: responses.ok(
+            request.correlation, definitions.unavailable, payload=[definitions.entries]
+        ),
     )
 
 

@@ -23,7 +23,7 @@ from replication.runtime.promise import Promise
 @handles(core.Ping)
 def ping(session: Session, request: core.Ping, _: memoryview) -> None:
     session.write_buffer.append(responses.ok(request.correlation))
-    session.suggest_nearer_host()  # its rack may have a healthy host again
+    session.suggest_nearer_host()  # the client's rack may have a healthy host again
 
 
 @handles(core.Create)
@@ -128,9 +128,9 @@ def fetch(session: Session, request: core.Fetch | FetchMatching, _: memoryview) 
     limits = session.limits
     session.check_long_poll("fetch")
     limit_bytes = min(request.max_bytes, limits.fetch_bytes_max, session.broker.limits.max_batch_bytes)
-    idle_ms = (
-        session.counters.long_polls_now * 1_000 // IDLE_FETCHES_PER_S if request.wait_ms >= IDLE_FETCH_MS else 0
-    )
+    idle_ms = 0
+    if request.wait_ms >= IDLE_FETCH_MS:  # stretch long polls, so that few of them time out in each second
+        idle_ms = session.counters.long_polls_now * 1_000 // IDLE_FETCHES_PER_S
     wait_ms = min(max(request.wait_ms, idle_ms), limits.fetch_wait_ms_max)
 
     def read_batches(offset: int, max_bytes: int, wait_ms: int) -> Promise[Fetched]:
@@ -153,7 +153,8 @@ def fetch(session: Session, request: core.Fetch | FetchMatching, _: memoryview) 
         batches, next_offset = within(value.batches, value.next_offset, capacity_bytes)
         session.counters.records_fetched += max(0, next_offset - request.offset)
         fields = [value.start_offset, value.end_offset, next_offset]
-        if (partitions := session.broker.reader.partition_count(request.name)) is not None:
+        partitions = session.broker.reader.partition_count(request.name)
+        if partitions is not None:
             fields.append(partitions)
         return responses.ok(request.correlation, *fields, payload=batches)
 
@@ -192,13 +193,13 @@ def commit(session: Session, request: core.Commit, _: memoryview) -> None:
 @handles(core.Committed)
 def committed(session: Session, request: core.Committed, _: memoryview) -> None:
 
-    def found(positions: list[tuple[int, int]]) -> list[Buffer]:
+    def encode(positions: list[tuple[int, int]]) -> list[Buffer]:
         return responses.ok(request.correlation, [list(position) for position in positions])
 
     session.reply_with(
         request.correlation,
         session.broker.offsets.committed(request.subscription, request.name),
-        found,
+        encode,
     )
 
 
@@ -217,7 +218,8 @@ def settle(session: Session, request: core.Settle, _: memoryview) -> None:
 
 @handles(EndPoll)
 def end_poll(session: Session, request: EndPoll, _: memoryview) -> None:
-    if (promise := session.polls.get(request.poll)) is not None:
+    promise = session.polls.get(request.poll)
+    if promise is not None:
         promise.abandon(Closed("the client ended this long poll"))
     session.write_buffer.append(responses.ok(request.correlation))
 

@@ -36,13 +36,15 @@ def import_definitions(session: Session, request: ImportDefinitions, payload: me
 
 
 async def _import(session: Session, request: ImportDefinitions, compressed: bytes) -> object:
-    from gateways.common.rabbitmq.importer import Importer  # not at startup
+    from gateways.common.rabbitmq.importer import Importer  # imported here to keep startup fast
     from plait.rabbitmq_definitions import FILE_BYTES_MAX, parse_definitions
 
-    node, admin, decompress = session.node, session.broker, zlib.decompressobj().decompress
+    node = session.node
+    admin = session.broker
+    decompress = zlib.decompressobj().decompress
     vhost = admin.hosts.of(admin.names.name).vhost
     try:
-        found = await node.tasks.offload(
+        definitions = await node.tasks.offload(
             "definitions", lambda: parse_definitions(decompress(compressed, FILE_BYTES_MAX + 1), vhost)
         )
     except (ValueError, zlib.error) as error:
@@ -55,13 +57,13 @@ async def _import(session: Session, request: ImportDefinitions, compressed: byte
         keep=request.keep_existing,
         creates_unlisted_hosts=True,
     )
-    return await importer.run(found)
+    return await importer.run(definitions)
 
 
 @handles(ApplyDefinitions)
 def apply_definitions(session: Session, request: ApplyDefinitions, payload: memoryview) -> None:
     session.broker.cluster.check_may_import()
-    from gateways.definitions.apply import apply  # not at startup
+    from gateways.definitions.apply import apply  # imported here to keep startup fast
 
     _reply(
         session,
@@ -73,7 +75,7 @@ def apply_definitions(session: Session, request: ApplyDefinitions, payload: memo
 @handles(ExportDefinitions)
 def export_definitions(session: Session, request: ExportDefinitions, _: memoryview) -> None:
     session.broker.cluster.check_may_import()
-    from gateways.definitions.apply import export  # not at startup
+    from gateways.definitions.apply import export  # imported here to keep startup fast
 
     _reply(session, request, export(session.node))
 

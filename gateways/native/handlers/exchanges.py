@@ -47,11 +47,13 @@ def list_bindings(session: Session, request: exchanges.ListBindings, _: memoryvi
 
 @handles(exchanges.PublishToExchange)
 def publish(session: Session, request: exchanges.PublishToExchange, payload: memoryview) -> None:
-    headers, value = bytes(payload[: request.headers_bytes]), bytes(payload[request.headers_bytes :])
+    headers = bytes(payload[: request.headers_bytes])
+    value = bytes(payload[request.headers_bytes :])
     promise = session.broker.exchanges.publish(
         request.exchange, request.routing_key, value, headers, session.client, key=request.key
     )
-    size_bytes, correlation = len(payload), request.correlation
+    size_bytes = len(payload)
+    correlation = request.correlation
     session.counters.publishes += 1
     session.counters.publish_bytes += size_bytes
     session.publishing.in_flight_bytes += size_bytes

@@ -6,6 +6,8 @@
                                  <──  OK with server-final, then WELCOME
 
 With a token or certificate, or while authentication is off, WELCOME follows HELLO directly.
+
+While authentication is on, `_welcome` runs only after a SCRAM proof, a token or a certificate has been checked.
 """
 
 from __future__ import annotations
@@ -54,9 +56,10 @@ def hello(session: Session, request: core.Hello, _: memoryview) -> None:
     if session.established or session.hello is not None:
         raise BadRequest("HELLO was already sent on this connection")
     client_first = request.options.get(users.OPTION_SCRAM)
+    token = request.options.get(users.OPTION_TOKEN)
     if session.login.required and client_first and isinstance(client_first, str):
         _challenge(session, request, client_first)
-    elif session.login.required and isinstance(token := request.options.get(users.OPTION_TOKEN), str):
+    elif session.login.required and isinstance(token, str):
         _welcome_after(session, request, session.login.check_token(token))
     elif session.login.required and session.certificate_names:
         _welcome_after(session, request, session.login.check_certificate(session.certificate_names))
@@ -75,7 +78,8 @@ def authenticate(session: Session, request: users.Authenticate, _: memoryview) -
 
 @handles(users.RenewToken)
 def renew_token(session: Session, request: users.RenewToken, _: memoryview) -> None:
-    if not (login := session.login).has_token:
+    login = session.login
+    if not login.has_token:
         raise BadRequest("this connection did not log in with a token")
     renewed = spawn(session.node.tasks, "renew token", login.check_token(request.token))
     session.reply(request.correlation, renewed.map(lambda _: {"token_lifetime_ms": login.token_lifetime_ms}))
@@ -92,7 +96,8 @@ def _welcome_after(session: Session, request: core.Hello, login: Awaitable[None]
         except Exception as error:  # a bug must close only this connection
             session.fail(error)
 
-    session.hello, session.reading_paused = request, True
+    session.hello = request
+    session.reading_paused = True
     session.node.tasks.spawn("native login", run)
 
 
@@ -159,16 +164,20 @@ def _welcome(session: Session, request: core.Hello) -> None:
             FEATURE_MIRROR,
         ],
     }
-    if (login := session.login).principal.is_external:
+    login = session.login
+    if login.principal.is_external:
         limits |= {"user": login.principal.user, "token_lifetime_ms": login.token_lifetime_ms}
     if request.options.get(OPTION_HEARTBEAT) is True and session.limits.heartbeat_timeout_s:
         session.heartbeat_timeout_s = session.limits.heartbeat_timeout_s
         limits["heartbeat_timeout_ms"] = round(session.heartbeat_timeout_s * 1_000)
-    if isinstance(rack := request.options.get(OPTION_RACK), str):
+    rack = request.options.get(OPTION_RACK)
+    if isinstance(rack, str):
         session.client_rack = rack
-    if isinstance(entry := request.options.get(OPTION_ENTRY), int):
+    entry = request.options.get(OPTION_ENTRY)
+    if isinstance(entry, int):
         session.publishing.set_entry_node(entry)
-    if nearer := session.nearer_address():
+    nearer = session.nearer_address()
+    if nearer:
         limits[responses.NEARER_HOST] = nearer
     session.write_buffer.append(
         responses.welcome(

@@ -31,7 +31,8 @@ def change(session: Session, request: GrantPermissions, _: memoryview) -> None:
 
 @handles(ChangeRights)
 def change_rights(session: Session, request: ChangeRights, _: memoryview) -> None:
-    permissions, user = session.broker.permissions, request.user
+    permissions = session.broker.permissions
+    user = request.user
     grant = Grant(
         request.namespace,
         request.read,
@@ -41,7 +42,9 @@ def change_rights(session: Session, request: ChangeRights, _: memoryview) -> Non
         request.group,
         request.create,
     )
-    changed = permissions.revoke(user, grant, False) if request.remove else permissions.grant(user, grant)
+    changed = (
+        permissions.revoke(user, grant, everything=False) if request.remove else permissions.grant(user, grant)
+    )
     session.reply(request.correlation, changed)
 
 

@@ -51,9 +51,12 @@ def position(session: Session, request: subscriptions.Position, _: memoryview) -
     """Reply with a subscription's committed offsets, optionally waiting for a seek first. Raises LimitReached."""
     session.check_long_poll("ask")
 
-    def encode(found: Position) -> list[Buffer]:
-        offsets = [[number, offset] for number, offset in found.offsets if offset >= 0 or session.accepts_pending]
-        return responses.ok(request.correlation, found.seek_epoch, offsets)
+    def encode(position: Position) -> list[Buffer]:
+        # A negative offset is a start position that is not resolved yet, which older clients do not understand.
+        offsets = [
+            [number, offset] for number, offset in position.offsets if offset >= 0 or session.accepts_pending
+        ]
+        return responses.ok(request.correlation, position.seek_epoch, offsets)
 
     promise = session.broker.subscriptions.position(
         request.name,

@@ -1,1 +1,6 @@
-"""SNS topics that fan out to SQS queues."""
+"""SNS topics that fan out to SQS queues.
+
+A topic is a fanout exchange, and a subscription is its binding to a queue. Begin with `publish`, which
+validates a message (`notification`), applies each subscription's `filter_policy`, and stores a copy in each
+queue.
+"""

@@ -40,10 +40,11 @@ class Content(Params, kw_only=True):
 
     @property
     def size_bytes(self) -> int:
-        return len(self.message.encode()) + sum(
-            len((name + each.data_type + (each.string_value or "")).encode()) + len(each.binary_value or b"")
-            for name, each in self.message_attributes.items()
-        )
+        size_bytes = len(self.message.encode())
+        for name, value in self.message_attributes.items():
+            size_bytes += len((name + value.data_type + (value.string_value or "")).encode())
+            size_bytes += len(value.binary_value or b"")
+        return size_bytes
 
 
 @dataclass
@@ -101,10 +102,10 @@ class Notification:
             "UnsubscribeURL": f"{endpoint}/?Action=Unsubscribe&SubscriptionArn={quoted_arn}",
             "MessageAttributes": {
                 name: {
-                    "Type": each.data_type,
-                    "Value": (b64encode(each.value) if each.is_binary else each.value).decode(),
+                    "Type": attribute.data_type,
+                    "Value": (b64encode(attribute.value) if attribute.is_binary else attribute.value).decode(),
                 }
-                for name, each in self.attributes.items()
+                for name, attribute in self.attributes.items()
             },
         }
         encoded = msgspec.json.encode({name: value for name, value in fields.items() if value})
@@ -115,7 +116,10 @@ class Notification:
 def notification_of(
     content: Content, topic: str, topic_attributes: Mapping[str, str], path: str = ""
 ) -> Notification:
-    """`path` locates a batch entry in an error. Raises AwsError."""
+    """Validate a published message.
+
+    `path` locates a batch entry in an error. Raises AwsError.
+    """
     if content.subject is not None and not SUBJECT.fullmatch(content.subject):
         raise invalid("Subject")
     text = _text(content)
@@ -129,7 +133,8 @@ def notification_of(
                 "failed to satisfy constraint: Member must not be null",
             )
     attributes = {name: checked_attribute(name, value, SNS) for name, value in content.message_attributes.items()}
-    group_id, dedup_id = content.message_group_id, content.message_deduplication_id
+    group_id = content.message_group_id
+    dedup_id = content.message_deduplication_id
     for name, value in (("MessageGroupId", group_id), ("MessageDeduplicationId", dedup_id)):
         if value is not None and not ORDERING_ID.fullmatch(value):
             raise invalid(f"{name} Reason: {value:.130} is not 1 to 128 ASCII letters, digits and punctuation")
@@ -154,11 +159,18 @@ def notification_of(
 def format_time(time_ms: int) -> str:
     """Format Unix milliseconds as ISO 8601 in UTC."""
     days, ms = divmod(time_ms, 86_400_000)
-    year, month = 1970, 1
-    while days >= (length := 365 + isleap(year)):
-        days, year = days - length, year + 1
-    while days >= (length := monthrange(year, month)[1]):
-        days, month = days - length, month + 1
+    year = 1970
+    while True:
+        days_in_year = 366 if isleap(year) else 365
+        if days < days_in_year:
+            break
+        days -= days_in_year
+        year += 1
+    for month in range(1, 13):
+        _, days_in_month = monthrange(year, month)
+        if days < days_in_month:
+            break
+        days -= days_in_month
     time_of_day = f"{ms // 3_600_000:02}:{ms // 60_000 % 60:02}:{ms // 1_000 % 60:02}.{ms % 1_000:03}"
     return f"{year}-{month:02}-{days + 1:02}T{time_of_day}Z"
 

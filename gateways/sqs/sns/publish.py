@@ -51,6 +51,7 @@ class Topic(NamedTuple):
     attributes: Mapping[str, str]
     subscribers: list[Subscriber]
     orphans: list[Orphan]
+    """The subscriptions whose queue does not exist. Their messages go to their dead-letter queue, if any."""
 
     @property
     def max_message_bytes(self) -> int:
@@ -83,7 +84,8 @@ async def publish(request: Request, params: Publish) -> Result:
 
 
 async def publish_batch(request: Request, params: PublishBatch) -> Result:
-    topic, entries = await _topic(request, params.topic_arn), params.publish_batch_request_entries
+    topic = await _topic(request, params.topic_arn)
+    entries = params.publish_batch_request_entries
     ids = [entry.id for entry in entries]
     check_entry_ids(request, ids)
     if sum(entry.size_bytes for entry in entries) > topic.max_message_bytes:
@@ -98,12 +100,14 @@ async def publish_batch(request: Request, params: PublishBatch) -> Result:
 
 
 async def _topic(request: Request, arn: str) -> Topic:
-    name, fanouts = topic_name(request, arn), request.broker.fanouts
+    name = topic_name(request, arn)
+    fanouts = request.broker.fanouts
     try:
         attributes = fanouts.attributes(name)
     except NotFound:  # this node may not have heard of it yet
         _, attributes = await through_failover(request.env.clock, lambda: find_topic(request, arn))
-    if orphans := fanouts.orphans(name):  # this node may not have heard that a queue is back
+    orphans = fanouts.orphans(name)
+    if orphans:  # this node may not have heard that a queue is back
         _, attributes = await through_failover(request.env.clock, lambda: find_topic(request, arn))
         orphans = fanouts.orphans(name)
     return Topic(name, attributes, fanouts.subscribers(name), orphans)
@@ -117,33 +121,40 @@ async def _send_all(request: Request, topic: Topic, notifications: list[Notifica
             sent.append(_send(request, topic, notification))
         except (AwsError, PlaitError) as error:
             sent.append(rejected(error))
-    await when_done(sent, dict).wait()
-    return [each.error or each.result() for each in sent]
+    await when_done(sent, dict).wait()  # only waits: the result is an unused empty dict
+    return [promise.error or promise.result() for promise in sent]
 
 
 def _send(request: Request, topic: Topic, notification: Notification) -> Promise[Result]:
+    """Store a copy of a message in each subscribed queue whose filter accepts it.
+
+    If only some copies are stored, those queues are remembered, and the SDK's retry of the same call skips
+    them.
+    """
     invocation = request.http.headers.get(b"amz-sdk-invocation-id", b"").hex()
-    failures, call = request.context.state(PartialPublishes), (request.principal.user, topic.name, invocation)
+    failures = request.context.state(PartialPublishes)
+    call = (request.principal.user, topic.name, invocation)
     attempt = failures.take(call, notification) or Attempt(request.context.new_id(), request.env.clock.wall_ms())
-    notification.message_id, notification.time_ms = attempt.message_id, attempt.time_ms
+    notification.message_id = attempt.message_id
+    notification.time_ms = attempt.time_ms
     result = {"MessageId": notification.message_id}
     if notification.dedup_id:
         result["SequenceNumber"] = notification.sequence_number = request.context.state(Sequence).next()
-    orphans = [each for each in topic.orphans if _accepts(each, notification)]
-    receivers = [each for each in topic.subscribers if _accepts(each, notification)]
+    orphans = [orphan for orphan in topic.orphans if _accepts(orphan, notification)]
+    receivers = [subscriber for subscriber in topic.subscribers if _accepts(subscriber, notification)]
     receivers += [Subscriber(name, target, attributes) for name, target, attributes in orphans if target]
-    receivers = [each for each in receivers if each.topic.topic_id not in attempt.stored]
-    copies = [_copy(request, topic, notification, each) for each in receivers]
+    receivers = [subscriber for subscriber in receivers if subscriber.topic.topic_id not in attempt.stored]
+    copies = [_copy(request, topic, notification, subscriber) for subscriber in receivers]
     stored = request.broker.fanouts.publish(topic.name, copies, f"sqs/{request.http.peer_host}")
-    for each in orphans:
-        request.context.metrics.undeliverable["dead-lettered" if each.dead_letter else "dropped"] += 1
+    for orphan in orphans:
+        request.context.metrics.undeliverable["dead-lettered" if orphan.dead_letter else "dropped"] += 1
 
     def finish() -> Result:
         error = next((copy.error for copy in stored if copy.error is not None), None)
         if error is None:
             return result
         done = attempt.stored | {
-            each.topic.topic_id for each, copy in zip(receivers, stored, strict=True) if copy.value
+            subscriber.topic.topic_id for subscriber, copy in zip(receivers, stored, strict=True) if copy.value
         }
         if done and invocation:
             failures.remember(call, notification, attempt._replace(stored=done))
@@ -170,9 +181,11 @@ def _copy(
     request: Request, topic: Topic, notification: Notification, subscriber: Subscriber
 ) -> tuple[Subscriber, bytes, Headers]:
     message = Message(request.context.new_id(), notification.body, notification.attributes)
-    message.sender, message.trace_header = request.principal.user, request.trace_header
+    message.sender = request.principal.user
+    message.trace_header = request.trace_header
     if subscriber.topic.name.endswith(FIFO_SUFFIX) or not notification.dedup_id:
-        message.group_id, message.dedup_id = notification.group_id or "", notification.dedup_id or ""
+        message.group_id = notification.group_id or ""
+        message.dedup_id = notification.dedup_id or ""
     if subscriber.attributes.get(RAW) == "false":
         arns = request.arn(SNS, topic.name), subscription_arn(request, topic.name, subscriber.name)
         message.body = notification.envelope(
@@ -186,7 +199,10 @@ def _copy(
 
 
 def _fifo_headers(topic: Topic, subscriber: Subscriber, group_id: str, dedup_id: str) -> list[tuple[str, bytes]]:
-    """Each queue deduplicates for the topic, so a retry after a partial failure stores only the missing copies."""
+    """Return the ordering and deduplication headers for one copy of a FIFO topic's message.
+
+    Each queue deduplicates for the topic, so a retry after a partial failure stores only the missing copies.
+    """
     by_group = topic.attributes.get("FifoThroughputScope") == "MessageGroup"
     key = sha256(f"{topic.name} {group_id if by_group else ''} {dedup_id}".encode()).hexdigest().encode()
     if not subscriber.topic.name.endswith(FIFO_SUFFIX):

@@ -38,7 +38,8 @@ def no_such_topic() -> AwsError:
 
 
 def topic_name(request: Request, arn: str) -> str:
-    name, regions = resource_of(request, "TopicArn", arn), request.context.regions
+    name = resource_of(request, "TopicArn", arn)
+    regions = request.context.regions
     if regions.home and not regions.are_same(arn_region(arn), request.region):
         raise invalid("TopicArn")
     return name
@@ -46,7 +47,8 @@ def topic_name(request: Request, arn: str) -> str:
 
 def resource_of(request: Request, parameter: str, arn: str) -> str:
     """Return the stored name for an SNS ARN. Raises AwsError."""
-    if (count := arn.count(":") + 1) < 6:
+    count = arn.count(":") + 1
+    if count < 6:
         raise invalid(f"{parameter} Reason: An ARN must have at least 6 elements, not {count}")
     resource = request.resource(arn, SNS)
     if resource is None:
@@ -65,7 +67,7 @@ async def find_topic(request: Request, arn: str) -> tuple[str, Mapping[str, str]
 
 
 def subscription_id(topic: str, queue: str) -> str:
-    """The id is derived, so that concurrent and retried Subscribe requests agree on it."""
+    """Derive a subscription's id from its names, so that concurrent and retried Subscribe requests agree on it."""
     return format_id(int.from_bytes(sha256(f"{topic}:{queue}".encode()).digest()[:16]))
 
 
@@ -105,7 +107,7 @@ def one_of(name: str, value: str, *choices: str) -> str:
 
 
 def json_object(text: str) -> dict[str, Any] | None:
-    """Return None if the text is anything else."""
+    """Parse a JSON object. Return None if the text is anything else."""
     try:
         value = msgspec.json.decode(text)
     except (ValueError, RecursionError):
@@ -115,7 +117,13 @@ def json_object(text: str) -> dict[str, Any] | None:
 
 def is_same(current: str | None, given: str | None) -> bool:
     """Compare two values of an attribute. Policies that differ only in spacing or key order are the same."""
-    return (json_object(current or "") or current or None) == (json_object(given or "") or given or None)
+    return _comparable(current) == _comparable(given)
+
+
+def _comparable(text: str | None) -> object:
+    if not text:
+        return None
+    return json_object(text) or text
 
 
 def policy(name: str, value: str) -> str:

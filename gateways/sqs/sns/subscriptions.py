@@ -40,7 +40,8 @@ RAW = "RawMessageDelivery"
 FILTER = "FilterPolicy"
 SCOPE = "FilterPolicyScope"
 REDRIVE = "RedrivePolicy"
-BODY_SCOPE, ATTRIBUTES_SCOPE = "MessageBody", "MessageAttributes"
+BODY_SCOPE = "MessageBody"
+ATTRIBUTES_SCOPE = "MessageAttributes"
 ENDPOINT = "Endpoint"
 """Stored if the queue's ARN names another region or account, so that the client reads back what it sent."""
 OTHER_PROTOCOLS = ("application", "email", "email-json", "firehose", "http", "https", "lambda", "sms")
@@ -104,21 +105,23 @@ async def subscribe(request: Request, params: Subscribe) -> Result:
 
 
 async def unsubscribe(request: Request, params: SubscriptionParams) -> Result:
-    if found := await _lookup(request, params):
-        await request.broker.exchanges.unbind(BindingInfo(found[0], found[1])).wait()
+    subscription = await _lookup(request, params)
+    if subscription:
+        topic, queue, _ = subscription
+        await request.broker.exchanges.unbind(BindingInfo(topic, queue)).wait()
     return {}
 
 
 async def list_subscriptions(request: Request, params: ListSubscriptions) -> Result:
     await request.broker.topology.refresh().wait()
     pacer = request.broker.topology.pacer()
-    found: list[_Subscription] = []
+    subscriptions: list[_Subscription] = []
     for topic in request.local_names(await request.broker.fanouts.names(["read"])):
         with suppress(NotFound):  # it may have been deleted meanwhile
             of_topic = _subscriptions_of(request, topic)
-            found += of_topic
+            subscriptions += of_topic
             await pacer.admit(1 + len(of_topic))
-    return _listing(request, found, params.next_token)
+    return _listing(request, subscriptions, params.next_token)
 
 
 async def list_subscriptions_by_topic(request: Request, params: ListSubscriptionsByTopic) -> Result:
@@ -205,10 +208,10 @@ async def _lookup(request: Request, params: SubscriptionParams) -> tuple[str, st
 
 
 async def _find(request: Request, params: SubscriptionParams) -> tuple[str, str, Mapping[str, str]]:
-    found = await _lookup(request, params)
-    if found is None:
+    subscription = await _lookup(request, params)
+    if subscription is None:
         raise AwsError("NotFound", "Subscription does not exist")
-    return found
+    return subscription
 
 
 class _Subscription(NamedTuple):
@@ -218,12 +221,15 @@ class _Subscription(NamedTuple):
 
 
 def _subscriptions_of(request: Request, topic: str) -> list[_Subscription]:
-    return [_Subscription(topic, *each) for each in request.broker.fanouts.bindings(topic).items()]
+    return [
+        _Subscription(topic, queue, attributes)
+        for queue, attributes in request.broker.fanouts.bindings(topic).items()
+    ]
 
 
 def _listing(request: Request, subscriptions: list[_Subscription], token: str) -> Result:
-    found, more = page(subscriptions, token)
-    return {"Subscriptions": [_summary(request, *each) for each in found], **more}
+    on_page, more = page(subscriptions, token)
+    return {"Subscriptions": [_summary(request, *subscription) for subscription in on_page], **more}
 
 
 def _summary(request: Request, topic: str, queue: str, stored: Mapping[str, str]) -> dict[str, str]:

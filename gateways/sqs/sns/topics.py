@@ -82,7 +82,8 @@ class AddPermission(TopicParams):
 
 
 async def create_topic(request: Request, params: CreateTopic) -> Result:
-    name, given = request.stored_name(params.name), dict(params.attributes)
+    name = request.stored_name(params.name)
+    given = dict(params.attributes)
     request.context.regions.note_create(request.region)
     is_fifo = boolean("FifoTopic", given.pop("FifoTopic", "false")) == "true"
     if not NAME.fullmatch(params.name) or is_fifo != name.endswith(FIFO_SUFFIX):
@@ -96,9 +97,12 @@ async def create_topic(request: Request, params: CreateTopic) -> Result:
         await request.broker.fanouts.configure(name, attributes | tags, create=True).wait()
     except LimitReached as error:
         raise AwsError("TopicLimitExceeded", error.message) from None
-    current, stored = _attributes(request, name), request.broker.fanouts.attributes(name)
-    if not all(is_same(current.get(key), text) if text else key not in stored for key, text in attributes.items()):
-        raise invalid("Attributes Reason: Topic already exists with different attributes")
+    current = _attributes(request, name)
+    stored = request.broker.fanouts.attributes(name)
+    for key, text in attributes.items():
+        matches = is_same(current.get(key), text) if text else key not in stored
+        if not matches:
+            raise invalid("Attributes Reason: Topic already exists with different attributes")
     if not tags.items() <= stored.items():
         raise invalid("Tags Reason: Topic already exists with different tags")
     return {"TopicArn": request.arn(SNS, name)}
@@ -190,7 +194,8 @@ def checked_attribute(topic: str, name: str, value: str) -> str | None:
 
 
 def _attributes(request: Request, name: str) -> dict[str, str]:
-    arn, fanouts = request.arn(SNS, name), request.broker.fanouts
+    arn = request.arn(SNS, name)
+    fanouts = request.broker.fanouts
     attributes = {
         "TopicArn": arn,
         "Owner": ACCOUNT,
@@ -209,7 +214,7 @@ def _attributes(request: Request, name: str) -> dict[str, str]:
 
 
 def _default_policy(arn: str) -> str:
-    """Terraform parses every topic's policy. Plait's own permissions decide access."""
+    """Return AWS's default policy, because Terraform parses every topic's policy. It does not decide access."""
     statement = {
         "Sid": "__default_statement_ID",
         "Effect": "Allow",
