@@ -102,7 +102,8 @@ class Connection:
         self._reader_wake: trio.Event | None = None
         self._writer_wake: trio.Event | None = None
         self._writer_idle = False
-        self._is_aborted = self._unsent = False
+        self._is_aborted = False
+        self._unsent = False
         """Whether the stream holds output that the writer task must send."""
         self._unread = bytearray()
         """Input that arrived while the client was throttled."""
@@ -120,7 +121,9 @@ class Connection:
 
     def peer_address(self) -> str:
         host = self.peer_host()
-        return f"{f'[{host}]' if ':' in host else host}:{self._stream.peer_port()}"
+        if ":" in host:  # IPv6
+            host = f"[{host}]"
+        return f"{host}:{self._stream.peer_port()}"
 
     async def run(self) -> None:
         """Serve the client until it disconnects, violates the protocol, stalls or is shut down."""
@@ -183,7 +186,9 @@ class Connection:
         self.output_ready()
 
     def abort(self) -> None:
-        self._writer_wake, self._writer_idle = None, False  # nothing more is sent
+        # Make sure that nothing wakes the writer again.
+        self._writer_wake = None
+        self._writer_idle = False
         self._is_aborted = True
         self._reading.cancel()
 
@@ -225,7 +230,10 @@ class Connection:
     async def _send_challenge(self, session: Session) -> None:
         """Send the output of a handshake with several steps. The session pauses reading while it prepares it."""
         await self._process_buffered(session)
-        while not (session.closing or session.established) and (data := session.write_buffer.take()):
+        while not (session.closing or session.established):
+            data = session.write_buffer.take()
+            if not data:
+                break
             await self._stream.send_all(data)
             self._owner.counters.bytes_sent += len(data)
 
@@ -280,12 +288,14 @@ class Connection:
                 was_mid_frame = False
 
                 def watch_progress() -> None:
+                    """Restart the stall timeout while a frame is incomplete, and stop it between frames."""
                     nonlocal was_mid_frame
                     if was_mid_frame or session.mid_frame:
                         was_mid_frame = session.mid_frame
                         stall.relative_deadline = limit_s if was_mid_frame else math.inf
 
                 def on_data(data: bytes) -> bool:
+                    """Process input, and return whether to keep reading."""
                     self._silent_checks = 0
                     if session.throttle_ms:
                         self._unread += data
@@ -300,6 +310,7 @@ class Connection:
             return False
         finally:
             self._silent_checks = None
+        # Only the deadline of `stall` leads here.
         self._owner.counters.connections_stalled += 1
         session.end(TimedOut(f"the rest of a frame did not arrive within {limit_s:g} s"))
         return False
@@ -409,7 +420,8 @@ class Connection:
                     try:
                         await self._writer_wake.wait()
                     finally:
-                        self._writer_idle, self._writer_wake = False, None
+                        self._writer_idle = False
+                        self._writer_wake = None
         except (trio.BrokenResourceError, trio.ClosedResourceError):
             connection_scope.cancel()
         except trio.TooSlowError:
@@ -428,7 +440,11 @@ class Connection:
             raise trio.TooSlowError
 
     def _time_sending(self) -> None:
-        """If slow readers are allowed, a write times out only while both sides may wait for each other."""
+        """Start or stop the timeout of the current write.
+
+        If the protocol allows slow readers, the timeout runs only while the broker is not reading either,
+        because the two sides may then be waiting for each other.
+        """
         if self._owner.allows_slow_readers and not (self._session and self._session.reading_paused):
             self._sending.relative_deadline = math.inf
         elif self._sending.relative_deadline == math.inf:
@@ -440,7 +456,10 @@ class Connection:
         with trio.move_on_after(LINGER_S):
             if self._session is None or not self._owner.lets_client_close(self._session):
                 await self._stream.send_eof()
-            while dropped < LINGER_BYTES_MAX and (data := await self._stream.receive_some(LINGER_READ_BYTES)):
+            while dropped < LINGER_BYTES_MAX:
+                data = await self._stream.receive_some(LINGER_READ_BYTES)
+                if not data:
+                    break
                 dropped += len(data)
 
     def _close_session(self) -> None:

@@ -18,7 +18,10 @@ from node.broker.overview.results import ConnectionInfo, ConsumerInfo
 from plait.wire.errors import LimitReached, PlaitError, TimedOut, Unavailable
 from replication.runtime.environment import Environment, Stream
 
-HANDSHAKES_UNPACED, HANDSHAKE_STEPS = 64, 4
+HANDSHAKES_UNPACED = 64
+"""Concurrent handshakes above which `pace_handshake` slows them down."""
+HANDSHAKE_STEPS = 4
+"""How many of them then proceed in one pass of the event loop."""
 ACCEPT_BACKOFF_MS = 100
 """Pause after accept() fails, for example for lack of file descriptors."""
 CLIENT_NAME_CHARACTERS_MAX = 200
@@ -61,7 +64,7 @@ class Listener(ABC):
         self._connections: dict[int, Connection] = {}
         self._handshake_steps = trio.Semaphore(HANDSHAKE_STEPS)
         self._handshakes: OrderedDict[int, tuple[int, Connection]] = OrderedDict()
-        """Connections in their handshake, in deadline order."""
+        """The (deadline in ns, connection) of each handshake by connection number, in deadline order."""
         self._handshake_begun = trio.Event()
         self._last_number = 0
         self._refusing = 0
@@ -129,7 +132,8 @@ class Listener(ABC):
     def list_connections(self, node: int) -> Iterator[ConnectionInfo]:
         """Describe the connections that have completed their handshake."""
         for connection in list(self._connections.values()):
-            if (session := connection.session) is not None and connection.number not in self._handshakes:
+            session = connection.session
+            if session is not None and connection.number not in self._handshakes:
                 user, namespace, name = self.identify(session)
                 yield ConnectionInfo(
                     node,
@@ -156,7 +160,9 @@ class Listener(ABC):
 
     def established_sessions(self) -> list[Any]:
         sessions = [connection.session for connection in self._connections.values()]
-        return [each for each in sessions if each is not None and each.established and not each.closing]
+        return [
+            session for session in sessions if session is not None and session.established and not session.closing
+        ]
 
     def suggest_other_hosts(self) -> None:
         for session in self.established_sessions():
@@ -180,6 +186,7 @@ class Listener(ABC):
     async def pace_handshake(self) -> None:
         """Let a crowd of new clients proceed a few at a time, so that established ones are served in between."""
         if len(self._handshakes) > HANDSHAKES_UNPACED:
+            # Acquiring the semaphore yields to other tasks, so merely passing through it limits the rate.
             async with self._handshake_steps:
                 pass
 
@@ -232,7 +239,7 @@ class Listener(ABC):
             except trio.ClosedResourceError:  # a client woke this task just before `run` closed the listener
                 return
             self._accept_failing = False
-            if sum(each.counters.connections_now for each in self.siblings) < self.limits.connections_max:
+            if sum(listener.counters.connections_now for listener in self.siblings) < self.limits.connections_max:
                 self._serve(stream, nursery)
             else:
                 await self._reject_connection(stream, nursery)
@@ -316,7 +323,8 @@ class Listener(ABC):
             await self._empty.wait()
 
     async def _close_listeners(self) -> None:
-        listeners, self._listeners = self._listeners, []
+        listeners = self._listeners
+        self._listeners = []
         with trio.CancelScope(shield=True):  # closing does not block, and every listener must be closed
             for listener in listeners:
                 await listener.aclose()

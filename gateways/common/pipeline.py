@@ -55,10 +55,14 @@ class PipelinedSession(ABC, Generic[W, R]):
         self.peer_host = driver.peer_host()
         self.certificate_names = driver.certificate_names()
         self.login = self.new_login()
-        self.established = self.closing = self.reading_paused = False
-        self.throttle_ms = self.bytes_received = 0
+        self.established = False
+        self.closing = False
+        self.reading_paused = False
+        self.throttle_ms = 0
+        self.bytes_received = 0
         self.heartbeat_timeout_s = 0.0
-        high, low = limits.outbox_bytes_high, limits.outbox_bytes_low
+        high = limits.outbox_bytes_high
+        low = limits.outbox_bytes_low
         self.write_buffer = WriteBuffer(high, low, driver.output_ready, self._adjust, self.proceed)
         self._waiting: deque[W] = deque()
         self._running: deque[R] = deque()
@@ -66,7 +70,8 @@ class PipelinedSession(ABC, Generic[W, R]):
         """The size of the waiting and the running requests."""
         self._held = HeldInput(node.pressure.input, self.HELD_BYTES_MAX)
         self._states: dict[object, Any] = {}
-        self._dispatching = self._finishing = False
+        self._dispatching = False
+        self._finishing = False
         self._pauses = 0
         self._publish_pause: QuotaPause[None] = QuotaPause(node, self.proceed)
         self._read_pause: QuotaPause[None] = QuotaPause(node, self.proceed)
@@ -100,7 +105,8 @@ class PipelinedSession(ABC, Generic[W, R]):
         """Do nothing, because these protocols have no heartbeats."""
 
     def take_throttle_ms(self) -> int:
-        throttle_ms, self.throttle_ms = self.throttle_ms, 0
+        throttle_ms = self.throttle_ms
+        self.throttle_ms = 0
         return throttle_ms
 
     def close(self) -> None:
@@ -179,9 +185,14 @@ class PipelinedSession(ABC, Generic[W, R]):
         if isinstance(result, Promise):
             if cancellable:
                 request.cancel = result.abandon
-            result.then(
-                lambda done: self._fail(request, done.error) if done.error else self._reply(request, done.value)
-            )
+
+            def on_done(done: Promise[Any]) -> None:
+                if done.error:
+                    self._fail(request, done.error)
+                else:
+                    self._reply(request, done.value)
+
+            result.then(on_done)
             if cancellable and self.closing:
                 result.abandon()
         elif isinstance(result, CoroutineType):
@@ -215,12 +226,12 @@ class PipelinedSession(ABC, Generic[W, R]):
         if self.closing:
             return
         was_paused = self.reading_paused
-        self.reading_paused = (
-            self._is_input_full()
-            or self._finishing
-            or self._pauses > 0
-            or (self._awaited_pause is not None and self._awaited_pause.until_ns > 0 and bool(self._waiting))
-            or (bool(self._waiting) and self._holds_write())
-        )
+        if self._is_input_full() or self._finishing or self._pauses > 0:
+            self.reading_paused = True
+        elif self._waiting:
+            waits_for_quota = self._awaited_pause is not None and self._awaited_pause.until_ns > 0
+            self.reading_paused = waits_for_quota or self._holds_write()
+        else:
+            self.reading_paused = False
         if was_paused and not self.reading_paused:
             self.driver.reading_resumed()

@@ -16,14 +16,15 @@ DEFERRED_REQUESTS_MAX = 128 * 1024
 """The deferred requests of one connection at which it is no longer read."""
 REQUEST_BYTES = 512
 """The memory of a deferred request beyond its content."""
-NODE_SHARE, NODE_BYTES_MAX = 4, 1024 * 1024 * 1024
-"""All connections may read ahead the node's memory limit divided by the share, up to the maximum."""
+NODE_SHARE = 4
+NODE_BYTES_MAX = 1024 * 1024 * 1024
+"""The deferred requests of all connections may take 1/NODE_SHARE of the node's memory limit, and at most this."""
 FULL_POLL_MS = 50
 """How often a connection whose deferred requests are at their limit looks for room."""
 
 
 class QuotaPause(Generic[T]):
-    """One connection's pause for one quota, and the requests that were read past meanwhile."""
+    """One connection's pause for one quota, and the requests that are deferred until it ends."""
 
     __slots__ = ("_node", "_on_end", "_size_bytes", "deferred", "until_ns")
 
@@ -34,13 +35,14 @@ class QuotaPause(Generic[T]):
         self.deferred: deque[tuple[T, int]] = EMPTY_DEQUE
         """Each request with the size of its content, oldest first."""
         self.until_ns = 0
-        """Nonzero during a pause."""
+        """The monotonic time at which the pause ends, or 0 if there is no pause."""
 
     def extend(self, duration_ms: int) -> None:
         """Pause for at least this long. With 0, `on_end` is called in a later turn."""
         if not self.until_ns:
             self._node.tasks.spawn("quota pause", self._end)
-        self.until_ns = max(1, self.until_ns, self._node.usage.clock.monotonic_ns() + duration_ms * NS_PER_MS)
+        end_ns = self._node.usage.clock.monotonic_ns() + duration_ms * NS_PER_MS
+        self.until_ns = max(1, self.until_ns, end_ns)  # never 0, which means no pause
 
     @property
     def is_full(self) -> bool:

@@ -47,7 +47,10 @@ async def apply(
     file: bytes,
     is_abandoned: Callable[[], bool],
 ) -> bytes:
-    """Return the report. Nothing is changed if it has errors, or has risks and the request does not force them."""
+    """Plan the changes that a file asks for, and make them.
+
+    Return the report. Nothing is changed if it has errors, or has risks and the request does not force them.
+    """
     document = await _in_thread(broker, lambda: Document(_decode(file)))
     _check_own_role(document, login.principal.user)
     await _add_keys(broker, document)
@@ -79,6 +82,7 @@ async def _in_thread(broker: Broker, work: Callable[[], T]) -> T:
 
 
 def _check_own_role(document: Document, user: str) -> None:
+    """Record an error if the file would take the administrator tag from the user who applies it."""
     place = Place.of("users", user)
     if not user or not document.lists(place):
         return

@@ -1,4 +1,9 @@
-"""Translates between a queue's or topic's settings and its item in a file, which may use a protocol's terms."""
+"""Translates between a queue's or topic's settings and its item in a file, which may use a protocol's terms.
+
+An item's *body* has Plait's own settings, and may have a section per protocol, as in `amqp: {x-max-length:
+10}`. Such a section gives the settings that the same declaration by a client would. The gateways record a
+declaration in the `attributes` setting, from which an export rebuilds the section.
+"""
 
 from __future__ import annotations
 
@@ -48,7 +53,10 @@ class Declarations:
         self._record_limit_bytes = record_limit_bytes
 
     def settings(self, body: Table, old: Table) -> Table:
-        """Return all settings. `old` is empty for a new item. Raises PlaitError, KafkaError or AwsError."""
+        """Return all settings that an item's body gives. Raises PlaitError, KafkaError or AwsError.
+
+        `old` has the current settings, and is empty for a new item.
+        """
         own = self._own_settings(body)
         old_attributes = old.get("attributes") or {}
         declared = self._declared(body | own, old_attributes.get("amqp.x-queue-type"))
@@ -68,7 +76,7 @@ class Declarations:
         return settings_to_mapping(settings_from(self._kind, given, self._record_limit_bytes))
 
     def body(self, settings: Table) -> Table:
-        """Return the shortest item that gives these settings, also after a change."""
+        """Return the shortest body that gives these settings, whether it creates the item or changes it."""
         attributes = {key: value for key, value in (settings["attributes"] or {}).items() if key not in _RECORDED}
         if _under(attributes, kafka_configs.ATTRIBUTE_PREFIX):
             attributes[kafka_configs.CREATED] = kafka_configs.created_by_kafka(attributes)
@@ -81,7 +89,7 @@ class Declarations:
             if declared["attributes"].keys() <= attributes.keys():
                 body = protocols
                 implied |= declared | {"auto_delete": False}
-        implied["partitions"] = None  # it is always listed, because it has no default after a change
+        implied["partitions"] = None  # always list it: an existing item would otherwise keep its own number
 
         hidden = ["attributes", "paused"]
         if self._kind == "topic":
@@ -95,7 +103,10 @@ class Declarations:
         return body
 
     def amqp(self, arguments: Table, auto_delete: bool, queue_type: str | None = None) -> Declaration:
-        """`arguments` may include `durable`. Raises PlaitError."""
+        """Parse the `amqp` section as a queue.declare.
+
+        `arguments` may include `durable`. Raises PlaitError.
+        """
         default_type = queue_type or self._host.default_queue_type
         declaration = parse_declaration(
             self._name,

@@ -33,7 +33,10 @@ class Document:
 
     @contextmanager
     def errors_at(self, place: Place) -> Iterator[None]:
-        """Record an error of the file. Raise a temporary one of the cluster, so that the client retries."""
+        """Record an error of the block as one of the file at `place`, and go on.
+
+        A temporary error of the cluster is raised instead, so that the client retries.
+        """
         try:
             yield
         except (PlaitError, KafkaError, AwsError) as error:
@@ -81,7 +84,10 @@ class Document:
                     self.items[place.kind][place] = body
 
     def _add_bindings(self, section: Place, items: object) -> None:
-        """A binding's label identifies it, but an error names its position in the list."""
+        """Add a list of bindings.
+
+        Each is identified by its label, but its errors name its position in the list.
+        """
         for index, body in enumerate(convert(items, list[Any])):
             position = section.child(str(index))
             with self.errors_at(position):

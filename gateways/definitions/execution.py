@@ -1,4 +1,7 @@
-"""Submits the commands of a plan."""
+"""Submits the commands of a plan.
+
+Unless the run is forced, a queue or topic is deleted only if it is still empty at that moment.
+"""
 
 from __future__ import annotations
 
@@ -65,8 +68,9 @@ class Execution:
             try:
                 await self._submit(command)
             except NotFound:
-                may_be_for_ended_queue = step.action == "replace" and isinstance(command, Bind)
-                if not may_be_for_ended_queue:
+                # A replaced item gets its bindings back, but a temporary queue may be gone by now.
+                is_restored_binding = step.action == "replace" and isinstance(command, Bind)
+                if not is_restored_binding:
                     raise
         self._changes_made += len(step.actions)
 
@@ -74,7 +78,10 @@ class Execution:
         await self._broker.topology.through_election(partial(self._submit_once, command))
 
     async def _submit_once(self, command: Command) -> None:
-        """A command that also concerns partitions goes through its service. All are safe to repeat."""
+        """Submit a command.
+
+        A command that also concerns partitions goes through its service. All are safe to repeat.
+        """
         broker = self._broker
         match command:
             case CreateTopic(kind, name, settings):
@@ -99,7 +106,10 @@ class Execution:
                 await broker.definitions.submit(command)
 
     async def _delete(self, name: str, topic_id: int) -> bool:
-        """Return False if the deletion is not forced, and a message may have arrived since the plan."""
+        """Delete a queue or topic.
+
+        Return False if the deletion is not forced, and a message may have arrived since the plan.
+        """
         only_if_empty = not self._is_forced
         topic = self._broker.access.catalogue.topic_by_id(topic_id)
         if only_if_empty and topic is not None:
@@ -110,7 +120,10 @@ class Execution:
 
 
 def _batches(steps: list[Step]) -> Iterator[list[Step]]:
-    """Neighbouring steps of one kind and action can run together, unless their order matters."""
+    """Split the steps into batches that run concurrently.
+
+    Neighbouring steps of one kind and action can run together, unless their order matters.
+    """
     for (kind, action), group in groupby(steps, lambda step: (step.place.kind, step.action)):
         alike = list(group)
         is_ordered = kind in ("issuers", "policies", "operator_policies") or action == "replace"

@@ -167,6 +167,7 @@ def _with_reference(names: Names, place: Place, settings: Table) -> Table:
 
 
 def _plain(body: object) -> Any:
+    """Convert a body to plain values, without the fields that have their defaults."""
     if not isinstance(body, schema.Body):
         return body
     defaults = _defaults(type(body))
@@ -176,5 +177,8 @@ def _plain(body: object) -> Any:
 
 @cache
 def _defaults(kind: type[schema.Body]) -> Table:
-    """`omit_defaults` compares text by identity."""
+    """Return the default of each field.
+
+    msgspec's `omit_defaults` is not enough: it compares strings by identity.
+    """
     return {field.name: field.default for field in msgspec.structs.fields(kind)}

@@ -49,7 +49,10 @@ def likely_mistakes(plan: Plan) -> list[Note]:
 
 
 def _kept_for_owners(plan: Plan) -> Iterator[Note]:
-    """An older export looks like a way back, but does not remove what an owner has added since."""
+    """Warn of the items that `--prune` keeps because another file's `owner` has applied them.
+
+    A user who applies an older export to roll back would expect them to go.
+    """
     by_owner: defaultdict[str, list[Place]] = defaultdict(list)
     for place in plan.new_items:
         is_prunable = place.kind not in ("users", "namespaces") and place.section in plan.document.sections

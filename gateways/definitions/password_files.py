@@ -1,7 +1,8 @@
 """Remembers which passwords have come from a file, so that an outdated file cannot undo `plait user passwd`.
 
-The table of owners stores them, under a name of its own. An entry stands for one hash of one user, so any other
-way of setting the password ends it.
+The catalogue has a table of the items that each file's `owner` has applied. These records are kept there, under
+the reserved owner PASSWORD_FILES. A record's id is derived from the user and the password hash, so it stops
+matching when the password is set in any other way.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ def users_with_file_passwords(state: State) -> set[str]:
 
 
 def record_file_passwords(after: State, document: Document) -> SetOwnedItems:
+    """Return the command that records every current password which this or an earlier file has set."""
     users = users_with_file_passwords(after)
     for place, body in document.items["users"].items():
         pair = parse_user(body).password_hash

@@ -63,7 +63,10 @@ class Step(Struct):
 
 
 class Plan:
-    """Errors go to the document. A plan with errors is incomplete."""
+    """The steps that lead from the state `before` to the state `after`, which the file describes.
+
+    Errors are added to `document.errors`. A plan with errors is incomplete.
+    """
 
     def __init__(self, before: State, document: Document, prunes: bool) -> None:
         self.document = document
@@ -78,18 +81,18 @@ class Plan:
 
         unlisted = find_unlisted(before, self.old_items, document, self.ownership)
         self.claim = self._record_owner(self.old_items)
-        """Runs before the steps, so that an interrupted run leaves no item without its owner."""
+        """Commands that record the file's owner. They run first, so an interrupted run leaves no item unowned."""
         self._add_steps(pruned=unlisted if prunes else [])
         self.new_items = items_of(self.after) if self.steps else self.old_items
         self.release = self._record_owner(self.new_items) + self._record_passwords()
-        """Runs after the steps, and gives up the deleted items."""
+        """Commands that run last: they end the ownership of deleted items, and record the file's passwords."""
         self.kept_unlisted = [place for place in unlisted if place in self.new_items]
 
     def actions(self) -> list[tuple[Place, Action]]:
         return [action for step in self.steps for action in step.actions.items()]
 
     def _add_steps(self, pruned: list[Place]) -> None:
-        """What is new comes first and removals last, so that no message lacks a route meanwhile."""
+        """Add all steps. Additions come first and removals last, so that no message lacks a route meanwhile."""
         errors = self.document.errors
         earlier_errors = len(errors)
         self._put(self._differing("namespaces"))
@@ -156,7 +159,7 @@ class Plan:
                 self._add_step({place: action}, commands)
 
     def _put_permissions(self, pruned: list[Place]) -> None:
-        """One user's rules can take rights from another, so a namespace's change in one step."""
+        """Add one step for each namespace's permissions, since one user's rules can take rights from another."""
         wanted: dict[Place, Permissions | None] = {place: None for place in pruned if place.kind == "permissions"}
         for place, body in self.document.items["permissions"].items():
             with self.document.errors_at(place):
@@ -173,7 +176,7 @@ class Plan:
                 self._add_step(actions, self._try(permissions.put_permissions(self.after, host, by_user)))
 
     def _put_policies(self) -> None:
-        """One policy can override another, so a namespace's change in one step."""
+        """Add one step for all policies of each namespace, since one policy can override another."""
         by_host: defaultdict[str, dict[Place, Policy]] = defaultdict(dict)
         for place in self._differing("policies", "operator_policies"):
             host = self.after.names.host_at(place)

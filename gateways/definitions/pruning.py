@@ -56,7 +56,11 @@ class Ownership:
         return [owner for owner in self._owners_of(place) if owner != self._document.owner]
 
     def record(self, existing: Iterable[Place]) -> SetOwnedItems:
-        """The owner has what its file lists, and keeps what a later prune should still delete."""
+        """Return the command that records the owner's items.
+
+        These are the items that its file lists, and the existing ones that only it owns, for a later prune to
+        delete.
+        """
         places = [place for bodies in self._document.items.values() for place in bodies]
         places += [place for place in existing if self._owners_of(place) == [self._document.owner]]
         return SetOwnedItems(self._document.owner, join_ids(map(item_id, places)), 0)
@@ -71,7 +75,10 @@ def find_unlisted(state: State, items: Items, document: Document, ownership: Own
     used_exchanges = {(binding.host, binding.source) for binding in state.temporary_bindings()}
 
     def belongs_to_clients(entry: Entry) -> bool:
-        """Frameworks such as Celery declare exchanges for their temporary queues, and stop without them."""
+        """Return whether an item comes and goes with its clients.
+
+        Frameworks such as Celery declare exchanges for their temporary queues, and stop without them.
+        """
         if isinstance(entry, ExchangeEntry):
             return not entry.durable or (entry.host, entry.name) in used_exchanges
         return state.is_temporary(entry)
@@ -92,10 +99,10 @@ def find_unlisted(state: State, items: Items, document: Document, ownership: Own
 
 
 def in_removal_order(places: Iterable[Place], items: Items) -> list[Place]:
-    """Leaves out users, namespaces and permissions."""
+    """Sort items into the order of their deletion, leaving out users, namespaces and permissions."""
 
     def rank(place: Place) -> tuple[int, int]:
-        """The lowest policy goes first, or it would apply for a moment."""
+        """Order by kind, and policies by rising priority: a lower one would briefly apply if it went later."""
         entry = items[place].entry
         priority = entry.priority if isinstance(entry, PolicyEntry) else 0
         return _REMOVAL_ORDER.index(place.kind), priority

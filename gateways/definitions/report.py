@@ -50,7 +50,7 @@ def make_report(plan: Plan, risks: list[Note], warnings: list[Note], refused: bo
 
 
 def changed_fields(plan: Plan, place: Place) -> Fields:
-    """The result has no secrets."""
+    """Return the fields of an item that the plan changes. A password is reported without its hash."""
     old = _fields_at(plan.old_items, place)
     new = _fields_at(plan.new_items, place)
     fields = {name: (old.get(name), new.get(name)) for name in old | new if old.get(name) != new.get(name)}

@@ -92,7 +92,7 @@ class Binding(Body):
 
     @property
     def label(self) -> str:
-        """The last key of its place. The file has a list."""
+        """The name that identifies this binding in its `Place`, since the file lists bindings without names."""
         parts = [f"queue {self.queue!r}" if self.queue else f"exchange {self.exchange!r}"]
         if self.routing_key != "":
             parts.append(f"key {str(self.routing_key)!r}")
@@ -102,7 +102,7 @@ class Binding(Body):
 
 
 def convert(value: object, kind: type[T]) -> T:
-    """An empty value is an empty map. Raises BadRequest."""
+    """Check a parsed value and convert it to `kind`. An empty YAML value is an empty map. Raises BadRequest."""
     if value is None:
         value = {}
     _check_keys(value, kind)
@@ -144,7 +144,7 @@ def with_units(values: Table) -> Table:
 
 
 def as_texts(values: object) -> dict[str, str]:
-    """Kafka and AWS take all values as text, and documents as JSON."""
+    """Convert a map's values to text, as Kafka and AWS take them. Any other value becomes JSON."""
     return {
         name: value if isinstance(value, str) else msgspec.json.encode(value, order="sorted").decode()
         for name, value in convert(values, Table).items()

@@ -33,7 +33,7 @@ class State:
         return State(catalogue, self.record_limit_bytes, self.clock)
 
     def apply(self, command: Command) -> Result:
-        """Raises PlaitError."""
+        """Apply a command to this copy. Raises PlaitError."""
         result = self.catalogue.apply_command(self.catalogue.applied_index + 1, encode_command(command))
         if result.error is not None:
             raise result.error
@@ -56,7 +56,7 @@ class State:
         return isinstance(entry, QueueEntry) and self._is_temporary_queue(entry.name)
 
     def temporary_bindings(self) -> list[BindingEntry]:
-        """Unlike the items, these include the bindings of exclusive queues."""
+        """Return the bindings of temporary queues, including exclusive ones, which `export.items_of` omits."""
         return [
             BindingEntry(
                 binding.host,

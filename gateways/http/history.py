@@ -18,7 +18,7 @@ INTERVAL_MS = 10_000
 WATCHED_MS_PER_PARTITION = 3
 """Stretches the interval of a large cluster, so that its samples span KEPT_MS within BYTES_MAX."""
 IDLE_MS_PER_PARTITION = 30
-"""The same while the API is unused, and nothing else collects the overview: about 500 times the CPU cost."""
+"""Replaces it while the API is unused, so that sampling then takes about 1/500 of a core."""
 WATCHED_MS = 60_000
 """How long the API counts as used after a request."""
 KEPT_MS = 30 * 60_000
@@ -35,7 +35,7 @@ Key = tuple[str, ...]
 class Sample(NamedTuple):
     time_ms: int
     rows: dict[Key, int]
-    """The index in each column. Consecutive samples share this while no name changes."""
+    """Each key's index in the columns. Consecutive samples share this while no name changes."""
     columns: list[array[int]]
     """One for each of FIGURES."""
 
@@ -44,14 +44,15 @@ class History:
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._samples: deque[Sample] = deque()
-        self._sampled_ns = self._watched_until_ns = 0
+        self._sampled_ns = 0
+        self._watched_until_ns = 0
         self._partitions = 0
 
     def note_request(self) -> None:
         self._watched_until_ns = self._clock.monotonic_ns() + WATCHED_MS * 1_000_000
 
     async def sample_if_due(self, broker: Broker) -> None:
-        """Raises PlaitError."""
+        """Take a sample, unless the last one is too recent for a cluster of this size. Raises PlaitError."""
         now_ns = self._clock.monotonic_ns()
         pace_ms = WATCHED_MS_PER_PARTITION if now_ns < self._watched_until_ns else IDLE_MS_PER_PARTITION
         if now_ns - self._sampled_ns >= self._partitions * pace_ms * 1_000_000:
@@ -62,41 +63,55 @@ class History:
         figures: dict[Key, Sequence[int | None]] = {}
         async for row in paced(self._clock, overview.destinations):
             figures["destination", row.name] = row.published, row.acked, row.backlog, row.leased
-            for each in row.subscriptions:
-                key = subscription_key(row.name, each.kind, each.name)
-                figures[key] = None, each.acked, each.backlog, each.leased
+            for subscription in row.subscriptions:
+                key = subscription_key(row.name, subscription.kind, subscription.name)
+                figures[key] = None, subscription.acked, subscription.backlog, subscription.leased
         async for group in paced(self._clock, overview.groups):
             figures["group", group.name] = None, None, group.lag, None
-        self._partitions = sum(each.partitions for each in overview.destinations)
-        samples, rows = self._samples, {key: index for index, key in enumerate(figures)}
+        self._partitions = sum(destination.partitions for destination in overview.destinations)
+        samples = self._samples
+        rows = {key: index for index, key in enumerate(figures)}
         while samples and samples[-1].time_ms >= overview.time_ms:  # a cached overview, or the clock went back
             samples.pop()
         columns = [
-            array("q", [_storable(each[number]) for each in figures.values()]) for number in range(len(FIGURES))
+            array("q", [_storable(values[number]) for values in figures.values()])
+            for number in range(len(FIGURES))
         ]
-        is_same = samples and samples[-1].rows == rows
-        samples.append(Sample(overview.time_ms, samples[-1].rows if is_same else rows, columns))
+        if samples and samples[-1].rows == rows:
+            rows = samples[-1].rows
+        samples.append(Sample(overview.time_ms, rows, columns))
         while samples and (samples[0].time_ms < overview.time_ms - KEPT_MS or self.size_bytes > BYTES_MAX):
             samples.popleft()
 
     @property
     def size_bytes(self) -> int:
-        tables = [each.rows for each in self._samples]
-        keys = sum(len(rows) for before, rows in zip([None, *tables], tables, strict=False) if rows is not before)
-        return keys * KEY_BYTES + sum(map(len, tables)) * len(FIGURES) * 8
+        size_bytes = 0
+        previous_rows = None
+        for sample in self._samples:
+            if sample.rows is not previous_rows:  # a shared index counts once
+                size_bytes += len(sample.rows) * KEY_BYTES
+            size_bytes += len(sample.rows) * len(FIGURES) * 8
+            previous_rows = sample.rows
+        return size_bytes
 
     async def points(
         self, sums: dict[str, tuple[str, list[Key]]], since_ms: int = 0
     ) -> list[dict[str, int | None]]:
-        """Return a point for each sample. `sums` names its fields, each the sum of one figure over some keys."""
-        points, rows, indexes = [], None, {}
-        for sample in [each for each in self._samples if each.time_ms >= since_ms]:
+        """Return a point for each sample since `since_ms`.
+
+        `sums` maps each field of a point to (one of FIGURES, the keys over which to sum it).
+        """
+        points = []
+        rows = None
+        indexes = {}
+        for sample in [sample for sample in self._samples if sample.time_ms >= since_ms]:
             if sample.rows is not rows:
                 rows = sample.rows
                 indexes = {name: [rows[key] for key in keys if key in rows] for name, (_, keys) in sums.items()}
             point: dict[str, int | None] = {"time_ms": sample.time_ms}
             for name, (figure, _) in sums.items():
-                values = [*map(sample.columns[FIGURES.index(figure)].__getitem__, indexes[name])]
+                column = sample.columns[FIGURES.index(figure)]
+                values = [column[index] for index in indexes[name]]
                 point[name] = None if UNKNOWN in values else sum(values)
             if any(indexes.values()):
                 points.append(point)
@@ -109,5 +124,5 @@ def _storable(figure: int | None) -> int:
 
 
 def subscription_key(topic: str, kind: str, name: str) -> Key:
-    """A group stays the same subscription when its last member leaves."""
+    """Return the key of a subscription, which does not change when a group's last member leaves."""
     return "subscription", topic, stable_kind(kind), name

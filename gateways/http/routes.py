@@ -85,7 +85,7 @@ class HttpRoutes:
         return self.broker is not None and self.broker.auth.required
 
     async def respond(self, request: HttpRequest) -> HttpResponse:
-        """Raises Refusal."""
+        """Serve one request. Raises Refusal."""
         path, query = split_target(request.target)
         if path.startswith(API_PREFIX):
             self._check_console(request)
@@ -100,7 +100,8 @@ class HttpRoutes:
         if path.startswith(STATIC_PREFIX):
             return await self._asset(request, path.removeprefix(STATIC_PREFIX))
         if path == "/" and b"text/html" in request.headers.get(b"accept", b""):
-            if reason := self._policy.why_disabled(self._login_required):
+            reason = self._policy.why_disabled(self._login_required)
+            if reason:
                 return await self._index(console=reason)
             return await self._asset(request, "index.html")
         if path == "/metrics":
@@ -140,7 +141,8 @@ class HttpRoutes:
         )
 
     async def _healthz(self) -> HttpResponse:
-        return self._health_response("healthy", (await self._health.of_host())[0])
+        reasons, _ = await self._health.of_host()
+        return self._health_response("healthy", reasons)
 
     async def _readyz(self, *other_reasons: str) -> HttpResponse:
         _, reasons = await self._health.of_host()

@@ -83,7 +83,8 @@ class HttpGateway(HttpListener):
             super()._serve(cast(Stream, lenient), nursery)
             self.clients[self._last_number] = _Client(self, self._last_number, lenient, nursery.cancel_scope)
             if len(self.clients) > self._clients_max:
-                self.clients.popitem(last=False)[1].scope.cancel()
+                _, least_recent = self.clients.popitem(last=False)
+                least_recent.scope.cancel()
 
     async def _respond(self, request: HttpRequest, scope: trio.CancelScope) -> None:
         with scope:
@@ -91,7 +92,8 @@ class HttpGateway(HttpListener):
 
     async def _build_response(self, request: HttpRequest) -> HttpResponse:
         try:
-            is_control = self._routes.testing and request.target.startswith(TESTING_PREFIX)  # these have their own
+            # The test controls have timeouts of their own.
+            is_control = self._routes.testing and request.target.startswith(TESTING_PREFIX)
             with trio.move_on_after(math.inf if is_control else RESPONSE_S):
                 return await self._routes.respond(request)
         except Refusal as refusal:
@@ -135,7 +137,8 @@ class _Client:
         self._stream = stream
 
     def handle(self, request: HttpRequest) -> None:
-        plaintext, host = self._stream.plaintext, request.headers.get(b"host")
+        plaintext = self._stream.plaintext
+        host = request.headers.get(b"host")
         if plaintext is not None and split_target(request.target)[0] not in PROBE_PATHS:
             plaintext.report()
             self._refuse(request, "this port requires TLS, so use https://")

@@ -1,6 +1,9 @@
 """Authentication of API requests, by Basic credentials, an issuer's token or a token from POST /session.
 
 Tokens are not cookies: browsers send a cookie to every port of a host, and with requests that other pages cause.
+
+While authentication is on, a request gets a principal only from valid credentials, or from a token that this
+node has issued and that has neither expired nor been revoked.
 """
 
 from __future__ import annotations
@@ -40,9 +43,10 @@ class Logins:
         self._tokens: dict[bytes, _Token] = {}  # by digest, so that lookup time reveals nothing; oldest first
 
     async def authenticate(self, request: HttpRequest) -> Principal:
-        """Raises AuthenticationFailed, LimitReached or Unavailable."""
+        """Return who makes a request. Raises AuthenticationFailed, LimitReached or Unavailable."""
         scheme, credentials = _authorization(request)
-        if self._auth.required and scheme == b"bearer" and b"." not in credentials:
+        is_session_token = scheme == b"bearer" and b"." not in credentials  # an issuer's JWT has dots
+        if self._auth.required and is_session_token:
             token = self._tokens.get(_digest(credentials))
             if token is None or token.expires_ns <= self._clock.monotonic_ns():
                 raise AuthenticationFailed("the token has expired or is from another node; log in again")
@@ -57,18 +61,22 @@ class Logins:
         login.ends_with_password = True
         await login.check_password(user, password)
         now_ns = self._clock.monotonic_ns()
-        own = [key for key, each in self._tokens.items() if each.login.principal.user == login.principal.user]
-        expired = [key for key, each in self._tokens.items() if each.expires_ns <= now_ns]
-        for key in (*expired, *own[: 1 - TOKENS_PER_USER]):
+        own = [key for key, issued in self._tokens.items() if issued.login.principal.user == login.principal.user]
+        expired = [key for key, issued in self._tokens.items() if issued.expires_ns <= now_ns]
+        kept_count = TOKENS_PER_USER - 1  # leaves room for the new token
+        oldest = own[:-kept_count]
+        for key in expired + oldest:
             self._revoke(key)
         self._tokens[digest] = _Token(login, now_ns + TOKEN_LIFETIME_S * 1_000_000_000)
         return login.principal, token
 
     def log_out(self, request: HttpRequest) -> None:
-        self._revoke(_digest(_authorization(request)[1]))
+        _, token = _authorization(request)
+        self._revoke(_digest(token))
 
     def _revoke(self, digest: bytes) -> None:
-        if token := self._tokens.pop(digest, None):
+        token = self._tokens.pop(digest, None)
+        if token:
             token.login.close()
 
 

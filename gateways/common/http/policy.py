@@ -37,18 +37,22 @@ class ConsolePolicy(Struct, frozen=True):
 
     def check(self, headers: Headers, login_required: bool) -> None:
         """Raise Refusal if the console is disabled, or the Host header may come from DNS rebinding."""
-        if reason := self.why_disabled(login_required):
+        reason = self.why_disabled(login_required)
+        if reason:
             raise Refusal(403, "console_disabled", reason)
         self._check_host(headers, login_required)
 
     def check_scraper(self, headers: Headers) -> None:
-        """Check the Host header of a browser only, because scrapers use names that no setting lists.
+        """Check the Host header of a request for metrics, but only if a browser sent it.
 
-        A page cannot remove Accept-Language. Node.js sends it too, but unlike a browser with only Sec-Fetch-Mode.
+        Scrapers are exempt, because they use host names that no setting lists.
         """
-        is_browser = b"accept-language" in headers and b"sec-fetch-mode" not in headers
-        is_browser |= headers.get(b"user-agent", b"").startswith(b"Mozilla/")
-        if is_browser or headers.keys() & (b"origin", b"sec-fetch-site"):
+        # A web page cannot remove Accept-Language. Node.js sends it too, but adds Sec-Fetch-Mode, which a browser
+        # sends only together with Sec-Fetch-Site.
+        has_browser_language = b"accept-language" in headers and b"sec-fetch-mode" not in headers
+        has_browser_agent = headers.get(b"user-agent", b"").startswith(b"Mozilla/")
+        is_from_page = b"origin" in headers or b"sec-fetch-site" in headers
+        if has_browser_language or has_browser_agent or is_from_page:
             self._check_host(headers, login_required=False)
 
     def check_may_change(self) -> None:
@@ -64,7 +68,10 @@ class ConsolePolicy(Struct, frozen=True):
 
     def _check_host(self, headers: Headers, login_required: bool) -> None:
         # A page gains nothing by rebinding to a listener that needs a login and is on the network anyway.
-        if (self.loopback or not login_required) and not is_trusted_host(name := host_name(headers), self.hosts):
+        if login_required and not self.loopback:
+            return
+        name = host_name(headers)
+        if not is_trusted_host(name, self.hosts):
             message = f"the host name {name!r:.300} is not allowed; use an IP address, or add it to --http-hosts"
             raise Refusal(403, "forbidden_host", message)
 
@@ -75,7 +82,10 @@ def check_origin(headers: Headers) -> None:
     The scheme is not compared, because a proxy may terminate TLS.
     """
     origin = headers.get(b"origin")
-    is_foreign = origin is not None and origin.lower().partition(b"://")[2] != headers.get(b"host", b"?").lower()
+    is_foreign = False
+    if origin is not None:
+        _, _, origin_host = origin.lower().partition(b"://")
+        is_foreign = origin_host != headers.get(b"host", b"?").lower()
     if is_foreign or headers.get(b"sec-fetch-site", b"none") not in (b"none", b"same-origin"):
         message = "requests from other web pages are not allowed; a proxy must pass the Host header unchanged"
         raise Refusal(403, "forbidden_origin", message)

@@ -30,17 +30,25 @@ class Application(Protocol):
 
 def status_of(error: PlaitError) -> int:
     """Return the status for a reason to close a connection."""
-    return 408 if isinstance(error, TimedOut) else 400 if isinstance(error, TlsFailed) else 503
+    if isinstance(error, TimedOut):
+        return 408
+    if isinstance(error, TlsFailed):
+        return 400
+    return 503
 
 
 class HttpSession:
     """Implements `gateways.common.session.Session`."""
 
     def __init__(self, application: Application, limits: ListenerLimits, driver: Driver) -> None:
-        self.established = self.closing = self.reading_paused = False
-        self.throttle_ms = self.bytes_received = 0
+        self.established = False
+        self.closing = False
+        self.reading_paused = False
+        self.throttle_ms = 0
+        self.bytes_received = 0
         self.heartbeat_timeout_s = IDLE_TIMEOUT_S
-        high, low = limits.outbox_bytes_high, limits.outbox_bytes_low
+        high = limits.outbox_bytes_high
+        low = limits.outbox_bytes_low
         self.write_buffer = WriteBuffer(high, low, driver.output_ready, self.proceed, self.proceed)
         self.user_agent = b""
         self.closes_after_response = False
@@ -55,7 +63,9 @@ class HttpSession:
     @property
     def user(self) -> str:
         """The user of the current or last request."""
-        return (self._running.user if self._running is not None else "") or self._last_user
+        if self._running is not None and self._running.user:
+            return self._running.user
+        return self._last_user
 
     @property
     def buffered_bytes(self) -> int:
@@ -121,16 +131,21 @@ class HttpSession:
         self.closing = True
         self._parser.close()
         self._parser.requests.clear()
-        request, self._running = self._running, None
+        request = self._running
+        self._running = None
         if request is not None:
-            cancel, request.cancel, request.respond = request.cancel, None, _discard
+            cancel = request.cancel
+            request.cancel = None
+            request.respond = _discard
             if cancel is not None:
                 cancel()
 
     def _start(self, request: HttpRequest) -> None:
-        self._running, self.heartbeat_timeout_s = request, 0.0
+        self._running = request
+        self.heartbeat_timeout_s = 0.0
         self.user_agent = request.headers.get(b"user-agent", b"")
-        request.peer_host, request.respond = self._peer_host, partial(self._respond, request)
+        request.peer_host = self._peer_host
+        request.respond = partial(self._respond, request)
         try:
             self._application.handle(request)
         except Exception as error:  # this may run in the broker's task, which a gateway bug must not stop
@@ -141,11 +156,20 @@ class HttpSession:
         self._last_user = request.user
         if request is not self._running:
             return
-        self._running, self.heartbeat_timeout_s = None, IDLE_TIMEOUT_S
-        request.cancel, request.respond = None, _discard  # they are part of reference cycles
-        if self.closes_after_response and not self.reading_paused:  # or a pipelined request would be lost
+        self._running = None
+        self.heartbeat_timeout_s = IDLE_TIMEOUT_S
+        # Break the reference cycles through these callbacks.
+        request.cancel = None
+        request.respond = _discard
+        # Reading is paused if a pipelined request waits, which closing would lose.
+        if self.closes_after_response and not self.reading_paused:
             request.keep_alive = False
-        connection = CLOSE if not request.keep_alive else b"Connection: keep-alive\r\n" * request.is_http_10
+        if not request.keep_alive:
+            connection = CLOSE
+        elif request.is_http_10:
+            connection = b"Connection: keep-alive\r\n"
+        else:
+            connection = b""
         output = (response.encode_head(connection), b"" if request.method == b"HEAD" else response.body)
         if request.keep_alive:
             self.write_buffer.append(output)

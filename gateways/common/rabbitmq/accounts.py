@@ -20,18 +20,25 @@ RIGHTS = ("configure", "write", "read")
 
 def exported_login(user: StoredUser) -> dict[str, str]:
     if is_imported(user.password):
-        algorithm = f"rabbit_password_hashing_{parse_imported(user.password)[0]}"
+        digest_name, _, _ = parse_imported(user.password)
+        algorithm = f"rabbit_password_hashing_{digest_name}"
         return {"hashing_algorithm": algorithm, "password_hash": user.password.removeprefix(IMPORTED)}
     verifiers = f"{user.password} {user.password_sha512}".rstrip()
     return {"hashing_algorithm": SCRAM, "password_hash": b64encode(verifiers.encode()).decode()}
 
 
 async def put_user(session: BrokerSession, user: User) -> bool:
-    """Return whether the user is new. Without a password or a hash, an existing password is kept."""
-    users, is_hashed = session.users, user.password_hash is not None and not user.password
-    verifiers = _verifiers(user.password_hash or "") if is_hashed and user.hashing_algorithm == SCRAM else {}
-    hashed = (user.hashing_algorithm or "", user.password_hash or "") if is_hashed and not verifiers else None
-    password = None if is_hashed else user.password
+    """Create or update a user, and return whether it is new. Without a password or hash, its password stays."""
+    users = session.users
+    password = None
+    hashed = None
+    verifiers = {}
+    if user.password or user.password_hash is None:
+        password = user.password
+    elif user.hashing_algorithm == SCRAM:
+        verifiers = _verifiers(user.password_hash)
+    else:
+        hashed = (user.hashing_algorithm or "", user.password_hash)
     put = users.put(user.name, password=password, rabbitmq_hash=hashed, tags=user.tag_list, keeps_logins=True)
     is_new = await put.wait()
     for mechanism, verifier in verifiers.items():
@@ -40,25 +47,34 @@ async def put_user(session: BrokerSession, user: User) -> bool:
 
 
 def _verifiers(encoded: str) -> dict[str, str]:
+    """Decode the `password_hash` of `exported_login` into SCRAM verifiers by mechanism. Raises BadRequest."""
     try:
         first, _, second = b64decode(encoded).decode().partition(" ")
     except ValueError:
         raise BadRequest("the password hash is not the base64 that an export has") from None
-    found = {MECHANISM: first, SHA_512: second}
-    for mechanism, verifier in found.items():
+    verifiers = {MECHANISM: first, SHA_512: second}
+    for mechanism, verifier in verifiers.items():
         if verifier:
             parse_hash(verifier, mechanism)
-    return found
+    return verifiers
 
 
 def grant_of(session: BrokerSession, namespace: str, permission: Permission) -> Grant:
-    """A right that reads back as it is given keeps its stored rules. Raises BadRequest."""
-    held, rules = session.permissions.of(permission.user, namespace), {}
+    """Translate RabbitMQ's three regular expressions into Plait's rules. Raises BadRequest.
+
+    A right keeps its stored rules if they export as the given expression, so importing an export changes
+    nothing.
+    """
+    held = session.permissions.of(permission.user, namespace)
+    rules = {}
     for right in RIGHTS:
-        expression, stored = getattr(permission, right), [*getattr(held, right, ())]
+        expression = getattr(permission, right)
+        stored = [*getattr(held, right, ())]
         is_same = expression_of(stored) == expression
         rules[right] = stored if is_same else rules_of(expression, session.topology.features >= LEVEL_8)
-    # Monitoring users often have a permission that matches nothing.
-    if all(getattr(permission, right) in ("", "^$") for right in RIGHTS) and not (held and held.view):
-        rules["configure"] = [*dict.fromkeys([*rules["configure"], NO_NAME])]
+    # Monitoring users often have a permission that matches nothing. It needs some rule, or it would not be stored.
+    matches_nothing = all(getattr(permission, right) in ("", "^$") for right in RIGHTS)
+    has_view_rules = held is not None and bool(held.view)
+    if matches_nothing and not has_view_rules:
+        rules["configure"] = list(dict.fromkeys([*rules["configure"], NO_NAME]))  # without duplicates
     return Grant(namespace, **rules)

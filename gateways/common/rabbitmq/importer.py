@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal, NamedTuple, TypeVar
 
 import msgspec
 import trio
@@ -39,6 +39,8 @@ _EMPTY_NAMESPACE = "-dry-run-"
 
 
 class Unmapped(Struct):
+    """A definition, or a part of one, that was not imported."""
+
     kind: str
     vhost: str | None
     name: str
@@ -56,6 +58,11 @@ class Report(Struct, omit_defaults=True):
     preview: Preview | None = None
 
 
+class _GivenPolicy(NamedTuple):
+    policy: file.Policy
+    is_operator: bool
+
+
 class Importer:
     """One import by an administrator, whose session is `admin`. With `keep`, nothing that exists is updated."""
 
@@ -69,46 +76,52 @@ class Importer:
         keep: bool = False,
         creates_unlisted_hosts: bool = False,
     ) -> None:
-        self._broker, self._principal, self._admin = broker, principal, admin
-        self._dry_run, self._keep, self._creates_unlisted_hosts = dry_run, keep, creates_unlisted_hosts
+        self._broker = broker
+        self._principal = principal
+        self._admin = admin
+        self._dry_run = dry_run
+        self._keep = keep
+        self._creates_unlisted_hosts = creates_unlisted_hosts
         zeros = dict.fromkeys(KINDS, 0)
         self._report = Report({**zeros}, {**zeros}, {**zeros}, [])
         self._sessions: dict[str, BrokerSession] = {}
         self._changes: list[Change] = []
 
-    async def run(self, found: file.Definitions) -> Report:
+    async def run(self, definitions: file.Definitions) -> Report:
         """Import all that can be imported. Raises only a temporary failure, after which it can be repeated."""
         await self._admin.topology.refresh().wait()
-        listed = {each.name: each for each in found.vhosts}
+        listed = {host.name: host for host in definitions.vhosts}
         with ExitStack() as sessions:
-            names = dict.fromkeys([*listed, *(each.vhost for each in found.in_hosts())])
-            for vhost in sorted(
-                names, key=lambda name: name.startswith("/")
-            ):  # `a` gets its namespace before `/a`
+            names = dict.fromkeys([*listed, *(item.vhost for item in definitions.in_hosts())])
+            # The virtual hosts `a` and `/a` both want the namespace `a`. The one without a slash gets it.
+            for vhost in sorted(names, key=lambda name: name.startswith("/")):
                 with self._attempt("vhost", None, vhost):
                     namespace = await self._vhost(vhost, listed.get(vhost))
                     session = BrokerSession(self._broker, self._principal, namespace)
                     self._sessions[vhost] = sessions.enter_context(closing(session))
             for vhost, session in self._sessions.items():
-                await self._policies(session, vhost, found)
-            await self._each(
-                "vhost", [each for each in found.parameters if each.component == file.VHOST_LIMITS], self._limits
+                await self._policies(session, vhost, definitions)
+            await self._import_all(
+                "vhost",
+                [parameter for parameter in definitions.parameters if parameter.component == file.VHOST_LIMITS],
+                self._limits,
             )
-            await self._each("exchange", found.exchanges, self._exchange)
-            await self._each("queue", found.queues, self._queue, TASKS)
-            await self._each("binding", found.bindings, self._binding)
-            for user in found.users:
+            await self._import_all("exchange", definitions.exchanges, self._exchange)
+            await self._import_all("queue", definitions.queues, self._queue, TASKS)
+            await self._import_all("binding", definitions.bindings, self._binding)
+            for user in definitions.users:
                 with self._attempt("user", None, user.name):
-                    self._count("user", await self._user(user, found))
-            await self._each("permission", found.permissions, self._permission)
-        self._note_unsupported(found)
+                    self._count("user", await self._user(user, definitions))
+            await self._import_all("permission", definitions.permissions, self._permission)
+        self._note_unsupported(definitions)
         if self._dry_run:
             self._report.preview = await self._admin.previews.of_changes(self._changes)
         return self._report
 
     async def _vhost(self, vhost: str, given: file.VirtualHost | None) -> str:
-        """Return its namespace."""
-        hosts, fields = self._admin.hosts, given.fields() if given else {}
+        """Import a virtual host, and return its namespace."""
+        hosts = self._admin.hosts
+        fields = given.fields() if given else {}
         old = hosts.named(vhost)
         if old is None and given is None and not self._creates_unlisted_hosts:
             raise NotFound("it does not exist; create it first, or list it under `vhosts`")
@@ -116,35 +129,52 @@ class Importer:
             raise AlreadyExists(f"on this cluster it is another spelling of {old.vhost!r}; rename it in the file")
         new = (old or VirtualHost(vhost, "")).changed(fields)
         self._count("vhost", await self._store(old, new, lambda: hosts.put(vhost, fields, create=True)))
-        return host.namespace if (host := hosts.named(vhost)) else _EMPTY_NAMESPACE
+        host = hosts.named(vhost)
+        return host.namespace if host else _EMPTY_NAMESPACE
 
     async def _limits(self, session: BrokerSession, given: file.Parameter) -> None:
-        host, limits = session.hosts.of(session.names.name), msgspec.convert(given.value or {}, dict[str, int])
-        quotas_of(limits)
+        host = session.hosts.of(session.names.name)
+        limits = msgspec.convert(given.value or {}, dict[str, int])
+        quotas_of(limits)  # raises if a limit is invalid
         if not self._dry_run and self._outcome(session.hosts.limits(host) or None, limits or None) != "existing":
             await session.hosts.set_limits(host, dict.fromkeys(LIMITS) | limits)
 
-    async def _policies(self, session: BrokerSession, vhost: str, found: file.Definitions) -> None:
-        """Set a host's policies at once, and none below one that failed: it would apply in that one's place."""
-        given = [(each, False) for each in found.policies if each.vhost == vhost]
-        for parameter in found.parameters:
+    def _given_policies(self, vhost: str, definitions: file.Definitions) -> list[_GivenPolicy]:
+        """Return the policies and operator policies of a virtual host, the highest priority first."""
+        given = [
+            _GivenPolicy(policy, is_operator=False) for policy in definitions.policies if policy.vhost == vhost
+        ]
+        for parameter in definitions.parameters:
             if (parameter.component, parameter.vhost) == (file.OPERATOR_POLICY, vhost):
                 with self._attempt("policy", vhost, parameter.name):
-                    given.append((parameter.as_policy(), True))
-        stored = {(each.name, each.operator): each for each in session.policies.list()}
-        failed: dict[bool, file.Policy] = {}
-        valid: list[tuple[Policy, Outcome]] = []
-        for each, operator in sorted(given, key=lambda pair: -pair[0].priority):
-            with self._attempt("policy", vhost, each.name):
-                if (higher := failed.setdefault(operator, each)).priority > each.priority:
-                    raise SettingInvalid(f"it could apply in place of {higher.name!r}, which failed")
-                policy = Policy(
-                    each.name, each.pattern, each.apply_to, each.priority, self._definition(each), operator
-                )
+                    given.append(_GivenPolicy(parameter.as_policy(), is_operator=True))
+        return sorted(given, key=lambda entry: -entry.policy.priority)
+
+    def _valid_policies(
+        self, session: BrokerSession, vhost: str, definitions: file.Definitions
+    ) -> list[tuple[Policy, Outcome]]:
+        """Check a host's policies. Those below an invalid one fail too, because they could apply in its place."""
+        stored = {(policy.name, policy.operator): policy for policy in session.policies.list()}
+        highest_failed: dict[bool, file.Policy] = {}  # by whether it is an operator policy
+        valid = []
+        for given, is_operator in self._given_policies(vhost, definitions):
+            is_valid = False
+            with self._attempt("policy", vhost, given.name):
+                failed = highest_failed.get(is_operator)
+                if failed is not None and failed.priority > given.priority:
+                    raise SettingInvalid(f"it could apply in place of {failed.name!r}, which failed")
+                definition = self._definition(given)
+                policy = Policy(given.name, given.pattern, given.apply_to, given.priority, definition, is_operator)
                 check_policy(policy)
-                valid.append((policy, self._outcome(stored.get((each.name, operator)), policy)))
-                if higher is each:
-                    del failed[operator]
+                valid.append((policy, self._outcome(stored.get((given.name, is_operator)), policy)))
+                is_valid = True
+            if not is_valid:
+                highest_failed.setdefault(is_operator, given)
+        return valid
+
+    async def _policies(self, session: BrokerSession, vhost: str, definitions: file.Definitions) -> None:
+        """Set the valid policies of a virtual host in one step."""
+        valid = self._valid_policies(session, vhost, definitions)
         changed = [policy for policy, outcome in valid if outcome != "existing"]
         with self._attempt("policy", vhost, f"all {len(changed):,} new and changed ones"):
             if changed and not self._dry_run:
@@ -157,11 +187,12 @@ class Importer:
                 self._count("policy", outcome)
 
     def _definition(self, policy: file.Policy) -> file.Table:
-        if unused := [key for key in policy.definition if key in IMPORTED_KEYS]:
+        unused = [key for key in policy.definition if key in IMPORTED_KEYS]
+        if unused:
             self._note("policy", policy.vhost, policy.name, f"these keys have no effect: {', '.join(unused)}")
         if not unused or self._admin.topology.features >= LEVEL_8:
             return policy.definition
-        # Older nodes refuse them. This key has no effect either, and matches the same queue types.
+        # Older nodes refuse these keys. The stand-in has no effect either, and selects the same queue types.
         stand_in: file.Table = (
             {"queue-master-locator": "balanced"} if "ha-mode" in unused else {"queue-version": 2}
         )
@@ -182,7 +213,8 @@ class Importer:
         return "existing"
 
     async def _queue(self, session: BrokerSession, given: file.Resource) -> Outcome | None:
-        if (name := given.name).startswith(RESERVED_PREFIX):
+        name = given.name
+        if name.startswith(RESERVED_PREFIX):
             return None
         old = session.topology.listed(name)
         try:
@@ -215,29 +247,35 @@ class Importer:
             new if session.exchanges.is_bound(new) else None, new, lambda: session.exchanges.bind(new)
         )
 
-    async def _user(self, user: file.User, found: file.Definitions) -> Outcome:
-        name, users = user.name, self._admin.users
+    async def _user(self, user: file.User, definitions: file.Definitions) -> Outcome:
+        name = user.name
+        users = self._admin.users
         old = users.stored(name)
         if user.limits:
             self._note("user", None, name, "its limits were left out; see `plait quota set`")
         if old is not None and self._keep:
             return "existing"
-        kind = "user" if _wants_no_password(user, found) else "login"
+        # The management API answers with an error for a "login" note, and only logs a "user" note.
+        kind = "user" if _wants_no_password(user, definitions) else "login"
         try:
             if user.hashing_algorithm != accounts.SCRAM and not user.password:
-                import_hash(user.hashing_algorithm or "", user.password_hash or "")
-            problem = "" if old or user.password or user.password_hash else "it has no password"
+                import_hash(user.hashing_algorithm or "", user.password_hash or "")  # raises if it is unusable
+            may_have_password = old or user.password or user.password_hash
+            problem = "" if may_have_password else "it has no password"
         except BadRequest as error:
+            # A new user gets no password. An existing one passes only if an earlier import left it so.
             if old is not None and (old.password or [*old.tags] != user.tag_list):
                 raise
-            problem, user = error.message, msgspec.structs.replace(user, password_hash=None)
+            problem = error.message
+            user = msgspec.structs.replace(user, password_hash=None)
         if old is not None and name == self._principal.user:  # a file must not lock out its importer
             if not await self._is_same(old, user):
                 self._note("user", None, name, "it runs the import, so its password and tags were kept")
             return "existing"
         if problem:
             self._note(kind, None, name, f"{problem}; set a password with `plait user passwd`")
-        if missing := [each for each in user.not_exported if each not in users.not_exportable(name)]:
+        missing = [detail for detail in user.not_exported if detail not in users.not_exportable(name)]
+        if missing:
             self._note("login", None, name, f"an export cannot restore its {', '.join(missing)}; a backup can")
         if old is None and name == "guest":
             self._note(
@@ -249,7 +287,9 @@ class Importer:
         if not self._dry_run:
             await self._admin.topology.through_election(lambda: accounts.put_user(self._admin, user))
             return self._outcome(old, users.stored(name))
-        return "created" if old is None else "existing" if await self._is_same(old, user) else "updated"
+        if old is None:
+            return "created"
+        return "existing" if await self._is_same(old, user) else "updated"
 
     async def _is_same(self, old: StoredUser, user: file.User) -> bool:
         if [*old.tags] != user.tag_list:
@@ -262,18 +302,16 @@ class Importer:
         return self._broker.access.catalogue.accounts.has_hash(old.name, import_hash("", user.password_hash))
 
     async def _permission(self, session: BrokerSession, given: file.Permission) -> Outcome:
-        old, new = (
-            session.permissions.of(given.user, session.names.name),
-            accounts.grant_of(session, session.names.name, given),
-        )
-        held = old and Grant(old.namespace, old.read, old.write, old.configure)
+        old = session.permissions.of(given.user, session.names.name)
+        new = accounts.grant_of(session, session.names.name, given)
+        held = Grant(old.namespace, old.read, old.write, old.configure) if old else None
         return await self._store(held, new, lambda: session.permissions.replace(given.user, new))
 
-    def _note_unsupported(self, found: file.Definitions) -> None:
-        for each in found.topic_permissions:
-            reason = f"the routing keys on exchange {each.get('exchange')} are not restricted"
-            self._note("topic permission", str(each.get("vhost")), str(each.get("user")), reason)
-        for parameter in found.parameters:
+    def _note_unsupported(self, definitions: file.Definitions) -> None:
+        for permission in definitions.topic_permissions:
+            reason = f"the routing keys on exchange {permission.get('exchange')} are not restricted"
+            self._note("topic permission", str(permission.get("vhost")), str(permission.get("user")), reason)
+        for parameter in definitions.parameters:
             if parameter.component not in (file.OPERATOR_POLICY, file.VHOST_LIMITS):
                 self._note(
                     "parameter",
@@ -281,22 +319,26 @@ class Importer:
                     parameter.name,
                     f"{parameter.component} parameters are not supported",
                 )
-        for parameter in found.global_parameters:
+        for parameter in definitions.global_parameters:
             if parameter.name not in _INFORMATIONAL:
                 self._note("global parameter", None, parameter.name, "global parameters are not supported")
 
-    async def _each(
+    async def _import_all(
         self,
         kind: str,
         items: Sequence[H],
         store: Callable[[BrokerSession, H], Awaitable[Outcome | None]],
         tasks: int = 1,
     ) -> None:
-        remaining, interrupted = iter(items), list[PlaitError]()
+        """Call `store` for every item, in `tasks` concurrent tasks. A temporary failure is raised."""
+        remaining = iter(items)  # shared by the tasks
+        interrupted: list[PlaitError] = []
 
         async def work() -> None:
             try:
-                while not interrupted and (item := next(remaining, None)) is not None:
+                for item in remaining:
+                    if interrupted:
+                        return
                     await trio.lowlevel.checkpoint()
                     with self._attempt(kind, item.vhost, _name(item)):
                         if item.vhost not in self._sessions:
@@ -312,23 +354,29 @@ class Importer:
             raise interrupted[0]
 
     def _outcome(self, old: object, new: object) -> Outcome:
-        return "existing" if old == new or (self._keep and old) else "updated" if old else "created"
+        if old == new or (self._keep and old):
+            return "existing"
+        return "updated" if old else "created"
 
     async def _store(self, old: object, new: object, store: Callable[[], Promise[Any]]) -> Outcome:
-        if (outcome := self._outcome(old, new)) != "existing" and not self._dry_run:
+        """Call `store` unless nothing changes or this is a dry run. `old` is None for a new object."""
+        outcome = self._outcome(old, new)
+        if outcome != "existing" and not self._dry_run:
             await self._admin.topology.through_election(lambda: store().wait())
         return outcome
 
     def _count(self, kind: str, outcome: Outcome | None) -> None:
         if outcome:
             getattr(self._report, outcome)[kind] += 1
-            self._report.existing[kind] += outcome == "updated"
+            if outcome == "updated":
+                self._report.existing[kind] += 1
 
     def _note(self, kind: str, vhost: str | None, name: str, reason: str, failed: bool = False) -> None:
         self._report.unmapped.append(Unmapped(kind, vhost, name, reason, failed))
 
     @contextmanager
     def _attempt(self, kind: str, vhost: str | None, name: str) -> Iterator[None]:
+        """Record a permanent error of the block in the report, and go on. A temporary error is raised."""
         try:
             yield
         except msgspec.ValidationError as error:
@@ -345,10 +393,10 @@ def _name(item: file.InHost) -> str:
     return item.user if isinstance(item, file.Permission) else getattr(item, "name", "")
 
 
-def _wants_no_password(user: file.User, found: file.Definitions) -> bool:
+def _wants_no_password(user: file.User, definitions: file.Definitions) -> bool:
     """Return whether a missing password is deliberate, as for a user with a certificate or token."""
     if user.password_hash is not None:
         return user.password_hash == ""
-    if found.product_name == "Plait":  # version 0.2 exported no hashes
+    if definitions.product_name == "Plait":  # version 0.2 exported no hashes
         return False
     return user.tags is not msgspec.UNSET  # RabbitMQ refuses a user without tags

@@ -1,5 +1,5 @@
 """The catalogue commands that make one item of a file true, or remove it. Many of them may change nothing.
 
 Each `put_` function is a generator, and the caller applies a command to the state before it takes the next. The
-commands have no time: they get it when they are submitted.
+last argument of a command, `log_time_ms`, is 0 here: it is set when the command is submitted.
 """

@@ -28,7 +28,7 @@ def put_exchange(state: State, place: Place, body: Any) -> Iterator[Command]:
     name = place.name
     given = convert(body, schema.Exchange)
     if name in PREDECLARED and given in (schema.Exchange(), schema.Exchange(PREDECLARED[name])):
-        return  # it is listed for its bindings
+        return  # the file lists this built-in exchange only to give it bindings
     default_type = "direct" if given.sns is None else "fanout"
     fields = (
         host,
@@ -85,6 +85,7 @@ def _subscription_attributes(given: dict[str, str], old: Mapping[str, str]) -> d
 def _replace_attributes(
     state: State, host: str, exchange: str, queue: str, new: Mapping[str, str | None]
 ) -> Iterator[Command]:
+    """Replace the SNS attributes of a subscription, or of the topic itself if `queue` is empty."""
     unset = dict.fromkeys(state.tables.exchanges.attributes.get((host, exchange, queue)))
     if unset or new:
         yield ConfigureFanout(host, exchange, queue, create=False, attributes={**unset, **new}, log_time_ms=0)

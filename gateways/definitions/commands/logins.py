@@ -35,6 +35,7 @@ def put_user(state: State, place: Place, body: Any) -> Iterator[Command]:
         check_new_name(name)
     if state.tables.hosts.of_namespace(new.namespace) is None:
         raise NotFound(f"there is no namespace {new.namespace!r:.100}; list it under `namespaces`")
+    # A pair has the password's SCRAM verifiers for SHA-256 and SHA-512, as far as all nodes can read them.
     pair = readable_at(state.catalogue.features, new.password_hash) if new.password_hash else ""
     has_password = old is not None and bool(old.password or old.password_sha512)
     if pair and not has_password:
@@ -58,7 +59,10 @@ def _end_rotation(state: State, user: str) -> Iterator[Command]:
 
 
 def can_compare(state: State, user: str, pair: str) -> bool:
-    """Return False for a hash with another salt, such as the CLI of version 0.3 makes."""
+    """Return whether a hash has the user's current salts, so that it can be compared with the stored one.
+
+    The CLI of version 0.3 chooses other salts.
+    """
     saltings = state.catalogue.accounts.saltings(user)
     verifiers = parse_pair(readable_at(state.catalogue.features, pair))
     return all(verifier.salting == saltings[mechanism] for mechanism, verifier in verifiers.items())

@@ -46,7 +46,7 @@ def parse_permissions(state: State, place: Place, body: Any) -> Permissions | No
 
 
 def put_permissions(state: State, host: str, by_user: dict[str, Permissions | None]) -> Iterator[Command]:
-    """None removes a user's permissions."""
+    """Yield the commands that set each user's permissions. None removes them."""
     granted = {user: new for user, new in by_user.items() if new is not None}
     cleared = [user for user in by_user if user not in granted]
     if state.catalogue.features >= LEVEL_9:
@@ -59,7 +59,10 @@ def put_permissions(state: State, host: str, by_user: dict[str, Permissions | No
 
 
 def _put_gradually(state: State, host: str, user: str, new: Permissions) -> Iterator[Command]:
-    """For a cluster with older nodes. It adds a user's rules before it removes any."""
+    """Change a user's permissions in several commands, for older nodes that lack `ReplacePermissions`.
+
+    New rules are added before old ones are removed.
+    """
     old = state.tables.users.permissions(user, host) or NO_PERMISSIONS
 
     def removed(right: str) -> str:
@@ -67,12 +70,14 @@ def _put_gradually(state: State, host: str, user: str, new: Permissions) -> Iter
         return "\n".join(rule for rule in split_rules(getattr(old, right)) if rule not in kept)
 
     if new.acls:
-        yield ChangeAcls(host, user, False, new.acls, 0)
+        yield ChangeAcls(host, user, remove=False, acls=new.acls, log_time_ms=0)
     if user != EVERYONE:
-        yield ChangeRights(host, user, False, {right: getattr(new, right) for right in _LATER_RIGHTS}, 0)
+        wanted = {right: getattr(new, right) for right in _LATER_RIGHTS}
+        yield ChangeRights(host, user, remove=False, patterns=wanted, log_time_ms=0)
         yield SetPermissions(host, user, new.configure, new.write, new.read, 0)
-        yield ChangeRights(host, user, True, {right: removed(right) for right in _LATER_RIGHTS}, 0)
+        unwanted = {right: removed(right) for right in _LATER_RIGHTS}
+        yield ChangeRights(host, user, remove=True, patterns=unwanted, log_time_ms=0)
     if removed("acls"):
-        yield ChangeAcls(host, user, True, removed("acls"), 0)
+        yield ChangeAcls(host, user, remove=True, acls=removed("acls"), log_time_ms=0)
     if new == NO_PERMISSIONS:  # removing the last rule has removed the whole entry
         yield SetPermissions(host, user, "", "", "", 0)

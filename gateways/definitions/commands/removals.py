@@ -1,4 +1,7 @@
-"""Commands that delete an item, and that put back what went with a replaced one."""
+"""Commands that delete an item, and the entries that its deletion removes along with it.
+
+`pruning.py` has the rule for what may be deleted.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,10 @@ from plait.backup_protocol import entries
 
 
 def remove_item(state: State, place: Place, entry: entries.Entry) -> Iterator[Command]:
-    """Not for users and namespaces, which stay, nor for permissions, which change together."""
+    """Yield the commands that delete an item.
+
+    Users and namespaces are never deleted, and `put_permissions` removes permissions.
+    """
     match entry:
         case entries.SettingEntry():
             yield ChangeClusterSettings({}, [entry.name], 0)
@@ -45,17 +51,17 @@ def remove_item(state: State, place: Place, entry: entries.Entry) -> Iterator[Co
 
 def dependents(state: State, items: Items) -> defaultdict[str, list[entries.Entry]]:
     """Return, by the name of a queue, topic or exchange, the entries that its deletion may remove."""
-    found: defaultdict[str, list[entries.Entry]] = defaultdict(list)
+    by_name: defaultdict[str, list[entries.Entry]] = defaultdict(list)
     auto_delete_exchanges = {}
     for entry in [*(item.entry for item in items.values()), *state.temporary_bindings()]:
         if isinstance(entry, entries.SubscriptionEntry):
-            found[entry.topic].append(entry)
+            by_name[entry.topic].append(entry)
         elif isinstance(entry, entries.ExchangeEntry) and entry.auto_delete:
             auto_delete_exchanges[entry.host, entry.name] = entry
         elif isinstance(entry, entries.BindingEntry):
             source = auto_delete_exchanges.get((entry.host, entry.source))
             if source is not None:
-                found[entry.destination].append(source)
-            found[entry.destination].append(entry)
-            found[entry.source].append(entry)
-    return found
+                by_name[entry.destination].append(source)
+            by_name[entry.destination].append(entry)
+            by_name[entry.source].append(entry)
+    return by_name

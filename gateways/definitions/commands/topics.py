@@ -18,7 +18,10 @@ from plait.wire.native.requests.backup import is_restore_marker
 
 
 def put_topic(state: State, place: Place, body: Any) -> Iterator[Command]:
-    """Also for a queue."""
+    """Yield the commands that create, change or replace a topic or queue.
+
+    It is replaced, which deletes its messages, only if its kind changes or it gets fewer partitions.
+    """
     kind = place.kind.removesuffix("s")
     key = state.names.key_at(place)
     topic = state.catalogue.topic(key)
@@ -35,7 +38,9 @@ def put_topic(state: State, place: Place, body: Any) -> Iterator[Command]:
     else:
         changed = {name: value for name, value in new.items() if value != old[name]}
         if "partitions" in changed or "replicas" in changed:
-            yield ResizeTopic(key, changed.pop("partitions", 0), changed.pop("replicas", 0) or 0, 0)
+            partitions = changed.pop("partitions", 0)  # 0 keeps the current number
+            replicas = changed.pop("replicas", None) or 0
+            yield ResizeTopic(key, partitions, replicas, 0)
         if changed:
             yield ChangeTopic(key, changed, 0)
 
@@ -62,6 +67,7 @@ def put_subscription(state: State, place: Place, body: Any) -> Iterator[Command]
 
 
 def with_dead_letter_key(state: State, place: Place, body: Any) -> Table:
+    """Return an item's settings, with the dead-letter queue's name qualified by its namespace."""
     settings = convert(body, Table)
     target = settings.get("dead_letter")
     if not isinstance(target, str):

@@ -55,7 +55,7 @@ def _refused_declarations(before: State, place: Place, old: Topic, new: Topic, u
         attributes = _changed_sqs_attributes(place.name, old.declared, new.declared)
         if attributes:
             yield f"the SQS clients that create it as it is now ({', '.join(attributes)})"
-    if old.kind == "topic" and old.declared.partitions == 1 < new.declared.partitions:
+    if old.kind == "topic" and old.declared.partitions == 1 and new.declared.partitions > 1:
         protocols = {client.protocol for client in usage.connections if client.namespace == place.namespace}
         if old.declared.rules.by_redis or "redis" in protocols:
             yield "Redis clients, for which a stream has one partition"
@@ -75,7 +75,8 @@ def _refuses_amqp_declaration(before: State, place: Place, old: Topic, new: Topi
 
 
 def _changed_sqs_attributes(name: str, old: QueueSettings, new: QueueSettings) -> list[str]:
-    """SQS leaves no mark on a queue with default attributes, but always gives it a maximum age."""
+    """Return the SQS attributes that differ, if SQS may have created the queue."""
+    # SQS leaves no mark on a queue with default attributes, but always gives it a maximum age.
     has_attributes = any(key.startswith(ATTRIBUTE_PREFIX) for key in old.attributes or ())
     if not has_attributes and old.max_age_ms is None:
         return []
@@ -123,12 +124,14 @@ def _refused_use(old: Settings, new: Settings, key: str, usage: Usage) -> Iterat
         for limit, used in ("max_backlog_records", queue.backlog), ("max_backlog_bytes", queue.size_bytes):
             allowed = getattr(new, limit)
             is_stricter = is_lowered(getattr(old, limit), allowed) or old.overflow != new.overflow
-            if allowed is not None and is_stricter and (used is None or used >= allowed):
+            if allowed is None or not is_stricter:
+                continue
+            if used is None or used >= allowed:
                 yield f"may be full at once, and refuse its publishers ({limit} is {allowed})"
 
 
 def _deleted_queues(before: State, after: State, usage: Usage) -> Iterator[Note]:
-    """Only a queue that no client has used can go without a risk. `retention` reports one with messages."""
+    """Report the deleted queues that clients use or have used. `retention` reports those with messages."""
     declared = {declaration.topic for declaration in usage.declarations}
     for topic in before.catalogue.topics("queue"):
         queue = usage.destinations.get(topic.name)
@@ -168,7 +171,10 @@ def _changed_namespaces(before: State, after: State) -> Iterator[Note]:
 
 
 def _reached_quotas(before: State, after: State, usage: Usage) -> Iterator[Note]:
-    """A lower rate only slows clients down."""
+    """Report the quotas that would be reached at once, and the quotas of 0 that would be removed.
+
+    Rate quotas are left out, because a lower rate only slows clients down.
+    """
     if before.tables.quotas.limits == after.tables.quotas.limits:
         return
     for holder, used in _quota_use(before, usage).items():
@@ -186,7 +192,7 @@ def _reached_quotas(before: State, after: State, usage: Usage) -> Iterator[Note]
 
 
 def _quota_use(state: State, usage: Usage) -> dict[Holder, Counter[str]]:
-    """Connections count on the busiest node."""
+    """Return how much of each quota every user and namespace uses. Connections count on the busiest node."""
     holders = [Holder(USER, user.name) for user in state.tables.users.all()]
     holders += [Holder(NAMESPACE, host.namespace) for host in state.tables.hosts.all()]
     used: defaultdict[Holder, Counter[str]] = defaultdict(Counter, {holder: Counter() for holder in holders})

@@ -11,7 +11,7 @@ from gateways.definitions.state import State
 
 
 def kept_topics(before: State, after: State) -> Iterator[tuple[Place, Topic, Topic]]:
-    """Also yields the queues."""
+    """Yield the place, the old state and the new state of each topic and queue that the plan keeps."""
     for old in before.catalogue.topics():
         new = after.catalogue.topic_by_id(old.topic_id)
         if new is not None and not old.internal:
@@ -35,11 +35,11 @@ def is_lowered(old: int | None, new: int | None) -> bool:
 
 def lowered(old: object, new: object, *limits: str) -> list[str]:
     """Describe the limits that are lower in `new`."""
-    found = []
+    descriptions = []
     for name in limits:
         if is_lowered(getattr(old, name), getattr(new, name)):
-            found.append(describe_change(name, getattr(old, name), getattr(new, name)))
-    return found
+            descriptions.append(describe_change(name, getattr(old, name), getattr(new, name)))
+    return descriptions
 
 
 def describe_change(name: str, old: object, new: object) -> str:

@@ -42,7 +42,10 @@ def changed_logins(plan: Plan) -> Iterator[Note]:
 
 
 def lost_own_login(plan: Plan, login: Login) -> Iterator[Note]:
-    """An old password stays valid for a while, but then the next run would fail."""
+    """Report a plan that ends the login with which the file is applied.
+
+    A new password counts too: the old one stays valid for a while, but a later run would fail.
+    """
     before = plan.before.catalogue.accounts
     after = plan.after.catalogue.accounts
     user = login.principal.user
@@ -65,7 +68,7 @@ def _compare_user(old: User, new: User) -> Iterator[str]:
     if old.namespace != new.namespace:
         yield "would change the namespace in which its programs work"
     lost = [tag for tag in old.tags if tag in ROLES and tag not in new.tags]
-    if ADMINISTRATOR in new.tags:  # which includes all other roles but one
+    if ADMINISTRATOR in new.tags:  # an administrator has every other role except that of impersonator
         lost = [tag for tag in lost if tag == IMPERSONATOR]
     if lost:
         yield f"would lose the rights of the tag {listing(lost)}"

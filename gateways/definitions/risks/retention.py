@@ -38,7 +38,9 @@ def lost_messages(plan: Plan, usage: Usage) -> Iterator[Note]:
 
 
 def _stored_messages(before: State, usage: Usage) -> Iterator[Note]:
+    """Report the largest loss of stored messages for each queue and topic."""
     worst = {}
+    # A larger loss comes later, and so overwrites a smaller one.
     for effect in sorted(usage.effects, key=lambda effect: effect.removed or 0):
         place = before.names.place_of(f"{effect.kind}s", effect.name)
         cause = effect.note or ", ".join(effect.changes)
@@ -125,7 +127,10 @@ def _shorter_in_queue(old: QueueSettings, new: QueueSettings) -> list[str]:
 
 
 def _fewer_deliveries(plan: Plan) -> Iterator[Note]:
-    """A lower delivery limit is harmless if a dead-letter queue then keeps the message."""
+    """Report the delivery limits that are lowered.
+
+    A lower delivery limit is harmless if a dead-letter queue then keeps the message.
+    """
     before = plan.before
     after = plan.after
     problem = "would discard messages after fewer deliveries"

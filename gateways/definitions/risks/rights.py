@@ -92,7 +92,10 @@ class RuleChange:
                 yield Note(self._place, f"would take {lost} from {listing(affected)}")
 
     def reserved_groups(self, only_in_use: bool) -> Iterator[Note]:
-        """A group that does not exist has no members to stop, but a rule for all groups stops every new one."""
+        """Report the consumer groups that an added rule reserves for this user, and so refuses to others.
+
+        `only_in_use` skips groups that do not exist yet, unless the rule matches every group.
+        """
         for rule in self._added:
             with_sample = not only_in_use or rule.glob in EVERY_NAME
             for name, readers in self._exclusions(rule, self._before, self._after, with_sample):
@@ -108,7 +111,10 @@ class RuleChange:
     def _exclusions(
         self, rule: StoredAcl, opened: State, reserved: State, with_sample: bool
     ) -> Iterator[tuple[str, list[str]]]:
-        """Yield the rule's first group that some readers may join only in the `opened` state."""
+        """Yield the first group of the rule that some readers may join in `opened`, but not in `reserved`.
+
+        It comes with those readers. `with_sample` also tries a made-up name that matches the rule.
+        """
         if rule.resource != "group" or not rule.allows:
             return
         namespace = self._place.namespace
@@ -167,7 +173,10 @@ def _rules(state: State, place: Place, user: str) -> list[StoredAcl]:
 
 
 def _covers(wider: StoredAcl, rule: StoredAcl) -> bool:
-    """Return whether one rule plainly decides all that another does. Stray spaces made a rule decide nothing."""
+    """Return whether `wider` plainly decides all that `rule` does.
+
+    Spaces around the pattern of `rule` are ignored, so that correcting that typo is not a risk.
+    """
     if (wider.resource, wider.allows) != (rule.resource, rule.allows):
         return False
     return wider.operation in ("all", rule.operation) and wider.glob in (rule.glob.strip(), *EVERY_NAME)
@@ -220,7 +229,10 @@ def _existing_names(plan: Plan, usage: Usage) -> dict[tuple[str, str], list[str]
 
 
 def _denied_routes(before: State, after: State) -> Iterator[Note]:
-    """A publish is refused as a whole if an exchange routes it to a queue that its user may not write to."""
+    """Report the users whose publishes a new route would make fail.
+
+    A publish is refused as a whole if an exchange routes it to a queue that its user may not write to.
+    """
     for host in before.tables.hosts.all():
         namespace = host.namespace
         if not any("deny " in granted.acls for granted in after.tables.users.permissions_in(host.name)):

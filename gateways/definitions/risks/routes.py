@@ -28,10 +28,11 @@ from node.broker.exchanges.routing import find_destinations
 from plait.wire.plural import listing
 
 UNUSED_WORD = "\0"
-"""Only a wildcard matches it."""
+"""A word for sample routing keys that only a wildcard matches."""
 HASH_WORDS = (0, 1, 256)
-"""The numbers of words that stand in for a "#". No pattern has enough "*" for the last."""
+"""How many words replace a "#" in sample keys. No pattern has 256 "*", so only a "#" matches the longest."""
 HASHES_MAX = 4
+"""A pattern with more "#" than this gets no samples."""
 
 
 class Sample(NamedTuple):
@@ -84,12 +85,18 @@ def _compare_binding(before: State, after: State, binding: Binding) -> Iterator[
 
 
 def _has_destination(state: State, binding: Binding) -> bool:
-    """An SNS subscription outlives its queue."""
+    """Return whether a binding's destination exists.
+
+    An SNS subscription outlives its queue.
+    """
     return binding.to == "exchange" or state.catalogue.topic(binding.destination) is not None
 
 
 def _exists_or_is_covered(state: State, binding: Binding) -> bool:
-    """A binding covers another if it has the same destination, and matches all of its samples."""
+    """Return whether `state` has this binding, or another that covers it.
+
+    A binding covers another if it has the same destination, and matches all of its samples.
+    """
     exchanges = state.tables.exchanges
     if exchanges.bindings.has(binding):
         return True
@@ -97,15 +104,17 @@ def _exists_or_is_covered(state: State, binding: Binding) -> bool:
     if source is None or source.matching == CONSISTENT_HASH:
         return False
     matcher = exchanges.bindings.matcher(source.host, source.name, source.matching)
-    matches = [
-        {other.key() for other in matcher.match(*sample) if other.destination_key == binding.destination_key}
-        for sample in _samples(source, binding)
-    ]
-    return bool(matches) and bool(set.intersection(*matches))
+    matches_per_sample = []
+    for sample in _samples(source, binding):
+        matching = matcher.match(sample.routing_key, sample.headers)
+        matches_per_sample.append(
+            {other.key() for other in matching if other.destination_key == binding.destination_key}
+        )
+    return bool(matches_per_sample) and bool(set.intersection(*matches_per_sample))
 
 
 def _samples(source: Exchange, binding: Binding) -> list[Sample]:
-    """Return none for a pattern that is too complex to judge."""
+    """Return messages that stand for all that a binding matches, or none if its pattern is too complex."""
     if source.matching == "direct":
         return [Sample(binding.routing_key, {})]
     if source.matching == "topic":
@@ -119,12 +128,21 @@ def _samples(source: Exchange, binding: Binding) -> list[Sample]:
 
 
 def _sample_keys(pattern: str) -> Iterator[str]:
+    """Yield routing keys that match a topic pattern, one for each way to fill in its wildcards."""
     words = pattern.split(".")
     if words.count("#") > HASHES_MAX:
         return
-    replacements = {"*": [[UNUSED_WORD]], "#": [[UNUSED_WORD] * count for count in HASH_WORDS]}
-    for parts in product(*(replacements.get(word, [[word]]) for word in words)):
-        yield ".".join(word for part in parts for word in part)
+    keys: list[list[str]] = [[]]  # each as its words so far
+    for word in words:
+        if word == "#":
+            endings = [[UNUSED_WORD] * count for count in HASH_WORDS]
+        elif word == "*":
+            endings = [[UNUSED_WORD]]
+        else:
+            endings = [[word]]
+        keys = [key + ending for key, ending in product(keys, endings)]
+    for key in keys:
+        yield ".".join(key)
 
 
 def _compare_sns_attributes(before: State, after: State, binding: Binding) -> Iterator[str]:
@@ -154,7 +172,7 @@ def _compare_alternate(before: State, after: State, old: Exchange) -> Iterator[N
     for binding in exchanges.bindings.from_exchange(new.host, new.name):
         if binding.to == "exchange" and not before.tables.exchanges.bindings.has(binding):
             routes = [route(exchanges, new, [key], headers) for key, headers in _samples(new, binding)]
-            if not routes or not all(found.destinations for found in routes):
+            if not routes or not all(routed.destinations for routed in routes):
                 yield Note(
                     place,
                     f"would pass messages to {binding.destination!r}, which may drop them, "
@@ -190,7 +208,10 @@ def queues_with_new_routes(before: State, after: State, namespace: str, exchange
 
 
 class DeadLetterRoutes:
-    """Many queues share a dead-letter exchange, so its destinations are looked up once."""
+    """Finds where each queue's dead letters go.
+
+    Many queues share a dead-letter exchange, so its destinations are looked up once.
+    """
 
     def __init__(self, state: State) -> None:
         self._state = state
@@ -213,12 +234,12 @@ class DeadLetterRoutes:
                 name,
                 *(binding.routing_key for binding in self._state.tables.exchanges.bindings.to_queue(queue.name)),
             ]
-        found = find_destinations(catalogue, namespace, exchange, keys, {})
-        if found is None:
+        routed = find_destinations(catalogue, namespace, exchange, keys, {})
+        if routed is None:
             return DeadLetterRoute(frozenset(), is_certain=True)
-        is_certain = len(keys) == 1 and not found.reads_headers
+        is_certain = len(keys) == 1 and not routed.reads_headers
         if is_certain or exchange == DEFAULT_EXCHANGE:
-            return DeadLetterRoute(frozenset(topic.name for topic in found.topics), is_certain)
+            return DeadLetterRoute(frozenset(topic.name for topic in routed.topics), is_certain)
         if (namespace, exchange) not in self._reachable:
             self._reachable[namespace, exchange] = reachable_queues(self._state, namespace, exchange)
         return DeadLetterRoute(self._reachable[namespace, exchange], is_certain=False)

@@ -62,7 +62,7 @@ async def user(call: Call, name: str) -> Json:
 
 async def create_user(call: Call) -> Json:
     request = call.body(CreateUser)
-    if any(each.name == request.name for each in await call.broker.users.names().wait()):
+    if any(user.name == request.name for user in await call.broker.users.names().wait()):
         raise AlreadyExists(f"user {request.name!r:.300} exists; choose another name")
     await call.broker.users.put(request.name, password=request.password, tags=request.tags).wait()
     return {}
@@ -73,11 +73,11 @@ async def change_user(call: Call, name: str) -> Json:
     if request.password and request.tags is UNSET and request.default_namespace is UNSET:
         await call.broker.users.set_plain_password(name, request.password)
         return {}
-    found = await _find(call, name)
+    user = await _find(call, name)
     if request.default_namespace is not UNSET:
         await call.broker.permissions.set_default_namespace(name, request.default_namespace).wait()
     if request.password or request.tags is not UNSET:
-        tags = found.tags if request.tags is UNSET else request.tags
+        tags = user.tags if request.tags is UNSET else request.tags
         await call.broker.users.put(name, password=request.password or None, tags=tags).wait()
     return {}
 
@@ -94,10 +94,8 @@ async def disconnect(call: Call, name: str) -> Json:
 
 async def audit(call: Call) -> Json:
     call.parameters.setdefault("sort", "-time_ms")
-    rows, missing = (
-        await call.broker.overview.audit().wait(),
-        (await call.broker.overview.get().wait()).missing_nodes,
-    )
+    rows = await call.broker.overview.audit().wait()
+    missing = (await call.broker.overview.get().wait()).missing_nodes
     searched = "user", "subject", "source", "protocol", "action", "target", "outcome", "details"
     return await page_of(call, rows, call.env.clock.wall_ms(), searched, complete=not missing)
 
@@ -105,14 +103,19 @@ async def audit(call: Call) -> Json:
 async def set_permissions(call: Call, name: str) -> Json:
     """Grants before it revokes, so that a consumer whom both the old and the new patterns allow stays attached."""
     wanted = fields_of(call.body(SetPermissions))
-    namespace, service = wanted.pop("namespace"), call.broker.permissions
-    old = next((each for each in (await _find(call, name)).permissions if each.namespace == namespace), None)
-    if any(wanted.values()):
+    namespace = wanted.pop("namespace")
+    service = call.broker.permissions
+    held = (await _find(call, name)).permissions
+    old = next((grant for grant in held if grant.namespace == namespace), None)
+    wants_any = any(wanted.values())
+    if wants_any:
         await service.grant(name, Grant(namespace, **wanted)).wait()
     if old is not None:
-        extra = {right: [each for each in getattr(old, right) if each not in wanted[right]] for right in wanted}
-        if (everything := not any(wanted.values())) or any(extra.values()):
-            await service.revoke(name, Grant(namespace, **extra), everything).wait()
+        unwanted = {}
+        for right, patterns in wanted.items():
+            unwanted[right] = [pattern for pattern in getattr(old, right) if pattern not in patterns]
+        if not wants_any or any(unwanted.values()):
+            await service.revoke(name, Grant(namespace, **unwanted), everything=not wants_any).wait()
     return {}
 
 
@@ -129,12 +132,12 @@ async def set_quotas(call: Call) -> Json:
 
 
 async def _find(call: Call, name: str) -> UserPermissions:
-    for each in await call.broker.users.names().wait():
-        if each.name == name:
-            return each
+    for user in await call.broker.users.names().wait():
+        if user.name == name:
+            return user
     raise NotFound(f"there is no user {name!r:.300}")
 
 
-def _json(found: UserPermissions) -> Json:
+def _json(user: UserPermissions) -> Json:
     """Include the fields that the native protocol omits while they are empty."""
-    return fields_of(found) | {"permissions": [*map(fields_of, found.permissions)]}
+    return fields_of(user) | {"permissions": [*map(fields_of, user.permissions)]}

@@ -33,8 +33,8 @@ async def describe(call: Call) -> Json:
     return {
         "archives": call.broker.backup.archives(call.env.clock.wall_ms()),
         "source": source,
-        "loading": target and sorted(target.loading),
-        "expiry_paused": target and sorted(target.paused),
+        "loading": sorted(target.loading) if target else None,
+        "expiry_paused": sorted(target.paused) if target else None,
         "detail_error": error,
     }
 
@@ -46,7 +46,8 @@ async def restore(call: Call) -> RestoreJob:
 
 async def resume_expiry(call: Call) -> Json:
     paused = (await _cluster(call).run(DescribeTarget())).paused
-    if (name := call.body(ResumeExpiry).name) in paused:
+    name = call.body(ResumeExpiry).name
+    if name in paused:
         await _cluster(call).run(AdvanceRestore("resumed", [name]))
     return {}
 

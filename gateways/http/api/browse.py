@@ -59,9 +59,11 @@ async def read_topic(call: Call, name: str) -> Json:
 
 
 async def pending(call: Call, name: str, subscription: str = "") -> Json:
+    """List a page of leased offset ranges. The cursor `after` is "PARTITION" or "PARTITION:OFFSET"."""
     query = call.query(PageQuery)
-    found = await call.find("topic" if subscription else "queue", name)
-    partitions, unavailable = found.partitions, call.broker.topology.unavailable(found)
+    view = await call.find("topic" if subscription else "queue", name)
+    partitions = view.partitions
+    unavailable = call.broker.topology.unavailable(view)
     left_out = unavailable if query.partition is None else []
     last = partitions - 1 if query.partition is None else query.partition
     first, offset = parse_place(query.after) if query.after else (query.partition or 0, 0)
@@ -78,9 +80,10 @@ async def pending(call: Call, name: str, subscription: str = "") -> Json:
             continue
         request = PendingQuery(subscription, offset or 0, query.limit - len(ranges), "", 0)
         page = await call.broker.reader.pending(name, partition, request).wait()
-        ranges += ({"partition": partition} | fields_of(each) for each in page.ranges)
+        ranges += ({"partition": partition} | fields_of(leased) for leased in page.ranges)
         if page.after is not None:
-            after = f"{partition}:{page.after[1]}"
+            _, next_offset = page.after
+            after = f"{partition}:{next_offset}"
             break
         offset = 0
     await add_holders(call, name, subscription, ranges)
@@ -107,7 +110,7 @@ async def topic_message(call: Call, name: str, partition: str, offset: str) -> J
 
 
 async def _page(source: MessageSource, kind: str, query: TopicQuery) -> Json:
-    found = await source.call.find(kind, source.name)
+    view = await source.call.find(kind, source.name)
     header, equals, value = query.header.partition("=")
     search = Search(
         query.key.encode() or None,
@@ -118,26 +121,27 @@ async def _page(source: MessageSource, kind: str, query: TopicQuery) -> Json:
         query.until_ms,
     )
     request = Query(query.limit, query.order, search, query.partition, query.offset, query.after)
-    unavailable = source.call.broker.topology.unavailable(found)
-    page = await scan(source, source.name, found.topic_id, found.partitions, request, unavailable)
-    messages = await source.offload(lambda: [message_json(each, query.max_bytes) for each in page.messages])
+    unavailable = source.call.broker.topology.unavailable(view)
+    page = await scan(source, source.name, view.topic_id, view.partitions, request, unavailable)
+    messages = await source.offload(lambda: [message_json(message, query.max_bytes) for message in page.messages])
     return fields_of(page) | {"messages": messages}
 
 
 async def _message(source: MessageSource, partition: int, offset: int) -> Json | None:
-    found = await read_message(source, partition, offset)
-    return None if found is None else await source.offload(lambda: message_json(found, SHOWN_BYTES_MAX))
+    message = await read_message(source, partition, offset)
+    return None if message is None else await source.offload(lambda: message_json(message, SHOWN_BYTES_MAX))
 
 
 async def _trace(call: Call, name: str, subscription: str, partition: int, offset: int) -> Json:
     trace = await call.broker.reader.trace(name, partition, TraceQuery(subscription, offset)).wait()
     message = await _message(MessageSource(call, name, subscription), partition, offset)
-    events = [fields_of(each) for each in trace.events]
+    events = [fields_of(event) for event in trace.events]
     await add_holders(call, name, subscription, [message or {}, *events])
     return {"message": message} | fields_of(trace) | {"events": events}
 
 
 def _number(what: str, text: str) -> int:
-    if not (text.isascii() and text.isdigit() and len(text) < 20 and int(text) <= OFFSET_MAX):
+    is_number = text.isascii() and text.isdigit() and len(text) < 20
+    if not is_number or int(text) > OFFSET_MAX:
         raise BadRequest(f"{what} must be a whole number that is not negative, got {text!r:.100}")
     return int(text)

@@ -73,16 +73,19 @@ class Call(Struct, frozen=True):
         return decode_body(self.http, shape)
 
     async def find(self, kind: str, name: str) -> TopicView:
-        """Look up a queue or topic. Only a missing one needs a quorum. Raises NotFound or PermissionDenied."""
+        """Look up a queue or topic. Raises NotFound or PermissionDenied.
+
+        If this node does not know the name, it refreshes its metadata, which needs a quorum.
+        """
         topology = self.broker.topology
         if topology.topic(name) is None:
             await topology.refresh().wait()
-        found = topology.topic(name)
-        if found is None:
+        view = topology.topic(name)
+        if view is None:
             raise NotFound(f"there is no {kind} {name!r:.300}")
-        if found.kind != kind:
-            raise NotFound(f"{name!r:.300} is a {found.kind}, not a {kind}; look under /{found.kind}s")
-        return found
+        if view.kind != kind:
+            raise NotFound(f"{name!r:.300} is a {view.kind}, not a {kind}; look under /{view.kind}s")
+        return view
 
 
 def decode_body(request: HttpRequest, shape: type[T]) -> T:
@@ -102,10 +105,11 @@ def to_json(result: object) -> Any:
 
 
 def _portable(value: Any) -> Any:
+    """Replace the integers that JavaScript cannot read exactly with strings."""
     if isinstance(value, int):
         return value if abs(value) <= INTEGER_MAX else str(value)
     if isinstance(value, dict):
-        return {name: _portable(each) for name, each in value.items()}
+        return {name: _portable(item) for name, item in value.items()}
     if isinstance(value, list | tuple):
-        return [_portable(each) for each in value]
+        return [_portable(item) for item in value]
     return value

@@ -25,41 +25,46 @@ class CloseConnection(Params, frozen=True):
 async def close(call: Call) -> Json:
     request = call.body(CloseConnection)
     wanted = request.node, request.protocol, request.id, request.connected_ms
-    for each in await call.broker.overview.connections().wait():
-        if (each.node, each.protocol, each.id, each.connected_ms) == wanted:
-            await call.broker.overview.close_connection(each, request.reason or "closed by an operator").wait()
+    for connection in await call.broker.overview.connections().wait():
+        if (connection.node, connection.protocol, connection.id, connection.connected_ms) == wanted:
+            await call.broker.overview.close_connection(
+                connection, request.reason or "closed by an operator"
+            ).wait()
             return {}
     raise NotFound(f"node {request.node} reports no such connection; it may have closed already")
 
 
 async def search(call: Call) -> Json:
     rows = await call.broker.overview.connections().wait()
-    return await _page(call, [fields_of(each) for each in rows])
+    return await _page(call, [fields_of(connection) for connection in rows])
 
 
 async def consumers(call: Call, name: str, subscription: str = "") -> Json:
     await call.find("topic" if subscription else "queue", name)
-    found = await _consumers(call, name, subscription)
-    return await _page(call, [client | {"prefetch": each.prefetch, "ids": each.ids} for client, each in found])
+    consumers = await _consumers(call, name, subscription)
+    return await _page(
+        call, [client | {"prefetch": consumer.prefetch, "ids": consumer.ids} for client, consumer in consumers]
+    )
 
 
 async def add_holders(call: Call, name: str, subscription: str, leases: list[Json]) -> None:
     """Give each item that names a `consumer` its `connection`, or None if that is gone or hidden."""
-    if leases := [each for each in leases if each.get("consumer")]:
-        found = await _consumers(call, name, subscription)
-        clients = {owner: client for client, each in found for owner in each.ids}
+    leases = [lease for lease in leases if lease.get("consumer")]
+    if leases:
+        consumers = await _consumers(call, name, subscription)
+        clients = {owner: client for client, consumer in consumers for owner in consumer.ids}
         for lease in leases:
             lease["connection"] = clients.get(lease["consumer"])
 
 
 async def _consumers(call: Call, name: str, subscription: str) -> list[tuple[Json, ConsumerInfo]]:
     source = call.broker.names.qualify(name), call.broker.names.qualify(subscription)
-    return [
-        (_client(connection), each)
-        for connection in await call.broker.overview.connections().wait()
-        for each in connection.consumers
-        if (each.source, each.subscription) == source
-    ]
+    consumers = []
+    for connection in await call.broker.overview.connections().wait():
+        for consumer in connection.consumers:
+            if (consumer.source, consumer.subscription) == source:
+                consumers.append((_client(connection), consumer))
+    return consumers
 
 
 def _client(connection: ConnectionInfo) -> Json:

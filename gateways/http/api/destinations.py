@@ -67,16 +67,20 @@ async def create(call: Call, *, kind: str) -> Configured:
 
 
 async def change(call: Call, name: str, *, kind: str) -> Configured:
-    """`partitions` and `replicas` are changed last, in a step of their own."""
+    """Change settings. `partitions` and `replicas` are changed last, in a step of their own."""
     settings, size = await _checked_change(call, name, kind)
-    admin, steps = call.broker.admin, []
+    admin = call.broker.admin
+    steps = []
     if settings:
         steps.append(await admin.change(name, settings).wait())
     if size:
-        replicas = size.get("replicas", 0)
-        replicas = call.broker.topology.default_replicas() if replicas is None else replicas
+        replicas = size.get("replicas", 0)  # 0 keeps the current number
+        if replicas is None:
+            replicas = call.broker.topology.default_replicas()
         steps.append(await admin.resize(name, size.get("partitions", 0), replicas).wait())
-    return _configured(*steps or [await admin.describe(name, local=True).wait()])
+    if not steps:
+        steps.append(await admin.describe(name, local=True).wait())
+    return _configured(*steps)
 
 
 async def preview(call: Call, name: str, *, kind: str) -> Preview:
@@ -85,18 +89,18 @@ async def preview(call: Call, name: str, *, kind: str) -> Preview:
 
 
 async def _checked_change(call: Call, name: str, kind: str) -> tuple[Json, Json]:
-    """Return the other settings, and `partitions` and `replicas`."""
-    found = await call.find(kind, name)
-    call.broker.topology.check_settings(found.kind, name, {})
+    """Validate a change. Return its ordinary settings, and separately its `partitions` and `replicas`."""
+    view = await call.find(kind, name)
+    call.broker.topology.check_settings(view.kind, name, {})
     settings = _offered((call.body(ChangeQueue) if kind == "queue" else call.body(ChangeTopic)).settings)
-    size: Json = {each: settings.pop(each) for each in ("partitions", "replicas") if each in settings}
-    call.broker.topology.check_settings(found.kind, name, size)
-    if size.get("partitions", found.partitions) < found.partitions:
+    size: Json = {name: settings.pop(name) for name in ("partitions", "replicas") if name in settings}
+    call.broker.topology.check_settings(view.kind, name, size)
+    if size.get("partitions", view.partitions) < view.partitions:
         raise SettingInvalid(
-            f"{name} has {found.partitions} partitions, and cannot have fewer; nothing was changed"
+            f"{name} has {view.partitions} partitions, and cannot have fewer; nothing was changed"
         )
-    if found.partitions == 1 and size.get("partitions", 1) > 1:
-        _check_divisible(found)
+    if view.partitions == 1 and size.get("partitions", 1) > 1:
+        _check_divisible(view)
     return settings, size
 
 
@@ -135,21 +139,28 @@ async def purge_subscription(call: Call, topic: str, name: str) -> Json:
     call.body(Params)
     await call.find("topic", topic)
     before = await call.broker.admin.subscriptions(topic, available=True).wait()
-    await call.broker.subscriptions.seek(topic, name, True, ALL_PARTITIONS, "end", None).wait()
-    return {"purged": sum(each.backlog_records or 0 for each in before if each.subscription == name)}
+    await call.broker.subscriptions.seek(
+        topic, name, shared=True, partition=ALL_PARTITIONS, start="end", start_ms=None
+    ).wait()
+    return {
+        "purged": sum(
+            subscription.backlog_records or 0 for subscription in before if subscription.subscription == name
+        )
+    }
 
 
-def _check_divisible(found: TopicView) -> None:
-    """Partitions cannot be removed again."""
-    if found.kind == "topic" and found.settings.rules.by_redis:
+def _check_divisible(view: TopicView) -> None:
+    """Refuse more partitions for a queue or topic that needs exactly one, since they cannot be removed again."""
+    if view.kind == "topic" and view.settings.rules.by_redis:
         raise SettingInvalid(
             "a Redis stream has one partition, and Redis clients could no longer use it with more"
         )
-    if found.kind == "queue" and found.name.endswith(FIFO_SUFFIX):
+    if view.kind == "queue" and view.name.endswith(FIFO_SUFFIX):
         raise SettingInvalid("an SQS FIFO queue needs one partition, to keep its order and to deduplicate")
 
 
 def _offered(settings: Json) -> Json:
+    """Return the settings, after checking that the API offers all of them. Raises SettingInvalid."""
     for name in GATEWAY_SETTINGS:
         if name in settings:
             raise SettingInvalid(f"setting {name} belongs to a messaging protocol; leave it out")
@@ -157,8 +168,10 @@ def _offered(settings: Json) -> Json:
 
 
 def _configured(*steps: TopicInfo | SubscriptionInfo) -> Configured:
-    warnings = [text for each in steps for text in getattr(each, "warnings", None) or ()]
-    if any(each.dead_letter_missing for each in steps):
+    warnings: list[str] = []
+    for step in steps:
+        warnings += getattr(step, "warnings", None) or ()
+    if any(step.dead_letter_missing for step in steps):
         warnings.append("the dead-letter queue does not exist yet; create it")
     last = steps[-1]
     return Configured(

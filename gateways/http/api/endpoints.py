@@ -38,9 +38,44 @@ SUBSCRIPTION = f"{TOPIC}/subscriptions/{{subscription}}"
 MESSAGE = "messages/{partition}/{offset}"
 _HISTORY = "Get the figures of the last 30 minutes"
 
-# One operation a line, as (method, path, handler, summary, response, and the query or body).
+_Row = tuple[Any, ...]
+"""One operation: (method, path, handler, summary, response type), then the type of its query or body, if any."""
+
+
 # fmt: off
-_TABLE: list[tuple[Any, ...]] = [
+def _destination_rows(kind: str, path: str, new: type, changed: type) -> list[_Row]:
+    """Return the operations that queues and topics share."""
+    return [
+        ("GET", f"{kind}s", partial(resources.destinations, kind=kind), f"List {kind}s",
+         page(responses.Destination), ListQuery),
+        ("POST", f"{kind}s", partial(destinations.create, kind=kind),
+         f"Create a {kind}, unless an equal one exists", Configured, new),
+        ("GET", path, partial(resources.destination, kind=kind), f"Describe a {kind}",
+         responses.DestinationDetail),
+        ("PATCH", path, partial(destinations.change, kind=kind), "Change settings", Configured, changed),
+        ("POST", f"{path}/preview", partial(destinations.preview, kind=kind),
+         "Show what a change of settings would remove", Preview, changed),
+        ("DELETE", path, partial(destinations.delete, kind=kind), f"Delete a {kind} and its messages", Empty),
+        ("GET", f"{path}/history", partial(charts.destination, kind=kind), _HISTORY, Points),
+        ("GET", f"{path}/bindings", partial(routing.bindings_to, kind=kind),
+         f"List the bindings to a {kind}", routing.Bindings),
+        ("POST", f"{path}/messages", partial(actions.publish, kind=kind), "Publish a message",
+         responses.Published, actions.Publish),
+    ]
+
+
+def _backlog_rows(path: str, message: object) -> list[_Row]:
+    """Return the operations that queues and subscriptions share. `message` is the handler for one message."""
+    return [
+        ("GET", f"{path}/messages", browse.peek, "Browse messages", responses.Messages, browse.QueueQuery),
+        ("GET", f"{path}/{MESSAGE}", message, "Get a message and its history", responses.Trace),
+        ("GET", f"{path}/pending", browse.pending, "List leased offsets", responses.Leases, browse.PageQuery),
+        ("GET", f"{path}/consumers", connections.consumers, "List consumers", page(responses.Consumer),
+         ListQuery),
+    ]
+
+
+_TABLE: list[_Row] = [
     ("GET", "overview", resources.overview, "Get the totals", responses.Totals),
     ("GET", "overview/history", charts.overview, _HISTORY, Points),
     ("GET", "nodes", resources.nodes, "Get the status of all nodes", ClusterStatus),
@@ -51,41 +86,10 @@ _TABLE: list[tuple[Any, ...]] = [
      archive.ResumeExpiry),
     ("GET", "connections", connections.search, "List client connections", page(ConnectionInfo), ListQuery),
     ("POST", "connections/close", connections.close, "Close a connection", Empty, connections.CloseConnection),
-    *(
-        row
-        for kind, path, new, changed in (
-            ("queue", QUEUE, destinations.CreateQueue, destinations.ChangeQueue),
-            ("topic", TOPIC, destinations.CreateTopic, destinations.ChangeTopic),
-        )
-        for row in (
-            ("GET", f"{kind}s", partial(resources.destinations, kind=kind), f"List {kind}s",
-             page(responses.Destination), ListQuery),
-            ("POST", f"{kind}s", partial(destinations.create, kind=kind),
-             f"Create a {kind}, unless an equal one exists", Configured, new),
-            ("GET", path, partial(resources.destination, kind=kind), f"Describe a {kind}",
-             responses.DestinationDetail),
-            ("PATCH", path, partial(destinations.change, kind=kind), "Change settings", Configured, changed),
-            ("POST", f"{path}/preview", partial(destinations.preview, kind=kind),
-             "Show what a change of settings would remove", Preview, changed),
-            ("DELETE", path, partial(destinations.delete, kind=kind), f"Delete a {kind} and its messages", Empty),
-            ("GET", f"{path}/history", partial(charts.destination, kind=kind), _HISTORY, Points),
-            ("GET", f"{path}/bindings", partial(routing.bindings_to, kind=kind),
-             f"List the bindings to a {kind}", routing.Bindings),
-            ("POST", f"{path}/messages", partial(actions.publish, kind=kind), "Publish a message",
-             responses.Published, actions.Publish),
-        )
-    ),
-    *(
-        row
-        for path, message in ((QUEUE, browse.queue_message), (SUBSCRIPTION, browse.subscription_message))
-        for row in (
-            ("GET", f"{path}/messages", browse.peek, "Browse messages", responses.Messages, browse.QueueQuery),
-            ("GET", f"{path}/{MESSAGE}", message, "Get a message and its history", responses.Trace),
-            ("GET", f"{path}/pending", browse.pending, "List leased offsets", responses.Leases, browse.PageQuery),
-            ("GET", f"{path}/consumers", connections.consumers, "List consumers", page(responses.Consumer),
-             ListQuery),
-        )
-    ),
+    *_destination_rows("queue", QUEUE, destinations.CreateQueue, destinations.ChangeQueue),
+    *_destination_rows("topic", TOPIC, destinations.CreateTopic, destinations.ChangeTopic),
+    *_backlog_rows(QUEUE, browse.queue_message),
+    *_backlog_rows(SUBSCRIPTION, browse.subscription_message),
     ("POST", f"{QUEUE}/pause", partial(actions.set_paused, paused=True), "Pause deliveries", Paused, Params),
     ("POST", f"{QUEUE}/resume", partial(actions.set_paused, paused=False), "Resume deliveries", Paused, Params),
     ("POST", f"{QUEUE}/purge", actions.purge, "Delete the waiting messages", Purged, actions.Purge),

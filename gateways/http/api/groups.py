@@ -10,12 +10,12 @@ from replication.runtime.pacing import paced
 
 
 async def search(call: Call) -> Json:
-    found = await call.broker.overview.get().wait()
+    overview = await call.broker.overview.get().wait()
     rows = [
-        {name: value for name, value in fields_of(each).items() if name != "offsets"}
-        async for each in paced(call.env.clock, found.groups)
+        {name: value for name, value in fields_of(group).items() if name != "offsets"}
+        async for group in paced(call.env.clock, overview.groups)
     ]
-    return await page_of(call, rows, found.time_ms, complete=found.groups_complete)
+    return await page_of(call, rows, overview.time_ms, complete=overview.groups_complete)
 
 
 async def find_group(call: Call, name: str) -> Json:
@@ -23,8 +23,8 @@ async def find_group(call: Call, name: str) -> Json:
         call,
         "group",
         name,
-        lambda found: [each for each in found.groups if each.name == name],
-        lambda found: found.groups_complete,
+        lambda overview: [group for group in overview.groups if group.name == name],
+        lambda overview: overview.groups_complete,
     )
 
 
@@ -35,7 +35,10 @@ async def delete(call: Call, name: str) -> Json:
 
 async def describe(call: Call, name: str) -> Json:
     row = await find_group(call, name)
-    members, error = await try_detail(call, _members(call, name)) if row["members"] else ([], None)
+    members: list[Json] | None = []
+    error = None
+    if row["members"]:
+        members, error = await try_detail(call, _members(call, name))
     row["denied"] = call.denials.group(name, row["topics"])
     return row | {"members_detail": members, "detail_error": error}
 
@@ -45,8 +48,8 @@ async def _members(call: Call, name: str) -> list[Json]:
         group = await call.broker.groups.describe(name).wait()
     except NotFound:  # the last member has just left
         return []
-    assigned: dict[str, dict[str, list[int]]] = {}
+    assigned: dict[str, dict[str, list[int]]] = {}  # partition numbers by member and topic
     for topic in group.topics:
-        for each in topic.partitions:
-            assigned.setdefault(each.member, {}).setdefault(topic.name, []).append(each.partition)
-    return [fields_of(each) | {"assignment": assigned.get(each.member, {})} for each in group.members]
+        for partition in topic.partitions:
+            assigned.setdefault(partition.member, {}).setdefault(topic.name, []).append(partition.partition)
+    return [fields_of(member) | {"assignment": assigned.get(member.member, {})} for member in group.members]

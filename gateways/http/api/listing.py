@@ -13,6 +13,7 @@ from plait.wire.errors import BadRequest
 from replication.runtime.pacing import paced, paced_sorted
 
 PAGE_ITEMS_MAX = 1_000
+_MISSING = object()
 
 
 class ListQuery(Params, frozen=True):
@@ -24,7 +25,11 @@ class ListQuery(Params, frozen=True):
 
 
 def is_stuck(reasons: Sequence[Stuck]) -> bool:
-    return any(each.severity == "warning" for each in reasons)
+    return any(reason.severity == "warning" for reason in reasons)
+
+
+def _is_sortable(field: str, value: object) -> bool:
+    return not field.startswith("_") and isinstance(value, int | float | str | None)
 
 
 async def page_of(
@@ -33,36 +38,34 @@ async def page_of(
     """Return the requested page of dicts or objects. `q` searches the fields `names`, which also break ties."""
     query = call.query(ListQuery)
     clock = call.env.clock
+    # Reads a field of a row, as in get(row, name, default).
     get: Any = dict.get if rows and isinstance(rows[0], dict) else getattr
     field = query.sort.removeprefix("-")
-    if (
-        field
-        and rows
-        and (field.startswith("_") or not isinstance(get(rows[0], field, ()), int | float | str | None))
-    ):
+    if field and rows and not _is_sortable(field, get(rows[0], field, _MISSING)):
         raise BadRequest(f"cannot sort by {field!r:.100}; name a field of the items that is a number or a string")
     if query.stuck:
         rows = [
             row
             async for row in paced(clock, rows)
             if is_stuck(get(row, "stuck", ()))
-            or any(is_stuck(each.stuck) for each in get(row, "subscriptions", ()))
+            or any(is_stuck(subscription.stuck) for subscription in get(row, "subscriptions", ()))
         ]
-    if text := query.q.casefold():
+    text = query.q.casefold()
+    if text:
         rows = [
             row
             async for row in paced(clock, rows)
             if any(text in str(get(row, name)).casefold() for name in names)
         ]
-    found = await paced_sorted(clock, rows, lambda row: [get(row, name) for name in names])
+    ordered = await paced_sorted(clock, rows, lambda row: [get(row, name) for name in names])
     if field:
-        unknown = [row async for row in paced(clock, found) if get(row, field) is None]
-        known = [row async for row in paced(clock, found) if get(row, field) is not None]
+        unknown = [row async for row in paced(clock, ordered) if get(row, field) is None]
+        known = [row async for row in paced(clock, ordered) if get(row, field) is not None]
         known = await paced_sorted(clock, known, lambda row: get(row, field), query.sort.startswith("-"))
-        found = unknown + known  # unknown figures need attention
+        ordered = unknown + known  # rows with an unknown figure come first, since they need attention
     return {
-        "items": found[query.offset : query.offset + query.limit],
-        "total": len(found),
+        "items": ordered[query.offset : query.offset + query.limit],
+        "total": len(ordered),
         "offset": query.offset,
         "limit": query.limit,
         "time_ms": time_ms,

@@ -45,27 +45,40 @@ class OffsetChanges(Struct, frozen=True):
 
 async def reset(call: Call, group: str) -> OffsetChanges:
     request = call.body(ResetOffsets)
-    if (request.value is None) != (request.to in ("earliest", "latest", "offsets")):
-        raise BadRequest(f"a reset to {request.to} {'needs a' if request.value is None else 'takes no'} value")
-    if request.to != "shift" and (request.value or 0) < 0:
-        raise BadRequest(f"the {request.to} must not be negative, got {request.value}")
-    if bool(request.offsets) != (request.to == "offsets"):
-        raise BadRequest("a reset to offsets needs the list `offsets`, and no other takes it")
-    exact: dict[str, dict[int, int]] = {}
+    _check(request)
+    exact: dict[str, dict[int, int]] = {}  # the given offsets by topic and partition
     for given in request.offsets:
         exact.setdefault(given.topic, {})[given.partition] = given.offset
-    topics = exact or ([request.topic] if request.topic else (await find_group(call, group))["topics"])
+    if exact:
+        topics = list(exact)
+    elif request.topic:
+        topics = [request.topic]
+    else:
+        topics = (await find_group(call, group))["topics"]
     plans = {topic: await _plan(call, group, topic, request, exact.get(topic, {})) for topic in topics}
     if not request.dry_run:
         await _require_empty(call, group)
         for topic, changes in plans.items():
-            offsets = [(each.partition, each.offset) for each in changes]
+            offsets = [(change.partition, change.offset) for change in changes]
             await call.broker.subscriptions.reset_offsets(topic, group, offsets)
-    return OffsetChanges([each for changes in plans.values() for each in changes])
+    return OffsetChanges([change for changes in plans.values() for change in changes])
+
+
+def _check(request: ResetOffsets) -> None:
+    needs_value = request.to in ("time", "offset", "shift")
+    if needs_value and request.value is None:
+        raise BadRequest(f"a reset to {request.to} needs a value")
+    if not needs_value and request.value is not None:
+        raise BadRequest(f"a reset to {request.to} takes no value")
+    if request.to != "shift" and (request.value or 0) < 0:
+        raise BadRequest(f"the {request.to} must not be negative, got {request.value}")
+    needs_offsets = request.to == "offsets"
+    if bool(request.offsets) != needs_offsets:
+        raise BadRequest("a reset to offsets needs the list `offsets`, and no other takes it")
 
 
 async def _require_empty(call: Call, group: str) -> None:
-    """The coordinator would refuse too, in the words of a failed commit."""
+    """Raise InUse if the group has members. The coordinator would refuse too, but with a confusing error."""
     try:
         members = (await call.broker.groups.describe(group).wait()).members
     except NotFound:
@@ -82,17 +95,28 @@ async def _plan(
     if numbers[-1] >= count:
         raise NotFound(f"{topic} has the partitions 0 to {count - 1}, not {numbers[-1]}")
     committed = dict(await call.broker.offsets.committed(group, topic).wait())
-    if request.to == "shift" and (missing := [number for number in numbers if number not in committed]):
+    missing = [number for number in numbers if number not in committed]
+    if request.to == "shift" and missing:
         raise BadRequest(
             f"group {group!r:.300} has no committed offset to shift in partitions {missing!s:.300} of {topic}; "
             "nothing was changed: name the topic and its other partitions, or reset to a time or an offset"
         )
-    at = max(0, request.value or 0) if request.to == "time" else "start"
+    value = request.value or 0
+    at = max(0, value) if request.to == "time" else "start"
+    lookups = [(number, call.broker.reader.locate(topic, number, at)) for number in numbers]  # run concurrently
     changes = []
-    for number, lookup in [(number, call.broker.reader.locate(topic, number, at)) for number in numbers]:
-        found = await lookup.wait()
-        value, current = request.value or 0, committed.get(number, 0)
-        wanted = {"latest": found.end, "offset": value, "shift": current + value}.get(request.to, found.offset)
-        offset = min(max(exact.get(number, wanted), found.start), found.end)
-        changes.append(OffsetChange(topic, number, committed.get(number), offset, found.end - offset))
+    for number, lookup in lookups:
+        located = await lookup.wait()
+        if number in exact:
+            wanted = exact[number]
+        elif request.to == "latest":
+            wanted = located.end
+        elif request.to == "offset":
+            wanted = value
+        elif request.to == "shift":
+            wanted = committed.get(number, 0) + value
+        else:
+            wanted = located.offset
+        offset = min(max(wanted, located.start), located.end)
+        changes.append(OffsetChange(topic, number, committed.get(number), offset, located.end - offset))
     return changes

@@ -19,25 +19,33 @@ class SubscriptionQuery(Params, frozen=True):
 
 
 async def overview(call: Call) -> Json:
-    found = await call.broker.overview.get().wait()
-    rows = found.destinations
+    figures = await call.broker.overview.get().wait()
+    rows = figures.destinations
     queues = [row for row in rows if row.kind == "queue"]
-    subscribed = [each for row in rows for each in row.subscriptions]
+    subscribed = [subscription for row in rows for subscription in row.subscriptions]
     summed = (
-        *("published", "consumed", "acked", "leased", "consumers", "size_bytes", "dead_letters"),
-        *("unavailable_partitions", "under_replicated_partitions"),
+        "published",
+        "consumed",
+        "acked",
+        "leased",
+        "consumers",
+        "size_bytes",
+        "dead_letters",
+        "unavailable_partitions",
+        "under_replicated_partitions",
     )
-    complete = _lists_all_subscriptions(found)
+    complete = _lists_all_subscriptions(figures)
     return {
-        "time_ms": found.time_ms,
-        "missing_nodes": found.missing_nodes,
+        "time_ms": figures.time_ms,
+        "missing_nodes": figures.missing_nodes,
         "queues": len(queues),
         "topics": len(rows) - len(queues),
         "subscriptions": len(subscribed) if complete else None,
-        "groups": len(found.groups) if found.groups_complete else None,
+        "groups": len(figures.groups) if figures.groups_complete else None,
         "backlog": total([row.backlog for row in queues]),
-        "lag": total([each.backlog for each in subscribed]) if complete else None,
-        "stuck": sum(is_stuck(row.stuck) for row in rows) + sum(is_stuck(each.stuck) for each in subscribed),
+        "lag": total([subscription.backlog for subscription in subscribed]) if complete else None,
+        "stuck": sum(is_stuck(row.stuck) for row in rows)
+        + sum(is_stuck(subscription.stuck) for subscription in subscribed),
         **{name: total([getattr(row, name) for row in rows]) for name in summed},
     }
 
@@ -51,15 +59,18 @@ async def nodes(call: Call) -> object:
 
 
 async def destinations(call: Call, *, kind: str) -> Json:
-    found = await call.broker.overview.get().wait()
-    page = await page_of(call, [row for row in found.destinations if row.kind == kind], found.time_ms)
-    return page | {"items": [_with_subscriptions(fields_of(row), found) for row in page["items"]]}
+    figures = await call.broker.overview.get().wait()
+    page = await page_of(call, [row for row in figures.destinations if row.kind == kind], figures.time_ms)
+    return page | {"items": [_with_subscriptions(fields_of(row), figures) for row in page["items"]]}
 
 
 async def destination(call: Call, name: str, *, kind: str) -> Json:
     await call.find(kind, name)
     row = await find_row(
-        call, kind, name, lambda found: [each for each in found.destinations if each.name == name]
+        call,
+        kind,
+        name,
+        lambda figures: [destination for destination in figures.destinations if destination.name == name],
     )
     info, error = await try_detail(call, call.broker.admin.describe(name, available=True).wait())
     if info is not None and "paused" in info.settings:  # the overview may predate a pause
@@ -67,27 +78,40 @@ async def destination(call: Call, name: str, *, kind: str) -> Json:
     return _with_subscriptions(row, await call.broker.overview.get().wait()) | {
         "rights": call.broker.topology.rights(name),
         "denied": call.denials.destination(kind, name),
-        "settings": info and info.settings,
-        "setting_sources": info and (info.setting_sources or {}),
-        "partitions_detail": info and info.partitions_detail,
-        "discarded": info and (info.discarded or {}),
-        "tenants": info and (info.tenants or []),
+        "settings": info.settings if info else None,
+        "setting_sources": (info.setting_sources or {}) if info else None,
+        "partitions_detail": info.partitions_detail if info else None,
+        "discarded": (info.discarded or {}) if info else None,
+        "tenants": (info.tenants or []) if info else None,
         "detail_error": error,
     }
 
 
 async def subscriptions(call: Call) -> Json:
-    found = await call.broker.overview.get().wait()
-    rows = [{"topic": row.name} | _subscription(each) for row in found.destinations for each in row.subscriptions]
-    return await page_of(call, rows, found.time_ms, ("topic", "name"), complete=_lists_all_subscriptions(found))
+    figures = await call.broker.overview.get().wait()
+    rows = [
+        {"topic": row.name} | _subscription(subscription)
+        for row in figures.destinations
+        for subscription in row.subscriptions
+    ]
+    return await page_of(
+        call, rows, figures.time_ms, ("topic", "name"), complete=_lists_all_subscriptions(figures)
+    )
 
 
 async def find_subscription(call: Call, topic: str, name: str) -> Json:
     kind = call.query(SubscriptionQuery).kind
 
-    def select(found: Overview) -> list[object]:
-        rows = (each for row in found.destinations if row.name == topic for each in row.subscriptions)
-        return [each for each in rows if each.name == name and kind in ("", stable_kind(each.kind))]
+    def select(figures: Overview) -> list[object]:
+        rows: list[Subscription] = []
+        for destination in figures.destinations:
+            if destination.name == topic:
+                rows += destination.subscriptions
+        return [
+            subscription
+            for subscription in rows
+            if subscription.name == name and kind in ("", stable_kind(subscription.kind))
+        ]
 
     row = await find_row(call, "subscription", name, select, _lists_all_subscriptions)
     return row | {"kind": stable_kind(row["kind"])}
@@ -97,7 +121,7 @@ async def subscription(call: Call, topic: str, name: str) -> Json:
     await call.find("topic", topic)
     row = await find_subscription(call, topic, name)
     infos, error = await try_detail(call, call.broker.admin.subscriptions(topic, available=True).wait())
-    same = (each for each in infos or () if (each.subscription, each.kind) == (name, row["kind"]))
+    same = (info for info in infos or () if (info.subscription, info.kind) == (name, row["kind"]))
     row["denied"] = call.denials.subscription(topic, name)
     rights = call.broker.topology.rights(topic)
     return row | {"topic": topic, "rights": rights, "detail": next(same, None), "detail_error": error}
@@ -113,20 +137,23 @@ async def exchange(call: Call, name: str) -> Json:
     bindings = await service.bindings(name, local=True).wait() if service.may(name, "read") else None
     return asdict(info) | {
         "bindings": bindings,
-        "rights": [each for each in RIGHTS if service.may(name, each)],
+        "rights": [right for right in RIGHTS if service.may(name, right)],
         "denied": call.denials.exchange(name),
         "unbind_denied": call.denials.unbind(bindings or []),
     }
 
 
-def _lists_all_subscriptions(found: Overview) -> bool:
-    """Coordinators report the groups and stream subscriptions, and partition leaders the Redis groups."""
-    topics = (row for row in found.destinations if row.kind == "topic")
-    return found.groups_complete and not any(row.unavailable_partitions for row in topics)
+def _lists_all_subscriptions(figures: Overview) -> bool:
+    """Return whether every node that knows of subscriptions has reported.
+
+    Coordinators report the groups and stream subscriptions, and partition leaders the Redis groups.
+    """
+    topics = (row for row in figures.destinations if row.kind == "topic")
+    return figures.groups_complete and not any(row.unavailable_partitions for row in topics)
 
 
-def _with_subscriptions(row: Json, found: Overview) -> Json:
-    complete = row["kind"] == "queue" or (found.groups_complete and not row["unavailable_partitions"])
+def _with_subscriptions(row: Json, figures: Overview) -> Json:
+    complete = row["kind"] == "queue" or (figures.groups_complete and not row["unavailable_partitions"])
     return row | {"subscriptions": [*map(_subscription, row["subscriptions"])], "subscriptions_complete": complete}
 
 

@@ -17,12 +17,19 @@ T = TypeVar("T")
 
 
 def _variant(name: str, base: Any, *without: str, **more: Any) -> Any:
-    """Return a struct like `base`, without some fields and with `more`. Only UNSET ones are optional."""
-    kept = [
-        (each.name.removesuffix("_"), each.type, *([UNSET] if each.default is UNSET else []))
-        for each in fields(base)
-        if each.name not in without and each.name not in more
-    ]
+    """Return a struct type with the fields of `base`, minus those in `without`, plus `more` (name=type).
+
+    A field stays optional only if its default is UNSET, because a response always has the others.
+    """
+    kept: list[Any] = []
+    for field in fields(base):
+        if field.name in without or field.name in more:
+            continue
+        json_name = field.name.removesuffix("_")
+        if field.default is UNSET:
+            kept.append((json_name, field.type, UNSET))
+        else:
+            kept.append((json_name, field.type))
     return defstruct(name, [*kept, *more.items()], kw_only=True, module=__name__)
 
 
@@ -194,11 +201,12 @@ class Record(Struct):
 
 def _merged(name: str, *bases: Any) -> Any:
     """Return a struct with the fields of all `bases`. Of two with one name, the last counts."""
-    found = {each.name: (each.name, each.type, each.default) for base in bases for each in fields(base)}
-    return defstruct(name, [*found.values()], kw_only=True, module=__name__)
+    by_name = {field.name: (field.name, field.type, field.default) for base in bases for field in fields(base)}
+    return defstruct(name, [*by_name.values()], kw_only=True, module=__name__)
 
 
 def _list(name: str, field: str, item: Any, **more: Any) -> Any:
+    """Return a struct type whose `field` is a list of `item`, and that also has the fields `more`."""
     return _variant(name, Empty, **{field: list[item]}, **more)
 
 

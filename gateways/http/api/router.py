@@ -81,7 +81,7 @@ class Api:
         self._logins = Logins(broker, env.clock, new_secret)
 
     async def respond(self, request: HttpRequest, path: str, query: str) -> HttpResponse:
-        """Raises Refusal."""
+        """Serve one API request. Raises Refusal."""
         content_type = request.headers.get(b"content-type", b"").partition(b";")[0].strip().lower()
         if request.method == b"POST" and content_type != b"application/json":  # an HTML form cannot send this
             raise Refusal(
@@ -153,22 +153,26 @@ class Api:
 
 
 def _route(routes: Routes, method: bytes, path: str) -> tuple[Endpoint, list[str]]:
+    """Return the endpoint, and the path's value for each `{placeholder}` of its route. Raises Refusal."""
     segments = path.removeprefix(PREFIX).split("/")
     for route, endpoints in routes.items():
         parts = route.split("/")
-        if len(parts) != len(segments):
+        if len(parts) != len(segments) or "" in segments:
             continue
         pairs = list(zip(parts, segments, strict=True))
-        if all(segment and (part == segment or part[0] == "{") for part, segment in pairs):
+        if all(part == segment or part.startswith("{") for part, segment in pairs):
             endpoint = endpoints.get("GET" if method == b"HEAD" else method.decode())
             if endpoint is None:
                 raise method_not_allowed(method, list(endpoints))
-            return endpoint, [_name(segment) for part, segment in pairs if part[0] == "{"]
+            return endpoint, [_name(segment) for part, segment in pairs if part.startswith("{")]
     raise Refusal(404, "not_found", f"there is no endpoint {path:.300}; {PREFIX}openapi.json lists them")
 
 
 def _name(segment: str) -> str:
-    """Browsers drop the segments "." and "..", even if percent-encoded, so these names may follow a "="."""
+    """Decode a name in a path.
+
+    Browsers drop the segments "." and "..", even if percent-encoded, so these names may follow a "=".
+    """
     return segment[1:] if segment in ("=.", "=..") else unquote(segment, errors="strict")
 
 

@@ -71,18 +71,24 @@ async def bind(call: Call) -> Json:
 
 
 async def unbind(call: Call) -> Json:
-    """JSON cannot hold every AMQP value, so the binding is found by how the API shows it."""
+    """Remove a binding.
+
+    JSON cannot hold every AMQP value, so the binding is found by how the API shows it.
+    """
     given = BindingInfo(**fields_of(call.body(Binding)))
     stored = call.broker.exchanges.find_bindings(given.source, given.to, given.destination)
-    same = [each for each in stored if to_json(each) == to_json(given)]
-    await call.broker.exchanges.unbind(given if given in same or not same else same[0]).wait()
+    same = [binding for binding in stored if to_json(binding) == to_json(given)]
+    binding = given
+    if same and given not in same:  # prefer an exact match
+        binding = same[0]
+    await call.broker.exchanges.unbind(binding).wait()
     return {}
 
 
 async def bindings_to(call: Call, name: str, *, kind: str) -> Bindings:
     await call.find(kind, name)
-    found = [*call.broker.exchanges.find_bindings(None, "queue", name)]
-    return Bindings(found, call.denials.unbind(found))
+    bindings = [*call.broker.exchanges.find_bindings(None, "queue", name)]
+    return Bindings(bindings, call.denials.unbind(bindings))
 
 
 async def policies(call: Call) -> Json:
@@ -90,7 +96,7 @@ async def policies(call: Call) -> Json:
 
 
 async def set_policy(call: Call) -> Json:
-    call.broker.policies.require_manager(False)
+    call.broker.policies.require_manager(operator=False)
     await call.broker.policies.put(Policy(**fields_of(call.body(SetPolicy)))).wait()
     return {}
 
@@ -103,7 +109,7 @@ async def delete_policy(call: Call, name: str) -> Json:
 
 
 async def preview_policy(call: Call) -> Preview:
-    call.broker.policies.require_manager(False)
+    call.broker.policies.require_manager(operator=False)
     changes = await call.broker.policies.changes(Policy(**fields_of(call.body(SetPolicy))))
     return await call.broker.previews.of_changes(changes)
 

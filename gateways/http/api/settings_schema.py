@@ -32,23 +32,29 @@ def _descriptions(settings: type) -> dict[str, str]:
         [declaration] = ast.parse(inspect.getsource(settings)).body
     except OSError:  # installed without source files
         return {}
-    return {
-        ast.unparse(field.target): " ".join(ast.literal_eval(following.value).split()).replace("None", "none")
-        for field, following in pairwise(ast.iter_child_nodes(declaration))
-        if isinstance(field, ast.AnnAssign) and isinstance(following, ast.Expr)
-    }
+    descriptions = {}
+    for field, following in pairwise(ast.iter_child_nodes(declaration)):
+        if isinstance(field, ast.AnnAssign) and isinstance(following, ast.Expr):
+            docstring = ast.literal_eval(following.value)
+            line = " ".join(docstring.split())
+            # Python's None becomes an ordinary word, which has a capital only after a full stop.
+            descriptions[ast.unparse(field.target)] = line.replace("None", "none").replace(". none", ". None")
+    return descriptions
 
 
 def _properties(settings: type, omitted: Collection[str] = ()) -> Json:
-    hints, descriptions, found = get_type_hints(settings), _descriptions(settings), {}
+    hints = get_type_hints(settings)
+    descriptions = _descriptions(settings)
+    properties = {}
     for field in fields(settings):
         if field.name not in omitted:
             schema = msgspec.json.schema(Json | None if field.name == "filter" else hints[field.name])
-            if isinstance(check := field.metadata["check"], IntegerCheck):
+            check = field.metadata["check"]
+            if isinstance(check, IntegerCheck):
                 schema |= {"minimum": check.low, "maximum": check.high, "x-unit": check.unit}
-            description = descriptions.get(field.name, "").replace(". none", ". None")
-            found[field.name] = schema | {"default": field.default, "description": description}
-    return found
+            description = descriptions.get(field.name, "")
+            properties[field.name] = schema | {"default": field.default, "description": description}
+    return properties
 
 
 def _object(properties: Json) -> Meta:
@@ -71,12 +77,9 @@ _SETTINGS = _properties(TopicSettings) | _properties(QueueSettings)
 
 
 def _policy_key(name: str) -> Json:
-    """A key has no default, because leaving it out differs from every value."""
-    schema = {
-        key: value
-        for key, value in (KEYS[name].values.schema or _SETTINGS.get(name, {})).items()
-        if key != "default"
-    }
+    """Return the schema of a policy's key. It has no default, because leaving it out differs from every value."""
+    schema = dict(KEYS[name].values.schema or _SETTINGS.get(name, {}))
+    schema.pop("default", None)
     return schema | {"deprecated": name in IGNORED_KEYS or name in IMPORTED_KEYS}
 
 

@@ -72,7 +72,8 @@ class TestingApi:
 
     async def _inject(self, call: Call) -> Json:
         fault = call.body(Fault)
-        fault.namespace, fault.injected = call.broker.names.name, 0
+        fault.namespace = call.broker.names.name
+        fault.injected = 0
         self._controls.inject(fault)
         return {}
 
@@ -81,7 +82,7 @@ class TestingApi:
         return {}
 
     async def _disconnect(self, call: Call) -> Json:
-        return {"dropped": sum(each.abort_connections() for each in self._listeners)}
+        return {"dropped": sum(listener.abort_connections() for listener in self._listeners)}
 
     async def _restart(self, call: Call) -> Json:
         self._controls.restart()
@@ -95,13 +96,15 @@ class TestingApi:
         controls = self._controls
         keys = controls.find(call.broker.names.name, name)
         messages = [
-            {"partition": number} | _message(each) for key in keys for number, each in controls.published(key)
+            {"partition": number} | _message(record) for key in keys for number, record in controls.published(key)
         ]
         return {"messages": messages, "forgotten": sum(controls.journal.forgotten.get(key, 0) for key in keys)}
 
     async def _drain(self, call: Call, name: str) -> Json:
-        body, namespace = call.body(Drain), call.broker.names.name
-        if left := await self._controls.wait_until_drained(namespace, name, body.timeout_ms, body.ignore_delayed):
+        body = call.body(Drain)
+        namespace = call.broker.names.name
+        left = await self._controls.wait_until_drained(namespace, name, body.timeout_ms, body.ignore_delayed)
+        if left:
             raise TimedOut(f"{name} was not drained within {body.timeout_ms / 1_000:g} s: {left}")
         return {}
 
@@ -110,13 +113,19 @@ class TestingApi:
         return {}
 
     async def _status(self, call: Call) -> Json:
-        controls, rows = self._controls, []
-        for each in await controls.destinations():
-            name = each.name.removeprefix(call.broker.names.prefix)
-            readers: Sequence[Destination | Subscription] = each.subscriptions or [each]
+        controls = self._controls
+        rows = []
+        for destination in await controls.destinations():
+            name = destination.name.removeprefix(call.broker.names.prefix)
+            # There is one row for each subscription of a topic, or else one for the queue or topic itself.
+            readers: Sequence[Destination | Subscription] = destination.subscriptions or [destination]
             for reader in readers:
-                subscription = "" if reader is each else reader.name
-                unacked = await controls.unacked(each.name, subscription, each.partitions) if reader.leased else []
+                subscription = "" if reader is destination else reader.name
+                unacked = (
+                    await controls.unacked(destination.name, subscription, destination.partitions)
+                    if reader.leased
+                    else []
+                )
                 row = {"name": name, "subscription": subscription.removeprefix(call.broker.names.prefix)}
                 figures = {
                     field: getattr(reader, field) for field in ("backlog", "leased", "delayed", "consumers")
@@ -131,13 +140,17 @@ class TestingApi:
         }
 
     def _dead_letters(self, prefix: str) -> list[Json]:
-        found: list[Json] = []
+        rows: list[Json] = []
         for key in sorted({batch.key for batch in self._controls.journal.batches.values()}):
-            dead = [each for _, each in self._controls.published(key) if dead_letters.REASON in dict(each.headers)]
+            dead = [
+                record
+                for _, record in self._controls.published(key)
+                if dead_letters.REASON in dict(record.headers)
+            ]
             if dead:
                 latest = [*map(_message, dead[-DEAD_LETTERS_LISTED:])]
-                found.append({"name": key.removeprefix(prefix), "count": len(dead), "latest": latest})
-        return found
+                rows.append({"name": key.removeprefix(prefix), "count": len(dead), "latest": latest})
+        return rows
 
 
 async def _as_administrator(handler: Handler, call: Call, *arguments: str) -> object:
@@ -153,8 +166,8 @@ def _message(record: Record) -> Json:
         "timestamp_ms": record.timestamp_ms,
         "key": _text(record.key),
         "body": _text(record.value),
-        "headers": {each.name: _text(each.value) for each in fields.headers},
-        "properties": {each.name: _text(each.value) for each in fields.properties},
+        "headers": {field.name: _text(field.value) for field in fields.headers},
+        "properties": {field.name: _text(field.value) for field in fields.properties},
     }
 
 
