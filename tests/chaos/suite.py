@@ -2,7 +2,7 @@
 
     round:  start clients ──> faults ──> heal ──> check ──> delete topic and queue ──> next round
 
-`scripts/chaos` runs it, and test_chaos.py is a short version. See docs/internals/chaos.md.
+`scripts/chaos` runs it, and test_chaos.py is a short version. See tests/chaos/README.md.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""scripts/compare --slow-hosts. See docs/reference/benchmark-method.md."""
+"""scripts/compare --slow-hosts. See tests/compare/README.md."""
