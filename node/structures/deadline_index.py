@@ -3,6 +3,9 @@
 A run map holds each offset's deadline. A sorted queue holds (deadline, offset) for the first offset of each run
 until `pop_due` yields it, and possibly for other offsets. Every queue entry agrees with the map. Suspended records
 keep their deadline but are not queued.
+
+A run is a range of consecutive offsets with one deadline. A queue entry is `deadline << OFFSET_BITS | offset`,
+which sorts like the pair. That expression is written out wherever it is needed, to save a call per message.
 """
 
 from __future__ import annotations
@@ -49,11 +52,12 @@ class DeadlineIndex:
         if cut:
             self._times.assign(first, last, None)
             for low, high, deadline_ms in cut:
-                low, high = max(low, first), min(high, last)
+                low = max(low, first)
+                high = min(high, last)
                 self.records -= high - low + 1
                 self._queue.remove(deadline_ms << OFFSET_BITS | low, deadline_ms << OFFSET_BITS | high)
             _, high, deadline_ms = cut[-1]
-            if high > last:
+            if high > last:  # the rest of the last run needs an entry of its own
                 self._enqueue(last + 1, deadline_ms)
 
     def suspend(self, first: int, last: int) -> None:
@@ -116,17 +120,20 @@ class DeadlineIndex:
 
         The index may change during iteration.
         """
-        while (deadline_ms := self.next_ms()) is not None and deadline_ms <= log_time_ms:
-            offset = (self._queue.first or 0) & OFFSET_MASK
-            self._queue.remove(deadline_ms << OFFSET_BITS | offset, deadline_ms << OFFSET_BITS | offset)
-            ((_, last, _),) = self._times.overlapping(offset, offset)
+        while (entry := self._queue.first) is not None:
+            deadline_ms = entry >> OFFSET_BITS
+            if deadline_ms > log_time_ms:
+                return
+            offset = entry & OFFSET_MASK
+            self._queue.remove(entry, entry)
+            _, last, _ = self._times.overlapping(offset, offset)[0]
             yield offset, last
 
     def peek_due(self, log_time_ms: int) -> Iterator[tuple[int, int]]:
         """Yield the offset ranges that are due, without popping them. The index must not change meanwhile."""
         for entry in self._queue.up_to(log_time_ms << OFFSET_BITS | OFFSET_MASK):
             offset = entry & OFFSET_MASK
-            ((_, last, _),) = self._times.overlapping(offset, offset)
+            _, last, _ = self._times.overlapping(offset, offset)[0]
             yield offset, last
 
     def clear(self) -> None:
@@ -159,16 +166,21 @@ class DeadlineIndex:
 
 
 def shifted_queue(queue: SortedInts, shift: TimeShift, first: int = 0) -> SortedInts:
-    """Return a queue of packed (deadline, offset) with other deadlines for the offsets from `first` on."""
+    """Return a copy of a queue in which the deadlines of the offsets from `first` on have had a clock correction.
+
+    This does what `shift.of` does, but on the packed entries, because a queue can have millions.
+    """
     since = shift.since_ms << OFFSET_BITS
     whole_from = shift.whole_from_ms << OFFSET_BITS
     by = shift.by_ms << OFFSET_BITS
-    kept, moved = [], []  # apart, so that each stays mostly sorted
+    # Two lists each stay mostly sorted, which makes the final sort quick.
+    kept = []
+    moved = []
     for entry in queue:
-        if entry < since or entry & OFFSET_MASK < first:
+        if entry < since or (entry & OFFSET_MASK) < first:
             kept.append(entry)
-        elif entry < whole_from:
-            moved.append(since | entry & OFFSET_MASK)
+        elif entry < whole_from:  # the whole shift would take it below `since_ms`, so it stops there
+            moved.append(since | (entry & OFFSET_MASK))
         else:
             moved.append(entry + by)
     return SortedInts.of(kept + moved)

@@ -2,6 +2,9 @@
 
 Arrays hold the edges: first, last + 1, first, last + 1, and so on. Each holds a bounded block of whole ranges, so
 an update shifts only one block.
+
+An edge at an even index opens a range, and one at an odd index closes it. So an offset is in the set exactly if
+the first edge above it has an odd index.
 """
 
 from __future__ import annotations
@@ -25,8 +28,8 @@ class PackedRanges:
         """Build the set from sorted ranges that neither overlap nor touch."""
         self._blocks = NO_BLOCKS  # a block may be empty only if it is the only one
         self._starts = NO_STARTS  # the first edge of each block, but -1 for block 0
-        self._edges = 0
-        self._replace(0, 0, 0, 0, array("q", edges_of(ranges)))
+        self._edges = 0  # the number of edges in all blocks
+        self._replace(block=0, low=0, high_block=0, high=0, new=array("q", edges_of(ranges)))
 
     def __len__(self) -> int:
         """Count the ranges, not the offsets."""
@@ -40,7 +43,8 @@ class PackedRanges:
         return self._ranges_from(0, 0)
 
     def __contains__(self, offset: int) -> bool:
-        return self._edge_after(offset)[1] % 2 == 1
+        _, index = self._edge_after(offset)
+        return index % 2 == 1
 
     @property
     def first(self) -> int | None:
@@ -49,33 +53,40 @@ class PackedRanges:
 
     def add(self, first: int, last: int) -> None:
         """Add a non-empty range."""
-        self._assign(first, last, 0)
+        self._assign(first, last, is_member=True)
 
     def remove(self, ranges: Iterable[Range]) -> None:
-        for first, last in ranges if self._edges else ():
+        if not self._edges:
+            return
+        for first, last in ranges:
             if first <= last:
-                self._assign(first, last, 1)
+                self._assign(first, last, is_member=False)
 
     def overlapping(self, first: int, last: int) -> list[Range]:
         """Return every range that overlaps first..last, including its parts outside those bounds."""
-        block, at = self._edge_after(first)
-        return list(islice(self._ranges_from(block, at - at % 2), self.count_overlapping(first, last)))
+        block, index = self._edge_after(first)
+        opening = index - index % 2  # if `first` is inside a range, go back to that range's opening edge
+        return list(islice(self._ranges_from(block, opening), self.count_overlapping(first, last)))
 
     def count_overlapping(self, first: int, last: int) -> int:
-        (low_block, low), (high_block, high) = self._edge_after(first), self._edge_after(last)
-        high += sum(map(len, self._blocks[low_block:high_block]))
-        return max(0, (high + high % 2 - low + low % 2) // 2)
+        low_block, low = self._edge_after(first)
+        high_block, high = self._edge_after(last)
+        high += sum(map(len, self._blocks[low_block:high_block]))  # now both count from the start of `low_block`
+        closed_before_first = low // 2
+        opened_up_to_last = (high + 1) // 2
+        return max(0, opened_up_to_last - closed_before_first)
 
     def chunk_end(self, first: int, ranges: int) -> int:
         """Return the exclusive end offset of a chunk from `first` that overlaps at most `ranges` ranges."""
-        block, at = self._edge_after(first)
-        at += 2 * ranges - at % 2
-        if at >= self._edges:
+        block, index = self._edge_after(first)
+        opening = index - index % 2  # as in `overlapping`
+        index = opening + 2 * ranges
+        if index >= self._edges:
             return HIGHEST_OFFSET
         for number in range(block, len(self._blocks)):
-            if at < len(self._blocks[number]):
-                return self._blocks[number][at]
-            at -= len(self._blocks[number])
+            if index < len(self._blocks[number]):
+                return self._blocks[number][index]
+            index -= len(self._blocks[number])
         return HIGHEST_OFFSET
 
     def snapshot(self) -> bytes:
@@ -83,29 +94,34 @@ class PackedRanges:
 
     @classmethod
     def restored(cls, snapshot: bytes) -> PackedRanges:
-        found = cls()
-        found._replace(0, 0, 0, 0, unpack(snapshot))
-        return found
+        restored = cls()
+        restored._replace(block=0, low=0, high_block=0, high=0, new=unpack(snapshot))
+        return restored
 
     def _edge_after(self, offset: int) -> tuple[int, int]:
         """Return the block that could hold `offset`, and the index of its first edge above `offset`."""
         block = max(0, bisect_right(self._starts, offset) - 1)
         return block, bisect_right(self._blocks[block], offset)
 
-    def _ranges_from(self, block: int, at: int) -> Iterator[Range]:
+    def _ranges_from(self, block: int, index: int) -> Iterator[Range]:
         for number in range(block, len(self._blocks)):
             edges = self._blocks[number]
-            for opening in range(at, len(edges), 2):
+            for opening in range(index, len(edges), 2):
                 yield edges[opening], edges[opening + 1] - 1
-            at = 0
+            index = 0
 
-    def _assign(self, first: int, last: int, parity: int) -> None:
-        """Add (`parity` 0) or remove (1) a range. An even index of an edge opens a range."""
+    def _assign(self, first: int, last: int, *, is_member: bool) -> None:
+        """Add a range to the set, or remove it."""
         low_block = bisect_right(self._starts, first) - 1
         low = bisect_left(self._blocks[low_block], first)
         high_block, high = self._edge_after(last + 1)
-        edges = array("q", (first,) if low % 2 == parity else ())
-        if high % 2 == parity:
+        # The edges within the range go. Each end needs a new one if the offset beyond it differs in membership.
+        is_member_before = low % 2 == 1
+        is_member_after = high % 2 == 1
+        edges = array("q")
+        if is_member_before != is_member:
+            edges.append(first)
+        if is_member_after != is_member:
             edges.append(last + 1)
         self._replace(low_block, low, high_block, high, edges)
 
@@ -114,10 +130,12 @@ class PackedRanges:
         if not self._edges:
             if not new:
                 return
-            self._blocks, self._starts = [array("q")], [-1]
-        blocks, starts = self._blocks, self._starts
+            self._blocks = [array("q")]
+            self._starts = [-1]
+        blocks = self._blocks
+        starts = self._starts
         edges = blocks[block]
-        if high_block > block:
+        if high_block > block:  # merge the rest of `high_block` into `block`, and drop the blocks between
             self._edges -= sum(map(len, blocks[block + 1 : high_block + 1]))
             new += blocks[high_block][high:]
             del blocks[block + 1 : high_block + 1], starts[block + 1 : high_block + 1]
@@ -126,7 +144,8 @@ class PackedRanges:
         edges[low:high] = new
         if len(edges) > BLOCK_EDGES_MAX:
             half = BLOCK_EDGES_MAX // 2
-            blocks[block : block + 1] = pieces = [edges[at : at + half] for at in range(0, len(edges), half)]
+            pieces = [edges[start : start + half] for start in range(0, len(edges), half)]
+            blocks[block : block + 1] = pieces
             starts[block : block + 1] = [piece[0] for piece in pieces]
         elif edges:
             starts[block] = edges[0]

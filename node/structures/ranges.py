@@ -27,20 +27,24 @@ def normalize(ranges: Iterable[Range]) -> list[Range]:
     for first, last in sorted(ranges):
         if first > last:
             continue
-        if result and first <= result[-1][1] + 1:
-            if last > result[-1][1]:
-                result[-1] = (result[-1][0], last)
-        else:
-            result.append((first, last))
+        if result:
+            previous_first, previous_last = result[-1]
+            if first <= previous_last + 1:
+                if last > previous_last:
+                    result[-1] = (previous_first, last)
+                continue
+        result.append((first, last))
     return result
 
 
 def extend(ranges: list[Range], first: int, last: int) -> None:
     """Append a range that lies after all of `ranges`, merging it with the last one if they touch."""
-    if ranges and ranges[-1][1] + 1 == first:
-        ranges[-1] = (ranges[-1][0], last)
-    else:
-        ranges.append((first, last))
+    if ranges:
+        previous_first, previous_last = ranges[-1]
+        if previous_last + 1 == first:
+            ranges[-1] = (previous_first, last)
+            return
+    ranges.append((first, last))
 
 
 def count(ranges: Iterable[Range]) -> int:
@@ -50,13 +54,16 @@ def count(ranges: Iterable[Range]) -> int:
 
 def intersect(left: Sequence[Range], right: Sequence[Range]) -> list[Range]:
     result: list[Range] = []
-    i = j = 0
+    i = 0
+    j = 0
     while i < len(left) and j < len(right):
-        first = max(left[i][0], right[j][0])
-        last = min(left[i][1], right[j][1])
+        left_first, left_last = left[i]
+        right_first, right_last = right[j]
+        first = max(left_first, right_first)
+        last = min(left_last, right_last)
         if first <= last:
             result.append((first, last))
-        if left[i][1] < right[j][1]:
+        if left_last < right_last:
             i += 1
         else:
             j += 1
@@ -64,17 +71,24 @@ def intersect(left: Sequence[Range], right: Sequence[Range]) -> list[Range]:
 
 
 def subtract(left: Sequence[Range], right: Sequence[Range]) -> list[Range]:
+    """Return the offsets that are in `left` but not in `right`."""
     result: list[Range] = []
-    j = 0
+    passed = 0  # the number of ranges of `right` that end before the current range of `left`
     for first, last in left:
-        while j < len(right) and right[j][1] < first:
-            j += 1
-        at = j
-        while at < len(right) and right[at][0] <= last:
-            if first < right[at][0]:
-                result.append((first, right[at][0] - 1))
-            first = right[at][1] + 1
-            at += 1
+        while passed < len(right):
+            _, cut_last = right[passed]
+            if cut_last >= first:
+                break
+            passed += 1
+        index = passed
+        while index < len(right):
+            cut_first, cut_last = right[index]
+            if cut_first > last:
+                break
+            if first < cut_first:
+                result.append((first, cut_first - 1))
+            first = cut_last + 1
+            index += 1
         if first <= last:
             result.append((first, last))
     return result
@@ -87,9 +101,16 @@ def edges_of(ranges: Iterable[Range]) -> list[int]:
 
 def count_between(edges: array[int], first: int, stop: int) -> int:
     """Count the offsets from `first` to the exclusive `stop` in the ranges [first, last + 1, ...] of `edges`."""
-    low, high = bisect_right(edges, first), bisect_right(edges, stop)
-    closing, opening = edges[low | 1 : high : 2], edges[low + low % 2 : high : 2]
-    return sum(closing) - sum(opening) - first * (low % 2) + stop * (high % 2)
+    low = bisect_right(edges, first)
+    high = bisect_right(edges, stop)
+    # The count is the sum of the closing edges minus that of the opening edges. An odd index is inside a range.
+    if low % 2:  # `first` opens the first range
+        total = sum(edges[low:high:2]) - sum(edges[low + 1 : high : 2]) - first
+    else:
+        total = sum(edges[low + 1 : high : 2]) - sum(edges[low:high:2])
+    if high % 2:  # `stop` closes the last range
+        total += stop
+    return total
 
 
 class Ranges(CountingRanges):
@@ -108,7 +129,7 @@ class Ranges(CountingRanges):
         return len(self._edges) // 2
 
     def __iter__(self) -> Iterator[Range]:
-        edges = iter(self._edges)
+        edges = iter(self._edges)  # zipping an iterator with itself takes its items in pairs
         return ((first, stop - 1) for first, stop in zip(edges, edges, strict=True))
 
     def count_within(self, first: int, last: int) -> int:
@@ -122,7 +143,7 @@ class Ranges(CountingRanges):
 
     def __getitem__(self, at: int | slice) -> Range | Sequence[Range]:
         if isinstance(at, slice):
-            return [self[each] for each in range(*at.indices(len(self)))]
+            return [self[index] for index in range(*at.indices(len(self)))]
         if at < 0:
             at += len(self)
         if at < 0:
@@ -131,7 +152,8 @@ class Ranges(CountingRanges):
 
 
 # Empty sets share these, because most sets of most partitions are empty.
-NO_BLOCKS, NO_STARTS = [array("q")], [-1]
+NO_BLOCKS = [array("q")]
+NO_STARTS = [-1]
 
 
 class RangeSet:
@@ -160,13 +182,14 @@ class RangeSet:
         return self._count > 0
 
     def __contains__(self, offset: int) -> bool:
-        return bisect_right(self._blocks[bisect_right(self._starts, offset) - 1], offset) % 2 == 1
+        edges = self._blocks[bisect_right(self._starts, offset) - 1]
+        return bisect_right(edges, offset) % 2 == 1
 
     def __iter__(self) -> Iterator[Range]:
         """Iterate over the ranges in order. The set must not change during iteration."""
         for edges in self._blocks:
-            for at in range(0, len(edges), 2):
-                yield edges[at], edges[at + 1] - 1
+            for index in range(0, len(edges), 2):
+                yield edges[index], edges[index + 1] - 1
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, RangeSet) and list(self) == list(other)
@@ -196,17 +219,20 @@ class RangeSet:
         if first > last:
             return 0
         if not self._count:
-            self._blocks, self._starts, self._count = [array("q", (first, last + 1))], [-1], last - first + 1
+            self._blocks = [array("q", (first, last + 1))]
+            self._starts = [-1]
+            self._count = last - first + 1
             return self._count
         block = self._block_of(first, last + 1)
         edges = self._blocks[block]
         low = bisect_left(edges, first)
         high = bisect_right(edges, last + 1, low)
         added = last - first + 1 - _covered(edges, low, high, first, last)
-        edge = array("q", () if low % 2 else (first,))
+        # The edges within the range go. Each end needs a new one, unless it joins an existing range.
+        new_edges = array("q", (first,) if low % 2 == 0 else ())
         if high % 2 == 0:
-            edge.append(last + 1)
-        edges[low:high] = edge
+            new_edges.append(last + 1)
+        edges[low:high] = new_edges
         self._count += added
         self._changed(block)
         return added
@@ -224,14 +250,17 @@ class RangeSet:
     def remove_below(self, offset: int) -> int:
         """Like `remove(0, offset - 1)`, but faster."""
         before = self._count
-        while self._count and (edges := self._blocks[0])[0] < offset:
-            at = bisect_right(edges, offset)
-            if at % 2:  # `offset` is inside a range
-                at -= 1
-                self._count -= offset - edges[at]
-                edges[at] = offset
-            self._count -= sum(edges[1:at:2]) - sum(edges[0:at:2])
-            del edges[:at]
+        while self._count:
+            edges = self._blocks[0]
+            if edges[0] >= offset:
+                break
+            index = bisect_right(edges, offset)
+            if index % 2:  # `offset` is inside a range
+                index -= 1
+                self._count -= offset - edges[index]
+                edges[index] = offset
+            self._count -= sum(edges[1:index:2]) - sum(edges[0:index:2])  # closing edges minus opening edges
+            del edges[:index]
             if not edges:
                 self._changed(0)
         return before - self._count
@@ -246,10 +275,11 @@ class RangeSet:
         high = bisect_right(edges, last + 1, low)
         removed = _covered(edges, low, high, first, last)
         if removed:
-            edge = array("q", (first,) if low % 2 else ())
+            # The edges within the range go. Each end that cuts through an existing range needs a new one.
+            new_edges = array("q", (first,) if low % 2 else ())
             if high % 2:
-                edge.append(last + 1)
-            edges[low:high] = edge
+                new_edges.append(last + 1)
+            edges[low:high] = new_edges
             self._count -= removed
             self._changed(block)
         return removed
@@ -274,7 +304,8 @@ class RangeSet:
             self._starts[0] = -1
         elif len(edges) > BLOCK_EDGES_MAX:
             half = BLOCK_EDGES_MAX // 2
-            self._blocks[block : block + 1] = pieces = [edges[at : at + half] for at in range(0, len(edges), half)]
+            pieces = [edges[start : start + half] for start in range(0, len(edges), half)]
+            self._blocks[block : block + 1] = pieces
             self._starts[block + 1 : block + 1] = [piece[0] for piece in pieces[1:]]
         elif block:
             self._starts[block] = edges[0]
@@ -291,34 +322,37 @@ class RangeSet:
         return [self._blocks, self._starts] if self._count else []
 
     def clear(self) -> None:
-        self._blocks, self._starts, self._count = NO_BLOCKS, NO_STARTS, 0
+        self._blocks = NO_BLOCKS
+        self._starts = NO_STARTS
+        self._count = 0
 
     def fill(self, ranges: Iterable[Range]) -> None:
         """Replace the contents with sorted ranges that neither overlap nor touch."""
         edges = edges_of(ranges)
-        self._blocks, self._starts = [array("q", edges)], [-1]
+        self._blocks = [array("q", edges)]
+        self._starts = [-1]
         self._count = sum(edges[1::2]) - sum(edges[::2])
         self._changed(0)
 
     def covers(self, first: int, last: int) -> bool:
         """Return whether every offset of first..last is in the set."""
         edges = self._blocks[bisect_right(self._starts, first) - 1]
-        at = bisect_right(edges, first)
-        return at % 2 == 1 and last < edges[at]
+        index = bisect_right(edges, first)
+        return index % 2 == 1 and last < edges[index]
 
     def ranges_from(self, offset: int) -> Iterator[Range]:
         """Iterate over the ranges, clipped to start at `offset`. The set must not change during iteration."""
         block = bisect_right(self._starts, offset) - 1
         edges = self._blocks[block]
-        at = bisect_right(edges, offset)
-        if at % 2:
-            yield offset, edges[at] - 1
-            at += 1
+        index = bisect_right(edges, offset)
+        if index % 2:
+            yield offset, edges[index] - 1
+            index += 1
         for number in range(block, len(self._blocks)):
             edges = self._blocks[number]
-            for opening in range(at, len(edges), 2):
+            for opening in range(index, len(edges), 2):
                 yield edges[opening], edges[opening + 1] - 1
-            at = 0
+            index = 0
 
     def within(self, first: int, last: int) -> list[Range]:
         """Return the parts of first..last that are in the set."""
@@ -338,17 +372,20 @@ class RangeSet:
         taken: list[Range] = []
         while limit > 0 and len(taken) < ranges_max and self._count:
             edges = self._blocks[0]
-            at, end = 0, min(len(edges), 2 * (ranges_max - len(taken)))
-            while limit > 0 and at < end:
-                first, stop = edges[at], edges[at + 1]
-                if stop - first > limit:
-                    edges[at] = stop = first + limit
+            index = 0
+            end = min(len(edges), 2 * (ranges_max - len(taken)))
+            while limit > 0 and index < end:
+                first = edges[index]
+                stop = edges[index + 1]
+                if stop - first > limit:  # take only the beginning of this range
+                    stop = first + limit
+                    edges[index] = stop
                 else:
-                    at += 2
+                    index += 2
                 taken.append((first, stop - 1))
                 limit -= stop - first
                 self._count -= stop - first
-            del edges[:at]
+            del edges[:index]
             self._changed(0)
         return taken
 
@@ -359,11 +396,11 @@ def _covered(edges: array[int], low: int, high: int, first: int, last: int) -> i
         return last - first + 1 if low % 2 else 0
     inside = 0
     opened = first
-    for at in range(low, high):
-        if at % 2:
-            inside += edges[at] - opened
+    for index in range(low, high):
+        if index % 2:
+            inside += edges[index] - opened
         else:
-            opened = edges[at]
+            opened = edges[index]
     if high % 2:
         inside += last + 1 - opened
     return inside

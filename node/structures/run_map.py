@@ -8,6 +8,9 @@ The map stores the boundaries at which the value changes. Adjacent boundaries ne
 contents have equal boundaries. They are split into bounded blocks, so an update shifts only one block.
 
 `freeze` takes a cheap snapshot by sharing the blocks, which the map then copies on write.
+
+A boundary's offset is its "key", and a range with the value None is a "gap". Bulk operations use slices and `map`
+in place of loops, because a map can have millions of runs.
 """
 
 from __future__ import annotations
@@ -35,7 +38,10 @@ HIGHEST_OFFSET = (1 << 63) - 1
 """The largest possible offset."""
 
 # Empty maps share these, because most maps of most partitions are empty.
-_NO_STARTS, _NO_KEYS, _ONE_GAP, _NOT_OWNED = [-1], [[-1]], [1], [False]
+_NO_STARTS = [-1]
+_NO_KEYS = [[-1]]
+_ONE_GAP = [1]
+_NOT_OWNED = [False]
 _NO_VALUES: list[list[Any]] = [[None]]
 _NO_EDGES: dict[int, tuple[list[int], array[int]]] = {}
 
@@ -78,10 +84,10 @@ class FrozenRuns(Generic[V]):
                         flat.extend((first - stop, next_first - first, numbers(value)))
                         stop = next_first
             else:  # fast path for a block of contiguous runs, which is typical of large maps
-                flat.frombytes(bytes(3 * flat.itemsize * len(keys)))
-                flat[0] = keys[0] - stop
-                flat[1::3] = array("q", map(sub, following, keys))
-                flat[2::3] = array("q", map(numbers, cast("list[V]", values)))
+                flat.frombytes(bytes(3 * flat.itemsize * len(keys)))  # three zeros per run
+                flat[0] = keys[0] - stop  # only the first run can follow a gap
+                flat[1::3] = array("q", map(sub, following, keys))  # the lengths
+                flat[2::3] = array("q", map(numbers, cast("list[V]", values)))  # the values' numbers
                 stop = end
             pieces.append(pack(flat))
             yield
@@ -102,11 +108,15 @@ class RunMap(Generic[V]):
         self._gaps = _ONE_GAP  # per block, the number of None values
         self._owned = _NOT_OWNED  # per block, False if it is shared with a frozen view or with other maps
         self._count = 0
-        self._edges = _NO_EDGES  # by a block's first key: (keys, inner edges)
+        self._edges = _NO_EDGES  # the cache of `edges`: (a block's keys, its inner edges) by its first key
 
     def _allocate(self) -> None:
         """Replace the lists that all empty maps share."""
-        self._starts, self._keys, self._values, self._gaps, self._owned = [-1], [[-1]], [[None]], [1], [True]
+        self._starts = [-1]
+        self._keys = [[-1]]
+        self._values = [[None]]
+        self._gaps = [1]
+        self._owned = [True]
 
     def __len__(self) -> int:
         """Count the runs: ranges of consecutive offsets that share a value other than None."""
@@ -120,7 +130,8 @@ class RunMap(Generic[V]):
             for key, following in zip(keys, values, strict=True):
                 if value is not None:
                     yield first, key - 1, value
-                first, value = key, following
+                first = key
+                value = following
 
     def clear(self) -> None:
         self.__init__()  # type: ignore[misc]  # keeps the empty state defined in one place
@@ -133,11 +144,13 @@ class RunMap(Generic[V]):
         """Like `fill`, but yield between chunks. The map is unusable until the generator finishes."""
         self.clear()
         half = BLOCK_BOUNDARIES_MAX // 2
-        keys, values = _NO_KEYS[0], _NO_VALUES[0]
+        keys = _NO_KEYS[0]
+        values = _NO_VALUES[0]
         for first, last, value in runs:
             if self._keys is _NO_KEYS:
                 self._allocate()
-                keys, values = self._keys[0], self._values[0]
+                keys = self._keys[0]
+                values = self._values[0]
             if keys[-1] == first:
                 values[-1] = value
             else:
@@ -145,7 +158,8 @@ class RunMap(Generic[V]):
                 values.append(value)
             if len(keys) >= half:
                 self._count_last()
-                keys, values = [last + 1], [None]
+                keys = [last + 1]
+                values = [None]
                 self._starts.append(last + 1)
                 self._keys.append(keys)
                 self._values.append(values)
@@ -167,9 +181,10 @@ class RunMap(Generic[V]):
         block = bisect_left(self._starts, first) - 1
         keys = list(chain.from_iterable(self._keys[block:]))
         values = list(chain.from_iterable(self._values[block:]))
-        at = bisect_left(keys, first)
-        start = keys[at]
-        values[at:] = convert(values[at:])
+        index = bisect_left(keys, first)
+        start = keys[index]
+        values[index:] = convert(values[index:])
+        # Neighbours may have become equal. Keep only the boundaries whose value differs from the previous one.
         differs = [True, *map(ne, values, values[1:])]
         if not all(differs):
             keys = list(compress(keys, differs))
@@ -182,9 +197,9 @@ class RunMap(Generic[V]):
         half = BLOCK_BOUNDARIES_MAX // 2
         cuts = range(0, len(keys), half)
         self._starts[block:] = keys[::half]
-        self._keys[block:] = [keys[at : at + half] for at in cuts]
-        self._values[block:] = [values[at : at + half] for at in cuts]
-        self._gaps[block:] = [each.count(None) for each in self._values[block:]]
+        self._keys[block:] = [keys[cut : cut + half] for cut in cuts]
+        self._values[block:] = [values[cut : cut + half] for cut in cuts]
+        self._gaps[block:] = [block_values.count(None) for block_values in self._values[block:]]
         self._owned[block:] = [True] * len(cuts)
         self._count = sum(map(len, self._keys)) - sum(self._gaps)
 
@@ -192,7 +207,7 @@ class RunMap(Generic[V]):
         """Add the last block's assigned and unassigned ranges to the counts, once it has been filled."""
         values = self._values[-1]
         gaps = values.count(None)
-        self._gaps[len(self._values) - 1 :] = [gaps]
+        self._gaps[len(self._values) - 1 :] = [gaps]  # replaces the block's count, or appends it
         self._count += len(values) - gaps
 
     def freeze(self) -> FrozenRuns[V]:
@@ -210,19 +225,23 @@ class RunMap(Generic[V]):
         if not self._count:
             self._edges = _NO_EDGES
             return array("q")
-        edges, cached, self._edges = array("q"), self._edges, {}
-        inside = False
+        edges = array("q")
+        cached = self._edges
+        self._edges = {}
+        ends_with_value = False  # whether the previous block does
         for keys, values, gaps in zip(self._keys, self._values, self._gaps, strict=True):
-            found = cached.get(keys[0])
-            if found is None or found[0] is not keys:
-                found = keys, _inner_edges(keys, values) if gaps else array("q")
+            cached_keys, inner_edges = cached.get(keys[0], (None, None))
+            if inner_edges is None or cached_keys is not keys:
+                inner_edges = _inner_edges(keys, values) if gaps else array("q")
                 yield
-            self._edges[keys[0]] = found
-            if (values[0] is None) is inside:
+            self._edges[keys[0]] = keys, inner_edges
+            starts_with_value = values[0] is not None
+            if starts_with_value != ends_with_value:
                 edges.append(keys[0])
-            edges += found[1]
-            inside = values[-1] is not None
-        self._owned = [False] * len(self._keys)  # so a block that changes becomes another list
+            edges += inner_edges
+            ends_with_value = values[-1] is not None
+        # Copy on write gives a changed block a new list of keys, by which the next call recognizes it.
+        self._owned = [False] * len(self._keys)
         return edges
 
     def get(self, offset: int) -> V | None:
@@ -231,6 +250,7 @@ class RunMap(Generic[V]):
 
     def first_offset(self) -> int | None:
         """Return the lowest offset that has a value, if any."""
+        # That is the second boundary, since the first is -1.
         if len(self._keys[0]) > 1:
             return self._keys[0][1]
         return self._starts[1] if len(self._starts) > 1 else None
@@ -239,17 +259,19 @@ class RunMap(Generic[V]):
         """Count the ranges of equal values that begin before `offset`."""
         block = bisect_left(self._starts, offset) - 1
         part = self._values[block][: bisect_left(self._keys[block], offset)]
-        return sum(map(len, self._keys[:block])) - sum(self._gaps[:block]) + len(part) - part.count(None)
+        in_earlier_blocks = sum(map(len, self._keys[:block])) - sum(self._gaps[:block])
+        return in_earlier_blocks + len(part) - part.count(None)
 
     def none_from(self, last: int) -> int:
         """Return the offset after the highest assigned one up to `last`, or 0 if none is assigned."""
         block = bisect_right(self._starts, last) - 1
-        at = bisect_right(self._keys[block], last) - 1
-        return last + 1 if self._values[block][at] is not None else max(0, self._keys[block][at])
+        index = bisect_right(self._keys[block], last) - 1
+        return last + 1 if self._values[block][index] is not None else max(0, self._keys[block][index])
 
     def changes(self, first: int, last: int) -> int:
         """Count how often the value changes within first..last."""
-        block, end_block = bisect_right(self._starts, first) - 1, bisect_right(self._starts, last) - 1
+        block = bisect_right(self._starts, first) - 1
+        end_block = bisect_right(self._starts, last) - 1
         before = bisect_right(self._keys[block], first)
         inside = sum(map(len, self._keys[block:end_block])) if block < end_block else 0
         return inside + bisect_right(self._keys[end_block], last) - before
@@ -262,69 +284,70 @@ class RunMap(Generic[V]):
     def chunk_end(self, first: int, runs: int) -> int:
         """Return the offset about `runs` value changes after `first`, for splitting work into chunks."""
         block = bisect_right(self._starts, first) - 1
-        at = bisect_right(self._keys[block], first) + runs
-        while at >= len(self._keys[block]):
-            at -= len(self._keys[block])
+        index = bisect_right(self._keys[block], first) + runs
+        while index >= len(self._keys[block]):
+            index -= len(self._keys[block])
             block += 1
             if block == len(self._keys):
                 return HIGHEST_OFFSET
-        return self._keys[block][at]
+        return self._keys[block][index]
 
     def overlapping(self, first: int, last: int) -> list[tuple[int, int, V]]:
         """Return every whole (first, last, value) range that overlaps first..last, in order."""
         block = bisect_right(self._starts, first) - 1
         keys = self._keys[block]
         values = self._values[block]
-        at = bisect_right(keys, first) - 1
-        found: list[tuple[int, int, V]] = []
+        index = bisect_right(keys, first) - 1
+        runs: list[tuple[int, int, V]] = []
         while True:
             size = len(keys)
-            while at < size:
-                key = keys[at]
+            while index < size:
+                key = keys[index]
                 if key > last:
-                    return found
-                value = values[at]
-                at += 1
+                    return runs
+                value = values[index]
+                index += 1
                 if value is not None:
-                    stop = keys[at] if at < size else self._starts[block + 1]
-                    found.append((key, stop - 1, value))
+                    stop = keys[index] if index < size else self._starts[block + 1]
+                    runs.append((key, stop - 1, value))
             block += 1
             if block == len(self._starts):
-                return found
+                return runs
             keys = self._keys[block]
             values = self._values[block]
-            at = 0
+            index = 0
 
     def runs_from(self, first: int) -> Iterator[tuple[int, int, V]]:
         """Yield whole (first, last, value) ranges from offset `first` on. Do not change the map meanwhile."""
         block = bisect_right(self._starts, first) - 1
-        at = bisect_right(self._keys[block], first) - 1
+        start = bisect_right(self._keys[block], first) - 1
         for number in range(block, len(self._starts)):
-            keys, values = self._keys[number], self._values[number]
-            for index in range(at, len(keys)):
+            keys = self._keys[number]
+            values = self._values[number]
+            for index in range(start, len(keys)):
                 value = values[index]
                 if value is not None:
                     stop = keys[index + 1] if index + 1 < len(keys) else self._starts[number + 1]
                     yield keys[index], stop - 1, value
-            at = 0
+            start = 0
 
     def within(self, first: int, last: int) -> list[tuple[int, int, V]]:
         """Return the (first, last, value) ranges in order, clipped to first..last."""
         block = bisect_right(self._starts, first) - 1
         keys = self._keys[block]
-        at = bisect_right(keys, first)
-        if at < len(keys) and first <= last < keys[at]:  # fast path: the whole range has one value
-            whole = self._values[block][at - 1]
+        index = bisect_right(keys, first)
+        if index < len(keys) and first <= last < keys[index]:  # fast path: the whole range has one value
+            whole = self._values[block][index - 1]
             return [(first, last, whole)] if whole is not None else []
-        found = self.overlapping(first, last)
-        if found:
-            low, high, value = found[0]
+        runs = self.overlapping(first, last)
+        if runs:
+            low, high, value = runs[0]
             if low < first:
-                found[0] = (first, high, value)
-            low, high, value = found[-1]
+                runs[0] = (first, high, value)
+            low, high, value = runs[-1]
             if high > last:
-                found[-1] = (low, last, value)
-        return found
+                runs[-1] = (low, last, value)
+        return runs
 
     def assign(self, first: int, last: int, value: V | None) -> None:
         """Set every offset of the non-empty range first..last to `value`."""
@@ -348,6 +371,7 @@ class RunMap(Generic[V]):
         else:
             high = bisect_right(keys, stop, low)
             after = values[high - 1]
+        # The boundaries from `low` to `high` go. Each end of the range needs one if the value changes there.
         new_keys: list[int] = []
         new_values: list[V | None] = []
         if values[low - 1] != value:
@@ -375,9 +399,10 @@ class RunMap(Generic[V]):
         """Append touching runs after every assigned offset. Neighbours must differ. `stop` is exclusive."""
         self.assign(firsts[0], stop - 1, values[0])
         half = BLOCK_BOUNDARIES_MAX // 2
-        for at in range(1, len(firsts), half):
-            self._keys[-1][-1:-1] = firsts[at : at + half]
-            self._values[-1][-1:-1] = values[at : at + half]
+        for start in range(1, len(firsts), half):
+            # Insert them before the final boundary, which is `stop`.
+            self._keys[-1][-1:-1] = firsts[start : start + half]
+            self._values[-1][-1:-1] = values[start : start + half]
             self._starts[-1] = self._keys[-1][0]
             if len(self._keys[-1]) > BLOCK_BOUNDARIES_MAX:
                 self._split(len(self._keys) - 1)
@@ -387,7 +412,8 @@ class RunMap(Generic[V]):
         """Fast path of `assign` for a range that lies after every assigned offset."""
         if not self._owned[-1]:
             self._own(-1)
-        keys, values = self._keys[-1], self._values[-1]
+        keys = self._keys[-1]
+        values = self._values[-1]
         if first > keys[-1]:
             keys.append(first)
             values.append(value)
@@ -420,8 +446,8 @@ class RunMap(Generic[V]):
     def _cut(self, block: int, low: int, end_block: int, high: int) -> None:
         """Remove the boundaries from index `low` of `block` up to, but excluding, index `high` of `end_block`."""
         self._uncount(block, self._values[block][low:])
-        for each in range(block + 1, end_block):
-            self._count -= len(self._keys[each]) - self._gaps[each]
+        for between in range(block + 1, end_block):
+            self._count -= len(self._keys[between]) - self._gaps[between]
         self._uncount(end_block, self._values[end_block][:high])
         del self._keys[block][low:]
         del self._values[block][low:]
@@ -460,11 +486,13 @@ class RunMap(Generic[V]):
 
 def _inner_edges(keys: list[int], values: list[V | None]) -> array[int]:
     """Return the boundaries after a block's first at which a range with a value begins or ends."""
-    alternate = values[values[0] is not None :: 2]
-    if alternate.count(None) == len(alternate):  # every run stands alone, since two gaps are never adjacent
+    first_gap = 0 if values[0] is None else 1
+    every_other = values[first_gap::2]
+    if every_other.count(None) == len(every_other):  # runs and gaps alternate, so every boundary is an edge
         return array("q", keys[1:])
-    is_gap = list(map(is_, values, repeat(None)))
-    return array("q", compress(keys[1:], map(ne, is_gap, is_gap[1:])))
+    is_gap = list(map(is_, values, repeat(None)))  # `value is None` for each value
+    differs_from_previous = map(ne, is_gap, is_gap[1:])
+    return array("q", compress(keys[1:], differs_from_previous))
 
 
 def unpack_runs(data: bytes) -> Iterator[tuple[int, int, int]]:
@@ -473,8 +501,8 @@ def unpack_runs(data: bytes) -> Iterator[tuple[int, int, int]]:
     Raises ValueError for malformed data.
     """
     stop = 0
-    for at in range(0, len(data), UNPACKED_BYTES):
-        flat = unpack(data[at : at + UNPACKED_BYTES])
+    for start in range(0, len(data), UNPACKED_BYTES):
+        flat = unpack(data[start : start + UNPACKED_BYTES])
         for gap, length, number in zip(flat[::3], flat[1::3], flat[2::3], strict=True):
             stop += gap + length
             yield stop - length, stop - 1, number

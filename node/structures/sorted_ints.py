@@ -31,25 +31,26 @@ class SortedInts:
     @classmethod
     def build(cls, numbers: Iterable[int]) -> Steps[SortedInts]:
         """Build a set from distinct integers, yielding between chunks so the event loop is not blocked."""
-        found = cls()
+        result = cls()
         blocks: list[list[int]] = []
         ordered = yield from sorted_in_steps(numbers)
         while block := list(islice(ordered, BLOCK_NUMBERS_MAX // 2)):
             blocks.append(block)
             yield
         if blocks:
-            found._blocks, found._starts = blocks, [block[0] for block in blocks]
-        return found
+            result._blocks = blocks
+            result._starts = [block[0] for block in blocks]
+        return result
 
     @classmethod
     def of(cls, numbers: list[int]) -> SortedInts:
         """Like `build`, in one step, which is quick if they are mostly sorted. Sorts `numbers` in place."""
         numbers.sort()
         half = BLOCK_NUMBERS_MAX // 2
-        found = cls()
-        found._blocks = [numbers[at : at + half] for at in range(0, len(numbers), half)]
-        found._starts = numbers[::half]
-        return found
+        result = cls()
+        result._blocks = [numbers[start : start + half] for start in range(0, len(numbers), half)]
+        result._starts = numbers[::half]
+        return result
 
     def __iter__(self) -> Iterator[int]:
         return chain.from_iterable(self._blocks)
@@ -62,10 +63,10 @@ class SortedInts:
     def up_to(self, number: int) -> Iterator[int]:
         """Iterate in order up to and including `number`. The set must not change during iteration."""
         for block in self._blocks:
-            for each in block:
-                if each > number:
+            for member in block:
+                if member > number:
                     return
-                yield each
+                yield member
 
     @property
     def last(self) -> int | None:
@@ -74,7 +75,8 @@ class SortedInts:
 
     def between(self, low: int, high: int) -> Iterator[int]:
         """Iterate in order from `low` to `high`, inclusive. The set must not change during iteration."""
-        for block in islice(self._blocks, max(0, bisect_right(self._starts, low) - 1), None):
+        first_block = max(0, bisect_right(self._starts, low) - 1)
+        for block in islice(self._blocks, first_block, None):
             yield from block[bisect_left(block, low) : bisect_right(block, high)]
             if block[-1] >= high:
                 return
@@ -85,16 +87,18 @@ class SortedInts:
 
     def add(self, number: int) -> None:
         if not self._blocks:
-            self._blocks, self._starts = [[number]], [number]
+            self._blocks = [[number]]
+            self._starts = [number]
             return
         index = bisect_right(self._starts, number) - 1
         if index < 0:  # a new minimum
-            self._blocks[0], self._starts[0] = [number, *self._blocks[0]], number
+            self._blocks[0] = [number, *self._blocks[0]]
+            self._starts[0] = number
             index = 0
         block = self._blocks[index]
-        at = bisect_right(block, number)
-        if block[at - 1] != number:
-            block.insert(at, number)
+        position = bisect_right(block, number)
+        if block[position - 1] != number:
+            block.insert(position, number)
         if len(block) > BLOCK_NUMBERS_MAX:
             half = len(block) // 2
             self._blocks.insert(index + 1, block[half:])
