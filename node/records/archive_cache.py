@@ -1,5 +1,6 @@
 """A node's downloads from the archive, which its partitions share.
 
+The archive is an object store, and holds a partition's old batches in blobs called extents.
 An extent is downloaded whole, while a consumer may take a few records from each of many partitions in turn.
 Evicting the least recently used extent would then download one for every fetch. So each download is in a pool:
 
@@ -8,8 +9,9 @@ Evicting the least recently used extent would then download one for every fetch.
     held      a reader is expected to come back for more of it
     spare     finished, abandoned or failed, and kept only in case another reader wants it
 
-Beyond CACHE_BYTES, only spare downloads are evicted. The others go beyond GROWN_BYTES, or when the node is
-short of memory. They become spare at their deadlines, because readers do not say when they leave.
+Once the cache exceeds CACHE_BYTES, spare downloads are evicted. Ahead and held ones are evicted only above
+GROWN_BYTES, or when the node is short of memory. They become spare after a timeout, because readers do not say
+when they leave.
 """
 
 from __future__ import annotations
@@ -34,7 +36,9 @@ LONG_HOLD_MS = 300_000
 EXPIRY_INTERVAL_MS = 10_000
 RETRY_MS = 500
 LATENCY_MS_PER_DOWNLOAD = 4
-"""Reading ahead only covers the store's latency. More downloads at once would take the CPU from other clients."""
+"""Read-ahead may run one download for each such amount of the store's latency. That is enough to hide the latency,
+and more would take the CPU from other clients.
+"""
 
 
 class _Slot(Struct):
@@ -59,6 +63,7 @@ class _Pool:
         self.size_bytes -= slot.size_bytes
 
     def take(self, slot: _Slot) -> None:
+        """Move a slot from its current pool to the end of this one."""
         slot.pool.remove(slot)
         self.add(slot)
 
@@ -137,7 +142,8 @@ class ArchiveCache:
         if slot is None or slot.download.first_read_ns is None:
             return None
         self._spare.take(slot)
-        self._spare.slots.move_to_end(slot.download, last=False)  # so that a long replay does not flush the cache
+        # Evict it first, so that a long replay does not flush the rest of the cache.
+        self._spare.slots.move_to_end(slot.download, last=False)
         return (self._clock.monotonic_ns() - slot.download.first_read_ns) / NS_PER_MS
 
     @property
@@ -173,7 +179,7 @@ class ArchiveCache:
         return download
 
     def _keep(self, download: Download) -> None:
-        """Take in a download that has ended. It stays even if it alone exceeds the limit."""
+        """Move an ended download out of the running pool. It is kept even if it alone exceeds the limit."""
         slot = self._slots[download.source]
         self._running.remove(slot)
         slot.size_bytes = _memory_bytes(download)

@@ -1,4 +1,8 @@
-"""Downloads and decodes the blobs of tiered partitions, and reports those that fail or are late."""
+"""Downloads and decodes the blobs of tiered partitions, and reports those that fail or are late.
+
+A tiered partition has its old records only in the archive, an object store. Its objects, called packs, consist of
+blobs. An extent's blob holds record batches, and a span's blob lists consecutive extents.
+"""
 
 from __future__ import annotations
 
@@ -47,7 +51,7 @@ class Source(Struct, frozen=True, gc=False):
     cluster_id: str
     contents: Span | Extent
     restored_end: int = 0
-    """See `Tier.restored_end`. A restored topic shares blobs with its original, but not their leader epochs."""
+    """Batches below this offset were restored from another topic, whose leader epochs must be reset on reading."""
 
     def follows(self, other: Source) -> bool:
         """Return whether one request can read `other` and then this."""
@@ -67,7 +71,8 @@ class Source(Struct, frozen=True, gc=False):
             copy = bytearray(payload)
             assign(batch_of(copy), batch.base_offset, leader_epoch=0)
             payload = memoryview(bytes(copy))
-        index = -1 - batch.base_offset  # only identifies the entry, and is no index of the local log
+        # Callers only need an index that is unique. A negative one cannot collide with those of the local log.
+        index = -1 - batch.base_offset
         return Entry(index, 0, KIND_BATCH, batch.base_offset, batch.record_count, payload)
 
 
@@ -82,12 +87,12 @@ class Download:
         self.ended_ns = 0
         self.first_read_ns: int | None = None
         self.cause = cause
-        """Why it, or the attempt before it, failed."""
+        """Why this attempt or the previous one failed, or an empty string."""
         self.items: list[Any] | None = None
         """The result of `Source.decode`, once it has succeeded."""
         self.done = trio.Event()
         self.waiters: dict[Callable[[], object], None] = {}
-        """Each is called once, when the attempt ends."""
+        """An ordered set of callbacks. Each is called once, when the attempt ends."""
 
 
 class Downloader:
@@ -127,7 +132,7 @@ class Downloader:
         return download.items
 
     def problem(self, download: Download) -> str:
-        """Return why a download has failed or that it is late, or ""."""
+        """Return why a download has failed, or an empty string. One that is overdue is marked as failed here."""
         is_late = self._clock.monotonic_ns() - download.started_ns >= WAIT_MS * NS_PER_MS
         if is_late and download.items is None and not download.cause:
             self._fail(download, f"{self._url(download)} is slow to arrive")

@@ -34,8 +34,9 @@ COLD_READ_BYTES = 1 << 20
 """The size of one disk read."""
 DISK_READ_US = 200
 READ_BYTES_PER_US = 500
+"""These two estimate the cost of a read. Decoding adds about a microsecond per record."""
 FIRST_COLD_BATCH_US = 2_000
-"""For estimates. Decoding takes about a microsecond per record. The last applies until a batch was read."""
+"""The assumed time to decode a batch from disk, until one has been read."""
 
 Rest = tuple[Iterator[Section], int, int]
 """The sections of a batch that are not decoded yet, the number of their records, and their first offset."""
@@ -60,50 +61,58 @@ class DecodedBatch:
                 f"the batch at offset {entry.base_offset} is a transaction marker and contains no messages"
             )
         self.base_offset = entry.base_offset
-        parts, left, self.first = rest or (
-            sections(batch, self.header, max_bytes),
-            self.header.count,
-            entry.base_offset,
-        )
+        if rest is not None:
+            parts, records_left, self.first = rest
+        else:
+            parts = sections(batch, self.header, max_bytes)
+            records_left = self.header.count
+            self.first = entry.base_offset
         while True:
             self.body, section = next(parts)
-            left -= section.count
+            records_left -= section.count
             self.starts = positions(self.body)
             deltas = offset_deltas(self.body, section, self.starts)
-            self.last = entry.base_offset + (deltas[-1] if left else entry.record_count - 1)
-            if not left or offset <= self.last:
+            self.last = entry.base_offset + (deltas[-1] if records_left else entry.record_count - 1)
+            if not records_left or offset <= self.last:
                 break
             self.first = self.last + 1
-        self._rest = (parts, left, self.last + 1) if left else None
+        self._rest = (parts, records_left, self.last + 1) if records_left else None
         self.deltas = deltas if has_gaps(section) else None
-        """Offset deltas of the records if they are not all those of the published batch, otherwise None."""
-        self.weight = len(self.body) if section is self.header else CACHED_BYTES_MAX // CACHED_SECTIONS_MAX
-        """What it counts toward CACHED_BYTES_MAX."""
-        self.source = None if section is self.header else (entry.index, entry.term)
+        """Each record's offset minus `base_offset`, or None if that is simply its index in `starts`."""
+        is_whole_batch = section is self.header
+        self.weight = len(self.body) if is_whole_batch else CACHED_BYTES_MAX // CACHED_SECTIONS_MAX
+        """How many bytes it counts toward CACHED_BYTES_MAX."""
+        self.source = None if is_whole_batch else (entry.index, entry.term)
         """The log position of a section's batch, until that batch has been read to its end."""
 
     def take_rest(self, entry: Entry, offset: int) -> Rest | None:
         """Hand over the decoder, if it has yet to reach `offset` of `entry`."""
         if self.base_offset != entry.base_offset or offset <= self.last:
             return None
-        rest, self._rest = self._rest, None
+        rest = self._rest
+        self._rest = None
         return rest
 
     def run(self, first: int, last: int) -> RecordRun | None:
         """Return the records first..last, stopping at any removed record. Return None if `first` was removed."""
         if self.source is not None and self._rest is None and last >= self.last:
             self.source = None
-        deltas, at, until = self.deltas, first - self.base_offset, last - self.base_offset
+        first_delta = first - self.base_offset
+        last_delta = last - self.base_offset
+        deltas = self.deltas
         if deltas is None:
-            return run_of(self.header, self.body, self.starts, at, until)
-        delta, at = at, bisect_left(deltas, at)
-        highest, until = until, at
-        while until < len(deltas) and deltas[until] == delta + until - at and deltas[until] <= highest:
-            until += 1
-        if until == at:
+            return run_of(self.header, self.body, self.starts, first_delta, last_delta)
+        # Find the indexes of the records from `first` on, as long as their offsets are consecutive.
+        start = bisect_left(deltas, first_delta)
+        stop = start
+        next_delta = first_delta
+        while stop < len(deltas) and deltas[stop] == next_delta and next_delta <= last_delta:
+            stop += 1
+            next_delta += 1
+        if stop == start:
             return None
-        run = run_of(self.header, self.body, self.starts, at, until - 1)
-        run.first_delta = delta
+        run = run_of(self.header, self.body, self.starts, start, stop - 1)
+        run.first_delta = first_delta
         return run
 
 
@@ -158,12 +167,12 @@ class RecordCache:
         Unless that offset is `last` + 1, `load` it and call again. Raises BatchInvalid if the first batch is
         undecodable.
         """
-        found: list[RecordRun] = []
+        runs: list[RecordRun] = []
         while first <= last:
             try:
                 batch = self._batch(first)
             except BatchInvalid:
-                if found:
+                if runs:
                     break  # the next call raises the error
                 raise
             if batch is None:
@@ -171,9 +180,9 @@ class RecordCache:
             run = batch.run(first, min(last, batch.last))
             if run is None:
                 break
-            found.append(run)
+            runs.append(run)
             first = run.last_offset + 1
-        return found, first
+        return runs, first
 
     def end_of(self, offset: int) -> int:
         """Return the last offset of the in-memory batch that contains `offset`, or `offset` if there is none."""
@@ -247,8 +256,7 @@ class RecordCache:
             batch = self._decode(entry, offset)
             if batch is None:
                 assert self._tasks is not None, "without threads, every batch is decoded inline"
-                earlier = sorted(self._decoded.values(), key=attrgetter("first"), reverse=True)
-                rest = next(filter(None, (each.take_rest(entry, offset) for each in earlier)), None)
+                rest = self._take_decoder(entry, offset)
                 batch = await decode_in_thread(self._tasks, partial(DecodedBatch, entry, offset, rest=rest))
                 self._touch(batch)
         except BatchInvalid as error:
@@ -256,13 +264,24 @@ class RecordCache:
             return True
         return batch.run(offset, offset) is not None
 
+    def _take_decoder(self, entry: Entry, offset: int) -> Rest | None:
+        """Take over the decoder of the closest cached section before `offset`, to continue instead of restart."""
+        for section in sorted(self._decoded.values(), key=attrgetter("first"), reverse=True):
+            rest = section.take_rest(entry, offset)
+            if rest is not None:
+                return rest
+        return None
+
     def clear(self) -> None:
         """Forget everything but a section that is being read, since starting over would take quadratic time."""
         current = self._current
         self._unfinished = current if current is not None and current.source is not None else None
         self._decoded.clear()
-        self._decoded_bytes, self._current, self._invalid = 0, None, None
-        self._warm = self._scattered = _NO_READ
+        self._decoded_bytes = 0
+        self._current = None
+        self._invalid = None
+        self._warm = _NO_READ
+        self._scattered = _NO_READ
 
     def _batch(self, offset: int) -> DecodedBatch | None:
         current = self._current
@@ -290,14 +309,18 @@ class RecordCache:
         batch = self._decoded.get(entry.base_offset)
         if batch is None or batch.last < offset:
             later = self._decoded.values() if offset > entry.base_offset else ()  # a later section of the batch
-            batch = next((each for each in later if each.first <= offset <= each.last), None)
+            batch = next((section for section in later if section.first <= offset <= section.last), None)
         if batch is None:
-            if self._invalid is not None and self._invalid[0] == entry.base_offset:
-                raise self._invalid[1]
+            if self._invalid is not None:
+                invalid_offset, error = self._invalid
+                if invalid_offset == entry.base_offset:
+                    raise error
             if self._tasks is None:
                 batch = DecodedBatch(entry, offset)
-            elif (batch := decode_inline(partial(DecodedBatch, entry, offset), entry.record_count)) is None:
-                return None
+            else:
+                batch = decode_inline(partial(DecodedBatch, entry, offset), entry.record_count)
+                if batch is None:
+                    return None
         self._touch(batch)
         return batch
 
@@ -306,11 +329,13 @@ class RecordCache:
         if (replaced := self._decoded.pop(batch.first, None)) is not None:
             self._decoded_bytes -= replaced.weight
         self._decoded_bytes += batch.weight
-        self._decoded[batch.first] = self._current = batch
+        self._decoded[batch.first] = batch
+        self._current = batch
         while len(self._decoded) > 1 and (
             len(self._decoded) > CACHED_BATCHES_MAX or self._decoded_bytes > CACHED_BYTES_MAX
         ):
-            self._decoded_bytes -= self._decoded.pop(next(iter(self._decoded))).weight
+            least_recent = next(iter(self._decoded))
+            self._decoded_bytes -= self._decoded.pop(least_recent).weight
 
     def _hot(self, offset: int) -> Entry | None:
         entries: Sequence[Entry] | None = self._log.cached_from_offset(offset, 1)
@@ -321,7 +346,7 @@ class RecordCache:
     def _from_warm(self, offset: int) -> Entry | None:
         for entries, offsets, truncations in (self._warm, self._scattered):
             if entries and truncations == self._log.truncation_count:
-                at = bisect_right(offsets, offset) - 1
-                if at >= 0 and offset < entries[at].base_offset + entries[at].record_count:
-                    return entries[at]
+                index = bisect_right(offsets, offset) - 1
+                if index >= 0 and offset < entries[index].base_offset + entries[index].record_count:
+                    return entries[index]
         return None

@@ -39,13 +39,15 @@ class OptionRun(NamedTuple):
 
 
 OptionCache = dict[bytes, tuple[Delivery, int, str]]
-"""Parsed options by encoded headers, which most records share."""
+"""(delivery options, AMQP priority, message id) by encoded headers, which most records share."""
 
 MESSAGE_ID = "sqs.id"
 """The header with the id that the SQS gateway gave a message. The sender of a duplicate is told the original's."""
 MESSAGE_ID_BYTES = 36
 
 NO_OPTIONS = Delivery()
+_NO_HEADERS = b"\0"
+"""The encoding of an empty list of headers."""
 _OPTION_NAME = re.compile("|".join(map(re.escape, sorted({*ONCE, GROUP, PRIORITY}))).encode())
 
 INLINE_PARSE_RECORDS = 250
@@ -62,9 +64,12 @@ def option_runs_of(
     `parsed` is an earlier result of `parse_options`, if any. Raises BadRequest or BatchInvalid.
     """
     is_strict = settings.rules.has_strict_priorities
-    found = parse_options(batch, header, DECODED_BYTES_MAX, is_strict=is_strict) if parsed is None else parsed
+    if parsed is None:
+        parsed = parse_options(batch, header, DECODED_BYTES_MAX, is_strict=is_strict)
+    if parsed:
+        return parsed
     has_defaults = settings.delay_ms or settings.message_ttl_ms is not None or is_strict
-    return found or ([OptionRun(0, header.last_offset_delta, NO_OPTIONS)] if has_defaults else [])
+    return [OptionRun(0, header.last_offset_delta, NO_OPTIONS)] if has_defaults else []
 
 
 def has_no_options(batch: Buffer, header: BatchHeader) -> bool:
@@ -73,7 +78,10 @@ def has_no_options(batch: Buffer, header: BatchHeader) -> bool:
 
 
 def _names_option(data: bytes) -> bool:
-    """The second search spares parsing for other broker headers, such as a routed message's exchange."""
+    """Return whether `data` contains the name of a delivery option.
+
+    The search for the prefix is quick, but also matches other broker headers, such as a routed message's exchange.
+    """
     return PREFIX in data and _OPTION_NAME.search(data) is not None
 
 
@@ -90,52 +98,66 @@ def parse_options(
     With a limit below DECODED_BYTES_MAX, returns None if parsing would be too slow for the event loop.
     `is_strict` gives AMQP messages the default of a queue with strict priorities.
     """
-    found: list[OptionRun] = []
+    option_runs: list[OptionRun] = []
     start = 0
+    is_on_event_loop = max_decoded_bytes < DECODED_BYTES_MAX
     for body, section in sections(batch, header, max_decoded_bytes):
-        runs = [(0, b"\0")]
+        runs = [(0, _NO_HEADERS)]  # (first index, encoded headers) of records with equal headers
         if is_strict or _names_option(as_bytes(body)):
-            if header.count > INLINE_PARSE_RECORDS and max_decoded_bytes < DECODED_BYTES_MAX:
+            if is_on_event_loop and header.count > INLINE_PARSE_RECORDS:
                 return None
             runs = header_runs(body, section.count)
-        elif section is header:
+        elif section is header:  # the batch has only this section
             return []
-        if max_decoded_bytes < DECODED_BYTES_MAX and sum(len(each) for _, each in runs) > INLINE_HEADER_BYTES:
+        if is_on_event_loop and sum(len(headers) for _, headers in runs) > INLINE_HEADER_BYTES:
             return None
-        in_batch = [(start + first, each) for first, each in runs]
-        _add_options(found, in_batch, start + section.count, cache, is_strict)
+        in_batch = [(start + first, headers) for first, headers in runs]
+        _add_options(option_runs, in_batch, start + section.count, cache, is_strict)
         start += section.count
-    return [] if found == [OptionRun(0, header.count - 1, NO_OPTIONS)] else found
+    return [] if option_runs == [OptionRun(0, header.count - 1, NO_OPTIONS)] else option_runs
 
 
 def _add_options(
-    found: list[OptionRun], runs: list[tuple[int, bytes]], end: int, cache: OptionCache | None, is_strict: bool
+    option_runs: list[OptionRun],
+    runs: list[tuple[int, bytes]],
+    end: int,
+    cache: OptionCache | None,
+    is_strict: bool,
 ) -> None:
     """Append the options of the (first index, encoded headers) runs, of which the last stops before `end`."""
     cache = {} if cache is None else cache
     for (first, headers), (stop, _) in pairwise((*runs, (end, b""))):
         options = cache.get(headers)
         if options is None:
-            options = cache[headers] = _read(headers, first, is_strict)
-        if options[0].dedup:  # each record is deduplicated separately
-            found.extend(OptionRun(index, index, *options) for index in range(first, stop))
-        elif found and found[-1][2:] == options:
-            found[-1] = OptionRun(found[-1].first, stop - 1, *options)
+            options = _read(headers, first, is_strict)
+            cache[headers] = options
+        delivery, _, _ = options
+        previous = option_runs[-1] if option_runs else None
+        if delivery.dedup:  # each record is deduplicated separately
+            option_runs.extend(OptionRun(index, index, *options) for index in range(first, stop))
+        elif previous and (previous.delivery, previous.amqp_priority, previous.message_id) == options:
+            option_runs[-1] = OptionRun(previous.first, stop - 1, *options)
         else:
-            found.append(OptionRun(first, stop - 1, *options))
+            option_runs.append(OptionRun(first, stop - 1, *options))
 
 
 def _read(headers: bytes, index: int, is_strict: bool) -> tuple[Delivery, int, str]:
+    """Parse the headers of the record at `index` into (delivery options, AMQP priority, message id)."""
     pairs = read_headers(headers)
     try:
         delivery = read_delivery(pairs) or NO_OPTIONS
     except BadRequest as error:
         raise BadRequest(f"record {index} of the batch: {error.message}") from error
-    text = bytes(dict(pairs).get(AMQP_PRIORITY) or b"") if delivery.priority else b""
-    amqp_priority = int(text) if text.isdigit() and len(text) <= 3 else 0
-    message_id = bytes(dict(pairs).get(MESSAGE_ID) or b"")[:MESSAGE_ID_BYTES] if delivery.dedup else b""
-    # A native client that republishes a message with another priority may have copied the header.
-    amqp_priority = amqp_priority if min(amqp_priority, PRIORITY_MAX) == delivery.priority else 0
+    amqp_priority = 0
+    if delivery.priority:
+        text = bytes(dict(pairs).get(AMQP_PRIORITY) or b"")
+        is_number = text.isdigit() and len(text) <= 3
+        # The two must agree: a native client that republishes with another priority may have copied the header.
+        if is_number and min(int(text), PRIORITY_MAX) == delivery.priority:
+            amqp_priority = int(text)
+    message_id = b""
+    if delivery.dedup:
+        message_id = bytes(dict(pairs).get(MESSAGE_ID) or b"")[:MESSAGE_ID_BYTES]
     if is_strict and not delivery.priority and _lacks_priority(dict(pairs).get(AMQP_PROPERTIES)):
         amqp_priority = STRICT_PRIORITY_DEFAULT
     return delivery, amqp_priority, message_id.decode(errors="replace")
@@ -164,7 +186,8 @@ def resolve_attributes(
             delay_ms = 0 if delivery.deliver_at_ms else settings.delay_ms
         deliver_at_ms = max(delivery.deliver_at_ms, log_time_ms + delay_ms)
         ttl_ms = _least(delivery.ttl_ms, settings.message_ttl_ms)
-        expires_at_ms = _least(delivery.expires_at_ms or None, None if ttl_ms is None else deliver_at_ms + ttl_ms)
+        ttl_end_ms = None if ttl_ms is None else deliver_at_ms + ttl_ms
+        expires_at_ms = _least(delivery.expires_at_ms or None, ttl_end_ms)
         attrs = RecordAttributes(
             first,
             last,
@@ -176,9 +199,15 @@ def resolve_attributes(
             log_time_ms + settings.dedup_window_ms if delivery.dedup else 0,
             message_id,
         )
-        if any(attrs[2:]):
+        _, _, *options = attrs  # without `first` and `last`
+        if any(options):
             yield attrs
 
 
-def _least(one: int | None, other: int | None) -> int | None:
-    return min((each for each in (one, other) if each is not None), default=None)
+def _least(left: int | None, right: int | None) -> int | None:
+    """Return the lower of two limits, where None means no limit."""
+    if left is None:
+        return right
+    if right is None:
+        return left
+    return min(left, right)

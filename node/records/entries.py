@@ -8,6 +8,9 @@
 
 The batch is stored exactly as a Kafka consumer receives it. The leader patches its base offset and leader epoch,
 which the checksum does not cover (Kafka protocol guide, "Record Batch").
+
+Log time is the leader's clock. The forward incarnation and request identify a publish that another node forwarded,
+so that its retry is recognized.
 """
 
 from __future__ import annotations
@@ -46,7 +49,7 @@ HAS_STAMP = 0x02
 """Batch entry flag, only in topics: stream IDs (node/records/redis/stream_ids.py) precede the batch."""
 
 KEEPS_SENDERS = 0x04
-"""Batch entry flag from LEVEL_7 on: see `ForwardDedupTable.record`."""
+"""Batch entry flag from LEVEL_7 on: the deduplication tables may grow to keep the senders that may still retry."""
 
 HAS_PRODUCERS = 0x08
 """Batch entry flag from LEVEL_7 on: each record has its own producer (node/routing/publish_merger.py)."""
@@ -59,6 +62,7 @@ LEASE_POSITIONS = 65_536
 
 _ENVELOPE = Struct(">BBqQQ")
 ENVELOPE_BYTES = _ENVELOPE.size
+_FLAGS_BYTE = 1
 _LENGTH = Struct(">I")
 PRODUCER = Struct(">qhi")
 """The producer id, epoch and sequence number of one record of a merged batch."""
@@ -84,20 +88,31 @@ def encode_batch(
     producers: bytes = b"",
 ) -> bytes:
     """Build the payload of a batch entry. This is the only place where the publish path copies a batch."""
-    version, sections = VERSION, []
-    if stamp or attributes:
-        encoded = stamp or cbor2.dumps([list(_without_unset_fields(attrs)) for attrs in attributes])
-        version, flags = VERSION_ATTRIBUTES, flags | (HAS_STAMP if stamp else HAS_ATTRIBUTES)
+    version = VERSION
+    sections = []
+    if stamp:  # only a topic has stamps, and only a queue has attributes
+        version = VERSION_ATTRIBUTES
+        flags |= HAS_STAMP
+        sections = [_LENGTH.pack(len(stamp)), stamp]
+    elif attributes:
+        version = VERSION_ATTRIBUTES
+        flags |= HAS_ATTRIBUTES
+        encoded = cbor2.dumps([list(_without_unset_fields(attrs)) for attrs in attributes])
         sections = [_LENGTH.pack(len(encoded)), encoded]
     if producers:
-        version, flags = VERSION_PRODUCERS, flags | HAS_PRODUCERS
-        sections[:0] = _LENGTH.pack(len(producers)), producers
+        version = VERSION_PRODUCERS
+        flags |= HAS_PRODUCERS
+        sections = [_LENGTH.pack(len(producers)), producers, *sections]
     return b"".join((_ENVELOPE.pack(version, flags, log_time_ms, *forward_id), *sections, *batch_parts))
 
 
 def _without_unset_fields(attrs: RecordAttributes) -> Sequence[Any]:
     """Omit the last fields, which older nodes do not know, if they are not set."""
-    return attrs if attrs.size_bytes else attrs[:-1] if attrs.message_id else attrs[:-2]
+    if attrs.size_bytes:
+        return attrs
+    if attrs.message_id:
+        return attrs[:-1]  # without `size_bytes`
+    return attrs[:-2]  # without `message_id` too
 
 
 def read_envelope(payload: Buffer) -> Envelope:
@@ -113,12 +128,16 @@ def read_envelope(payload: Buffer) -> Envelope:
 
 def batch_of(payload: Buffer) -> memoryview:
     """Return a zero-copy view of the batch in a batch entry."""
-    view, at = memoryview(payload), ENVELOPE_BYTES
-    if view[1] & HAS_PRODUCERS:
-        at += _LENGTH.size + _LENGTH.unpack_from(view, at)[0]
-    if view[1] & (HAS_ATTRIBUTES | HAS_STAMP):
-        at += _LENGTH.size + _LENGTH.unpack_from(view, at)[0]
-    return view[at:]
+    view = memoryview(payload)
+    flags = view[_FLAGS_BYTE]
+    start = ENVELOPE_BYTES
+    if flags & HAS_PRODUCERS:
+        (length,) = _LENGTH.unpack_from(view, start)
+        start += _LENGTH.size + length
+    if flags & (HAS_ATTRIBUTES | HAS_STAMP):
+        (length,) = _LENGTH.unpack_from(view, start)
+        start += _LENGTH.size + length
+    return view[start:]
 
 
 def read_producers(payload: Buffer) -> Iterator[tuple[int, int, int]]:
@@ -128,24 +147,28 @@ def read_producers(payload: Buffer) -> Iterator[tuple[int, int, int]]:
 
 def read_attributes(payload: Buffer) -> list[RecordAttributes]:
     """Decode a batch entry's record attributes, whose ranges are indexes within the batch."""
-    if not payload[1] & HAS_ATTRIBUTES:
+    if not payload[_FLAGS_BYTE] & HAS_ATTRIBUTES:
         return []
-    return [RecordAttributes(*each) for each in cbor2.loads(_last_section(payload))]
+    return [RecordAttributes(*fields) for fields in cbor2.loads(_last_section(payload))]
 
 
 def read_stamp(payload: Buffer) -> bytes:
     """Return a batch entry's encoded stream IDs, or nothing if they are implicit."""
-    return bytes(_last_section(payload)) if payload[1] & HAS_STAMP else b""
+    return bytes(_last_section(payload)) if payload[_FLAGS_BYTE] & HAS_STAMP else b""
 
 
 def _last_section(payload: Buffer) -> memoryview:
-    skipped = _LENGTH.size + len(_section(payload, ENVELOPE_BYTES)) if payload[1] & HAS_PRODUCERS else 0
-    return _section(payload, ENVELOPE_BYTES + skipped)
+    """Return the attributes or the stamp, which follow the producers if there are any."""
+    position = ENVELOPE_BYTES
+    if payload[_FLAGS_BYTE] & HAS_PRODUCERS:
+        position += _LENGTH.size + len(_section(payload, position))
+    return _section(payload, position)
 
 
-def _section(payload: Buffer, at: int) -> memoryview:
-    start = at + _LENGTH.size
-    return memoryview(payload)[start : start + _LENGTH.unpack_from(payload, at)[0]]
+def _section(payload: Buffer, position: int) -> memoryview:
+    (length,) = _LENGTH.unpack_from(payload, position)
+    start = position + _LENGTH.size
+    return memoryview(payload)[start : start + length]
 
 
 def encode_commands(log_time_ms: int, commands: Sequence[Sequence[Any]], features: int = FEATURES) -> bytes:

@@ -1,4 +1,4 @@
-"""Checks the pages that a restore sends."""
+"""Checks the pages that a restore sends. Each has batches of one partition, and a chunk of its snapshot."""
 
 from __future__ import annotations
 
@@ -23,9 +23,9 @@ def decode_page(data: Buffer) -> Page:
         if page.chunk_position + len(page.chunk) > page.snapshot_bytes:
             raise ValueError("its snapshot chunk is too long")
         end = page.previous_end
-        for each in page.batches:
-            _check_batch(each, end)
-            end = each.end
+        for page_batch in page.batches:
+            _check_batch(page_batch, end)
+            end = page_batch.end
     except (DecodeError, ValueError, NewerVersion, IndexError, struct.error, BatchInvalid) as error:
         raise BadRequest(
             f"the page is not from a Plait backup that this node can read: {error}; nothing was imported"
@@ -33,11 +33,12 @@ def decode_page(data: Buffer) -> Page:
     return page
 
 
-def _check_batch(each: PageBatch, previous_end: int) -> None:
-    read_envelope(each.payload)
-    batch = batch_of(each.payload)
+def _check_batch(page_batch: PageBatch, previous_end: int) -> None:
+    read_envelope(page_batch.payload)  # raises NewerVersion for an unknown format
+    batch = batch_of(page_batch.payload)
     header = read_header(batch)
-    if not previous_end <= each.base_offset == header.base_offset or header.last_offset >= each.end:
-        raise ValueError(f"the batch at offset {each.base_offset} is out of order")
+    matches_header = header.base_offset == page_batch.base_offset and header.last_offset < page_batch.end
+    if page_batch.base_offset < previous_end or not matches_header:
+        raise ValueError(f"the batch at offset {page_batch.base_offset} is out of order")
     if header.size_bytes != len(batch) or header.crc != checksum(batch):
-        raise ValueError(f"the batch at offset {each.base_offset} is corrupt")
+        raise ValueError(f"the batch at offset {page_batch.base_offset} is corrupt")

@@ -1,4 +1,7 @@
-"""Reads the tenant of each record, from its key or a header."""
+"""Reads the tenant of each record, from its key or a header.
+
+In a fair queue, tenants take turns to have their messages delivered. Its `fair_by` setting says where the name is.
+"""
 
 from __future__ import annotations
 
@@ -23,18 +26,18 @@ def may_have_sqs_groups(batch: Buffer) -> bool:
 
 
 class TenantReader:
-    """Its cache saves parsing, and lets the records of a tenant share one copy of the name."""
+    """Extracts tenant names. A cache saves parsing, and lets a tenant's records share one copy of the name."""
 
     def __init__(self, fair_by: str) -> None:
         self._is_by_key = fair_by == BY_KEY
         self._header = fair_by.removeprefix(BY_HEADER)
-        self._by_source: dict[bytes, bytes] = {}  # by key or encoded headers
-        self._names: dict[bytes, bytes] = {}
+        self._by_source: dict[bytes, bytes] = {}  # tenant names, by record key or encoded headers
+        self._names: dict[bytes, bytes] = {}  # the shared copy of each name
         self._cached_bytes = 0
 
     def starts(self, records: Iterable[Record]) -> list[TenantStart]:
         """Return the offsets at which the tenant changes. Raises BatchInvalid."""
-        found: list[TenantStart] = []
+        starts: list[TenantStart] = []
         previous = None
         for record in records:
             source = (record.key or NO_TENANT) if self._is_by_key else record.packed_headers
@@ -42,9 +45,9 @@ class TenantReader:
             if tenant is None:
                 tenant = self._parse(source)
             if tenant != previous:
-                found.append((record.offset, tenant))
+                starts.append((record.offset, tenant))
                 previous = tenant
-        return found
+        return starts
 
     def clear_cache(self) -> None:
         self._by_source.clear()

@@ -1,7 +1,10 @@
-"""A topic partition's log as readers see it: its oldest records may be only in the archive.
+"""A topic partition's log as readers see it: its oldest records may be only in the archive, an object store.
 
-The partition's state has spans, a span's blob lists extents, and an extent's blob has the entries. So a read
-needs two downloads. It also tells the cache what its reader is likely to need next, judging only by offsets.
+The archive stores batches in blobs called extents. A span is a sequence of extents, and has a blob of its own, its
+listing. The partition's state knows only the spans. So a read needs two downloads: the listing, then the extent.
+
+Readers have no identity here. This module guesses from the offsets whether one is moving from extent to extent,
+and tells the cache what to keep and what to read ahead.
 """
 
 from __future__ import annotations
@@ -60,10 +63,10 @@ class TieredLog:
     def cached_from_offset(self, offset: int, max_bytes: int) -> list[Entry] | None:
         if offset >= self._state.tier.end:
             return self._log.cached_from_offset(offset, max_bytes)
-        found = self._find(offset, max_bytes, {})
-        if isinstance(found, Download) or not found:
+        archived = self._find(offset, max_bytes, {})
+        if isinstance(archived, Download) or not archived:
             return None
-        return found
+        return archived
 
     def read_nowait(self, offset: int, max_bytes: int) -> list[Entry] | None:
         if offset >= self._state.tier.end:
@@ -71,18 +74,20 @@ class TieredLog:
         return self.cached_from_offset(offset, max_bytes)
 
     async def read_from_offset(self, offset: int, max_bytes: int) -> list[Entry]:
-        """Raises Unavailable if a download fails, and what the log raises."""
+        """Read entries from the archive or the local log. Raises Unavailable if a download fails, or the log's
+        errors.
+        """
         seen: _Seen = {}
         while True:
-            found = self._find(offset, max_bytes, seen)
-            if isinstance(found, Download):
-                await self._cache.downloader.wait(found)
+            archived = self._find(offset, max_bytes, seen)
+            if isinstance(archived, Download):
+                await self._cache.downloader.wait(archived)
                 continue
-            if found:
-                return found
+            if archived:
+                return archived
             offset = max(offset, self._state.tier.end)
             entries = await self._log.read_from_offset(offset, max_bytes)
-            if offset >= self._state.tier.end:  # otherwise they left the node during the read
+            if offset >= self._state.tier.end:  # otherwise the records were archived during the read, so retry
                 return entries
 
     def first_missing(self, first: int, last: int, on_arrival: Callable[[], object]) -> tuple[int, str] | None:
@@ -93,14 +98,14 @@ class TieredLog:
         seen: _Seen = {}
         missing = None
         while first <= last and first < self._state.tier.end:
-            found = self._find(first, PAGE_BYTES, seen)
-            if isinstance(found, Download):
-                found.waiters[on_arrival] = None
-                missing = first, self._cache.downloader.problem(found)
+            archived = self._find(first, PAGE_BYTES, seen)
+            if isinstance(archived, Download):
+                archived.waiters[on_arrival] = None
+                missing = first, self._cache.downloader.problem(archived)
                 break
-            if not found:
+            if not archived:
                 break
-            first = _end_of(found[-1])
+            first = _end_of(archived[-1])
         for download in seen.values():
             if download.items is not None:
                 self._cache.hold(download, SHORT_HOLD_MS)
@@ -166,13 +171,16 @@ class TieredLog:
         upcoming = self._leave_neighbour(place)
         download = self._get(source, seen, upcoming[: REQUEST_EXTENTS - 1])
         if download.items is not None:
-            # The last few wait until they fill a request.
+            # Start a request only where it can have REQUEST_EXTENTS within the read-ahead distance.
             for number, later in enumerate(upcoming[: AHEAD_EXTENTS - REQUEST_EXTENTS + 1]):
                 self._cache.read_ahead(later, upcoming[number + 1 : number + REQUEST_EXTENTS])
         return download
 
     def _leave_neighbour(self, place: _Place) -> list[Source]:
-        """If the reader came from a neighbouring extent, let that go, and return those that it will need soon."""
+        """Release the neighbouring extent that the reader came from, if any, and return the extents to read ahead.
+
+        They lie in the reader's direction. The faster it finished the neighbour, the more there are.
+        """
         forward = range(place.index + 1, len(place.extents))
         backward = range(place.index - 1, -1, -1)
         for neighbour, direction in ((place.index - 1, forward), (place.index + 1, backward)):
@@ -184,6 +192,7 @@ class TieredLog:
         return []
 
     def _leave(self, place: _Place, index: int) -> float | None:
+        """Release an extent. Return the milliseconds since it was first read, or None if it was not."""
         if 0 <= index < len(place.extents):
             return self._cache.leave(self._source(place, index))
         return None
@@ -217,9 +226,9 @@ def _take(entries: list[Entry], offset: int, max_bytes: int) -> tuple[list[Entry
     while end < len(entries) and (size_bytes < max_bytes or end == first):
         size_bytes += len(entries[end].payload)
         end += 1
-    if end < len(entries):
+    if end < len(entries):  # the reader will come back for the rest
         hold_ms = LONG_HOLD_MS
-    elif size_bytes <= max_bytes:
+    elif size_bytes <= max_bytes:  # the reader has finished the extent
         hold_ms = 0
     elif end - first > 1:  # a Kafka fetch drops the entry that exceeds its limit, and asks for it again
         hold_ms = LONG_HOLD_MS

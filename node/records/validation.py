@@ -59,25 +59,28 @@ def batch_limits(settings: Settings, node_limits: BatchLimits, size_bytes: int) 
     """Return the limits for a batch of `size_bytes` that is published to a topic or queue."""
     if settings.max_record_bytes is None:
         return node_limits
-    record_bytes, batch_bytes = node_limits.max_record_bytes, node_limits.max_batch_bytes
+    record_bytes = node_limits.max_record_bytes
+    batch_bytes = node_limits.max_batch_bytes
     # Kafka's limit is on the compressed batch, and a topic's may exceed the broker's.
     given_bytes = settings.rules.max_message_bytes or 0
-    is_current = settings.max_record_bytes in (given_bytes, min(given_bytes, record_bytes))  # or changed since
-    if is_current and size_bytes <= (kafka_bytes := min(given_bytes, RECORD_BYTES_MAX)):
+    kafka_bytes = min(given_bytes, RECORD_BYTES_MAX)
+    # It applies only while `max_record_bytes` still has the value that was derived from it.
+    is_current = settings.max_record_bytes in (given_bytes, min(given_bytes, record_bytes))
+    if is_current and size_bytes <= kafka_bytes:
         return BatchLimits(max(record_bytes, kafka_bytes), max(batch_bytes, kafka_bytes))
     return BatchLimits(record_limit_bytes(settings, record_bytes), batch_bytes)
 
 
 def valid_timestamps(settings: Settings, wall_ms: Callable[[], int]) -> range | None:
     """Return the timestamps that a topic accepts now, or None if it accepts all."""
-    behind_ms, ahead_ms = settings.rules.timestamp_behind_ms, settings.rules.timestamp_ahead_ms
+    behind_ms = settings.rules.timestamp_behind_ms
+    ahead_ms = settings.rules.timestamp_ahead_ms
     if behind_ms is None and ahead_ms is None:
         return None
     now_ms = wall_ms()
-    return range(
-        0 if behind_ms is None else now_ms - behind_ms,
-        (TIMESTAMP_MS_MAX if ahead_ms is None else now_ms + ahead_ms) + 1,
-    )
+    earliest_ms = 0 if behind_ms is None else now_ms - behind_ms
+    latest_ms = TIMESTAMP_MS_MAX if ahead_ms is None else now_ms + ahead_ms
+    return range(earliest_ms, latest_ms + 1)
 
 
 def check_batch(
@@ -100,9 +103,11 @@ def check_batch(
     if max_decoded_bytes < DECODED_BYTES_MAX:  # on the event loop
         max_headers = INLINE_HEADERS_MAX
         max_bytes = INLINE_LZ4_BYTES if header.compression == "lz4" else max_decoded_bytes
-    highest_ms, first = -1, 0
+    highest_ms = -1
+    first = 0
     for body, section in sections(batch, header, max_bytes):
         highest_ms = max(highest_ms, check_records(body, section, limits.max_record_bytes, max_headers, first))
+        # Without a lower bound, a valid highest timestamp means that all are valid.
         if timestamps is not None and (timestamps.start > 0 or highest_ms not in timestamps):
             if header.count > INLINE_PARSE_RECORDS and max_decoded_bytes < DECODED_BYTES_MAX:
                 return None
@@ -112,7 +117,10 @@ def check_batch(
 
 
 def _older_limit(batch: Buffer, header: BatchHeader, limits: BatchLimits, features: int) -> int:
-    """Return the decompressed size that released nodes can read. Raises BatchInvalid for a window they cannot."""
+    """Return the largest decompressed batch that nodes before LEVEL_7 can read.
+
+    Raises BatchInvalid if the batch's zstd window is too large for them.
+    """
     if header.compression == "zstd" and zstd_window_bytes(batch[HEADER_BYTES:]) > LEVEL_6_ZSTD_WINDOW_BYTES:
         raise BatchInvalid("zstd above level 19 needs feature level 7; nothing was stored: upgrade all nodes")
     return max(LEVEL_6_DECOMPRESSED_BYTES, limits.max_batch_bytes if features >= LEVEL_6 else 0)
@@ -213,16 +221,16 @@ def _run_inline(work: Callable[[int], Any], records: int, promise: Promise[Any])
     if records > INLINE_VALIDATE_RECORDS:
         return False
     try:
-        found = decode_inline(work, records)
+        result = decode_inline(work, records)
     except PlaitError as error:
         promise.reject(error)
         return True
     except Exception as error:  # a bug must not stop the node or block later batches
         _fail(promise, error)
         return True
-    if found is None:
+    if result is None:
         return False
-    promise.resolve(found)
+    promise.resolve(result)
     return True
 
 

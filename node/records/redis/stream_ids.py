@@ -95,7 +95,7 @@ class Stamp(NamedTuple):
 
     def outcomes(self) -> list[int]:
         """Return the ID or refusal of each append in the request."""
-        outcomes = [each for first, count in self.runs for each in range(first, first + count)]
+        outcomes = [entry_id for first, count in self.runs for entry_id in range(first, first + count)]
         for position, outcome in self.skipped:
             outcomes.insert(position, outcome)
         return outcomes
@@ -129,22 +129,28 @@ class BatchIds:
     def between(self, first: int, last: int) -> list[int]:
         """Return the IDs of the offsets first..last."""
         ids: list[int] = []
-        starts, low, stop = self._starts, first - self._base_offset, last + 1 - self._base_offset
-        for at in range(max(0, bisect_right(starts, low) - 1), min(bisect_left(starts, stop), len(starts) - 1)):
-            shift = self._first_ids[at] - starts[at]
-            ids += range(shift + max(low, starts[at]), shift + min(stop, starts[at + 1]))
+        starts = self._starts  # the position in the batch at which each run of consecutive IDs starts
+        low = first - self._base_offset
+        stop = last + 1 - self._base_offset
+        first_run = max(0, bisect_right(starts, low) - 1)
+        end_run = min(bisect_left(starts, stop), len(self._first_ids))
+        for run in range(first_run, end_run):
+            id_shift = self._first_ids[run] - starts[run]  # within a run, ID = position + id_shift
+            ids += range(id_shift + max(low, starts[run]), id_shift + min(stop, starts[run + 1]))
         return ids
 
     def seek(self, target: int) -> int:
         """Return the first offset whose ID is at least `target`, or the offset after the batch."""
-        at = bisect_right(self._first_ids, target) - 1
-        if at < 0:
+        run = bisect_right(self._first_ids, target) - 1
+        if run < 0:
             return self._base_offset
-        return self._base_offset + min(self._starts[at] + target - self._first_ids[at], self._starts[at + 1])
+        position = self._starts[run] + (target - self._first_ids[run])
+        run_end = self._starts[run + 1]
+        return self._base_offset + min(position, run_end)
 
 
 @lru_cache(maxsize=4)  # a command with many IDs searches the same batch for each
 def _runs_of(stamp: bytes) -> tuple[list[int], list[int]]:
     """Return the first ID of each run, and the position in the batch of each run and of the end."""
-    runs = cbor2.loads(stamp)[0]
+    runs, *_ = cbor2.loads(stamp)
     return [first_id for first_id, _ in runs], [0, *accumulate(count for _, count in runs)]
