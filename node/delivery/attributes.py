@@ -95,7 +95,8 @@ class AttributeIndex:
     def add(self, attrs: RecordAttributes) -> None:
         """Index newly stored records, in ascending offset order. The caller adds delayed ones to `schedule`."""
         assert self is not NO_ATTRIBUTES, "the empty index is shared"
-        first, last = attrs.first, attrs.last
+        first = attrs.first
+        last = attrs.last
         if attrs.priority or attrs.group:
             ordering = Ordering(attrs.priority, attrs.group) if attrs.group else UNGROUPED[attrs.priority]
             self._add(first, last, ordering)
@@ -114,32 +115,41 @@ class AttributeIndex:
         removed = self._orderings.within(first, last) if self.records else ()
         for low, high, ordering in removed:
             self.records -= high - low + 1
-            if ordering.group and (head := self.groups.remove(ordering.group, low, high)) is not None:
-                heads.append(head)
+            if ordering.group:
+                head = self.groups.remove(ordering.group, low, high)
+                if head is not None:
+                    heads.append(head)
         if removed:
             self._orderings.assign(first, last, None)
         return heads
 
     def has_priority(self, first: int, last: int, priority: int) -> bool:
+        """Return whether all records in first..last have this priority."""
         runs = self._orderings.within(first, last)
-        if not priority:
-            return not any(each.priority for _, _, each in runs)
-        return sum(high - low + 1 for low, high, each in runs if each.priority == priority) == last - first + 1
+        if not priority:  # records of priority 0 need not have an entry
+            return not any(ordering.priority for _, _, ordering in runs)
+        matching = sum(high - low + 1 for low, high, ordering in runs if ordering.priority == priority)
+        return matching == last - first + 1
 
     def set_priority(self, first: int, last: int, priority: int) -> None:
         """Change the priority of unsettled records. The caller moves them in the ready set."""
         before = self._orderings.within(first, last)
-        self._orderings.assign(first, last, UNGROUPED[priority] if priority else None)
-        self.records += last - first + 1 if priority else 0
+        if priority:
+            self._orderings.assign(first, last, UNGROUPED[priority])
+            self.records += last - first + 1
+        else:
+            self._orderings.assign(first, last, None)
         for low, high, ordering in before:
-            if ordering.group:
+            if ordering.group:  # restore the message group, which was overwritten above
                 self._orderings.assign(low, high, Ordering(priority, ordering.group))
+            # With a priority, these records were just counted a second time. Without one, only grouped ones count.
             if priority or not ordering.group:
                 self.records -= high - low + 1
 
     def grouped(self, first: int, last: int) -> list[tuple[str, int, int]]:
         """Return (group, first, last) for the ranges in first..last that have a message group."""
-        return [(each.group, low, high) for low, high, each in self._orderings.within(first, last) if each.group]
+        runs = self._orderings.within(first, last)
+        return [(ordering.group, low, high) for low, high, ordering in runs if ordering.group]
 
     def priority_runs(self, first: int, last: int) -> Iterator[tuple[int, int, int]]:
         """Split first..last into (first, last, priority) ranges, omitting records blocked by a message group."""
@@ -149,8 +159,10 @@ class AttributeIndex:
             first = high + 1
             if not ordering.group:
                 yield low, high, ordering.priority
-            elif (head := self.groups.head(ordering.group)) is not None and low <= head <= high:
-                yield head, head, ordering.priority
+            else:
+                head = self.groups.head(ordering.group)
+                if head is not None and low <= head <= high:
+                    yield head, head, ordering.priority
         if first <= last:
             yield first, last, 0
 
@@ -159,19 +171,23 @@ class AttributeIndex:
         if not self.expiry.records and not len(self.groups):
             return [(first, last)]
         expired = [(low, high) for low, high, when_ms in self.expiry.within(first, last) if when_ms <= log_time_ms]
-        found: list[Range] = []
+        unexpired: list[Range] = []
         for low, high, _ in self.priority_runs(first, last):
-            for begin, end in expired:
-                if low <= high and begin <= high and low <= end:
-                    if low < begin:
-                        found.append((low, begin - 1))
-                    low = end + 1
+            for expired_first, expired_last in expired:
+                overlaps = expired_first <= high and low <= expired_last
+                if low <= high and overlaps:
+                    if low < expired_first:
+                        unexpired.append((low, expired_first - 1))
+                    low = expired_last + 1
             if low <= high:
-                found.append((low, high))
-        return found
+                unexpired.append((low, high))
+        return unexpired
 
     def plain_from(self, first: int, last: int) -> int:
-        """Return the offset after the last in first..last with a priority, group, TTL or size, else `first`."""
+        """Return the offset from which no record up to `last` has a priority, group, TTL or size.
+
+        The result is at least `first`.
+        """
         return max(first, *(table.none_from(last) for table in (self._orderings, self.expiry, self.sizes.runs)))
 
     def subset(self, ranges: Iterable[Range], budget: int) -> AttributeIndex | None:
@@ -180,7 +196,9 @@ class AttributeIndex:
         Each run costs 1, and so does each record in a message group.
         """
         subset = AttributeIndex()
-        for first, last in ranges if self else ():
+        if not self:
+            return subset
+        for first, last in ranges:
             if self.chunk_end(first, budget) <= last:
                 return None
             for low, high, ordering in self._orderings.within(first, last):
@@ -243,15 +261,16 @@ class AttributeIndex:
         """Rebuild the index from a snapshot. The caller must suspend the expiry of leased and locked records."""
         table, numbered, schedule, expiry, *sizes = snapshot
         index = cls()
-        for number, run in enumerate(unpack_runs(sizes[0]) if sizes else ()):
-            index.sizes.add(*run)
-            if number % STEP_ITEMS == 0:
-                yield
+        if sizes:
+            for number, run in enumerate(unpack_runs(sizes[0])):
+                index.sizes.add(*run)
+                if number % STEP_ITEMS == 0:
+                    yield
         index.schedule = yield from DeadlineIndex.restored(schedule)
         index.expiry = yield from DeadlineIndex.restored(expiry)
         orderings: list[Ordering] = []
-        for each in unpack_rows(table):
-            orderings.append(Ordering(*each))
+        for row in unpack_rows(table):
+            orderings.append(Ordering(*row))
             if len(orderings) % STEP_ITEMS == 0:
                 yield
         yield from index._orderings.fill_in_steps(_ordering_runs(numbered, orderings))
@@ -268,12 +287,16 @@ NO_ATTRIBUTES = AttributeIndex()
 """Shared by the subscriptions that never had a record with attributes. See `InflightWindow.own_attributes`."""
 
 
-def _snapshot(ordering: FrozenRuns[Ordering], others: list[Steps[bytes]]) -> Steps[list[Any]]:
-    table = yield from ordering.numbered()
-    runs = yield from ordering.packed(table.__getitem__)
-    return [(yield from pack_rows(table)), runs, *(yield from gather_steps(others))]
+def _snapshot(orderings: FrozenRuns[Ordering], other_tables: list[Steps[bytes]]) -> Steps[list[Any]]:
+    """Encode [the distinct orderings, the runs that refer to them by number, *the other tables]."""
+    numbers = yield from orderings.numbered()
+    number_of = numbers.__getitem__  # called for every run, and faster than a lambda
+    runs = yield from orderings.packed(number_of)
+    distinct = yield from pack_rows(numbers)
+    others = yield from gather_steps(other_tables)
+    return [distinct, runs, *others]
 
 
 def _ordering_runs(numbered: bytes, orderings: list[Ordering]) -> Iterator[tuple[int, int, Ordering]]:
-    for first, last, at in unpack_runs(numbered):
-        yield first, last, orderings[at]
+    for first, last, number in unpack_runs(numbered):
+        yield first, last, orderings[number]

@@ -15,12 +15,14 @@ class BodySizes:
         self.records = 0
         self.total_bytes = 0
         self.largest_bytes = 0
-        """An upper bound."""
+        """An upper bound on the largest size. It is only reset once all records have been removed."""
 
     def add(self, first: int, last: int, size_bytes: int) -> None:
-        """Give each of the records first..last, which have no size yet, `size_bytes`."""
+        """Set the size of each record in first..last to `size_bytes`. They must not have a size yet."""
         self.runs.assign(first, last, size_bytes)
-        self.largest_bytes = max(self.largest_bytes if self.records else 0, size_bytes)
+        if not self.records:
+            self.largest_bytes = 0
+        self.largest_bytes = max(self.largest_bytes, size_bytes)
         self.records += last - first + 1
         self.total_bytes += (last - first + 1) * size_bytes
 

@@ -38,8 +38,9 @@ def claim(
     granted: list[tuple[int, int, int]] = []
     for first, last, state in _idle_runs(shared, log_time_ms - idle_ms, consumer, ranges, limit):
         shared.history.record(CLAIMED, first, last, state)
-        deliveries = state.deliveries + count_delivery
-        if 0 < shared.rules.max_deliveries < deliveries - state.excused:
+        deliveries = state.deliveries + 1 if count_delivery else state.deliveries
+        max_deliveries = shared.rules.max_deliveries  # 0 means unlimited
+        if max_deliveries > 0 and deliveries - state.excused > max_deliveries:
             shared.requeue(first, last, state, log_time_ms)
             continue
         leased = state.with_kind(LEASED, until_ms, lease_id, consumer, log_time_ms)._replace(deliveries=deliveries)
@@ -62,31 +63,35 @@ def _idle_runs(
     shared: SharedSubscription, since_ms: int, consumer: str, ranges: Iterable[Sequence[int]], limit: int
 ) -> list[Run]:
     """Find up to `limit` records that were leased to other consumers at or before `since_ms`."""
-    found: list[Run] = []
+    idle: list[Run] = []
     requested = normalize((first, last) for first, last in ranges)
-    for first, last, state in (
-        _held_within(shared, requested) if requested else _held_since(shared, since_ms, consumer)
-    ):
-        if limit <= 0 or len(found) >= CLAIM_RUNS_MAX:
+    held = _held_within(shared, requested) if requested else _held_since(shared, since_ms, consumer)
+    for first, last, state in held:
+        if limit <= 0 or len(idle) >= CLAIM_RUNS_MAX:
             break
         if state.consumer != consumer and state.leased_ms <= since_ms:
-            found.append((first, min(last, first + limit - 1), state))
+            idle.append((first, min(last, first + limit - 1), state))
             limit -= last - first + 1
-    return found
+    return idle
 
 
 def _held_within(shared: SharedSubscription, ranges: list[Range]) -> Iterator[Run]:
     for first, last in ranges:
-        yield from (run for run in shared.window.states.within(first, last) if run[2].kind == LEASED)
+        for low, high, state in shared.window.states.within(first, last):
+            if state.kind == LEASED:
+                yield low, high, state
 
 
 def _held_since(shared: SharedSubscription, since_ms: int, consumer: str) -> Iterator[Run]:
     """Yield the offset ranges leased to other consumers at or before `since_ms`, oldest lease first."""
     for lease in shared.window.leases.oldest_first():
-        if lease.consumer != consumer:
-            for first, last in lease.ranges:
-                for run in shared.window.states.within(first, last):
-                    if run[2].lease_id == lease.lease_id:
-                        if run[2].leased_ms > since_ms:
-                            return
-                        yield run
+        if lease.consumer == consumer:
+            continue
+        for first, last in lease.ranges:
+            for run in shared.window.states.within(first, last):
+                _, _, state = run
+                if state.lease_id != lease.lease_id:
+                    continue
+                if run[2].leased_ms > since_ms:  # this lease is too recent, and so are all later ones
+                    return
+                yield run

@@ -11,7 +11,9 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Container
-from typing import Any, NamedTuple
+from typing import NamedTuple
+
+from msgspec import Struct
 
 from node.delivery.record_state import REASONS, REJECTED, UNDELIVERED, RecordState
 from replication.runtime.empty_deque import EMPTY_DEQUE
@@ -23,6 +25,7 @@ HISTORY_MS = 86_400_000
 MERGE_MS = 1_000
 """Equal events on adjacent records within this interval are merged and take the latest time."""
 
+# The kinds of events. A dead-lettering has its reason code (REASONS) as its kind.
 ACKED = 101
 REQUEUED = 102
 """The consumer returned the record."""
@@ -96,7 +99,18 @@ class Event(NamedTuple):
     @property
     def reason(self) -> str:
         """The dead-letter reason, or an empty string for other events."""
-        return REASONS.get(self.kind % DISCARDED, "")
+        reason_code = self.kind - DISCARDED if self.kind >= DISCARDED else self.kind
+        return REASONS.get(reason_code, "")
+
+
+class _Ack(Struct, gc=False):
+    """An ack of consecutive records on their first delivery. Acks of the following records extend it in place."""
+
+    at_ms: int
+    first: int
+    last: int
+    state: RecordState
+    merge_until_ms: int
 
 
 class History:
@@ -110,9 +124,9 @@ class History:
         """The log time at which recording began."""
         self.now_ms = 0
         """The log time of the command being applied."""
-        self._latest: list[Any] = [0, 0, -2, None, 0]  # the newest item of `_acked`, initially a placeholder
-        # Items are [log time, first, last, prior state, log time at which merging stops].
-        self._acked: list[list[Any]] | deque[list[Any]] = []  # a list, which is smaller, until it is full
+        # The newest item of `_acked`. At first it is a placeholder that no ack can extend.
+        self._latest = _Ack(at_ms=0, first=0, last=-2, state=UNDELIVERED, merge_until_ms=0)
+        self._acked: list[_Ack] | deque[_Ack] = []  # a list, which is smaller, until it is full
         self._others: deque[Event] = EMPTY_DEQUE
         self._began_ms = 0  # when the newest event of `_others` began
 
@@ -120,13 +134,14 @@ class History:
         """Record an ack. This runs for every acked range, so it must stay cheap."""
         self.acked_records += last - first + 1
         latest = self._latest
-        if latest[3] is state and latest[2] == first - 1 and log_time_ms < latest[4]:
-            latest[0], latest[2] = log_time_ms, last
+        if latest.state is state and latest.last == first - 1 and log_time_ms < latest.merge_until_ms:
+            latest.at_ms = log_time_ms
+            latest.last = last
         elif state.deliveries == 1:
-            self._latest = latest = [log_time_ms, first, last, state, log_time_ms + MERGE_MS]
+            self._latest = _Ack(log_time_ms, first, last, state, log_time_ms + MERGE_MS)
             if isinstance(self._acked, list) and len(self._acked) == HISTORY_EVENTS_MAX:
                 self._acked = deque(self._acked, HISTORY_EVENTS_MAX)
-            self._acked.append(latest)
+            self._acked.append(self._latest)
         else:
             self.record(ACKED, first, last, state)
 
@@ -142,22 +157,25 @@ class History:
         """Record an event, merging it with an equal recent event on the preceding records."""
         others = self._others
         if others and self.now_ms < self._began_ms + MERGE_MS:
-            _, before, low, high, prior_state, until, moved_to = others[-1]
-            if (before, high, until, moved_to) == (kind, first - 1, until_ms, queue) and prior_state is state:
-                others[-1] = Event(self.now_ms, kind, low, last, state, until_ms, queue)
+            previous = others[-1]
+            is_same_event = previous.kind == kind and previous.until_ms == until_ms and previous.queue == queue
+            if is_same_event and previous.last == first - 1 and previous.state is state:
+                others[-1] = Event(self.now_ms, kind, previous.first, last, state, until_ms, queue)
                 return
         self._began_ms = self.now_ms
         if others is EMPTY_DEQUE:
-            others = self._others = deque(maxlen=HISTORY_EVENTS_MAX)
+            others = deque(maxlen=HISTORY_EVENTS_MAX)
+            self._others = others
         others.append(Event(self.now_ms, kind, first, last, state, until_ms, queue))
 
     def events_of(self, offset: int, now_ms: int) -> list[Event]:
         """Return the known events of one record, oldest first."""
-        found = [each for each in self._others if each.first <= offset <= each.last]
-        for at_ms, first, last, state, _ in self._acked:
-            if first <= offset <= last:
-                found.append(Event(at_ms, ACKED, first, last, state))
-        return sorted((each for each in found if each.at_ms >= now_ms - HISTORY_MS), key=lambda each: each.at_ms)
+        events = [event for event in self._others if event.first <= offset <= event.last]
+        for ack in self._acked:
+            if ack.first <= offset <= ack.last:
+                events.append(Event(ack.at_ms, ACKED, ack.first, ack.last, ack.state))
+        recent = [event for event in events if event.at_ms >= now_ms - HISTORY_MS]
+        return sorted(recent, key=lambda event: event.at_ms)
 
     def ranges_of(
         self, kinds: Container[int], lease_ids: Container[int], owner: str = ""
@@ -166,9 +184,9 @@ class History:
 
         The id of the lease's owner must begin with `owner`.
         """
-        events = [(each.first, each.last, each.state) for each in self._others if each.kind in kinds]
+        events = [(event.first, event.last, event.state) for event in self._others if event.kind in kinds]
         if ACKED in kinds:
-            events += [(first, last, state) for _, first, last, state, _ in self._acked]
+            events += [(ack.first, ack.last, ack.state) for ack in self._acked]
         return [
             (first, last)
             for first, last, state in events
@@ -178,14 +196,19 @@ class History:
     def last_settled_ms(self) -> int:
         """Return the log time at which a consumer last acked or rejected a record, or 0."""
         settled = (ACKED, REJECTED, DISCARDED + REJECTED)
-        acked_ms: int = self._latest[0]
-        return max(acked_ms, next((e.at_ms for e in reversed(self._others) if e.kind in settled), 0))
+        for event in reversed(self._others):
+            if event.kind in settled:
+                return max(self._latest.at_ms, event.at_ms)
+        return self._latest.at_ms
 
     def known_since(self, now_ms: int) -> tuple[int, int]:
         """Return the log times from which the history is complete: (for acks, for all other events)."""
         since_ms = max(self.since_ms, now_ms - HISTORY_MS)
-        acked, others = (
-            max(since_ms, events[0][0] + 1) if len(events) == HISTORY_EVENTS_MAX else since_ms
-            for events in (self._acked, self._others)
-        )
-        return max(acked, others), others
+        # A full buffer may have lost events up to the time of its oldest one.
+        others_since_ms = since_ms
+        if len(self._others) == HISTORY_EVENTS_MAX:
+            others_since_ms = max(since_ms, self._others[0].at_ms + 1)
+        acks_since_ms = others_since_ms  # the acks of redeliveries are among the other events
+        if len(self._acked) == HISTORY_EVENTS_MAX:
+            acks_since_ms = max(acks_since_ms, self._acked[0].at_ms + 1)
+        return acks_since_ms, others_since_ms

@@ -3,6 +3,9 @@
 `states` and `attributes` are replicated and go into snapshots. The ready set, lease index, deadlines and counts
 are derived from them. To keep these consistent, change a record's state by calling `leave`, then `enter` or
 `finish`. `SharedSubscription` decides which transitions to make.
+
+Records from `end` on were never delivered, and need no state. A run is a range of consecutive records in one
+state. A record that waits for delivery has the kind RETURNED, even before its first delivery.
 """
 
 from __future__ import annotations
@@ -96,11 +99,11 @@ class InflightWindow:
         # Offsets that the leader's lease selector has reserved for consumers. Not replicated.
         self.reserved = RangeSet()
         self.on_available: Callable[[int, int], None] | None = None
-        """Tells the leader of a fair queue about stored records that can be selected again, or at last."""
+        """In a fair queue's leader, called with the (first, last) of records that have become selectable."""
         self._reset_indexes()
 
     def own_attributes(self) -> AttributeIndex:
-        """Return `attributes` for adding to it."""
+        """Return an `attributes` that may be changed, replacing the shared empty index if necessary."""
         if self.attributes is NO_ATTRIBUTES:
             self.attributes = AttributeIndex()
         return self.attributes
@@ -123,30 +126,37 @@ class InflightWindow:
             self.counts[state.kind] += last - first + 1
             if state.suspicion:
                 self.suspects += last - first + 1
-            is_indexed = state.kind == RETURNED or self.attributes.expiry.records
-            for low, high in self._rebuild_chunks(first, last) if is_indexed else ():
-                if state.kind == RETURNED:
-                    self.make_ready(low, high)
-                    self.ready_bytes += self.attributes.sizes.bytes_within(low, high)
-                if state.kind not in FREE:  # expiry is suspended until the record is requeued
-                    self.attributes.expiry.suspend(low, high)
-                elif low == first:
-                    self.attributes.expiry.resume(low, low)
-                yield
+            if state.kind == RETURNED or self.attributes.expiry.records:
+                yield from self._rebuild_ready_and_expiry(first, last, state)
             if number % STEP_ITEMS == 0:
                 yield
         self.leases = yield from LeaseIndex.from_runs(self._leased_runs())
         self._deadlines = yield from SortedInts.build(self._deadline_keys())
 
+    def _rebuild_ready_and_expiry(self, first: int, last: int, state: RecordState) -> Steps[None]:
+        for low, high in self._rebuild_chunks(first, last):
+            if state.kind == RETURNED:
+                self.make_ready(low, high)
+                self.ready_bytes += self.attributes.sizes.bytes_within(low, high)
+            if state.kind not in FREE:  # expiry is suspended until the record is requeued
+                self.attributes.expiry.suspend(low, high)
+            elif low == first:  # these records may share their expiry entry with suspended ones before them
+                self.attributes.expiry.resume(low, low)
+            yield
+
     def _rebuild_group_locks(self) -> Steps[None]:
-        for number, (first, last, state) in enumerate(self.states if len(self.attributes.groups) else ()):
+        if not len(self.attributes.groups):
+            return
+        for number, (first, last, state) in enumerate(self.states):
             if state.kind == LEASED and not is_sqs_owner(state.consumer):
                 self._lock_groups(first, last)
             if number % STEP_ITEMS == 0:
                 yield
 
     def _leased_runs(self) -> Iterator[tuple[int, int, int, str]]:
-        for first, last, state in self.states if self.counts[LEASED] else ():
+        if not self.counts[LEASED]:
+            return
+        for first, last, state in self.states:
             if state.kind == LEASED:
                 yield first, last, state.lease_id, state.consumer
 
@@ -194,11 +204,13 @@ class InflightWindow:
         if len(self.states) >= WINDOW_RANGES_MAX and self.free_range_capacity(large) <= 0:
             return 0
         records_max = LARGE_WINDOW_MAX if large else WINDOW_RECORDS_MAX
-        return max(0, records_max - sum(self.counts) + self.counts[HELD] + self.attributes.waiting)
+        in_flight = sum(self.counts) - self.counts[HELD] - self.attributes.waiting
+        return max(0, records_max - in_flight)
 
     def free_range_capacity(self, large: bool = False) -> int:
         """Return how many more offset ranges fit in the window, not counting those added by record attributes."""
-        return (LARGE_WINDOW_MAX if large else WINDOW_RANGES_MAX) + self.attributes.ranges - len(self.states)
+        ranges_max = LARGE_WINDOW_MAX if large else WINDOW_RANGES_MAX
+        return ranges_max + self.attributes.ranges - len(self.states)
 
     @property
     def attributed_records(self) -> int:
@@ -213,30 +225,36 @@ class InflightWindow:
         """Yield (first, last, state) ranges that end at or after `first`. Do not change the window meanwhile."""
         return self.states.runs_from(first)
 
+    def first_unsettled(self, offset: int) -> int:
+        """Return the lowest unsettled offset at or after `offset`. It may not have been published yet."""
+        for first, _, _ in self.runs_from(offset):
+            return max(offset, first)
+        return max(offset, self.end)
+
     def offset_after_runs(self, first: int, runs: int) -> int:
         """Return the offset about `runs` stored ranges after `first`, for splitting work into chunks."""
         return self.states.chunk_end(first, runs)
 
     def returned_within(self, first: int = 0, last: int = HIGHEST_OFFSET) -> list[Range]:
         """Return the sorted offset ranges in first..last whose state is RETURNED (waiting for delivery)."""
-        found: list[Range] = []
+        returned: list[Range] = []
         for low, high, state in self.states.within(first, last):
             if state.kind == RETURNED:
-                extend(found, low, high)
-        return found
+                extend(returned, low, high)
+        return returned
 
     def free_ranges(self, first: int, last: int) -> list[Range]:
         """Return the normalized ranges of undelivered, returned and delayed records in first..last.
 
         `last` must be below the partition's next offset.
         """
-        found: list[Range] = []
+        free: list[Range] = []
         for low, high, state in self.states.within(first, last):
             if state.kind in FREE:
-                extend(found, low, high)
+                extend(free, low, high)
         if max(first, self.end) <= last:
-            extend(found, max(first, self.end), last)
-        return found
+            extend(free, max(first, self.end), last)
+        return free
 
     def oldest_free(self, limit: int, next_offset: int, budget: int = HIGHEST_OFFSET) -> list[Range]:
         """Return up to `limit` of the oldest undelivered, returned or delayed records.
@@ -254,7 +272,8 @@ class InflightWindow:
                         self._free_from = low
                     high, cost = self.chunk(low, min(high, low + remaining - 1), budget)
                     chosen.append((low, high))
-                    remaining, budget = remaining - (high - low + 1), budget - cost
+                    remaining -= high - low + 1
+                    budget -= cost
         if remaining > 0 and budget > 0 and self.end < next_offset:
             chosen.append((self.end, min(next_offset, self.end + remaining) - 1))
         return chosen
@@ -265,16 +284,22 @@ class InflightWindow:
         if lease is None:
             lost.append((first, last))
             return []
-        low, high = max(first, lease.ranges[0][0]), min(last, lease.ranges[-1][1])
+        lease_first, _ = lease.ranges[0]
+        _, lease_last = lease.ranges[-1]
+        low = max(first, lease_first)
+        high = min(last, lease_last)
         runs = self.states.within(low, high) if low <= high else []
-        if len(runs) == 1 and runs[0][2].lease_id == lease_id and runs[0][0] == first and runs[0][1] == last:
-            return runs
+        if len(runs) == 1:
+            run_first, run_last, state = runs[0]
+            if state.lease_id == lease_id and run_first == first and run_last == last:
+                return runs  # the usual case: the lease holds the whole range
         held: list[Run] = []
         for run in runs:
-            if run[2].lease_id == lease_id:
-                if first < run[0]:
-                    lost.append((first, run[0] - 1))
-                first = run[1] + 1
+            run_first, run_last, state = run
+            if state.lease_id == lease_id:
+                if first < run_first:
+                    lost.append((first, run_first - 1))
+                first = run_last + 1
                 held.append(run)
         if first <= last:
             lost.append((first, last))
@@ -282,16 +307,17 @@ class InflightWindow:
 
     def runs_of_lease(self, lease: Lease, limit: int) -> list[Run]:
         """Return the first `limit` (first, last, state) offset ranges that a lease holds."""
-        found: list[Run] = []
+        held: list[Run] = []
         for first, last in lease.ranges:
             for run in self.states.runs_from(first):
-                if run[0] > last:
+                run_first, _, state = run
+                if run_first > last:
                     break
-                if run[2].lease_id == lease.lease_id:
-                    found.append(run)
-                    if len(found) == limit:
-                        return found
-        return found
+                if state.lease_id == lease.lease_id:
+                    held.append(run)
+                    if len(held) == limit:
+                        return held
+        return held
 
     def leasable(self, log_time_ms: int, first: int, last: int) -> Iterator[Run]:
         """Yield the parts of first..last that await delivery, unless expired or blocked by a message group."""
@@ -306,12 +332,15 @@ class InflightWindow:
     def next_available(self, priority: int, offset: int, end: int) -> Range | None:
         """Return the first records of a priority, from `offset` and below `end`, that the leader can select."""
         level = self.ready.at_priority(priority)
-        found = next(level.ranges_from(offset), None) if level else None
-        if found is None and not priority:
-            found = self._next_unreserved(max(offset, self.end))
-        if found is None or found[0] >= end:
+        available = next(level.ranges_from(offset), None) if level else None
+        if available is None and not priority:
+            available = self._next_unreserved(max(offset, self.end))
+        if available is None:
             return None
-        return found[0], min(found[1], end - 1)
+        first, last = available
+        if first >= end:
+            return None
+        return first, min(last, end - 1)
 
     def _next_unreserved(self, offset: int) -> Range:
         for first, last in self.reserved.ranges_from(offset):
@@ -328,8 +357,10 @@ class InflightWindow:
                 state = self.states.get(offset)
                 if state is None or state.kind != RETURNED or state.suspicion:
                     return
-                if self.expires and any(run[2] <= log_time_ms for run in attributes.expiry.within(offset, offset)):
-                    return
+                if self.expires:
+                    for _, _, expires_at_ms in attributes.expiry.within(offset, offset):
+                        if expires_at_ms <= log_time_ms:
+                            return
                 yield offset
 
     def next_suspect(self, limit: int, runs_max: int) -> tuple[int, int]:
@@ -352,14 +383,14 @@ class InflightWindow:
 
     def would_lease(self, log_time_ms: int, ranges: Iterable[Range]) -> list[tuple[int, int, int]]:
         """Return the (first, last, delivery count) that leasing `ranges` would grant, without changing state."""
-        found: list[tuple[int, int, int]] = []
+        granted: list[tuple[int, int, int]] = []
         for first, last in ranges:
             if first < self.end:
                 runs = self.leasable(log_time_ms, first, min(last, self.end - 1))
-                found += [(low, high, state.deliveries + 1) for low, high, state in runs]
+                granted += [(low, high, state.deliveries + 1) for low, high, state in runs]
             if last >= self.end:
-                found.append((max(first, self.end), last, 1))
-        return found
+                granted.append((max(first, self.end), last, 1))
+        return granted
 
     def next_requeue_ms(self) -> int | None:
         first = self._deadlines.first
@@ -367,9 +398,14 @@ class InflightWindow:
 
     def first_due(self, log_time_ms: int) -> Run | None:
         """Return the offset range whose lease or delay ends first, if it has ended by `log_time_ms`."""
-        if (entry := self._deadlines.first) is None or entry >> OFFSET_BITS > log_time_ms:
+        key = self._deadlines.first
+        if key is None:
             return None
-        return self.states.overlapping(entry & OFFSET_MASK, entry & OFFSET_MASK)[0]
+        deadline_ms = key >> OFFSET_BITS
+        if deadline_ms > log_time_ms:
+            return None
+        offset = key & OFFSET_MASK
+        return self.states.overlapping(offset, offset)[0]
 
     def chunk(self, first: int, last: int, budget: int) -> tuple[int, int]:
         """Shorten first..last to fit a work `budget`, counted in offset ranges. Return (new last offset, cost).
@@ -379,15 +415,14 @@ class InflightWindow:
         if not self.attributes:
             return last, 1
         until = min(last, self.attributes.chunk_end(first, budget) - 1)
-        return until, 1 + self.attributes.changes(first, until) if until == last else budget
+        if until != last:
+            return until, budget
+        return last, 1 + self.attributes.changes(first, last)
 
     def take_garbage(self) -> list[Garbage]:
         """Hand over the internal containers for incremental freeing. The window is unusable afterwards."""
-        return [
-            each
-            for table in (self.attributes, self.ready, self.states, self._deadlines)
-            for each in table.take_garbage()
-        ]
+        tables = (self.attributes, self.ready, self.states, self._deadlines)
+        return [garbage for table in tables for garbage in table.take_garbage()]
 
     # The ready set
 
@@ -408,7 +443,8 @@ class InflightWindow:
 
     def advance_filter(self, offset: int) -> None:
         """Record that all offsets below `offset` were filtered, and make the matching records leasable."""
-        before, self.filtered_until = self.filtered_until, offset
+        before = self.filtered_until
+        self.filtered_until = offset
         self.offer(before, offset - 1)
 
     def put_back(self, first: int, last: int) -> None:
@@ -417,7 +453,9 @@ class InflightWindow:
             self.on_available(first, last)
         last = min(last, self.end - 1)
         if first <= last:
-            priority = next(self.attributes.priority_runs(first, first))[2] if self.attributes else 0
+            priority = 0
+            if self.attributes:
+                _, _, priority = next(self.attributes.priority_runs(first, first))
             self.ready.add(first, last, priority)
 
     def make_ready(self, first: int, last: int) -> None:
@@ -450,6 +488,7 @@ class InflightWindow:
         self._remove_deadline(first, last, state.until_ms)
         if state.kind in FREE and self.attributes.expiry.records:
             self.attributes.expiry.suspend(first, last)
+            # The following records may have shared the suspended entry, and must still expire.
             following = self.states.get(last + 1)
             if following is not None and following.kind in FREE:
                 self.attributes.expiry.resume(last + 1, last + 1)
@@ -516,7 +555,10 @@ class InflightWindow:
         self.advance_groups(first, last)
 
     def advance_groups(self, first: int, last: int) -> None:
-        for head in self.attributes.remove(first, last) if self.attributes else ():
+        """Forget the attributes of first..last, and make the next record of their message groups ready."""
+        if not self.attributes:
+            return
+        for head in self.attributes.remove(first, last):
             state = self.states.get(head)
             if state is not None and state.kind == RETURNED:
                 self.make_ready(head, head)
@@ -530,11 +572,13 @@ class InflightWindow:
         """Move the times in all record states."""
 
         def convert(states: list[RecordState | None]) -> list[RecordState | None]:
-            shifted = {state: state and state.shifted(shift) for state in dict.fromkeys(states)}
+            distinct = dict.fromkeys(states)
+            shifted = {state: None if state is None else state.shifted(shift) for state in distinct}
             return [shifted[state] for state in states]
 
         self.states.convert_from(0, convert)
         self._deadlines = shifted_queue(self._deadlines, shift)
+        # A deadline that was shifted to NEVER_MS or beyond is no longer indexed.
         self._deadlines.remove(NEVER_MS << OFFSET_BITS, self._deadlines.last or 0)
 
     def _add_deadline(self, first: int, until_ms: int) -> None:
@@ -549,7 +593,7 @@ class InflightWindow:
         self._deadlines.remove(when | first, when | last)
         following = self.states.get(last + 1)
         if following is not None and following.until_ms == until_ms:
-            self._deadlines.add(when | last + 1)
+            self._deadlines.add(when | (last + 1))
 
     def fill_to(self, offset: int) -> None:
         """Track the records from `end` up to `offset` as UNDELIVERED, before the caller moves `end` past them."""
@@ -561,11 +605,13 @@ class InflightWindow:
         if last >= self.end:
             self.fill_to(last + 1)
             self.end = last + 1
-        lasts = [run[1] for run in runs]
-        for low, high, state in self.states.within(runs[0][0], last):
+        lowest, _, _ = runs[0]
+        lasts = [run_last for _, run_last, _ in runs]
+        for low, high, state in self.states.within(lowest, last):
             sizes = self.own_attributes().sizes
             before_bytes = sizes.total_bytes
-            for start, stop in subtract([(low, high)], [run[:2] for run in sizes.runs.within(low, high)]):
+            sized = [(start, stop) for start, stop, _ in sizes.runs.within(low, high)]
+            for start, stop in subtract([(low, high)], sized):
                 for first, run_last, size_bytes in runs[bisect_left(lasts, start) :]:
                     if first > stop:
                         break
@@ -587,16 +633,17 @@ class InflightWindow:
             self.end = first
 
     def replace(self, runs: list[Run], attributes: AttributeIndex, end: int) -> None:
-        """Replace the contents of the window with some of them, and rebuild its indexes."""
-        self.attributes, self.end = attributes, end
+        """Keep only `runs` and `attributes`, which are a subset of the current ones, and rebuild the indexes."""
+        self.attributes = attributes
+        self.end = end
         self.states.fill(runs)
         on_available = self.on_available
         if not len(attributes.groups):  # only a message group's new head can have become available
             self.on_available = None
         run_steps(self.rebuild_indexes())
         self.on_available = on_available
-        self.lost_several = dict.fromkeys(filter(self.leases.records, self.lost_several))
-        self.cancelled = dict.fromkeys(filter(self.leases.records, self.cancelled))
+        self.lost_several = {consumer: None for consumer in self.lost_several if self.leases.records(consumer)}
+        self.cancelled = {consumer: None for consumer in self.cancelled if self.leases.records(consumer)}
 
     def reset(self, offset: int) -> None:
         """Empty the window and move its end to `offset`."""

@@ -1,6 +1,9 @@
 """Index of a subscription's leases by id and by consumer.
 
 The index is derived from the in-flight window's runs and is not part of snapshots.
+
+Lease ids normally arrive in ascending order. A "late" lease is the exception: the leader first kept it in memory
+only, and logged it after leases with higher ids. Dicts with None values serve as ordered sets.
 """
 
 from __future__ import annotations
@@ -36,9 +39,9 @@ class LeaseIndex:
     def __init__(self) -> None:
         self.by_id: dict[int, Lease] = {}  # ascending, which is log order, except for late leases
         self._is_ordered = True
-        self._by_consumer: dict[str, dict[int, None]] = {}  # ascending
-        self._connected: dict[str, None] = {}
-        self._records: dict[str, int] = {}  # by consumer, > 0
+        self._by_consumer: dict[str, dict[int, None]] = {}  # each consumer's lease ids, ascending
+        self._connected: dict[str, None] = {}  # see `connected`
+        self._records: dict[str, int] = {}  # how many records each consumer holds; never 0
 
     def add(self, lease_id: int, consumer: str, ranges: list[Range], records: int) -> None:
         """Add a non-empty lease whose id is higher than all existing ids."""
@@ -47,7 +50,8 @@ class LeaseIndex:
             self._by_consumer[consumer][lease_id] = None
             self._records[consumer] += records
         else:
-            self._by_consumer[consumer], self._records[consumer] = {lease_id: None}, records
+            self._by_consumer[consumer] = {lease_id: None}
+            self._records[consumer] = records
             if not is_anonymous(consumer):
                 self._connected[consumer] = None
 
@@ -65,7 +69,7 @@ class LeaseIndex:
                 del self._by_consumer[consumer]
                 del self._records[consumer]
                 self._connected.pop(consumer, None)
-                if not self.by_id:  # an emptied dict keeps its table
+                if not self.by_id:  # an emptied dict keeps its memory until it is cleared
                     for table in (self.by_id, self._by_consumer, self._records, self._connected):
                         table.clear()
 
@@ -91,7 +95,8 @@ class LeaseIndex:
 
     def oldest_first(self) -> Iterable[Lease]:
         if not self._is_ordered:
-            self.by_id, self._is_ordered = {key: self.by_id[key] for key in sorted(self.by_id)}, True
+            self.by_id = {lease_id: self.by_id[lease_id] for lease_id in sorted(self.by_id)}
+            self._is_ordered = True
         return self.by_id.values()
 
     def add_late(self, lease_id: int, consumer: str, ranges: list[Range], records: int) -> None:
@@ -101,10 +106,12 @@ class LeaseIndex:
             self.add(lease_id, consumer, ranges, records)
             consumer_leases = self._by_consumer[consumer]
             self._is_ordered = False
-            for higher in _higher(reversed(consumer_leases)):
+            for higher in _higher(reversed(consumer_leases)):  # reinsert them after the new id
                 consumer_leases[higher] = consumer_leases.pop(higher)
         else:
-            if lease.ranges[-1][1] < ranges[0][0]:  # the chunks of a large lease come in order
+            _, last_held = lease.ranges[-1]
+            first_added, _ = ranges[0]
+            if last_held < first_added:  # the chunks of a large lease come in order
                 for first, last in ranges:
                     extend(lease.ranges, first, last)
             else:
@@ -115,13 +122,15 @@ class LeaseIndex:
     @classmethod
     def from_runs(cls, runs: Iterable[tuple[int, int, int, str]]) -> Steps[LeaseIndex]:
         """Build the index from (first, last, lease id, consumer) ranges, yielding between chunks."""
-        held: dict[int, tuple[str, list[Range]]] = {}
+        held: dict[int, tuple[str, list[Range]]] = {}  # (consumer, ranges) by lease id
         for number, (first, last, lease_id, consumer) in enumerate(runs):
-            held.setdefault(lease_id, (consumer, []))[1].append((first, last))
+            _, ranges = held.setdefault(lease_id, (consumer, []))
+            ranges.append((first, last))
             if number % STEP_ITEMS == 0:
                 yield
         index = cls()
-        for number, lease_id in enumerate((yield from sorted_in_steps(held))):
+        lease_ids = yield from sorted_in_steps(held)
+        for number, lease_id in enumerate(lease_ids):
             consumer, ranges = held.pop(lease_id)
             index.add(lease_id, consumer, normalize(ranges), sum(last - first + 1 for first, last in ranges))
             if number % STEP_ITEMS == 0:
@@ -131,10 +140,11 @@ class LeaseIndex:
 
 def _higher(newest_first: Iterable[int]) -> list[int]:
     """Given lease ids, last added first, return those greater than the last added one, in ascending order."""
-    ids, found = iter(newest_first), list[int]()
-    last = next(ids)
+    ids = iter(newest_first)
+    higher: list[int] = []
+    newest = next(ids)
     for lease_id in ids:
-        if lease_id < last:
+        if lease_id < newest:
             break
-        found.append(lease_id)
-    return found[::-1]
+        higher.append(lease_id)
+    return higher[::-1]

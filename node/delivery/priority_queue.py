@@ -34,8 +34,10 @@ class ReadyQueue:
 
     @property
     def count(self) -> int:
-        above = self._higher_levels
-        return self.default_level.count + (sum(level.count for level in above.values()) if above else 0)
+        count = self.default_level.count
+        if self._higher_levels:
+            count += sum(level.count for level in self._higher_levels.values())
+        return count
 
     def add(self, first: int, last: int, priority: int = 0) -> None:
         if priority == 0:
@@ -48,8 +50,11 @@ class ReadyQueue:
 
     def remove(self, first: int, last: int) -> None:
         """Remove a range from every priority level."""
-        remaining = last - first + 1 - self.default_level.remove(first, last)
-        for priority, level in list(self._higher_levels.items()) if remaining and self._higher_levels else ():
+        removed = self.default_level.remove(first, last)
+        remaining = last - first + 1 - removed
+        if not remaining or not self._higher_levels:
+            return
+        for priority, level in list(self._higher_levels.items()):
             removed = level.remove(first, last)
             if removed and not level:
                 del self._higher_levels[priority]
@@ -83,7 +88,8 @@ class ReadyQueue:
 
     def priority_of_oldest(self) -> int:
         """Return the priority of the lowest offset. The queue must not be empty."""
-        _, priority = min((next(iter(level))[0], priority) for priority, level in self.levels() if level)
+        heads = [(level.first, priority) for priority, level in self.levels() if level]
+        _, priority = min(heads)
         return priority
 
     def take_garbage(self) -> list[Garbage]:

@@ -1,4 +1,11 @@
-"""Purge a shared subscription in small chunks, so the event loop is not blocked."""
+"""Purge a shared subscription in small chunks, so the event loop is not blocked.
+
+Rule: a purge drops only records below the offset `before`. It never drops a record that is being dead-lettered or
+that an open transaction has locked (HELD), and it drops leased records only on request.
+
+The subscription's window stores the states of the unsettled records from `floor` to `end`. Later records were
+never delivered, so moving `end` drops any number of them at once.
+"""
 
 from __future__ import annotations
 
@@ -45,7 +52,8 @@ def _sweep(shared: SharedSubscription, before: int, leased: bool) -> int | None:
     dropped: list[Range] = []
     for first, last, state in window.states:
         if state.kind not in spared:
-            if first < before and state.kind == LEASED:  # with its lease, so that a late ack can succeed
+            if first < before and state.kind == LEASED:
+                # The history keeps the lease, so that a late ack of these records can succeed.
                 shared.history.record(DROPPED, first, min(last, before - 1), state)
             elif first < before:
                 extend(dropped, first, min(last, before - 1))
@@ -59,7 +67,7 @@ def _sweep(shared: SharedSubscription, before: int, leased: bool) -> int | None:
         extend(dropped, window.end, before - 1)
     for first, last in dropped:
         shared.history.record(DROPPED, first, last)
-    count = shared.backlog_records(max(before, window.end))
+    backlog_before = shared.backlog_records(max(before, window.end))
     shared.garbage += [*window.attributes.take_garbage(), *window.ready.take_garbage()]
     window.replace(kept, attributes, max(before, window.end))
-    return count - shared.backlog_records(window.end)
+    return backlog_before - shared.backlog_records(window.end)

@@ -13,6 +13,7 @@ NEVER_MS = 1 << 62
 
 LEASED = 1
 RETURNED = 2
+"""The record waits for delivery: it was requeued, or has not been delivered yet."""
 DELAYED = 3
 DEAD_LETTER_PENDING = 4
 """The record is being moved to a dead-letter queue or a redrive target, and cannot be leased."""
@@ -100,7 +101,9 @@ class Loss(NamedTuple):
     """With `seen_lease_id`, the last record the application may have seen. Later deliveries are not counted."""
 
 
-COUNTED, EXCUSED, CRASHED = Loss(Blame.ALL), Loss(Blame.NONE), Loss(Blame.SOLE)
+COUNTED = Loss(Blame.ALL)
+EXCUSED = Loss(Blame.NONE)
+CRASHED = Loss(Blame.SOLE)
 
 
 UNDELIVERED = RecordState(RETURNED, 0, 0)
@@ -133,24 +136,31 @@ class Rules(NamedTuple):
     strict_priorities: bool = False
     """Whether a quorum queue has the priorities of RabbitMQ 4.3 (cluster/model/rules.py)."""
     retry_type: str = ""
-    """This and the next two are a `DelayedRetry`."""
+    """Which requeues are delayed: "all", "failed" or "returned". The next two fields bound the delay."""
     retry_min_ms: int = 0
     retry_max_ms: int = 0
 
     def retry_delay_ms(self, state: RecordState, *, has_failed: bool) -> int:
-        """Return how long a requeued record waits. Only the deliveries that count make that longer."""
-        if self.retry_type not in ("all", "failed" if has_failed else "returned"):
+        """Return how long a requeued record waits. The delay grows with each delivery that is not excused."""
+        cause = "failed" if has_failed else "returned"
+        if self.retry_type not in ("all", cause):
             return 0
         failures = max(1, state.deliveries - state.excused)
         return min(self.retry_min_ms * failures, self.retry_max_ms)
 
     def encoded(self) -> list[int | str]:
-        """Return the fields, without those of feature levels 7 to 9 while they are unused."""
+        """Return the fields as a list. Unused fields at the end are left out, as older nodes do not know them."""
         if self.fair_by or self.strict_priorities or self.retry_type:
             return list(self)
         if self.keeps_expired:
-            return list(self[:7])
-        return list(self[:6] if self.paused else self[:5] if self.isolation or self.max_leased else self[:3])
+            last_field = "keeps_expired"
+        elif self.paused:
+            last_field = "paused"
+        elif self.isolation or self.max_leased:
+            last_field = "max_leased"
+        else:
+            last_field = "expired_dead_letters"
+        return list(self[: self._fields.index(last_field) + 1])
 
 
 OVERFLOW = 1
@@ -202,7 +212,12 @@ def returned(state: RecordState, log_time_ms: int, delay_ms: int = 0, count_deli
     """Return the state of a record after it is requeued."""
     deliveries = state.deliveries if count_delivery else state.deliveries - 1
     since_ms = state.first_delivery_ms if deliveries else 0
-    kind, until_ms = (DELAYED, min(log_time_ms + delay_ms, NEVER_MS)) if delay_ms > 0 else (RETURNED, NEVER_MS)
+    if delay_ms > 0:
+        kind = DELAYED
+        until_ms = min(log_time_ms + delay_ms, NEVER_MS)
+    else:
+        kind = RETURNED
+        until_ms = NEVER_MS
     return RecordState(kind, deliveries, since_ms, until_ms, excused=state.excused, suspicion=state.suspicion)
 
 
@@ -213,7 +228,8 @@ def moving_state(state: RecordState, until_ms: int = NEVER_MS) -> RecordState:
 
 def unmoved_state(state: RecordState) -> RecordState:
     """Return the state of a record whose move was cancelled, restoring any delay."""
-    return state.with_kind(DELAYED, state.leased_ms) if state.leased_ms else state.with_kind(RETURNED)
+    delay_end_ms = state.leased_ms  # saved there by `moving_state`
+    return state.with_kind(DELAYED, delay_end_ms) if delay_end_ms else state.with_kind(RETURNED)
 
 
 def pending(first: int, last: int, state: RecordState, log_time_ms: int) -> Pending:

@@ -27,29 +27,32 @@ def snapshot_subscription(shared: SharedSubscription) -> Steps[list[Any]]:
     and the rules follow, if there are any. Equal states give equal snapshots.
     """
     window = shared.window
-    extras = (
-        [window.attributes.snapshot(), shared.rules.encoded()]
-        if window.attributes or shared.rules != Rules()
-        else []
-    )
-    return _snapshot(window.end, window.states.freeze(), extras)
+    attributes = None
+    if window.attributes or shared.rules != Rules():
+        attributes = window.attributes.snapshot()
+    return _snapshot(window.end, window.states.freeze(), attributes, shared.rules)
 
 
-def _snapshot(end: int, runs: FrozenRuns[RecordState], extras: list[Any]) -> Steps[list[Any]]:
-    """Encode a copy of the record states. `extras` is empty or [attribute encoder, dead-letter rules]."""
-    states = yield from runs.numbered()
-    packed = yield from runs.packed(states.__getitem__)
-    if extras:
-        attributes, rules = extras
-        extras = [(yield from attributes), rules]
-    return [SNAPSHOT_FORMAT, end, (yield from pack_rows(map(RecordState.to_snapshot, states))), packed, *extras]
+def _snapshot(
+    end: int, runs: FrozenRuns[RecordState], attributes: Steps[list[Any]] | None, rules: Rules
+) -> Steps[list[Any]]:
+    """Encode a copy of the record states. Without `attributes`, the rules are left out too."""
+    numbers = yield from runs.numbered()
+    number_of = numbers.__getitem__  # called for every run, and faster than a lambda
+    packed_runs = yield from runs.packed(number_of)
+    extras = []
+    if attributes is not None:
+        encoded_attributes = yield from attributes
+        extras = [encoded_attributes, rules.encoded()]
+    states = yield from pack_rows(map(RecordState.to_snapshot, numbers))
+    return [SNAPSHOT_FORMAT, end, states, packed_runs, *extras]
 
 
 def restore_subscription(
     snapshot: Sequence[Any], filtered_until: int = HIGHEST_OFFSET
 ) -> Steps[SharedSubscription]:
     """Rebuild a subscription from a snapshot, yielding between chunks. Raises NewerVersion if it is too new."""
-    version, end, states, flat, *extras = snapshot
+    version, end, states, runs, *extras = snapshot
     if version > SNAPSHOT_FORMAT:
         raise NewerVersion(
             f"subscription snapshot has format {version}, but this version reads up to {SNAPSHOT_FORMAT}; "
@@ -58,18 +61,21 @@ def restore_subscription(
     subscription = SharedSubscription(end)
     subscription.window.filtered_until = filtered_until
     if extras:
-        subscription.window.attributes = (yield from AttributeIndex.restored(extras[0])) or NO_ATTRIBUTES
-        subscription.set_rules(Rules(*extras[1]))
+        encoded_attributes, rules, *_ = extras
+        attributes = yield from AttributeIndex.restored(encoded_attributes)
+        subscription.window.attributes = attributes or NO_ATTRIBUTES
+        subscription.set_rules(Rules(*rules))
     table: list[RecordState] = []
     for state in unpack_rows(states):
         table.append(RecordState(*state))
         if len(table) % STEP_ITEMS == 0:
             yield
-    packed = flat if isinstance(flat, bytes) else pack(array("q", flat))
+    packed = runs if isinstance(runs, bytes) else pack(array("q", runs))
     yield from subscription.window.states.fill_in_steps(
-        (first, last, table[at]) for first, last, at in unpack_runs(packed)
+        (first, last, table[number]) for first, last, number in unpack_runs(packed)
     )
     yield from subscription.window.rebuild_indexes()
-    if len(subscription.window.states) > WINDOW_RANGES_MAX:  # or the first `live_ranges` would stall
+    if len(subscription.window.states) > WINDOW_RANGES_MAX:
+        # Fill the cache that `live_ranges` reads. Otherwise its first call would block the event loop.
         yield from subscription.window.states.edges_in_steps()
     return subscription

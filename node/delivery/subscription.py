@@ -21,7 +21,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
-from itertools import islice, takewhile
+from itertools import islice
 from typing import NamedTuple, Protocol
 
 from cluster.model.rules import STRICT_REQUEUED_LEVEL
@@ -149,7 +149,8 @@ class SharedSubscription:
     def add_records(self, log_time_ms: int, attrs: RecordAttributes) -> None:
         """Track records with delivery attributes that were just appended to the log."""
         window = self.window
-        first, last = attrs.first, attrs.last
+        first = attrs.first
+        last = attrs.last
         delayed = attrs.deliver_at_ms > log_time_ms
         if delayed or attrs.priority or attrs.group or attrs.expires_at_ms or attrs.size_bytes:
             window.fill_to(first)
@@ -195,7 +196,8 @@ class SharedSubscription:
             if first < window.end:
                 for low, high, state in window.leasable(log_time_ms, first, min(last, window.end - 1)):
                     if state is not before:  # adjacent runs usually share one state object
-                        deliveries, before = state.deliveries + 1, state
+                        before = state
+                        deliveries = state.deliveries + 1
                         since_ms = state.first_delivery_ms if state.deliveries else log_time_ms
                         leased = RecordState(
                             LEASED, deliveries, since_ms, *lease_fields, state.excused, state.suspicion
@@ -204,7 +206,9 @@ class SharedSubscription:
                     window.enter(low, high, leased)
                     granted.append((low, high, leased.deliveries))
             first = max(first, window.end)
-            if first <= last and (last := min(last, first + window.free_capacity(large) - 1)) >= first:
+            if first <= last:  # records beyond the window are leased only as far as they fit into it
+                last = min(last, first + window.free_capacity(large) - 1)
+            if first <= last:
                 window.fill_to(first)
                 window.end = last + 1
                 leased = RecordState(LEASED, 1, log_time_ms, until_ms, lease_id, consumer, log_time_ms)
@@ -216,7 +220,10 @@ class SharedSubscription:
             for first, last, _ in granted:
                 extend(held, first, last)
                 records += last - first + 1
-            (window.leases.add_late if late else window.leases.add)(lease_id, consumer, held, records)
+            if late:
+                window.leases.add_late(lease_id, consumer, held, records)
+            else:
+                window.leases.add(lease_id, consumer, held, records)
         if self.uncommitted is None or self.rules.isolation == READ_UNCOMMITTED:
             return granted
         return self._without_uncommitted(granted)
@@ -237,10 +244,15 @@ class SharedSubscription:
         followers: list[Leased] = []
         for first, last, _ in granted:
             for _, head, _ in window.attributes.grouped(first, last):
-                ((_, _, lease),) = window.runs(head, head)
-                for offset in list(takewhile(wanted.__contains__, window.followers(log_time_ms, head))):
-                    ((_, _, state),) = window.runs(offset, offset)
-                    leased = lease._replace(
+                _, _, head_state = window.runs(head, head)[0]
+                wanted_followers = []
+                for offset in window.followers(log_time_ms, head):
+                    if offset not in wanted:
+                        break
+                    wanted_followers.append(offset)
+                for offset in wanted_followers:
+                    _, _, state = window.runs(offset, offset)[0]
+                    leased = head_state._replace(
                         deliveries=state.deliveries + 1,
                         first_delivery_ms=state.first_delivery_ms if state.deliveries else log_time_ms,
                         excused=state.excused,
@@ -262,9 +274,10 @@ class SharedSubscription:
         Records that are already done are skipped. The window's limits do not apply.
         """
         wanted = normalize((first, last) for first, last in ranges)
-        if wanted[-1][1] >= self.window.end:
-            self.window.fill_to(wanted[-1][1] + 1)
-            self.window.end = wanted[-1][1] + 1
+        _, highest = wanted[-1]
+        if highest >= self.window.end:
+            self.window.fill_to(highest + 1)
+            self.window.end = highest + 1
         self.lease(leased_ms, lease_id, consumer, wanted, lease_ms, late=True)
 
     def _without_uncommitted(self, granted: list[Leased]) -> list[Leased]:
@@ -278,14 +291,14 @@ class SharedSubscription:
             return granted
         visible: list[Leased] = []
         for first, last, deliveries in granted:
-            aborted_ranges, held = aborted.overlapping(first, last), open_.overlapping(first, last)
+            aborted_ranges = aborted.overlapping(first, last)
+            held = open_.overlapping(first, last)
             for piece in aborted_ranges:
                 self._withhold(*piece, is_open=False)
             for piece in held:
                 self._withhold(*piece, is_open=True)
-            visible += [
-                (*each, deliveries) for each in subtract([(first, last)], normalize((*aborted_ranges, *held)))
-            ]
+            withheld = normalize((*aborted_ranges, *held))
+            visible += [(low, high, deliveries) for low, high in subtract([(first, last)], withheld)]
         return visible
 
     def _withhold(self, first: int, last: int, *, is_open: bool) -> None:
@@ -326,7 +339,8 @@ class SharedSubscription:
         lost: list[Range] = []
         for _, first, last in items:
             acked: list[Range] = []
-            for low, high, state in window.states.within(first, last) if first < window.end else ():
+            in_window = window.states.within(first, last) if first < window.end else ()
+            for low, high, state in in_window:
                 if state.kind == RETURNED:
                     self.history.ack(log_time_ms, low, high, state if state.deliveries else SOFTLY_DELIVERED)
                     window.leave(low, high, state)
@@ -417,14 +431,7 @@ class SharedSubscription:
         window = self.window
         spent = 0
         if loss.blame in (Blame.KEEP, Blame.CANCELLED):
-            for lease_id, first, last, _ in self.held_by(consumer, loss.seen_lease_id, loss.seen_offset):
-                if spent < budget:
-                    last, cost = window.chunk(first, last, budget - spent)
-                    self.return_(log_time_ms, [(lease_id, first, last)], count_delivery=False)
-                    spent += cost
-            if loss.blame == Blame.CANCELLED and spent < budget and self.leased_by(consumer):
-                window.cancelled[consumer] = None
-            return spent
+            return self._requeue_unseen(log_time_ms, consumer, budget, loss)
         for lease_id in window.leases.lease_ids(consumer, max(0, budget)):  # each lease costs at least 1
             lease = window.leases.by_id[lease_id]
             for low, high, state in window.runs_of_lease(lease, budget - spent):
@@ -437,17 +444,31 @@ class SharedSubscription:
                     return spent
         return spent
 
+    def _requeue_unseen(self, log_time_ms: int, consumer: str, budget: int, loss: Loss) -> int:
+        """Requeue the records that a cancelled consumer never saw. It keeps the others. Return the budget used."""
+        spent = 0
+        for lease_id, first, last, _ in self.held_by(consumer, loss.seen_lease_id, loss.seen_offset):
+            if spent < budget:
+                last, cost = self.window.chunk(first, last, budget - spent)
+                self.return_(log_time_ms, [(lease_id, first, last)], count_delivery=False)
+                spent += cost
+        is_finished = spent < budget
+        if loss.blame == Blame.CANCELLED and is_finished and self.leased_by(consumer):
+            self.window.cancelled[consumer] = None
+        return spent
+
     def set_rules(self, rules: Rules) -> None:
-        self.rules, self.window.expires = rules, not rules.keeps_expired
+        self.rules = rules
+        self.window.expires = not rules.keeps_expired
 
     def next_deadline_ms(self) -> int | None:
         """Return the earliest log time at which a lease, delay or TTL ends, or None if there is none."""
         window = self.window
-        own = window.next_requeue_ms()
+        requeue_ms = window.next_requeue_ms()
         if not window.attributes:
-            return own
+            return requeue_ms
         expiry_ms = window.attributes.expiry.next_ms() if window.expires else None
-        times = (own, window.attributes.schedule.next_ms(), expiry_ms)
+        times = (requeue_ms, window.attributes.schedule.next_ms(), expiry_ms)
         return min((when_ms for when_ms in times if when_ms is not None), default=None)
 
     def due(self, log_time_ms: int) -> int:
@@ -456,7 +477,8 @@ class SharedSubscription:
         A consumer may still settle an overdue lease until this runs. One call handles at most DUE_RUNS_MAX runs,
         earliest first. If more are due, `next_deadline_ms` stays at or before `log_time_ms`.
         """
-        return self.due_runs(log_time_ms, DUE_RUNS_MAX)[0]
+        records, _ = self.due_runs(log_time_ms, DUE_RUNS_MAX)
+        return records
 
     def due_runs(self, log_time_ms: int, budget: int, loss: Loss = COUNTED) -> tuple[int, int]:
         """Process ended leases, delays and TTLs for about `budget` ranges. Return (records, budget used)."""
@@ -464,14 +486,18 @@ class SharedSubscription:
         if self.window.attributes:
             for process in (self._release_scheduled, self._expire_due):
                 more, cost = process(log_time_ms, budget - spent)
-                records, spent = records + more, spent + cost
+                records += more
+                spent += cost
         self.window.lower_end()
         return records, spent
 
     def first_timeout(self, log_time_ms: int) -> RecordState | None:
         """Return the state of the next records due for requeueing, if the cause is a lease timeout."""
         run = self.window.first_due(log_time_ms)
-        return run[2] if run is not None and run[2].kind == LEASED else None
+        if run is None:
+            return None
+        _, _, state = run
+        return state if state.kind == LEASED else None
 
     def anticipate_due(self, log_time_ms: int, budget: int) -> None:
         """Mark delayed records that are due as ready before the DUE command that releases them has committed.
@@ -487,8 +513,12 @@ class SharedSubscription:
 
         Stops once `budget` units of work are spent. Returns (records handled, units spent).
         """
-        records = spent = 0
-        while spent < budget and (run := self.window.first_due(log_time_ms)) is not None:
+        records = 0
+        spent = 0
+        while spent < budget:
+            run = self.window.first_due(log_time_ms)
+            if run is None:
+                break
             first, last, state = run
             last, cost = self.window.chunk(first, last, budget - spent)
             if state.kind == LEASED:
@@ -498,13 +528,15 @@ class SharedSubscription:
                     self.on_timeout(state.consumer)
             else:
                 self.requeue(first, last, state, log_time_ms)
-            records, spent = records + last - first + 1, spent + cost
+            records += last - first + 1
+            spent += cost
         return records, spent
 
     def _release_scheduled(self, log_time_ms: int, budget: int) -> tuple[int, int]:
         """Make delayed records deliverable once their time has come. Return (record count, budget used)."""
         window = self.window
-        records = spent = 0
+        records = 0
+        spent = 0
         schedule = window.attributes.schedule
         for first, last in schedule.pop_due(log_time_ms):
             if spent >= budget:
@@ -514,23 +546,26 @@ class SharedSubscription:
             window.leave(first, last, SCHEDULED)
             schedule.remove(first, last)
             window.enter(first, last, UNDELIVERED)
-            records, spent = records + last - first + 1, spent + cost
+            records += last - first + 1
+            spent += cost
         return records, spent
 
     def _expire_due(self, log_time_ms: int, budget: int) -> tuple[int, int]:
         """Dead-letter or discard unleased records whose TTL has passed. Return (record count, budget used)."""
         window = self.window
-        records = spent = 0
-        while (
-            window.expires
-            and spent < budget
-            and (expired := next(window.attributes.expiry.peek_due(log_time_ms), None)) is not None
-        ):
-            ((_, last, state),) = window.states.overlapping(expired[0], expired[0])
-            last, cost = window.chunk(expired[0], min(last, expired[1]), budget - spent)
-            window.leave(expired[0], last, state)
-            self.dead_letter_or_discard(expired[0], last, state, EXPIRED)
-            records, spent = records + last - expired[0] + 1, spent + cost
+        records = 0
+        spent = 0
+        while window.expires and spent < budget:
+            expired = next(window.attributes.expiry.peek_due(log_time_ms), None)
+            if expired is None:
+                break
+            first, last_expired = expired
+            _, last_in_state, state = window.states.overlapping(first, first)[0]
+            last, cost = window.chunk(first, min(last_in_state, last_expired), budget - spent)
+            window.leave(first, last, state)
+            self.dead_letter_or_discard(first, last, state, EXPIRED)
+            records += last - first + 1
+            spent += cost
         return records, spent
 
     def expire_early(self, until_ms: int, first: int, last: int) -> None:
@@ -556,17 +591,15 @@ class SharedSubscription:
         """Make records leasable again after `delay_ms`, unless they have reached `max_deliveries`."""
         self.window.leave(first, last, state)
         max_deliveries = self.rules.max_deliveries
-        if (
-            max_deliveries
-            and count_delivery
-            and state.kind != DELAYED
-            and state.deliveries - state.excused >= max_deliveries
-            and not is_sqs_owner(state.consumer)
-        ):
+        ends_delivery = state.kind != DELAYED and count_delivery
+        is_at_limit = max_deliveries != 0 and state.deliveries - state.excused >= max_deliveries
+        if ends_delivery and is_at_limit and not is_sqs_owner(state.consumer):
             self.dead_letter_or_discard(first, last, state, DELIVERIES)
             return
-        self.has_requeued |= count_delivery
-        # In a fair queue, this would let the failing messages of one tenant starve the others.
+        if count_delivery:
+            self.has_requeued = True
+        # With strict priorities, requeued records go first. A fair queue is exempt, because the failing messages
+        # of one tenant would starve the others.
         if count_delivery and self.rules.strict_priorities and not self.rules.fair_by:
             self.window.own_attributes().set_priority(first, last, STRICT_REQUEUED_LEVEL)
         self.window.enter(first, last, returned(state, log_time_ms, delay_ms, count_delivery))
@@ -579,6 +612,7 @@ class SharedSubscription:
     def _requeue_lost(self, first: int, last: int, state: RecordState, log_time_ms: int, loss: Loss) -> None:
         """Requeue records after a timeout or disconnect. `loss` decides if this counts toward `max_deliveries`."""
         window = self.window
+        # Records that the application never saw are requeued as if they had not been delivered.
         if (state.lease_id, last) > (loss.seen_lease_id, loss.seen_offset):
             unseen = max(first, loss.seen_offset + 1) if state.lease_id == loss.seen_lease_id else first
             self.requeue(unseen, last, state, log_time_ms, count_delivery=False)
@@ -586,20 +620,27 @@ class SharedSubscription:
             if unseen == first:
                 return
             last = unseen - 1
-        counted = loss.blame == Blame.ALL or counts_every_timeout(state.consumer)
-        counted |= loss.blame != Blame.NONE and is_share_owner(state.consumer)
-        delay_ms = self._retry_delay_ms(state, loss.blame != Blame.NONE) if self.rules.retry_type else 0
-        if counted or not (self.rules.max_deliveries or self.rules.dead_letters):
+        consumer_failed = loss.blame != Blame.NONE
+        always_counts = loss.blame == Blame.ALL or counts_every_timeout(state.consumer)
+        if consumer_failed and is_share_owner(state.consumer):
+            always_counts = True
+        delay_ms = self._retry_delay_ms(state, consumer_failed) if self.rules.retry_type else 0
+        detects_poison = self.rules.max_deliveries or self.rules.dead_letters
+        if always_counts or not detects_poison:
             self.requeue(first, last, state, log_time_ms, delay_ms)
             return
+
+        # Any of the consumer's records may have crashed it, so all become suspects. The delivery counts only for
+        # a record that was held alone, or has been a suspect too often.
         if self.leased_by(state.consumer) > 1:
             window.lost_several[state.consumer] = None
         alone = state.consumer not in window.lost_several and (loss.blame == Blame.SOLE or state.suspicion > 0)
-        suspected = loss.blame != Blame.NONE
-        count_delivery = suspected and (alone or state.suspicion >= SUSPICION_MAX)
-        if suspected and not state.suspicion:
+        count_delivery = consumer_failed and (alone or state.suspicion >= SUSPICION_MAX)
+        if consumer_failed and not state.suspicion:
             window.suspects += last - first + 1
-        state = state._replace(excused=state.excused + (not count_delivery), suspicion=state.suspicion + suspected)
+        excused = state.excused if count_delivery else state.excused + 1
+        suspicion = state.suspicion + 1 if consumer_failed else state.suspicion
+        state = state._replace(excused=excused, suspicion=suspicion)
         self.requeue(first, last, state, log_time_ms, delay_ms)
 
     def dead_letter_or_discard(self, first: int, last: int, state: RecordState, reason: int) -> None:
@@ -704,17 +745,21 @@ class SharedSubscription:
 
         Each is (lease id, first, last, delivery count).
         """
-        found: list[tuple[int, int, int, int]] = []
-        for held in self.window.leases.lease_ids(consumer):
-            if held >= lease_id:
-                ranges = self.window.leases.by_id[held].ranges
-                low = offset + 1 if held == lease_id else ranges[0][0]
-                for first, last, state in (
-                    self.window.states.within(low, ranges[-1][1]) if low <= ranges[-1][1] else ()
-                ):
-                    if state.lease_id == held:
-                        found.append((held, first, last, state.deliveries))
-        return found
+        runs: list[tuple[int, int, int, int]] = []
+        for held_id in self.window.leases.lease_ids(consumer):
+            if held_id < lease_id:
+                continue
+            ranges = self.window.leases.by_id[held_id].ranges
+            low, _ = ranges[0]
+            _, high = ranges[-1]
+            if held_id == lease_id:
+                low = offset + 1
+            if low > high:
+                continue
+            for first, last, state in self.window.states.within(low, high):
+                if state.lease_id == held_id:
+                    runs.append((held_id, first, last, state.deliveries))
+        return runs
 
     def others_have_uncommitted_acks(self, consumer: str) -> bool:
         """Return whether an open transaction holds records that another consumer acknowledged."""
@@ -726,13 +771,13 @@ class SharedSubscription:
         self, log_time_ms: int, first: int = 0, consumer: str | None = None, limit: int = PENDING_RUNS_MAX
     ) -> list[Pending]:
         """List up to `limit` leased offset ranges from `first`, optionally only those of one consumer."""
-        found: list[Pending] = []
+        listed: list[Pending] = []
         for low, high, state in self.window.states.overlapping(first, HIGHEST_OFFSET):
-            if len(found) >= min(limit, PENDING_RUNS_MAX):
+            if len(listed) >= min(limit, PENDING_RUNS_MAX):
                 break
             if state.kind == LEASED and consumer in (None, state.consumer):
-                found.append(record_state.pending(max(low, first), high, state, log_time_ms))
-        return found
+                listed.append(record_state.pending(max(low, first), high, state, log_time_ms))
+        return listed
 
     def backlog_records(self, next_offset: int) -> int:
         """Count the unsettled records, delivered or not."""
@@ -741,7 +786,7 @@ class SharedSubscription:
     def live_ranges(self, next_offset: int) -> Sequence[Range]:
         """Return the unsettled offsets as sorted, disjoint ranges."""
         window = self.window
-        edges = window.states.edges()
+        edges = window.states.edges()  # the start and the exclusive end of each range, in one flat array
         if window.end < next_offset:
             if edges and edges[-1] == window.end:
                 edges[-1] = next_offset
@@ -768,27 +813,34 @@ class SharedSubscription:
         """Estimate the work of updating offsets first..last, as the number of stored ranges that they touch."""
         if first == last:
             return 1
-        found = (
-            1
-            + self.window.states.changes(first, last)
-            + (self.window.attributes.changes(first, last) if self.window.attributes else 0)
-        )
-        return found + sum(each.count_overlapping(first, last) for each in self.uncommitted or ())
+        cost = 1 + self.window.states.changes(first, last)
+        if self.window.attributes:
+            cost += self.window.attributes.changes(first, last)
+        for offsets in self.uncommitted or ():
+            cost += offsets.count_overlapping(first, last)
+        return cost
 
     def chunk_end(self, first: int, budget: int) -> int:
         """Return the exclusive end offset of a chunk that starts at `first` and spans about `budget` ranges."""
         until = self.window.states.chunk_end(first, budget)
         if self.window.attributes:
             until = min(until, self.window.attributes.chunk_end(first, budget))
-        return min([until, *(each.chunk_end(first, budget) for each in self.uncommitted or ())])
+        for offsets in self.uncommitted or ():
+            until = min(until, offsets.chunk_end(first, budget))
+        return until
 
     def split_item(self, lease_id: int, first: int, last: int, budget: int) -> list[tuple[int, int, int]]:
         """Split first..last into (lease id, first, last) chunks that each span about `budget` stored ranges."""
-        found: list[tuple[int, int, int]] = []
         lease = self.window.leases.by_id.get(lease_id)
-        for low, high in lease.ranges if lease is not None else ():
-            at = max(low, first)
-            while at <= min(high, last) and (until := self.chunk_end(at, budget)) <= min(high, last):
-                found.append((lease_id, first, until - 1))
-                first = at = until
-        return [*found, (lease_id, first, last)]
+        if lease is None:
+            return [(lease_id, first, last)]
+        chunks: list[tuple[int, int, int]] = []
+        for low, high in lease.ranges:
+            offset = max(low, first)
+            high = min(high, last)
+            while offset <= high:
+                offset = self.chunk_end(offset, budget)
+                if offset <= high:
+                    chunks.append((lease_id, first, offset - 1))
+                    first = offset
+        return [*chunks, (lease_id, first, last)]

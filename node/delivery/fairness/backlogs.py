@@ -1,8 +1,11 @@
-"""Each tenant's available records, by priority.
+"""The backlog of each tenant of a fair queue: the offsets of its available records, by priority.
 
-Invariant: every available record in the tenant index is either in its tenant's offsets or in `unlisted`. The
-reverse does not hold. A record that is purged, expires or is leased out of turn stays listed until its tenant's
-turn, so that the state machine need not report it.
+A record is "listed" once it is in its tenant's offsets. Listing happens in small steps, and until then the record
+waits in `unlisted`.
+
+Invariant: every available record in the tenant index is either listed or in `unlisted`. The reverse does not hold.
+A record that is purged, expires or is leased out of turn stays listed until its tenant's turn, so that the state
+machine need not report it.
 """
 
 from __future__ import annotations
@@ -20,8 +23,8 @@ from node.structures.ranges import RangeSet
 STEP_RUNS = 1_000
 """About how many runs of records one step lists, which takes a millisecond or two."""
 SPARE_RECORDS = 1_000
-"""The lists are rebuilt once they have this many records more than twice the unsettled ones."""
-_LISTED = attrgetter("offsets.count")
+"""The lists are rebuilt once `listed` exceeds 2 * unsettled records + SPARE_RECORDS."""
+_LISTED_COUNT = attrgetter("offsets.count")
 
 
 class TenantBacklogs:
@@ -31,7 +34,7 @@ class TenantBacklogs:
         self._window = window
         self.index = TenantIndex(window)
         self.rotations: dict[int, Rotation] = {}
-        """By priority."""
+        """For each priority, the tenants that take turns."""
         self.unlisted = RangeSet()
         """Records that may have become available, and wait for `list_some`."""
         self.listed = 0
@@ -39,10 +42,10 @@ class TenantBacklogs:
 
     @property
     def tenant_count(self) -> int:
-        return sum([len(each.tenants) for each in self.rotations.values()])
+        return sum([len(rotation.tenants) for rotation in self.rotations.values()])
 
     def add(self, starts: Sequence[TenantStart], end: int) -> None:
-        """Take the tenants of the records below `end`, of which some may be known already."""
+        """Add the tenants of the records below `end` to the index. Records that it already has are ignored."""
         if end > self.index.end:
             self.unlisted.add(self.index.end, end - 1)
             self.index.add(starts, end)
@@ -52,7 +55,8 @@ class TenantBacklogs:
 
     def list_some(self) -> None:
         """Add the oldest of the unlisted records to their tenants, if they are available."""
-        window, runs = self._window, self.index.runs
+        window = self._window
+        runs = self.index.runs
         budget = STEP_RUNS
         while budget > 0 and self.unlisted:
             first, last = next(iter(self.unlisted))
@@ -65,13 +69,14 @@ class TenantBacklogs:
                 budget -= self._list(priority, first, end)
 
     def _list(self, priority: int, first: int, end: int) -> int:
-        """Return the number of ranges that were available."""
+        """List the available records of one priority from `first` to before `end`. Return the number of ranges."""
         ranges = 0
         while (available := self._window.next_available(priority, first, end)) is not None:
             if priority not in self.rotations:
                 self.rotations[priority] = Rotation()
-            self.listed += self.rotations[priority].add(self.index.tenants(*available), self._is_retry)
-            first = available[1] + 1
+            low, high = available
+            self.listed += self.rotations[priority].add(self.index.tenants(low, high), self._is_retry)
+            first = high + 1
             ranges += 1
         return ranges
 
@@ -80,7 +85,10 @@ class TenantBacklogs:
         return state is not None and state.deliveries > 0
 
     def drop_stale(self) -> None:
-        """Bound the memory of records that left without a turn, as they do in a queue that has no consumers."""
+        """Free the lists if most of their records are no longer available.
+
+        Normally a tenant's turn removes such records, but a queue without consumers has no turns.
+        """
         for priority in list(self.rotations):
             if self._window.next_available(priority, 0, self.index.end) is None:
                 del self.rotations[priority]
@@ -97,7 +105,8 @@ class TenantBacklogs:
             oldest = self._window.next_available(priority, 0, self.index.end)
             if oldest is None:
                 continue
-            for tenant in nlargest(count, rotation.tenants.values(), key=_LISTED):
-                tenant.offsets.remove_below(oldest[0])
+            oldest_offset, _ = oldest
+            for tenant in nlargest(count, rotation.tenants.values(), key=_LISTED_COUNT):
+                tenant.offsets.remove_below(oldest_offset)
                 sizes[tenant.name] += tenant.offsets.count
         return sizes

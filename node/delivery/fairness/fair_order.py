@@ -6,6 +6,9 @@ Within a priority, tenants take turns, and each gets its oldest records. Two rul
   tenant's slow messages occupy every worker. It misses only so many in a row, so it does not starve.
 - When turns have used up their budget of time (overtaking.py), the round pauses, and consumers get the oldest
   records. A tenant that got records in that way has had its turn.
+
+Delivery "by age" is the normal order of a queue, oldest first. A record "overtakes" when it is delivered before
+older ones. A "suspect" is a record that may have crashed its consumer, and is therefore delivered alone.
 """
 
 from __future__ import annotations
@@ -26,7 +29,9 @@ from node.structures.run_map import HIGHEST_OFFSET
 PASS_US = 5
 """The cost of passing over a tenant that has had its turn."""
 BY_AGE_MS = 1_000
-"""For this long after the budget ran out, a tenant's missing records count as delivered, and not as removed."""
+"""For this long after the budget ran out, a tenant whose oldest records are gone is assumed to have got them by
+age, which uses up its turn. At other times they are assumed to have expired or been purged.
+"""
 STEPS_MAX = 2_000
 """Maximum turns and stale ranges that one selection goes through."""
 BUSIEST_TENANTS = 10
@@ -60,7 +65,7 @@ class Selection(Struct):
     oldest: int = 0
     """The oldest available offset of this priority."""
     batches: set[int] = field(default_factory=set)
-    """The batches whose reading has been paid for."""
+    """The stored batches whose disk read has already been charged to the overtaking budget."""
     steps_left: int = field(default_factory=lambda: STEPS_MAX)
     ranges: list[Range] = field(default_factory=list)
     """The selected records, in the order of the turns."""
@@ -85,14 +90,14 @@ class FairOrder:
         """Earlier records are in the archive, where only reading in order is affordable."""
         self.waits_until_ms = 0
         """A new leader delivers nothing before this time, unless it has read the tenants of its backlog."""
-        self._takes_suspect = False
+        self._takes_suspect = False  # whether the next selection may include a suspect
         self._has_announced = False  # whether `select` must begin with the record that `next_suspicion` saw
         self._noisy = NoisyTenants(self.backlogs.index)
         self._read_cost_us = read_cost_us
         self._by_age_until_ms = 0
         self._overtaking = OvertakingBudget()
         self.in_order_end = 0
-        """About where delivery by age has got to. It is not worth reading ahead of later records."""
+        """Roughly the offset that delivery by age has reached. Later records are read without read-ahead."""
         self._report: list[TenantLoad] = []
         self._report_until_ms = 0
 
@@ -110,11 +115,12 @@ class FairOrder:
             self.in_order_end = HIGHEST_OFFSET
             return
         self.in_order_end = selection.oldest + wanted
+        # If the whole backlog fits into this selection, turns matter only where something may end it early.
         fits_all = self.in_order_end >= self.backlogs.index.end
         if not fits_all or self._window.suspects or selection.admit is not None:
             self._take_turns(rotation, selection)
-        has_none = selection.records_left == wanted
-        if selection.is_over_budget or (has_none and not selection.is_blocked):
+        found_nothing = selection.records_left == wanted and not selection.is_blocked
+        if selection.is_over_budget or found_nothing:  # the rest is delivered by age
             selection.oldest_records += selection.records_left
             selection.records_left = 0
         self.backlogs.listed -= wanted - selection.records_left
@@ -123,7 +129,7 @@ class FairOrder:
         turn_records = max(1, selection.records_left // len(rotation.tenants))
         while selection.records_left > 0 and selection.budget > 0 and not selection.is_blocked:
             if selection.is_over_budget:
-                if not rotation.prefer_new():
+                if not rotation.prefer_new():  # only new tenants may exceed the budget
                     return
                 selection.is_over_budget = False
             tenant = self._next_tenant(rotation, selection)
@@ -155,7 +161,8 @@ class FairOrder:
         while (tenant := self._next_tenant(rotation, selection)) is not None:
             tenant.was_served = False  # or `select` would begin with another tenant
             if (head := self._head(tenant, selection)) is not None:
-                suspicion = self._suspicion(head[0])
+                first, _ = head
+                suspicion = self._suspicion(first)
                 self._takes_suspect = suspicion > 0
                 self._has_announced = True
                 return suspicion
@@ -184,12 +191,15 @@ class FairOrder:
         if rotation is None or not rotation.tenants:
             return None
         oldest = self._window.next_available(selection.priority, 0, selection.end)
-        if oldest is None or oldest[0] < self.first_local:
+        if oldest is None:
+            return None
+        oldest_offset, _ = oldest
+        if oldest_offset < self.first_local:
             return None
         if not self._has_announced:
             self._noisy.update(rotation, selection.records_left, self._now_ms())
         self._overtaking.refill(self._now_ms())
-        selection.oldest = oldest[0]
+        selection.oldest = oldest_offset
         return rotation
 
     def _next_tenant(self, rotation: Rotation, selection: Selection) -> Tenant | None:
@@ -197,7 +207,8 @@ class FairOrder:
         while rotation.tenants and selection.steps_left > 0:
             selection.steps_left -= 1
             tenant = rotation.current()
-            if tenant.offsets.remove_below(selection.oldest) and self._now_ms() < self._by_age_until_ms:
+            gone = tenant.offsets.remove_below(selection.oldest)
+            if gone and self._now_ms() < self._by_age_until_ms:
                 tenant.was_served = True
             if not tenant.offsets:
                 rotation.remove_current()
@@ -209,6 +220,7 @@ class FairOrder:
         return None
 
     def _spend(self, cost_us: int, tenant: Tenant, selection: Selection) -> bool:
+        """Charge the overtaking budget. If it is used up, switch to delivery by age and return False."""
         if self._overtaking.spend(cost_us, is_new_tenant=tenant.is_new):
             return True
         selection.is_over_budget = True
@@ -216,20 +228,30 @@ class FairOrder:
         return False
 
     def _overtaking_cost_us(self, offset: int, selection: Selection) -> int:
-        """Return how much more a record costs than the next one by age. A suspect must keep its turn."""
-        ranges = selection.ranges
-        if offset == selection.oldest or (ranges and ranges[-1][1] + 1 == offset) or self._suspicion(offset):
+        """Return how much more it costs to deliver this record than the oldest one."""
+        if offset == selection.oldest:
             return 0
-        return (RANGE_US if ranges else 0) + self._read_cost_us(offset, selection.batches)
+        new_range_us = 0
+        if selection.ranges:
+            _, last_selected = selection.ranges[-1]
+            if offset == last_selected + 1:
+                return 0
+            new_range_us = RANGE_US
+        if self._suspicion(offset):  # a suspect is free, because it must keep its turn
+            return 0
+        return new_range_us + self._read_cost_us(offset, selection.batches)
 
     def _take(self, tenant: Tenant, selection: Selection, records: int) -> int:
         """Add up to `records` of a tenant's oldest records to the selection, and return their number."""
         taken = 0
-        while taken < records and selection.budget > 0 and (head := self._head(tenant, selection)) is not None:
-            first = head[0]
+        while taken < records and selection.budget > 0:
+            head = self._head(tenant, selection)
+            if head is None:
+                break
+            first, last = head
             if not self._spend(self._overtaking_cost_us(first, selection), tenant, selection):
                 break
-            last = self._last_fitting(selection, first, min(head[1], first + records - taken - 1))
+            last = self._last_fitting(selection, first, min(last, first + records - taken - 1))
             if last < first:
                 selection.is_blocked = True
                 break
@@ -249,17 +271,22 @@ class FairOrder:
             if available is None:
                 tenant.offsets.remove_below(selection.end)
                 return None
-            if available[0] == first:
-                return first, min(last, available[1])
-            tenant.offsets.remove_below(available[0])
+            available_first, available_last = available
+            if available_first == first:
+                return first, min(last, available_last)
+            tenant.offsets.remove_below(available_first)
             selection.steps_left -= 1
         return None
 
     def _last_fitting(self, selection: Selection, first: int, last: int) -> int:
-        """Shorten a range, so that a poison message does not fail the others of its batch."""
+        """Return the last offset of first..last that may join the batch, or `first - 1` if none may.
+
+        The range is shortened so that a poison message does not fail the others of its batch.
+        """
         if self._window.suspects:
             if self._suspicion(first) and not self._takes_suspect:
                 return first - 1
+            # Stop where the record state changes, since the next record may be a suspect.
             last = min(last, self._window.states.chunk_end(first, 0) - 1)
         if selection.admit is not None:
             return first + selection.admit(first, last) - 1

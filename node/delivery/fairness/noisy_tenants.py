@@ -1,4 +1,7 @@
-"""Finds the waiting tenants that already have their share of the records in flight."""
+"""Finds the noisy tenants of a fair queue: those that already hold their share of the unacknowledged records.
+
+Tenants take turns to have their records delivered. A noisy one misses its turn if another tenant can use it.
+"""
 
 from __future__ import annotations
 
@@ -8,14 +11,16 @@ from node.delivery.fairness.rotation import Rotation, Tenant
 from node.delivery.fairness.tenant_index import TenantIndex
 
 SKIPPED_TURNS_MAX = 100
+"""A noisy tenant misses at most this many turns in a row, so that it does not starve."""
 SHARE_RECORDS_MIN = 2
-"""So that one message that is never settled does not slow its tenant."""
+"""The smallest share. With 1, a single message that is never settled would make its tenant noisy."""
 SHARES_MAX = 50
-"""A share is at least this part of the whole, which bounds the tenants that a selection passes over."""
+"""The records in flight are divided into at most this many shares, which bounds the number of noisy tenants."""
 RECOUNT_MS = 50
+"""How often the records in flight are counted."""
 RECOUNT_PARTS = 8
 FEW_RECORDS = 100
-"""The records in flight are counted every RECOUNT_MS. Few are also counted whenever a part has been replaced."""
+"""Up to FEW_RECORDS are cheap to count, so they are also recounted once 1 / RECOUNT_PARTS of them are new."""
 
 
 class NoisyTenants:
@@ -23,15 +28,15 @@ class NoisyTenants:
 
     def __init__(self, index: TenantIndex) -> None:
         self._index = index
-        self._counts: Counter[bytes] = Counter()
-        self._total = 0
-        self._taken = 0  # since the last count
+        self._counts: Counter[bytes] = Counter()  # records in flight, by tenant
+        self._total = 0  # records in flight at the last count
+        self._taken = 0  # records selected since the last count
         self._recount_ms = 0
         self._share = SHARE_RECORDS_MIN
         self._noisy: set[bytes] = set()
 
     def update(self, rotation: Rotation, wanted: int, now_ms: int) -> None:
-        """Prepare for a selection of `wanted` records."""
+        """Recompute the share and the noisy tenants, if that is due, before `wanted` more records are selected."""
         if len(rotation.tenants) < 2:
             self._counts.clear()
             self._noisy.clear()
@@ -58,4 +63,5 @@ class NoisyTenants:
     def must_skip(self, tenant: Tenant, rotation: Rotation) -> bool:
         if tenant.name not in self._noisy or tenant.turns_skipped >= SKIPPED_TURNS_MAX:
             return False
-        return len(rotation.tenants) > len(self._noisy)  # another one can use the turn
+        quiet_tenants = len(rotation.tenants) - len(self._noisy)
+        return quiet_tenants > 0

@@ -9,16 +9,19 @@ from __future__ import annotations
 from collections.abc import Callable
 
 US_PER_MS = 100
-"""Overtaking may take a tenth of the time."""
+"""The budget gains this many microseconds per millisecond, so overtaking may take a tenth of the time."""
 BURST_US = 100_000
+"""The most that the budget can save up."""
 RANGE_US = 100
 """What one more range in a lease costs the replicas and the consumer."""
 
 ReadCost = Callable[[int, set[int]], int]
-"""See `RecordCache.read_cost_us`."""
+"""Estimates the microseconds to read a record, given its offset and the batches that are already counted."""
 
 
 class OvertakingBudget:
+    """A token bucket of microseconds."""
+
     __slots__ = ("_credit_us", "_refilled_ms")
 
     def __init__(self) -> None:
@@ -30,7 +33,11 @@ class OvertakingBudget:
         self._refilled_ms = now_ms
 
     def spend(self, cost_us: int, *, is_new_tenant: bool) -> bool:
-        """Return False if the cost is refused. New tenants have a reserve, so that busy ones cannot delay them."""
+        """Charge `cost_us`, or return False if the budget is used up.
+
+        A new tenant, which had no backlog until now, may overdraw the budget, so that busy tenants cannot delay
+        it.
+        """
         lowest_us = -BURST_US if is_new_tenant else 0
         if cost_us and self._credit_us <= lowest_us:
             return False

@@ -1,8 +1,13 @@
-"""The tenants that have records waiting at one priority, in the order of their turns.
+"""The tenants of a fair queue that have records waiting at one priority, in the order of their turns.
 
-As in FQ-CoDel (RFC 8290), a tenant that had no backlog goes first, once. It then joins the round robin. In a
-short round it stays until a turn finds it empty, so publishing one message at a time gains it nothing. It leaves a
-long round at once, or its next message would wait for all of that round.
+There are two lines, as in FQ-CoDel (RFC 8290). A tenant that had no backlog joins the new line, which is served
+first. After one turn it moves to the old line, which is a round robin.
+
+If a turn takes a tenant's last record, what happens depends on the number of tenants:
+
+- With up to SHORT_ROUND_TENANTS, it stays in the old line until its next turn. So a tenant cannot always go first
+  by publishing one message at a time.
+- With more, it is removed at once. Otherwise its next message would wait for a whole long round.
 """
 
 from __future__ import annotations
@@ -25,7 +30,7 @@ class Tenant(Struct, gc=False):
     """Its available records, and some that have been leased or removed since they were listed."""
     is_new: bool
     was_served: bool = False
-    """Whether it got records by age since its last turn."""
+    """Whether it got records since its last turn because the queue fell back to delivering the oldest first."""
     turns_skipped: int = 0
     """The turns in a row that it missed for having too many records in flight."""
 
@@ -40,13 +45,18 @@ class Rotation:
         self._new_in_a_row = 0
 
     def add(self, runs: list[tuple[int, int, bytes]], is_retry: Callable[[int], bool]) -> int:
-        """List (first, last, tenant) runs, and return the number of records that were not listed yet."""
+        """Add (first, last, tenant) runs to their tenants' offsets, and return how many records were missing.
+
+        A tenant that returns with a redelivery does not count as new.
+        """
         added = 0
         for first, last, name in runs:
             tenant = self.tenants.get(name)
             if tenant is None:
-                tenant = self.tenants[name] = Tenant(name, RangeSet(), is_new=not is_retry(first))
-                (self._new if tenant.is_new else self._old).append(tenant)
+                tenant = Tenant(name, RangeSet(), is_new=not is_retry(first))
+                self.tenants[name] = tenant
+                line = self._new if tenant.is_new else self._old
+                line.append(tenant)
             added += tenant.offsets.append(first, last)
         return added
 
@@ -73,9 +83,11 @@ class Rotation:
         return True
 
     def remove_current(self) -> None:
-        del self.tenants[self._line().popleft().name]
+        tenant = self._line().popleft()
+        del self.tenants[tenant.name]
 
     def _line(self) -> deque[Tenant]:
+        """Return the line whose first tenant has the turn."""
         if self._new and (self._new_in_a_row < NEW_IN_A_ROW_MAX or not self._old):
             return self._new
         return self._old

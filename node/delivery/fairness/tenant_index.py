@@ -1,4 +1,8 @@
-"""The tenant of each unsettled record, as far as the leader has read its log."""
+"""The tenant of each unsettled record, as far as the leader has read its log.
+
+A fair queue uses this to let its tenants take turns. A run is a range of consecutive records of one tenant.
+Settling a record does not update the index; `sweep` removes such records later.
+"""
 
 from __future__ import annotations
 
@@ -39,16 +43,26 @@ class TenantIndex:
         """Extend the index to `end`. An offset that compaction removed gets the tenant of the record before it."""
         known = bisect_right(starts, self.end, key=itemgetter(0))
         later = starts[known:]
-        current = starts[known - 1][1] if known else NO_TENANT
-        self.runs.assign(self.end, (later[0][0] if later else end) - 1, current)
+        # The run that contains `self.end` continues until the first of the later runs starts.
+        current_tenant = NO_TENANT
+        if known:
+            _, current_tenant = starts[known - 1]
+        current_end = end
+        if later:
+            current_end, _ = later[0]
+        self.runs.assign(self.end, current_end - 1, current_tenant)
         if later:
             self.runs.extend([offset for offset, _ in later], [tenant for _, tenant in later], end)
         self.end = end
 
     def tenants(self, first: int, last: int) -> list[tuple[int, int, bytes]]:
-        """Return (first, last, tenant) runs. A record that a redrive reopened may have been forgotten."""
+        """Return (first, last, tenant) runs that cover first..last.
+
+        A record that was settled, swept and then reopened by a redrive gets NO_TENANT.
+        """
         runs = self.runs.within(first, last)
-        if len(runs) <= self.runs.changes(first, last):
+        has_gaps = len(runs) <= self.runs.changes(first, last)  # n adjacent runs have only n - 1 changes
+        if has_gaps:
             unknown = subtract([(first, last)], [(low, high) for low, high, _ in runs])
             runs += [(low, high, NO_TENANT) for low, high in unknown]
         return runs
@@ -83,7 +97,7 @@ class TenantIndex:
         self._swept_until = offset if offset < self.end else 0
 
     def in_flight(self) -> Counter[bytes]:
-        """Count the records that consumers hold, by tenant. Of very many, only the oldest leases are counted."""
+        """Count the records that consumers hold, by tenant. Stops after SAMPLED_RUNS_MAX runs, oldest first."""
         counts: Counter[bytes] = Counter()
         budget = SAMPLED_RUNS_MAX
         for first, last in self._held_ranges():
