@@ -46,7 +46,8 @@ def pack_entries(
         for cost, chunk in _split_command(command, waiter, costs, cut):
             if cost > left and part:
                 yield part
-                part, left = [], ENTRY_RANGES_MAX
+                part = []
+                left = ENTRY_RANGES_MAX
             part.append(chunk)
             left -= cost
     if part:
@@ -62,23 +63,32 @@ def _split_command(
         cost = declared.cost if isinstance(declared.cost, int) else max(1, declared.cost(costs, *command[1:]))
         return ((cost, (command, waiter)),)
     kind, subscription, items, *more = command
-    if len(items) == 1 and (cost := costs(subscription, items[0][1], items[0][2])) <= ENTRY_RANGES_MAX:
-        return ((max(1, cost), (command, waiter)),)
+    if len(items) == 1:  # the usual case
+        _, first, last = items[0]
+        cost = costs(subscription, first, last)
+        if cost <= ENTRY_RANGES_MAX:
+            return ((max(1, cost), (command, waiter)),)
     if any(costs(subscription, first, last) > ENTRY_RANGES_MAX for _, first, last in items):
-        items = [each for item in _merge_items(items) for each in cut(subscription, item, ENTRY_RANGES_MAX)]
+        items = [piece for item in _merge_items(items) for piece in cut(subscription, item, ENTRY_RANGES_MAX)]
         command = [kind, subscription, items, *more]
-    chunks: list[tuple[int, list[Any]]] = [(0, [])]
+
+    chunks: list[tuple[int, list[Any]]] = []  # (cost, items)
+    chunk: list[Any] = []
+    chunk_cost = 0
     for item in items:
-        cost, (so_far, chunk) = costs(subscription, item[1], item[2]), chunks[-1]
-        if chunk and so_far + cost > ENTRY_RANGES_MAX:
-            chunks.append((cost, [item]))
-        else:
-            chunk.append(item)
-            chunks[-1] = so_far + cost, chunk
-    if len(chunks) == 1:
-        return ((max(1, chunks[0][0]), (command, waiter)),)
+        _, first, last = item
+        cost = costs(subscription, first, last)
+        if chunk and chunk_cost + cost > ENTRY_RANGES_MAX:
+            chunks.append((chunk_cost, chunk))
+            chunk = []
+            chunk_cost = 0
+        chunk.append(item)
+        chunk_cost += cost
+    if not chunks:  # all items fit into one entry
+        return ((max(1, chunk_cost), (command, waiter)),)
+    chunks.append((chunk_cost, chunk))
     on_result = combine_results(len(chunks), waiter)
-    return [(cost, ([kind, subscription, chunk, *more], on_result)) for cost, chunk in chunks]
+    return [(cost, ([kind, subscription, part, *more], on_result)) for cost, part in chunks]
 
 
 def _merge_items(items: Iterable[Sequence[int]]) -> Iterator[list[int]]:
@@ -87,7 +97,8 @@ def _merge_items(items: Iterable[Sequence[int]]) -> Iterator[list[int]]:
     for lease_id, first, last in items:
         leases.setdefault(lease_id, []).append((first, last))
     for lease_id, ranges in leases.items():
-        yield from ([lease_id, *each] for each in normalize(ranges))
+        for first, last in normalize(ranges):
+            yield [lease_id, first, last]
 
 
 class _CombinedResult:
@@ -148,13 +159,17 @@ def enqueue_all(commands: list[QueuedCommand], new_commands: Sequence[list[Any]]
 def _enqueue_steps(
     commands: list[QueuedCommand], step: list[Any], waiter: Waiter, runs: int, step_count: int
 ) -> None:
+    """Enqueue a round of `step_count` steps, each of which processes up to `runs` offset ranges.
+
+    While work remains, the small first step is followed by rounds of 1, 2, 4, ... full steps.
+    """
+
     def on_result(has_more: bool | PlaitError) -> None:
         if isinstance(has_more, PlaitError):
             waiter(has_more)
         elif has_more:
-            _enqueue_steps(
-                commands, step, waiter, ENTRY_RANGES_MAX, 1 if runs == FIRST_STEP_RUNS else 2 * step_count
-            )
+            next_count = 1 if runs == FIRST_STEP_RUNS else 2 * step_count
+            _enqueue_steps(commands, step, waiter, ENTRY_RANGES_MAX, next_count)
         else:
             waiter(None)
 

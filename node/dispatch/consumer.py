@@ -62,14 +62,17 @@ class Consumer(Struct):
     whole_batches: bool = False
     """Whether a lease of new records goes on to the end of its last batch, even beyond `prefetch`."""
     batch_records_max: int = 0
-    """For a request whose batch shrinks near the delivery limit, the size that its records allow. Otherwise 0."""
+    """The largest batch that a receive request may get, or 0 for no such limit. It shrinks when a selected record
+    is near its delivery limit, so that a poison message fails few others (poison_isolation.py).
+    """
     attached_ms: int = 0
+    """The log time at which the consumer attached, or 0 for a receive request."""
     stored_before: int = 0
-    """When it attached (0 for a receive request), and an offset above the records that had a TTL then."""
+    """All records with a TTL that were stored before the consumer attached lie below this offset."""
     reserved: int = 0
     """Records that count against `prefetch` although their leases are not in the replicated state yet."""
     soft_records: int = 0
-    """How many records it has ever got under soft leases."""
+    """The total of records delivered to it under soft leases, which exist only in the leader's memory."""
     acking: int = 0
     """Leased records that no longer count against `prefetch`, because their acknowledgement is proposed."""
     paused: bool = False
@@ -80,7 +83,7 @@ class Consumer(Struct):
 
     @property
     def holds(self) -> bool:
-        """Whether this is a consumer in the style of AMQP; see `ConsumerOptions.hold`."""
+        """Whether its leases have no deadline, so that it holds records until it settles them, as in AMQP."""
         return self.lease_ms == NO_DEADLINE_MS
 
     @property

@@ -2,6 +2,10 @@
 
 The dispatcher's state is not replicated: a new leader starts without consumers, and they reattach. A reattaching
 consumer reports the last record it received, and its later leased records are sent again under the same leases.
+
+A record goes through three stages. `choose` reserves it for a consumer in a `Grant`. The leader proposes the grant
+as a lease. When that has committed, the record waits as a `_PendingDelivery` until it has been read and sent. A
+consumer's credit is the unused part of its prefetch.
 """
 
 from __future__ import annotations
@@ -71,9 +75,14 @@ class _ConsumerPool(Struct):
         As in RabbitMQ, this excludes cancelled AMQP consumers, which may keep their records for a long time.
         """
         gets = [consumer for name, consumer in self.consumers.items() if is_node_owner(name)]
-        candidates = [each for name, each in self.consumers.items() if each.prefetch and not is_node_owner(name)]
+        candidates = [
+            consumer for name, consumer in self.consumers.items() if consumer.prefetch and not is_node_owner(name)
+        ]
         first = min(candidates, key=lambda consumer: consumer.rank, default=None)
-        if first is None or self.selector.reserved_count != sum(each.reserved for each in (first, *gets)):
+        if first is None:
+            return gets
+        own_reserved = sum(consumer.reserved for consumer in (first, *gets))
+        if self.selector.reserved_count != own_reserved:  # another consumer is about to get records
             return gets
         holders = (
             name for name in self.shared.window.leases.holders() if name not in self.shared.window.cancelled
@@ -92,6 +101,16 @@ class _PendingDelivery(Struct):
     first: int
     last: int
     deliveries: int
+
+
+def _one_record_per_turn(ready: Sequence[tuple[Consumer, int]], records: int) -> list[tuple[Consumer, int]]:
+    """Deal out `records` among (consumer, credit) pairs in round robin, as pairs with a credit of 1."""
+    turns = []
+    for round_number in range(records):
+        for consumer, credit in ready:
+            if credit > round_number:
+                turns.append((consumer, 1))
+    return turns[:records]
 
 
 def _ignore(*_: object) -> None:
@@ -135,6 +154,7 @@ class Dispatcher:
         self.redelivered_records = 0
 
     def __bool__(self) -> bool:
+        """Return whether any consumer is attached."""
         for pool in self._pools.values():  # noqa: SIM110  # a generator is several times slower
             if pool.consumers:
                 return True
@@ -144,7 +164,9 @@ class Dispatcher:
         """Return False if `choose` would certainly find no record."""
         for pool in self._pools.values():
             window = pool.shared.window
-            if pool.consumers and (window.end < proposed_next or window.ready.count or pool.selector.is_limited):
+            if not pool.consumers:
+                continue
+            if window.end < proposed_next or window.ready.count or pool.selector.is_limited:
                 return True
         return False
 
@@ -164,19 +186,22 @@ class Dispatcher:
         self._last_attach_ms = max(self._last_attach_ms, consumer.options.since_ms)
         pool = self._pools.get(consumer.subscription)
         if pool is None:
-            pool = self._pools[consumer.subscription] = _ConsumerPool(shared, LeaseSelector(shared))
+            pool = _ConsumerPool(shared, LeaseSelector(shared))
+            self._pools[consumer.subscription] = pool
             shared.on_timeout = self._note_timeout
         name = consumer.consumer_id
         before = pool.consumers.get(name)
         if before is not None:
             before.detached = True
         pool.consumers[name] = consumer
-        consumer.attached_ms, consumer.stored_before = log_time_ms, shared.window.end
+        consumer.attached_ms = log_time_ms
+        consumer.stored_before = shared.window.end
         for grant in self._in_flight:  # grants from before the reattach still count against the prefetch
             if grant.consumer.consumer_id == name and grant.consumer is not consumer:
                 grant.consumer = consumer
                 consumer.reserved += grant.records
-        pool.ranked |= consumer.options.priority != 0
+        if consumer.options.priority != 0:
+            pool.ranked = True
         self._held_back.pop(name, None)
         self._pending = deque(delivery for delivery in self._pending if delivery.consumer_id != name)
         held = shared.held_by(name, *delivered)
@@ -191,10 +216,12 @@ class Dispatcher:
         if pool is not None and pool.consumers.get(consumer.consumer_id) is consumer:
             del pool.consumers[consumer.consumer_id]
             self._held_back.pop(consumer.consumer_id, None)
-            if not (self._pending or self._held_back or self):
+            is_in_use = self._pending or self._held_back or bool(self)
+            if not is_in_use:  # free the memory that emptied containers keep
                 self._pending = EMPTY_DEQUE
-                pool.consumers.clear()  # an emptied dict keeps its table
-                self._in_flight = self._in_flight or {}
+                pool.consumers.clear()
+                if not self._in_flight:
+                    self._in_flight = {}
 
     def _note_timeout(self, consumer_id: str) -> None:
         if (consumer := self.find(consumer_id)) is not None:
@@ -209,15 +236,21 @@ class Dispatcher:
 
     def resume(self) -> None:
         """Deliver the records held back for consumers that are no longer paused."""
-        ready = [name for name in self._held_back if (found := self.find(name)) is None or not found.paused]
+        ready = []
+        for name in self._held_back:
+            consumer = self.find(name)
+            if consumer is None or not consumer.paused:
+                ready.append(name)
         for name in ready:
             self._pending.extendleft(reversed(self._pop_held_back(name)))
         if ready:
             self._deliver_soon()
 
     def find(self, consumer_id: str) -> Consumer | None:
-        found = (pool.consumers.get(consumer_id) for pool in self._pools.values())
-        return next((consumer for consumer in found if consumer is not None), None)
+        for pool in self._pools.values():
+            if consumer_id in pool.consumers:
+                return pool.consumers[consumer_id]
+        return None
 
     def ids(self) -> list[str]:
         return [consumer_id for pool in self._pools.values() for consumer_id in pool.consumers]
@@ -231,7 +264,7 @@ class Dispatcher:
 
     def has_holders(self) -> bool:
         """Return whether any consumer gets leases without a deadline."""
-        return any(each.holds for pool in self._pools.values() for each in pool.consumers.values())
+        return any(consumer.holds for pool in self._pools.values() for consumer in pool.consumers.values())
 
     def available(self, subscription: str, proposed_next: int) -> int:
         """Return how many records of a subscription that has a consumer could be assigned now."""
@@ -245,7 +278,7 @@ class Dispatcher:
         return self._source.read_cost_us(offset, counted)
 
     def clear_cache(self) -> None:
-        """Free the cached batches, unless a delivery is pending or a quiet tenant would wait for a reload."""
+        """Free the cached batches, unless a delivery is pending or a fair queue's tenants still need them."""
         for pool in self._pools.values():
             fair = pool.shared.fair
             if fair is not None and fair.backlogs.rotations and pool.consumers:
@@ -275,7 +308,8 @@ class Dispatcher:
             return grants
         self.large = self.allows_large_windows()
         for pool in self._pools.values():
-            was_limited, pool.selector.large = pool.selector.is_limited, self.large
+            was_limited = pool.selector.is_limited
+            pool.selector.large = self.large
             available = min(pool.selector.available(proposed_next), room) if pool.consumers else 0
             if pool.selector.is_limited and pool.consumers:
                 self.retry_ms = self.retry_ms or self.now_ms + WINDOW_RETRY_MS
@@ -295,9 +329,13 @@ class Dispatcher:
         With message groups, the next record must be chosen after the ACK, which may unblock a more urgent one.
         """
         pool = self._pools.get(subscription)
-        if pool is None or (lease := pool.shared.window.leases.by_id.get(lease_id)) is None:
+        if pool is None:
             return None
-        if pool.shared.window.attributes.records and len(pool.shared.window.attributes.groups):
+        window = pool.shared.window
+        lease = window.leases.by_id.get(lease_id)
+        if lease is None:
+            return None
+        if window.attributes.records and len(window.attributes.groups):
             return None
         return pool.consumers.get(lease.consumer) if is_connection(lease.consumer) else None
 
@@ -354,7 +392,8 @@ class Dispatcher:
 
     def fail(self, error: PlaitError) -> None:
         """Detach every consumer with `error`, because this replica has stopped leading."""
-        pools, self._pools = self._pools, {}
+        pools = self._pools
+        self._pools = {}
         self.soft.clear()
         self._in_flight.clear()
         self._pending = EMPTY_DEQUE
@@ -387,16 +426,21 @@ class Dispatcher:
     def is_out_of_credit(self, subscription: str, *, single: bool) -> bool:
         """Return whether a subscription has consumers with a prefetch, none of which can take a record."""
         pool = self._pools.get(subscription)
-        if pool is None or not any(each.prefetch for each in pool.consumers.values()):
+        if pool is None or not any(consumer.prefetch for consumer in pool.consumers.values()):
             return False
         consumers = pool.active() if single else pool.consumers.values()
-        return all(each.paused or each.throttled or self._credit(pool, each) <= 0 for each in consumers)
+        return all(
+            consumer.paused or consumer.throttled or self._credit(pool, consumer) <= 0 for consumer in consumers
+        )
 
     def active_consumer(self, subscription: str) -> str:
         """Return the id of the single active consumer, or "" if there is none now."""
         pool = self._pools.get(subscription)
-        ids = (each.consumer_id for each in pool.active()) if pool is not None else ()
-        return next((name for name in ids if not is_node_owner(name)), "")
+        if pool is not None:
+            for consumer in pool.active():
+                if not is_node_owner(consumer.consumer_id):
+                    return consumer.consumer_id
+        return ""
 
     def amqp_credit(self, subscription: str, *, single: bool) -> int:
         """Return how many more records a subscription's AMQP consumers can take now."""
@@ -404,8 +448,10 @@ class Dispatcher:
         if pool is None:
             return 0
         consumers = pool.active() if single else pool.consumers.values()
-        taking = (each for each in consumers if each.holds and not (each.paused or each.throttled))
-        return sum(max(0, self._credit(pool, each)) for each in taking)
+        taking = (
+            consumer for consumer in consumers if consumer.holds and not (consumer.paused or consumer.throttled)
+        )
+        return sum(max(0, self._credit(pool, consumer)) for consumer in taking)
 
     def _choose_in_pool(
         self,
@@ -416,16 +462,19 @@ class Dispatcher:
         available: int,
         grants: list[Grant],
     ) -> None:
-        ready = [
-            (consumer, credit)
-            for consumer in consumers
-            if not (consumer.paused or consumer.throttled) and (credit := self._credit(pool, consumer)) > 0
-        ]
+        """Append one subscription's grants to `grants`, serving consumers of higher priority first."""
+        ready: list[tuple[Consumer, int]] = []
+        for consumer in consumers:
+            if consumer.paused or consumer.throttled:
+                continue
+            credit = self._credit(pool, consumer)
+            if credit > 0:
+                ready.append((consumer, credit))
         if not pool.ranked:
             self._distribute(pool, ready, proposed_next, grant_max, available, grants)
             return
         for priority in sorted({consumer.options.priority for consumer, _ in ready}, reverse=True):
-            equals = [each for each in ready if each[0].options.priority == priority]
+            equals = [(consumer, credit) for consumer, credit in ready if consumer.options.priority == priority]
             available = self._distribute(pool, equals, proposed_next, grant_max, available, grants)
             if available <= 0 or any(self._credit(pool, consumer) > 0 for consumer, _ in equals):
                 return  # this priority gets the rest in the next turn
@@ -440,11 +489,13 @@ class Dispatcher:
         grants: list[Grant],
     ) -> int:
         """Divide `available` records evenly among (consumer, credit) pairs, and return how many are left."""
-        if len(ready) > 1 and available <= INTERLEAVE_RECORDS_MAX and all(each.holds for each, _ in ready):
-            turns = [(each, 1) for turn in range(available) for each, credit in ready if credit > turn]
-            ready = turns[:available]
+        may_interleave = len(ready) > 1 and available <= INTERLEAVE_RECORDS_MAX
+        if may_interleave and all(consumer.holds for consumer, _ in ready):
+            ready = _one_record_per_turn(ready, available)
         for index, (consumer, credit) in enumerate(ready):
-            left = min(credit, -(-available // (len(ready) - index)), grant_max)
+            consumers_left = len(ready) - index
+            even_share = (available + consumers_left - 1) // consumers_left  # rounded up
+            left = min(credit, even_share, grant_max)
             if consumer.whole_groups:  # `available` counts only the first record of each message group
                 left = min(credit, self._room, grant_max)
             if left > 0 and pool.shared.window.suspects:
@@ -452,18 +503,23 @@ class Dispatcher:
                 if not left:
                     continue
             given = False
-            while left > 0 and (ranges := self._select(pool, consumer, left, proposed_next)):
-                if self.tiered is not None and not (ranges := self._downloaded(self.tiered, pool, ranges)):
+            while left > 0:
+                ranges = self._select(pool, consumer, left, proposed_next)
+                if ranges and self.tiered is not None:
+                    ranges = self._downloaded(self.tiered, pool, ranges)
+                if not ranges:
                     break
                 records = 0
                 for first, last in ranges:
                     self._ranges_left -= pool.shared.cost(first, last)
                     records += last - first + 1
-                left, available = left - records, available - records
+                left -= records
+                available -= records
                 self._room -= records
                 consumer.reserved += records
-                grants.append(Grant(consumer, ranges, records))
-                self._in_flight[grants[-1]] = None
+                grant = Grant(consumer, ranges, records)
+                grants.append(grant)
+                self._in_flight[grant] = None
                 given = True
             if not given:
                 break
@@ -474,21 +530,21 @@ class Dispatcher:
         return available
 
     def _select(self, pool: _ConsumerPool, consumer: Consumer, limit: int, proposed_next: int) -> list[Range]:
+        """Reserve up to `limit` records for a consumer, following its options for groups and batches."""
         if consumer.whole_groups:
             return pool.selector.choose_groups(limit, proposed_next, self._ranges_left, self.now_ms)
         may_have_failed = pool.shared.rules.max_deliveries and pool.shared.window.counts[RETURNED]
-        if (
-            consumer.batch_records_max
-            and may_have_failed
-            and (consumer.reserved or pool.shared.window.ready.count)
-        ):
+        may_shrink = consumer.batch_records_max and may_have_failed
+        if may_shrink and (consumer.reserved or pool.shared.window.ready.count):
             if pool.shared.fair is not None:
                 return self._select_fitting(pool, consumer, limit, proposed_next)
             return self._shrink(pool, consumer, pool.selector.choose(limit, proposed_next, self._ranges_left))
         rules = pool.shared.rules
-        if consumer.whole_batches and not (pool.shared.window.ready.count or rules.max_leased or rules.fair_by):
+        may_exceed_limit = consumer.whole_batches and not rules.max_leased and not rules.fair_by
+        if may_exceed_limit and not pool.shared.window.ready.count:  # only new records are left
             first = pool.selector.first_new()
-            limit = max(limit, self._source.end_of(first + limit - 1) - first + 1)
+            last_of_batch = self._source.end_of(first + limit - 1)
+            limit = max(limit, last_of_batch - first + 1)
         return pool.selector.choose(limit, proposed_next, self._ranges_left)
 
     def _select_fitting(
@@ -500,7 +556,10 @@ class Dispatcher:
         return self._shrink(pool, consumer, ranges)
 
     def _downloaded(self, log: TieredLog, pool: _ConsumerPool, ranges: list[Range]) -> list[Range]:
-        """Put back the records that are still in the archive, or a slow store would use up their deliveries."""
+        """Return the part of `ranges` before the first record that is only in the archive, and release the rest.
+
+        If those were leased now, a slow object store could make the leases time out and use up their deliveries.
+        """
         pool.archive_problem = ""
         for first, last in ranges:
             if (missing := log.first_missing(first, last, self.on_caught_up)) is not None:
@@ -527,12 +586,14 @@ class Dispatcher:
         """Return how many of `wanted` records the consumer may get while poison messages are being isolated."""
         held = consumer.reserved + pool.shared.leased_by(consumer.consumer_id)
         isolation = consumer.isolation
-        allowed = isolation.limit(self.now_ms, wanted, held, *pool.selector.next_suspect(wanted, proposed_next))
+        ordinary, suspicion = pool.selector.next_suspect(wanted, proposed_next)
+        allowed = isolation.limit(self.now_ms, wanted, held, ordinary, suspicion)
         if not allowed:
             self.retry_ms = min(self.retry_ms or isolation.retry_ms, isolation.retry_ms)
         return allowed
 
     def _isolation_ms(self, consumer: Consumer, offset: int) -> int:
+        """Return how long to isolate a suspected poison message that is the consumer's only record, or else 0."""
         shared = self._pools[consumer.subscription].shared
         if not shared.window.suspects or consumer.reserved + shared.leased_by(consumer.consumer_id) != 1:
             return 0
@@ -558,7 +619,8 @@ class Dispatcher:
             if consumer is None:  # detached; the records are requeued, or resent when it reattaches
                 self._pending.popleft()
                 continue
-            # Records that are held back take no memory. A suspect goes through so that it is requeued uncounted.
+            # A paused consumer's records are held back unread, so they take no memory. A suspected poison message
+            # is still sent, so that it is requeued without counting as a delivery.
             if consumer.paused and (
                 consumer.consumer_id in self._held_back or not self._isolation_ms(consumer, self._pending[0].first)
             ):
@@ -571,7 +633,7 @@ class Dispatcher:
             try:
                 complete = self._decode(consumer, ready)
             except PlaitError as error:  # an undecodable batch must not block later deliveries
-                if not consumer.subscription:
+                if not consumer.subscription:  # a queue, whose only subscription has no name
                     self._close_consumer(consumer, error)
                     continue
                 complete = self._drop_undecodable(self._pending[0], error)
@@ -592,16 +654,19 @@ class Dispatcher:
             if self.soft.holds(delivery.lease_id):
                 left.append(delivery)
                 continue
-            for first, last, state in (
-                pool.shared.window.runs(delivery.first, delivery.last) if pool is not None else ()
-            ):
+            if pool is None:
+                continue
+            for first, last, state in pool.shared.window.runs(delivery.first, delivery.last):
                 if state.lease_id == delivery.lease_id:
                     left.append(replace(delivery, first=first, last=last))
         return left
 
     def _decode(self, consumer: Consumer, ready: list[LeasedRun]) -> bool:
         """Decode the consumer's deliveries at the head of the queue into `ready`. Return False on a cache miss."""
-        while self._pending and (delivery := self._pending[0]).consumer_id == consumer.consumer_id:
+        while self._pending:
+            delivery = self._pending[0]
+            if delivery.consumer_id != consumer.consumer_id:
+                break
             alone_ms = self._isolation_ms(consumer, delivery.first)
             runs, delivery.first = self._source.runs(delivery.first, delivery.last)
             for run in runs:
@@ -639,7 +704,9 @@ class Dispatcher:
                 delivery = self._pending[0]
                 if self._still_leased(delivery):
                     await self._load(delivery)
-                else:  # cached records of a lease that has ended too must not overtake these
+                else:
+                    # Drop the deliveries of all ended leases. A cached one would otherwise still be sent, and
+                    # overtake the redelivery of these records.
                     self._pending = deque(filter(self._still_leased, self._pending))
         finally:
             self._reading = False
@@ -651,7 +718,9 @@ class Dispatcher:
         if self.soft.holds(delivery.lease_id):
             return True
         pool = self._pools.get(delivery.subscription)
-        for first, _, state in pool.shared.window.runs(delivery.first, delivery.last) if pool is not None else ():
+        if pool is None:
+            return False
+        for first, _, state in pool.shared.window.runs(delivery.first, delivery.last):
             if state.lease_id == delivery.lease_id:
                 delivery.first = first
                 return True
@@ -661,7 +730,7 @@ class Dispatcher:
         pool = self._pools.get(delivery.subscription)
         fair = pool.shared.fair if pool is not None else None
         try:
-            if fair is not None and delivery.first >= fair.in_order_end:
+            if fair is not None and delivery.first >= fair.in_order_end:  # out of order, so do not read ahead
                 await self._source.load(delivery.first, delivery.last - delivery.first + 1)
             else:
                 await self._source.load(delivery.first)

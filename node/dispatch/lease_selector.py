@@ -7,7 +7,7 @@ the meantime to avoid selecting them twice. A double selection would be wasteful
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import NamedTuple
 
@@ -16,7 +16,7 @@ from cluster.model.subscription_settings import READ_COMMITTED
 from node.delivery.fairness.fair_order import Admit, FairOrder, Selection
 from node.delivery.subscription import SharedSubscription
 from node.state.commands.declaration import ENTRY_RANGES_MAX
-from node.structures.ranges import Range, normalize
+from node.structures.ranges import Range, extend, normalize
 
 TURN_RECORDS = 3
 """In a quorum queue, one record in this many is the oldest, so that high priorities cannot starve the rest."""
@@ -74,7 +74,8 @@ class LeaseSelector:
         lease follows them in the log. In a fair queue, `admit` can end the selection early.
         """
         shared = self._shared
-        next_offset, limit = self._end(next_offset), self._within_rules(limit)
+        next_offset = self._end(next_offset)
+        limit = self._within_rules(limit)
         if not limit:
             return []
         priority = 0
@@ -96,27 +97,33 @@ class LeaseSelector:
         return shared.window.next_suspect(limit, ENTRY_RANGES_MAX)
 
     def _next_priority(self, limit: int, end: int) -> _Next:
+        """Decide which priority to select from: the highest, except as a quorum queue's rules require."""
         shared = self._shared
         ready = shared.window.ready
         highest, _ = next(ready.levels())
-        if shared.selected is None:
+        if shared.selected is None:  # not a quorum queue
             return _Next(highest, limit, end)
         if highest >= STRICT_LOWEST_LEVEL:
             return self._before_setting_change(limit, end) or _Next(highest, limit, end)
         if ready.default_level:
-            limit = min(limit, TURN_RECORDS - 1 - shared.selected % TURN_RECORDS)
+            before_oldest_is_due = TURN_RECORDS - 1 - shared.selected % TURN_RECORDS
+            limit = min(limit, before_oldest_is_due)
             if not limit:
                 return _Next(ready.priority_of_oldest(), 1, end)
         return _Next(highest, limit, end)
 
     def _before_setting_change(self, limit: int, end: int) -> _Next | None:
-        """Select among the records from before the earliest change of `strict_priorities`, if there was one."""
+        """Select the older records first if `strict_priorities` changed while records waited. Else return None.
+
+        Records stored with and without that setting have separate priority levels, which cannot be compared.
+        """
+        # The oldest ready range of each priority.
         heads = {priority: next(iter(level)) for priority, level in self._shared.window.ready.levels() if level}
         strict = [first for priority, (first, _) in heads.items() if priority >= STRICT_LOWEST_LEVEL]
         others = [first for priority, (first, _) in heads.items() if priority < STRICT_LOWEST_LEVEL]
         if not others:
             return None
-        change = max(min(strict), min(others))
+        change = max(min(strict), min(others))  # the first offset that was stored under the newer setting
         priority = max(priority for priority, (first, _) in heads.items() if first < change)
         first, last = heads[priority]
         return _Next(priority, min(limit, last - first + 1), min(end, change))
@@ -145,33 +152,41 @@ class LeaseSelector:
         chosen = shared.window.ready.take(priority, limit, ranges_max)
         if priority:
             return self._reserve(chosen, ranges_max)
+        # Fill up with records that were never delivered, from the gaps between the reserved ranges.
         left = min(limit - sum([last - first + 1 for first, last in chosen]), self._capacity())
         offset = shared.window.end
         while left > 0 and offset < next_offset and len(chosen) < ranges_max:
-            taken = next(shared.window.reserved.ranges_from(offset), (next_offset, next_offset))
-            last = min(taken[0], next_offset, offset + left) - 1
+            reserved = shared.window.reserved.ranges_from(offset)
+            reserved_first, reserved_last = next(reserved, (next_offset, next_offset))
+            last = min(reserved_first, next_offset, offset + left) - 1
             if offset <= last:
                 left -= last - offset + 1
-                if chosen and chosen[-1][1] + 1 == offset:
-                    chosen[-1] = (chosen[-1][0], last)
-                else:
+                if chosen:
+                    extend(chosen, offset, last)
+                else:  # the usual case, which saves a call
                     chosen.append((offset, last))
-            offset = taken[1] + 1
+            offset = reserved_last + 1
         return self._reserve(chosen, ranges_max)
 
     def first_new(self) -> int:
         """Return the lowest offset that was never delivered and is not reserved."""
         window = self._shared.window
-        taken = next(window.reserved.ranges_from(window.end), None)
-        return taken[1] + 1 if taken is not None and taken[0] <= window.end else window.end
+        reserved = next(window.reserved.ranges_from(window.end), None)
+        if reserved is None:
+            return window.end
+        first, last = reserved
+        return last + 1 if first <= window.end else window.end
 
     def choose_groups(self, limit: int, next_offset: int, ranges_max: int, now_ms: int) -> list[Range]:
         """Like `choose`, but take as many records of one message group as possible before the next group."""
         window = self._shared.window
         limit = min(limit, ranges_max)
         offsets: list[int] = []
-        while len(offsets) < limit and (chosen := self._choose_head(next_offset)):
-            head = chosen[0][0]
+        while len(offsets) < limit:
+            chosen = self._choose_head(next_offset)
+            if not chosen:
+                break
+            head, _ = chosen[0]
             offsets.append(head)
             for offset in islice(window.followers(now_ms, head), limit - len(offsets)):
                 window.reserved.add(offset, offset)
@@ -183,26 +198,38 @@ class LeaseSelector:
         shared = self._shared
         end = min(next_offset, shared.window.filtered_until)
         if shared.rules.isolation == READ_COMMITTED and shared.uncommitted is not None:
-            first_open = shared.uncommitted[1].first
+            _, open_transactions = shared.uncommitted
+            first_open = open_transactions.first
             return end if first_open is None else min(end, first_open)
         return end
 
     def _within_rules(self, records: int) -> int:
-        window, rules = self._shared.window, self._shared.rules
+        """Return how many of `records` the subscription's pause and `max_leased` allow."""
+        window = self._shared.window
+        rules = self._shared.rules
         if rules.paused:
             return 0
-        limit = rules.max_leased
-        return max(0, min(records, limit - window.leased_count - window.reserved.count)) if limit else records
+        if not rules.max_leased:
+            return records
+        room = rules.max_leased - window.leased_count - window.reserved.count
+        return max(0, min(records, room))
 
     def _choose_head(self, next_offset: int) -> list[Range]:
+        """Reserve the first record of the message group whose turn it is."""
         window = self._shared.window
         if window.ready.count < 2 or not len(window.attributes.groups) or self._shared.fair is not None:
             return self.choose(1, next_offset)
-        offsets = (offset for first, last in window.ready for offset in range(first, last + 1))
-        heads = ((offset, window.runs(offset, offset)[0][2].deliveries > 0) for offset in offsets)
-        head = self._shared.group_turns.next(heads, window.ready.count)
+        head = self._shared.group_turns.next(self._ready_heads(), window.ready.count)
         window.ready.remove(head, head)
         return self._reserve([(head, head)], 1)
+
+    def _ready_heads(self) -> Iterator[tuple[int, bool]]:
+        """Yield the offset of each ready record, and whether it has been delivered before."""
+        window = self._shared.window
+        for first, last in window.ready:
+            for offset in range(first, last + 1):
+                _, _, state = window.runs(offset, offset)[0]
+                yield offset, state.deliveries > 0
 
     def _reserve(self, chosen: list[Range], budget: int) -> list[Range]:
         chosen = self._within_budget(chosen, budget)
@@ -229,11 +256,16 @@ class LeaseSelector:
         """Cut `chosen` so that leasing it updates about `budget` stored ranges. The rest stays available."""
         shared = self._shared
         for index, (first, last) in enumerate(chosen):
-            cost = shared.cost(first, last) + (shared.gaps.count_overlapping(first, last) if shared.gaps else 0)
-            if cost > budget and (until := self._budget_end(first, max(1, budget))) <= last:
-                for rest in [(until, last), *chosen[index + 1 :]]:
-                    shared.window.put_back(*rest)
-                return [*chosen[:index], (first, until - 1)]
+            cost = shared.cost(first, last)
+            if shared.gaps:
+                cost += shared.gaps.count_overlapping(first, last)
+            if cost > budget:
+                until = self._budget_end(first, max(1, budget))
+                if until <= last:
+                    shared.window.put_back(until, last)
+                    for low, high in chosen[index + 1 :]:
+                        shared.window.put_back(low, high)
+                    return [*chosen[:index], (first, until - 1)]
             budget = max(0, budget - cost)
         return chosen
 
@@ -243,9 +275,9 @@ class LeaseSelector:
 
     def _capacity(self) -> int:
         """Return how many more never-delivered records may be selected before the in-flight limit is reached."""
-        shared = self._shared
-        if shared.window.reserved.count and shared.window.free_range_capacity(self.large) <= len(
-            shared.window.reserved
-        ):
-            return 0
-        return max(0, shared.window.free_capacity(self.large) - shared.window.reserved.count)
+        window = self._shared.window
+        if window.reserved.count:
+            reserved_ranges = len(window.reserved)
+            if window.free_range_capacity(self.large) <= reserved_ranges:
+                return 0
+        return max(0, window.free_capacity(self.large) - window.reserved.count)

@@ -20,22 +20,27 @@ from node.structures.run_map import HIGHEST_OFFSET
 ISOLATION_MS = 2_000
 """How long a consumer with a suspected poison message gets no other; quadrupled each time the message fails."""
 SHRINK_BITS = 3
-"""A failed record shares a batch of at most 1, 8, 64, ... records on its last attempt and those before it."""
+"""A failed record's batch shrinks by a factor of 2 ** SHRINK_BITS per attempt: ..., 64, 8, and finally 1."""
 TWICE_ALONE_FROM = 5
 """From this delivery limit on, the last two attempts are alone: a client may merge several nodes' batches."""
 
 
 def isolation_ms(suspicion: int) -> int:
     """Return how long to deliver a record alone after its consumers crashed or timed out `suspicion` times."""
-    return ISOLATION_MS << 2 * (min(suspicion, SUSPICION_MAX) - 1) if suspicion else 0
+    if not suspicion:
+        return 0
+    repeats = min(suspicion, SUSPICION_MAX) - 1
+    factor: int = 4**repeats
+    return ISOLATION_MS * factor
 
 
 def batch_records_max(failures: int, max_deliveries: int) -> int:
     """Return the size of the largest batch for a record with `failures` deliveries that count toward the limit."""
     if failures <= 0 or not max_deliveries:
         return HIGHEST_OFFSET
-    alone = 2 if max_deliveries >= TWICE_ALONE_FROM else 1
-    return 1 << min(SHRINK_BITS * max(0, max_deliveries - failures - alone), 32)
+    attempts_alone = 2 if max_deliveries >= TWICE_ALONE_FROM else 1
+    shared_attempts_left = max(0, max_deliveries - failures - attempts_alone)
+    return 1 << min(SHRINK_BITS * shared_attempts_left, 32)
 
 
 def fit_batch(shared: SharedSubscription, ranges: list[Range], held: int, size: int) -> tuple[int, int]:
@@ -44,14 +49,16 @@ def fit_batch(shared: SharedSubscription, ranges: list[Range], held: int, size: 
     Return the first offset that does not fit, and the size that the records before it allow.
     """
     for first, last in ranges:
-        runs = [(*run, state.deliveries - state.excused) for *run, state in shared.window.runs(first, last)]
-        if last >= shared.window.end:
+        states = shared.window.runs(first, last)
+        runs = [(low, high, state.deliveries - state.excused) for low, high, state in states]
+        if last >= shared.window.end:  # these were never delivered, so they have no failures
             runs.append((max(first, shared.window.end), last, 0))
         for low, high, failures in runs:
             size = min(size, batch_records_max(failures, shared.rules.max_deliveries))
-            if held + high - low >= size:
+            records = high - low + 1
+            if held + records > size:
                 return low + max(0, size - held), size
-            held += high - low + 1
+            held += records
     return HIGHEST_OFFSET, size
 
 
@@ -76,7 +83,9 @@ class Isolation(Struct):
     retry_ms: int = 0
     """The log time at which to call `limit` again after it returned 0."""
     _until_ms: int = 0
+    """The consumer got a suspect, and gets nothing else until it has settled that or this time has come."""
     _draining_since_ms: int | None = None
+    """Since when a suspect has been waiting for the consumer to settle its other records."""
 
     def limit(self, now_ms: int, wanted: int, held: int, before: int, suspicion: int) -> int:
         """Return how many of `wanted` records to lease to a consumer that already holds `held` records.
@@ -86,13 +95,17 @@ class Isolation(Struct):
         if held and now_ms < self._until_ms:
             self.retry_ms = self._until_ms
             return 0
-        since_ms, self._draining_since_ms, self._until_ms = self._draining_since_ms, None, 0
+        since_ms = self._draining_since_ms
+        self._draining_since_ms = None
+        self._until_ms = 0
         if before:
             return before
         if not held:
             self._until_ms = now_ms + isolation_ms(suspicion)
             return 1
-        since_ms = now_ms if since_ms is None else since_ms
+        # A suspect is next. Wait for the consumer to settle what it holds, but only for a limited time.
+        if since_ms is None:
+            since_ms = now_ms
         self.retry_ms = since_ms + isolation_ms(suspicion)
         if now_ms >= self.retry_ms:
             return wanted

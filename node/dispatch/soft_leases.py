@@ -17,7 +17,6 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
-from itertools import chain
 from typing import Any
 
 from msgspec import Struct
@@ -109,6 +108,7 @@ class SoftLeases:
     @property
     def is_open(self) -> bool:
         """Whether new leases may be kept in memory for now, instead of being written to the log."""
+        # Each log entry owns LEASE_POSITIONS lease ids. Soft leases take those that its commands cannot use.
         ids_end = (self.entry + 1) * LEASE_POSITIONS
         has_room = self._ranges < SOFT_RANGES_MAX and self._last_id + ENTRY_RANGES_MAX < ids_end
         return self.entry > 0 and not self._others and has_room
@@ -142,7 +142,9 @@ class SoftLeases:
         if sum(last - first + 1 for first, last, _ in runs) != grant.records:
             return False  # for example, some records expired or were purged after selection
         # The consumer proxy relies on soft and durable lease ids increasing together in delivery order.
-        lease.lease_id = self._last_id = max(self._last_id + 1, self.entry * LEASE_POSITIONS + ENTRY_RANGES_MAX)
+        first_soft_id = self.entry * LEASE_POSITIONS + ENTRY_RANGES_MAX
+        self._last_id = max(self._last_id + 1, first_soft_id)
+        lease.lease_id = self._last_id
         self._hold(lease)
         grant.consumer.soft_records += grant.records
         self.due_ms = lease.due_ms if self.due_ms is None else min(lease.due_ms, self.due_ms)
@@ -157,44 +159,69 @@ class SoftLeases:
         soft_items: list[LeaseItem] = []
         others: list[LeaseItem] = []
         for item in items:
-            (soft_items if self._covers(subscription, *item) else others).append(item)
+            if self._covers(subscription, *item):
+                soft_items.append(item)
+            else:
+                others.append(item)
         if not soft_items:
             return ((command, waiter),)
         self.acking += len(soft_items)
         on_result = combine_results(2, waiter) if others else waiter
-        acked = lease_commands.ack_soft(subscription, soft_items), partial(self._on_acked, soft_items, on_result)
-        return (acked, ([kind, subscription, others], on_result)) if others else (acked,)
+        soft_ack = (
+            lease_commands.ack_soft(subscription, soft_items),
+            partial(self._on_acked, soft_items, on_result),
+        )
+        if not others:
+            return (soft_ack,)
+        durable_ack = ([kind, subscription, others], on_result)
+        return soft_ack, durable_ack
 
     def order_commands(self, commands: list[QueuedCommand], log_time_ms: int) -> list[QueuedCommand]:
-        """Return `commands` plus those that first persist any in-memory leases that are too old or affected."""
+        """Return `commands`, with MAKE_DURABLE inserted for the soft leases that are too old or that they affect.
+
+        Soft acks go first, then MAKE_DURABLE, then all other commands.
+        """
         self._now_ms = log_time_ms
-        last = self._due(log_time_ms)
-        for at, (command, waiter) in enumerate(commands):
-            if declaration_of(command).settles:
-                if self._held and command[0] != lease_commands.ack_soft.number:
-                    last = max(last, *(item[0] for item in command[2] if item[0] in self._held), 0)
+        last = self._due(log_time_ms)  # the soft leases up to this id must become durable
+        for position, (command, waiter) in enumerate(commands):
+            number = command[0]
+            if declaration_of(command).settles:  # it affects only the leases that it names
+                if self._held and number != lease_commands.ack_soft.number:
+                    _, _, items, *_ = command
+                    for lease_id, _, _ in items:
+                        if lease_id in self._held:
+                            last = max(last, lease_id)
                 continue
             last = self._last_id
-            if command[0] != lease_commands.lease.number:
+            if number != lease_commands.lease.number:
                 self._others += 1
-                commands[at] = command, partial(self._on_applied, waiter)
-        leases = sorted(lease_id for lease_id in self._held if lease_id <= last) if self._held else None
-        if not leases:
+                commands[position] = command, partial(self._on_applied, waiter)
+        if not self._held:
             return commands
-        acks = [each for each in commands if each[0][0] == lease_commands.ack_soft.number]
-        others = [each for each in commands if each[0][0] != lease_commands.ack_soft.number]
-        return [*acks, *chain.from_iterable(map(self._make_durable, leases)), *others]
+        lease_ids = sorted(lease_id for lease_id in self._held if lease_id <= last)
+        if not lease_ids:
+            return commands
+        soft_ack = lease_commands.ack_soft.number
+        ordered = [(command, waiter) for command, waiter in commands if command[0] == soft_ack]
+        for lease_id in lease_ids:
+            ordered += self._make_durable(lease_id)
+        ordered += [(command, waiter) for command, waiter in commands if command[0] != soft_ack]
+        return ordered
 
     def split_item(self, item: LeaseItem) -> Sequence[LeaseItem]:
-        """Split an item of a soft lease, which the replicated state cannot do. Return nothing for other leases."""
+        """Split a (lease id, first, last) of a soft lease into parts that each fit one log entry.
+
+        Returns nothing for a replicated lease, which `SharedSubscription.split_item` splits.
+        """
         lease_id, first, last = item
         lease = self._held.get(lease_id) or self._writing.get(lease_id)
         if lease is None:
             return ()
         parts = []
         for chunk in self._chunks(lease, first, last):
-            parts.append((lease_id, first, chunk[-1][1]))
-            first = chunk[-1][1] + 1
+            _, chunk_last = chunk[-1]
+            parts.append((lease_id, first, chunk_last))
+            first = chunk_last + 1
         if first <= last:
             parts.append((lease_id, first, last))
         return parts
@@ -206,11 +233,12 @@ class SoftLeases:
         ]
         if self.acking <= SOFT_RANGES_MAX:
             return _split_ranges(lease.shared, ranges) if ranges else ()
-        return [
-            [(at, min(at + PIECE_RECORDS - 1, high))]
-            for low, high in ranges
-            for at in range(low, high + 1, PIECE_RECORDS)
-        ]
+        chunks = []
+        for low, high in ranges:
+            for start in range(low, high + 1, PIECE_RECORDS):
+                piece = (start, min(start + PIECE_RECORDS - 1, high))
+                chunks.append([piece])
+        return chunks
 
     def _due(self, log_time_ms: int) -> int:
         """Return the id up to which in-memory leases are old enough to be written to the log, or 0 for none."""
@@ -243,7 +271,8 @@ class SoftLeases:
 
     def _on_acked(self, items: Sequence[LeaseItem], waiter: Waiter, result: Settled | PlaitError) -> None:
         self.acking -= len(items)
-        for lease_id, first, last in items if isinstance(result, Settled) else ():
+        acked = items if isinstance(result, Settled) else ()
+        for lease_id, first, last in acked:
             lease = self._held.get(lease_id)
             if lease is not None:  # otherwise MAKE_DURABLE is in flight and will release the reservation
                 settled = lease.shared.window.reserved.remove(first, last)
@@ -254,15 +283,18 @@ class SoftLeases:
         waiter(result)
 
     def _make_durable(self, lease_id: int) -> list[QueuedCommand]:
-        lease = self._writing[lease_id] = self._remove(lease_id)
+        lease = self._remove(lease_id)
+        self._writing[lease_id] = lease
         consumer = lease.grant.consumer
         owner = consumer.subscription, consumer.consumer_id
         commands = [
             lease_commands.make_durable(*owner, lease.lease_ms, ranges, lease_id, lease.leased_ms)
             for ranges in self._chunks(lease)
         ]
-        last = commands.pop()  # the chunks are proposed together, so one result covers all
-        return [*((command, ignore_result) for command in commands), (last, partial(self._on_durable, lease))]
+        # The chunks are proposed together, so the result of the last one covers all.
+        queued: list[QueuedCommand] = [(command, ignore_result) for command in commands[:-1]]
+        queued.append((commands[-1], partial(self._on_durable, lease)))
+        return queued
 
     def _on_durable(self, lease: SoftLease, result: Any) -> None:
         """Stop tracking a lease that is now in the log, or keep it in memory for a retry if the write failed."""
@@ -271,8 +303,10 @@ class SoftLeases:
             self._hold(lease)
             self.due_ms = self._now_ms + SOFT_MS
             return
-        consumer, reserved = lease.grant.consumer, lease.shared.window.reserved
-        consumer.reserved -= sum(reserved.remove(first, last) for first, last in lease.grant.ranges)
+        consumer = lease.grant.consumer
+        reserved = lease.shared.window.reserved
+        for first, last in lease.grant.ranges:
+            consumer.reserved -= reserved.remove(first, last)
         for first, last in lease.grant.ranges:
             lease.shared.window.offer(first, last)
 
@@ -294,7 +328,8 @@ def _split_ranges(shared: SharedSubscription, ranges: list[Range]) -> Iterator[l
         while (cost := shared.cost(first, last)) > left:
             if chunk:
                 yield chunk
-                chunk, left = [], ENTRY_RANGES_MAX
+                chunk = []
+                left = ENTRY_RANGES_MAX
             elif (until := shared.chunk_end(first, left)) <= last:
                 yield [(first, until - 1)]
                 first = until
