@@ -1,8 +1,12 @@
 """The replicated outbox that moves dead letters to their queue exactly once, even across crashes.
 
-The head of the outbox does not change until a command confirms its move. The leader publishes the head as an
-idempotent producer, with an id derived from the Raft group and a sequence number derived from the replicated count
-of moved records. After a crash, the new leader sends the same batch and the target deduplicates it.
+The head of the outbox, its next batch, does not change until a command confirms its move. The leader publishes the
+head as an idempotent producer, with an id derived from the Raft group and a sequence number derived from the
+replicated count of moved records. After a crash, the new leader sends the same batch and the target deduplicates
+it.
+
+The leader "pins" a queue in the log before sending to it. If the target then changes, the pinned queue may already
+have the head. It becomes the "former" target, and is sent the head until it has stored or refused it.
 """
 
 from __future__ import annotations
@@ -117,7 +121,12 @@ class Outbox:
             self.records += last - first + 1
             if self._error_bytes >= ERRORS_BYTES_MAX:
                 error = shorten_error(error, SHORT_ERROR_BYTES)
-            if len(waiting) > 1 and waiting[-1][1:] == (first - 1, reason, log_time_ms, error):
+            continues_tail = False
+            if len(waiting) > 1:
+                tail = waiting[-1]
+                is_same_event = tail.reason == reason and tail.log_time_ms == log_time_ms and tail.error == error
+                continues_tail = is_same_event and tail.last == first - 1
+            if continues_tail:
                 first = waiting.pop().first
             else:
                 self._error_bytes += len(error.encode())
@@ -131,21 +140,32 @@ class Outbox:
             self.target = before._replace(version=version)
             return
         # The first recorded target keeps the producer id, since it may already have received batches.
-        self.target = DeadLetterTarget(queue, before.number + (1 if before.queue or not queue else 0), version)
+        is_first_target = bool(queue) and not before.queue
+        number = before.number if is_first_target else before.number + 1
+        self.target = DeadLetterTarget(queue, number, version)
 
     def set_subscription_target(self, queue: str, version: int) -> None:
-        """Like `set_target`, but with a new epoch: a redrive finds the subscription by its producer id."""
+        """Like `set_target`, but a change raises the epoch and keeps the producer id.
+
+        A redrive needs that id to find the subscription.
+        """
         self._unpin(queue)
         if self.target.version and queue != self.target.queue:
-            self.epoch, self.moved = (self.epoch + 1) % EPOCHS, 0
+            self.epoch = (self.epoch + 1) % EPOCHS
+            self.moved = 0
         self.target = DeadLetterTarget(queue, 0, version)
 
     def pin(self, queue: str) -> None:
-        """Record that the head may reach `queue` and is in no former target, unless the target has changed."""
+        """Record that the head is about to be sent to `queue`, and that no former target has it.
+
+        Does nothing if `queue` is no longer the target.
+        """
         if self.target.queue in ("", queue):
-            self.pinned, self.former = queue.removeprefix(VIA_EXCHANGE), None
+            self.pinned = queue.removeprefix(VIA_EXCHANGE)
+            self.former = None
 
     def _unpin(self, queue: str) -> None:
+        """Before the target changes to `queue`, make any other pinned queue the former target."""
         if self.pinned not in ("", queue):
             if self._waiting:
                 self.former = FormerTarget(self.pinned, self.target.number, self.epoch, self.moved)
@@ -161,11 +181,11 @@ class Outbox:
 
     def first_offset(self, default: int) -> int:
         """Return the lowest pending offset, or `default` if the outbox is empty."""
-        return min((each.first for each in self._waiting), default=default)
+        return min((entry.first for entry in self._waiting), default=default)
 
     def ranges(self) -> Iterator[Range]:
         """Iterate over the pending ranges in dead-lettering order."""
-        return ((each.first, each.last) for each in self._waiting)
+        return ((entry.first, entry.last) for entry in self._waiting)
 
     def head(self) -> OutboxEntry:
         """Return the next records to move, at most MOVE_RECORDS. The result is stable until `complete`."""
@@ -177,14 +197,19 @@ class Outbox:
 
         Returns False and changes nothing unless the outbox starts with them.
         """
-        if not self._waiting or self._waiting[0].first != first or not first <= last <= self._waiting[0].last:
+        if not self._waiting:
             return False
-        head, self.former = self._waiting.popleft(), None
+        head = self._waiting[0]
+        if head.first != first or not first <= last <= head.last:
+            return False
+        self._waiting.popleft()
+        self.former = None
         if last < head.last:
             self._waiting.appendleft(head._replace(first=last + 1))
         else:
             self._error_bytes -= len(head.error.encode())
-        self.moved += last - first + 1 if sent else 0
+        if sent:
+            self.moved += last - first + 1
         self.records -= last - first + 1
         return True
 
@@ -203,13 +228,18 @@ class Outbox:
         """
         if not self._waiting:
             return
-        entries, keeps_head = list(self._waiting), self.head().last >= before
-        if not keeps_head:  # the target must not mistake the next batch for a retry of the head
-            self.epoch, self.moved, self.former = (self.epoch + 1) % EPOCHS, 0, None
-        cut = (
-            each._replace(first=max(each.first, before)) for each in entries[keeps_head:] if each.last >= before
-        )
-        self._waiting = deque([*entries[:keeps_head], *cut])
+        entries = list(self._waiting)
+        kept: deque[OutboxEntry] = deque()
+        if self.head().last >= before:
+            kept.append(entries.pop(0))
+        else:  # the target must not mistake the next batch for a retry of the head
+            self.epoch = (self.epoch + 1) % EPOCHS
+            self.moved = 0
+            self.former = None
+        for entry in entries:
+            if entry.last >= before:
+                kept.append(entry._replace(first=max(entry.first, before)))
+        self._waiting = kept
         self._recount()
 
     def clear(self) -> None:
@@ -220,9 +250,10 @@ class Outbox:
         self._recount()
 
     def _recount(self) -> None:
-        routed = (each.entry for batch in self.routed.unfinished() for each in batch.ranges)
-        self.records = sum(each.records for each in chain(self._waiting, routed))
-        self._error_bytes = sum(len(each.error.encode()) for each in self._waiting)
+        self.records = sum(entry.records for entry in self._waiting)
+        for batch in self.routed.unfinished():
+            self.records += sum(routed.entry.records for routed in batch.ranges)
+        self._error_bytes = sum(len(entry.error.encode()) for entry in self._waiting)
 
     def cancel(self, limit: int, *, head: bool) -> list[Range]:
         """Remove and return up to `limit` records from the tail of a redrive's outbox, newest first.
@@ -231,40 +262,50 @@ class Outbox:
         """
         cancelled: list[Range] = []
         while limit > 0 and self._waiting:
-            last = self._waiting.pop()
-            first = max(last.first, last.last - limit + 1)
+            tail = self._waiting.pop()
+            first = max(tail.first, tail.last - limit + 1)
             if not self._waiting and not head:
-                first = max(first, last.first + MOVE_RECORDS)
-            if last.first < first:
-                self._waiting.append(last._replace(last=min(last.last, first - 1)))
-            if first > last.last:
+                first = max(first, tail.first + MOVE_RECORDS)
+            if tail.first < first:
+                self._waiting.append(tail._replace(last=min(tail.last, first - 1)))
+            if first > tail.last:
                 break
-            cancelled.append((first, last.last))
-            self.records -= last.last - first + 1
-            limit -= last.last - first + 1
+            cancelled.append((first, tail.last))
+            self.records -= tail.last - first + 1
+            limit -= tail.last - first + 1
         return cancelled
 
     def snapshot(self) -> list[Any]:
-        waiting = [list(each if each.error else each[:-1]) for each in self._waiting]  # as older nodes expect
+        """Encode the outbox. Unused fields at the end of it and of each entry are omitted, for older nodes."""
+        waiting = [list(entry if entry.error else entry[:-1]) for entry in self._waiting]
+        routed = self.routed.snapshot()
         if self.pinned or self.former:
-            return [self.moved, waiting, self.epoch, self.routed.snapshot(), self.pinned, list(self.former or ())]
-        if routed := self.routed.snapshot():
+            return [self.moved, waiting, self.epoch, routed, self.pinned, list(self.former or ())]
+        if routed:
             return [self.moved, waiting, self.epoch, routed]
-        return [self.moved, waiting, *([self.epoch] if self.epoch else ())]
+        if self.epoch:
+            return [self.moved, waiting, self.epoch]
+        return [self.moved, waiting]
 
     @classmethod
     def restored(cls, snapshot: list[Any]) -> Outbox:
         """Rebuild an outbox. Partition snapshots up to version 2 store no reason, which then means overflow."""
         outbox = cls()
         outbox.moved, waiting, *later = snapshot
-        outbox.epoch = later[0] if later else 0
-        outbox.routed = RoutedDeadLetters.restored(later[1] if len(later) > 1 else [])
-        if len(later) > 2:
-            outbox.pinned, outbox.former = later[2], FormerTarget(*later[3]) if later[3] else None
+        if later:
+            outbox.epoch = later.pop(0)
+        if later:
+            outbox.routed = RoutedDeadLetters.restored(later.pop(0))
+        if later:
+            outbox.pinned, former, *_ = later
+            outbox.former = FormerTarget(*former) if former else None
         if waiting:
-            outbox._waiting = deque(
-                OutboxEntry(first, last, *(rest or (OVERFLOW, 0))) for first, last, *rest in waiting
-            )
+            outbox._waiting = deque()
+        for first, last, *details in waiting:
+            if details:
+                outbox._waiting.append(OutboxEntry(first, last, *details))
+            else:
+                outbox._waiting.append(OutboxEntry(first, last, reason=OVERFLOW, log_time_ms=0))
         outbox._recount()
         return outbox
 
@@ -313,27 +354,38 @@ def subscription_of(producer_id: int) -> tuple[int, int]:
 
 def is_outbox_of_queue(producer_id: int) -> bool:
     """Return whether a producer id belongs to a queue's outbox rather than a client, redrive or topic."""
-    number = (producer_id - OUTBOX_PRODUCERS) >> GROUP_BITS
-    return producer_id >= OUTBOX_PRODUCERS and (number == 0 or bool(producer_id & REDIRECTED))
+    if producer_id < OUTBOX_PRODUCERS:
+        return False
+    if producer_id & REDIRECTED:
+        return True
+    # A redrive has its number above the group's bits, and a topic's subscription has its id there.
+    return (producer_id - OUTBOX_PRODUCERS) >> GROUP_BITS == 0
 
 
 def unseen_queues(source: RecordCache, record: Record, origin: DeadLetterSource, state: RecordState) -> list[str]:
     """Return the queues that have dead-lettered a record since its last delivery, starting with `origin`."""
     if state.deliveries > 0 or origin.subscription:  # only consumers dead-letter a topic's records
         return []
-    came_unseen = is_outbox_of_queue(source.producer_id(record.offset))
-    return [origin.queue, *(each.queue for each in (unseen_deaths(record.headers) if came_unseen else ()))]
+    queues = [origin.queue]
+    if is_outbox_of_queue(source.producer_id(record.offset)):  # it came straight from another queue
+        queues += [death.queue for death in unseen_deaths(record.headers)]
+    return queues
 
 
 def with_death(
     record: Record, entry: OutboxEntry, origin: DeadLetterSource, state: RecordState, unseen: Sequence[str]
 ) -> list[tuple[str, bytes | None]]:
     """Return the headers of a record's dead letter. `unseen` is the result of `unseen_queues`."""
-    times = entry.log_time_ms, state.first_delivery_ms if state.deliveries else 0
-    event = Death(REASONS[entry.reason], origin.queue, record.offset, state.deliveries, *times)
-    headers = died(kept_headers(record), event, len(unseen[1:]))
-    optional = (SUBSCRIPTION, origin.subscription), (ERROR, entry.error)
-    return [*headers, *((name, text.encode()) for name, text in optional if text)]
+    first_delivery_ms = state.first_delivery_ms if state.deliveries else 0
+    reason = REASONS[entry.reason]
+    event = Death(reason, origin.queue, record.offset, state.deliveries, entry.log_time_ms, first_delivery_ms)
+    earlier_unseen = max(0, len(unseen) - 1)  # without `origin` itself
+    headers = list(died(kept_headers(record), event, earlier_unseen))
+    if origin.subscription:
+        headers.append((SUBSCRIPTION, origin.subscription.encode()))
+    if entry.error:
+        headers.append((ERROR, entry.error.encode()))
+    return headers
 
 
 async def pack_dead_letters(
@@ -344,7 +396,8 @@ async def pack_dead_letters(
     The batch is empty if the records are in a dead-letter cycle: they were already dead-lettered from the target,
     and no consumer has received them since. Raises StorageDamaged.
     """
-    head, target = outbox.head(), outbox.former or outbox.target
+    head = outbox.head()
+    target = outbox.former or outbox.target
 
     def dead_letter_headers(record: Record) -> Headers | None:
         state = state_of(record.offset)
@@ -375,32 +428,34 @@ async def pack_head(
     `restamp`, a record's timestamp becomes the time at which it entered the outbox. Raises StorageDamaged.
     """
     head = outbox.head()
-    first = head.first
+    offset = head.first
     sending = True
     numbers = outbox.former or outbox
     builder = BatchBuilder(
         producer_id=producer_id, producer_epoch=numbers.epoch, base_sequence=numbers.moved % SEQUENCES
     )
-    while first <= head.last and builder.size_bytes < MOVE_BYTES:
-        records, following = _cached_records(source, first, head.last)
+    while offset <= head.last and builder.size_bytes < MOVE_BYTES:
+        records, first_uncached = _cached_records(source, offset, head.last)
         for record in records:
             new_headers = headers(record)
-            if first == head.first:
-                sending = new_headers is not None
-            elif sending is (new_headers is None):
-                return builder.build() if sending else b"", (head.first, first - 1)
+            is_sendable = new_headers is not None
+            if offset == head.first:  # the first record decides whether this range is sent or skipped
+                sending = is_sendable
+            elif is_sendable != sending:
+                batch = builder.build() if sending else b""
+                return batch, (head.first, offset - 1)
             if new_headers is not None:
                 timestamp_ms = head.log_time_ms if restamp else record.timestamp_ms
                 builder.append(record.value, record.key, new_headers, timestamp_ms=timestamp_ms)
                 if len(new_headers) >= YIELD_HEADERS_MIN:
                     await trio.lowlevel.checkpoint()
-            first = record.offset + 1
+            offset = record.offset + 1
             if builder.size_bytes >= MOVE_BYTES:
                 break
-        else:
-            if following <= head.last:
-                await source.load(following)
-    return builder.build() if sending else b"", (head.first, first - 1)
+        if builder.size_bytes < MOVE_BYTES and first_uncached <= head.last:
+            await source.load(first_uncached)
+    batch = builder.build() if sending else b""
+    return batch, (head.first, offset - 1)
 
 
 async def read_records(source: RecordCache, first: int, last: int) -> Iterable[Record]:
@@ -427,17 +482,17 @@ def _repaired_records(run: RecordRun) -> Iterator[Record]:
 
     Older brokers stored batches unchecked, and one malformed record must not block the outbox.
     """
-    at = positions(run.body)
+    starts = positions(run.body)
     for index in range(run.count):
-        piece = memoryview(run.body)[at[index] : at[index + 1]]
+        piece = memoryview(run.body)[starts[index] : starts[index + 1]]
         delta = run.first_delta + index
-        one = RecordRun(run.base_offset, run.base_timestamp_ms, run.append_time, delta, 1, piece)
+        single = RecordRun(run.base_offset, run.base_timestamp_ms, run.append_time, delta, 1, piece)
         try:
-            (record,) = iterate_run(one)
+            (record,) = iterate_run(single)
         except BatchInvalid:  # keep the raw bytes as the value
             record = Record(run.base_offset + delta, -1, None, bytes(piece))
         try:
-            _ = record.headers
+            _ = record.headers  # parses them
         except BatchInvalid:
             record = Record(record.offset, record.timestamp_ms, record.key, record.value)
         if not -1 <= record.timestamp_ms <= TIMESTAMP_MS_MAX:

@@ -12,13 +12,16 @@ from replication.runtime.empty_deque import EMPTY_DEQUE
 DEDUP_IDS_MAX = 500_000
 """Maximum ids per partition while memory is tight. Further ids are refused until old ones expire."""
 DEDUP_IDS_LARGE_MAX = 20_000_000
-"""The maximum otherwise. Only new ids remove expired ones, so ids must never be what stops all publishes."""
+"""The maximum otherwise. Expired ids are removed only when a new id is stored. So they must not take enough memory
+for the node to refuse all publishes, or they would never be freed.
+"""
 EXPIRE_IDS_MAX = 10
 """Maximum ids expired per new id. This bounds the work after a pause in which all ids have expired."""
 
 DedupEntry = tuple[str, int, int, str, int]
 """(deduplication id, offset, expiry in log time, message id or "", number of time shifts before it was stored)."""
 Shifts = tuple[Callable[[int], int], ...]
+"""The corrections of the log time after clock errors, oldest first. Each maps a time to the corrected one."""
 
 
 class DedupTable:
@@ -48,9 +51,10 @@ class DedupTable:
         self.expire(log_time_ms)
         entry = self._entries.get(dedup_id)
         if entry is not None and _expiry_ms(entry, self._shifts) > log_time_ms:
-            return entry[1]
+            return entry[1]  # the original's offset
         self._entries.pop(dedup_id, None)
-        self._entries[dedup_id] = entry = dedup_id, offset, until_ms, message_id, len(self._shifts)
+        entry = (dedup_id, offset, until_ms, message_id, len(self._shifts))
+        self._entries[dedup_id] = entry
         if self._order is EMPTY_DEQUE:
             self._order = deque()
         self._order.append(entry)
@@ -67,15 +71,20 @@ class DedupTable:
     def original(self, dedup_id: str) -> tuple[int, str] | None:
         """Return the (offset, message id) of the record that holds an id, or None if it has been forgotten."""
         entry = self._entries.get(dedup_id)
-        return None if entry is None else (entry[1], entry[3])
+        if entry is None:
+            return None
+        _, offset, _, message_id, _ = entry
+        return offset, message_id
 
     def expire(self, log_time_ms: int) -> None:
         """Remove a few expired ids, oldest first, stopping at the first unexpired one."""
-        remaining, order = EXPIRE_IDS_MAX, self._order
+        remaining = EXPIRE_IDS_MAX
+        order = self._order
         while remaining and order and _expiry_ms(order[0], self._shifts) <= log_time_ms:
             entry = order.popleft()
-            if self._entries.get(entry[0]) is entry:  # otherwise the id has been reused
-                del self._entries[entry[0]]
+            dedup_id, _, _, _, _ = entry
+            if self._entries.get(dedup_id) is entry:  # otherwise the id has been reused
+                del self._entries[dedup_id]
                 remaining -= 1
 
     def snapshot(self) -> Steps[list[bytes]]:
@@ -86,8 +95,10 @@ class DedupTable:
     @classmethod
     def restored(cls, snapshot: Iterable[bytes]) -> Steps[DedupTable]:
         table = cls()
-        for number, (dedup_id, offset, until_ms, *message_id) in enumerate(unpack_rows(snapshot)):
-            table._entries[dedup_id] = entry = dedup_id, offset, until_ms, "".join(message_id), 0
+        for number, (dedup_id, offset, until_ms, *optional) in enumerate(unpack_rows(snapshot)):
+            message_id = optional[0] if optional else ""
+            entry = (dedup_id, offset, until_ms, message_id, 0)
+            table._entries[dedup_id] = entry
             if table._order is EMPTY_DEQUE:
                 table._order = deque()
             table._order.append(entry)

@@ -1,4 +1,8 @@
-"""The replicated progress of an import into an empty partition (node/partition/backup/importer.py)."""
+"""The replicated progress of an import into an empty partition (node/partition/backup/importer.py).
+
+A restore imports a backup's batches, and then its snapshot in chunks. A standby cluster keeps the import open, and
+follows one checkpoint of its source after another. It gets a snapshot only when it is promoted.
+"""
 
 from __future__ import annotations
 
@@ -27,9 +31,11 @@ class ImportProgress:
         self.origin: Origin | None = None
         """The latest checkpoint that has changed the import. It is kept afterwards too."""
         self.end = 0
-        """The offset after the last imported batch. Afterwards, with an origin, the first offset for publishes."""
+        """The offset after the last imported batch. Once an import with an origin is complete, the offset at which
+        new publishes began.
+        """
         self.snapshot_bytes = snapshot_bytes
-        """0 on a standby, until its promotion."""
+        """The size of the expected snapshot. It is 0 on a standby, until its promotion."""
         self.dropped = _NOTHING
         """Offsets that the snapshot will not need."""
         self.chunks: list[bytes] = []
@@ -43,7 +49,7 @@ class ImportProgress:
 
     @property
     def has_snapshot(self) -> bool:
-        return self.is_active and 0 < self.received_bytes == self.snapshot_bytes
+        return self.is_active and self.snapshot_bytes > 0 and self.received_bytes == self.snapshot_bytes
 
     @property
     def is_final(self) -> bool:
@@ -67,22 +73,28 @@ class ImportProgress:
 
     def snapshot(self) -> list[Any]:
         if self.is_active:
-            dropped = list(self.dropped) if self.origin is None else []
+            dropped = list(self.dropped) if self.origin is None else []  # otherwise `origin_snapshot` has them
             return [self.export_id, self.snapshot_bytes, self.end, list(self.chunks), *dropped]
         return [self.export_id] if self.export_id else []
 
     def origin_snapshot(self) -> list[Any]:
-        """Return the section of feature level 9. It has `dropped` in a form that suits millions of ranges."""
+        """Encode the snapshot section that feature level 9 added: the origin, and `dropped` in a compact form."""
         if self.origin is None:
             return []
         return [list(astuple(self.origin)), self.end, self.dropped.snapshot()]
 
     @classmethod
     def restored(cls, snapshot: Sequence[Any], origin_snapshot: Sequence[Any]) -> ImportProgress:
-        progress = cls(*snapshot[:2], is_active=len(snapshot) > 1)
-        if progress.is_active:
-            progress.end, progress.chunks = snapshot[2:4]
-            progress.drop(snapshot[4:])
+        if not snapshot:
+            progress = cls()
+        elif len(snapshot) == 1:  # a complete import
+            progress = cls(export_id=snapshot[0])
+        else:
+            export_id, snapshot_bytes, end, chunks, *dropped_ranges = snapshot
+            progress = cls(export_id, snapshot_bytes, is_active=True)
+            progress.end = end
+            progress.chunks = chunks
+            progress.drop(dropped_ranges)
         if origin_snapshot:
             origin, progress.end, dropped = origin_snapshot
             progress.origin = Origin(*origin)

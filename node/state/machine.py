@@ -134,7 +134,8 @@ class PartitionState:
         """Return the offset ranges whose batches storage must retain."""
         if not self.tier.spans:
             return self.retained_entries()
-        (local := paged(self.retained_entries())).remove_below(self.tier.end)
+        local = paged(self.retained_entries())
+        local.remove_below(self.tier.end)
         return local
 
     def archived_bytes(self) -> int:
@@ -153,7 +154,7 @@ class PartitionState:
         if not self.compaction:
             return [(self.start_offset, self.next_offset - 1)]
         held = chain.from_iterable(
-            each.pinned_ranges(self.compaction.end) for each in self.topic_subscriptions.values()
+            subscribed.pinned_ranges(self.compaction.end) for subscribed in self.topic_subscriptions.values()
         )
         return self.compaction.live(self.start_offset, self.next_offset - 1, held)
 
@@ -167,7 +168,10 @@ class PartitionState:
     def delivery_state(self, offset: int) -> RecordState:
         """Return the delivery state of a queue's pending dead letter."""
         runs = self.shared[QUEUE_SUBSCRIPTION].window.runs(offset, offset)
-        return runs[0][2] if runs else UNDELIVERED
+        if not runs:
+            return UNDELIVERED
+        _, _, state = runs[0]
+        return state
 
     @property
     def attributed_records(self) -> int:
@@ -196,9 +200,9 @@ class PartitionState:
     def cost(self, subscription: str, first: int, last: int) -> int:
         """Estimate the work of updating offsets first..last, as the number of stored ranges that they touch."""
         shared = self.shared.get(subscription)
-        return (
-            shared.cost(first, last) + self.compaction.count_overlapping(first, last) if shared is not None else 1
-        )
+        if shared is None:
+            return 1
+        return shared.cost(first, last) + self.compaction.count_overlapping(first, last)
 
     def split_item(self, subscription: str, item: Sequence[int], budget: int) -> Iterable[Sequence[int]]:
         """Split a (lease id, first, last) item into chunks that each span about `budget` stored ranges."""
@@ -213,8 +217,9 @@ class PartitionState:
         """
         if not isinstance(settings, TopicSettings) or settings.cleanup == "compact":
             return self.start_offset
-        limits = (limit and limit * factor for limit in (settings.retention_ms, settings.retention_bytes))
-        return min(self.time_index.trim_point(log_time_ms, *limits), self.last_stable_offset)
+        age_ms = None if settings.retention_ms is None else settings.retention_ms * factor
+        size_bytes = None if settings.retention_bytes is None else settings.retention_bytes * factor
+        return min(self.time_index.trim_point(log_time_ms, age_ms, size_bytes), self.last_stable_offset)
 
     def retention_due_ms(self, settings: Settings) -> int | None:
         """Return the log time at which retention can next trim, or None if time alone will not trigger it."""
@@ -246,31 +251,31 @@ class PartitionState:
         """Return the optional sections of a snapshot, by name. `_snapshot` omits the empty ones."""
         parts: dict[str, Any] = {
             "cancelled": {
-                name: sorted(each.window.cancelled)
-                for name, each in sorted(self.shared.items())
-                if each.window.cancelled
+                name: sorted(shared.window.cancelled)
+                for name, shared in sorted(self.shared.items())
+                if shared.window.cancelled
             },
             "compacted": self.compaction.snapshot(),
             "discards": self.discards.snapshot(),
-            "dropped_by": [[node, *each] for node, each in sorted(self.discards.node_totals.items())],
+            "dropped_by": [[node, *counted] for node, counted in sorted(self.discards.node_totals.items())],
             "exact_priorities": self.has_exact_priorities,
             "heeded": self.barrier_version,
             "import_origin": self.imported.origin_snapshot(),
             "imported": self.imported.snapshot(),
             "lost_several": {
-                name: sorted(each.window.lost_several)
-                for name, each in sorted(self.shared.items())
-                if each.window.lost_several
+                name: sorted(shared.window.lost_several)
+                for name, shared in sorted(self.shared.items())
+                if shared.window.lost_several
             },
-            "mirror": self.mirror.epoch and msgpack.encode(self.mirror),
+            "mirror": msgpack.encode(self.mirror) if self.mirror.epoch else None,
             "redrive": self.redrive.snapshot(),
-            "rewound": self.rewound and list(self.rewound),
+            "rewound": list(self.rewound) if self.rewound else None,
             "stream": self.stream_marks.snapshot(),
             "stream_groups": self.stream_groups.snapshot(),
             "subscribed": {
                 name: self.topic_subscriptions[name].snapshot() for name in sorted(self.topic_subscriptions)
             },
-            "tier": self.tier.version and msgpack.encode(self.tier),
+            "tier": msgpack.encode(self.tier) if self.tier.version else None,
             "transactions": self.transactions.snapshot(),
             "usage": self.usage.snapshot(),
         }
@@ -284,7 +289,7 @@ class PartitionState:
 
     def adopt(self, other: PartitionState) -> list[Garbage]:
         """Take over the state of `other`, which must not be used again. Return the old containers to free."""
-        garbage = [each for shared in self.shared.values() for each in shared.window.take_garbage()]
+        garbage = [container for shared in self.shared.values() for container in shared.window.take_garbage()]
         vars(self).update(vars(other))
         return garbage
 
@@ -301,7 +306,9 @@ class PartitionState:
         defaults: list[Any] = [ForwardDedupTable().snapshot(), [], {}]  # for fields that older versions lack
         forward_dedup, dedup, parts = later + defaults[len(later) :]
         state = cls(is_queue)
-        state.start_offset, state.next_offset, state.log_time_ms = start_offset, next_offset, log_time_ms
+        state.start_offset = start_offset
+        state.next_offset = next_offset
+        state.log_time_ms = log_time_ms
         state.forward_dedup = ForwardDedupTable.restored(forward_dedup)
         state.dedup = yield from DedupTable.restored(dedup)
         state.producers = yield from ProducerTable.restored(producers)
@@ -309,7 +316,9 @@ class PartitionState:
         state.outbox.target = DeadLetterTarget(*parts.get("direction", NO_TARGET))
         state.redrive = Redrive.restored(parts.get("redrive", []))
         state.discards = DiscardCounts(parts.get("discards", {}))
-        state.discards.node_totals = {node: (run, total) for node, run, total in parts.get("dropped_by", ())}
+        state.discards.node_totals = {
+            node: (incarnation, total) for node, incarnation, total in parts.get("dropped_by", ())
+        }
         state.barrier_version = parts.get("heeded", 0)
         state.has_exact_priorities = parts.get("exact_priorities", False)
         state.rewound = TimeShift(*parts["rewound"]) if "rewound" in parts else None
@@ -322,10 +331,12 @@ class PartitionState:
         state.mirror = msgpack.decode(parts["mirror"], type=MirrorState) if "mirror" in parts else NOT_MIRRORED
         state.time_index = TimeIndex.restored(time_index)
         subscribed = parts.get("subscribed", {})
-        for name, held in shared:
+        for name, encoded in shared:
             yield
-            until = subscribed[name][3] if name in subscribed else NO_FILTER
-            state.shared[name] = yield from restore_subscription(held, until)
+            filtered_until = NO_FILTER
+            if name in subscribed:
+                _, _, _, filtered_until, *_ = subscribed[name]  # see `TopicSubscription.snapshot`
+            state.shared[name] = yield from restore_subscription(encoded, filtered_until)
             state.shared[name].history.since_ms = log_time_ms
             state.shared[name].window.lost_several = dict.fromkeys(parts.get("lost_several", {}).get(name, ()))
             state.shared[name].window.cancelled = dict.fromkeys(parts.get("cancelled", {}).get(name, ()))
@@ -352,8 +363,8 @@ class PartitionState:
         header = read_header(batch)
         if not header.base_offset == entry.base_offset == self.next_offset:
             raise AssertionError(f"the batch does not start at the next offset, {self.next_offset}")
-        keeps_senders = envelope.flags & KEEPS_SENDERS != 0
-        keeps_idle = envelope.flags & KEEPS_PRODUCERS != 0
+        keeps_senders = (envelope.flags & KEEPS_SENDERS) != 0
+        keeps_idle = (envelope.flags & KEEPS_PRODUCERS) != 0
         if header.producer_id >= 0:
             self.producers.record(
                 header.producer_id,
@@ -389,10 +400,11 @@ class PartitionState:
     def _apply_attributes(self, log_time_ms: int, attributes: Iterable[RecordAttributes]) -> None:
         """Deduplicate a new batch's records and pass their attributes to the subscriptions."""
         for attrs in attributes:
-            name, until_ms, message_id = attrs.dedup, attrs.dedup_until_ms, attrs.message_id
-            original_offset = (
-                self.dedup.record(name, attrs.first, log_time_ms, until_ms, message_id) if name else None
-            )
+            original_offset = None
+            if attrs.dedup:
+                original_offset = self.dedup.record(
+                    attrs.dedup, attrs.first, log_time_ms, attrs.dedup_until_ms, attrs.message_id
+                )
             for shared in self.shared.values():
                 if original_offset is None:
                     shared.add_records(log_time_ms, attrs)
@@ -417,7 +429,8 @@ class PartitionState:
 
     def collect_dead_letters(self, subscription: str, log_time_ms: int, error: str = "") -> None:
         """Move a subscription's new dead letters to its outbox, with the `error` text of their reject."""
-        shared, subscribed = self.shared[subscription], self.topic_subscriptions.get(subscription)
+        shared = self.shared[subscription]
+        subscribed = self.topic_subscriptions.get(subscription)
         outbox = subscribed.outbox if subscribed is not None else self.outbox
         outbox.add(shared.new_dead_letters, log_time_ms, error)
         shared.new_dead_letters = []
@@ -431,7 +444,10 @@ class PartitionState:
             self.start_offset = offset
             self.time_index.trim(offset)
             for name, shared in self.shared.items():
-                (self.topic_subscriptions.get(name) or shared).trim(offset)
+                if name in self.topic_subscriptions:
+                    self.topic_subscriptions[name].trim(offset)  # also trims `shared`
+                else:
+                    shared.trim(offset)
             self.transactions.trim(offset)
             self.compaction.trim(offset)
             if self.tier.spans:
@@ -448,14 +464,19 @@ class PartitionState:
 
 def _with_offsets(base_offset: int, attributes: Iterable[RecordAttributes]) -> list[RecordAttributes]:
     """Convert attribute ranges from indexes within a batch to log offsets."""
-    return [RecordAttributes(base_offset + each.first, base_offset + each.last, *each[2:]) for each in attributes]
+    return [
+        RecordAttributes(base_offset + attrs.first, base_offset + attrs.last, *attrs[2:])  # faster than `_replace`
+        for attrs in attributes
+    ]
 
 
 def _named(shared: list[tuple[str, Steps[list[Any]]]]) -> Steps[list[Any]]:
-    found = []
+    """Run each subscription's encoder, and return [[name, snapshot], ...]."""
+    rows = []
     for name, steps in shared:
-        found.append([name, (yield from steps)])
-    return found
+        snapshot = yield from steps
+        rows.append([name, snapshot])
+    return rows
 
 
 def _snapshot(fields: list[Any], parts: dict[str, Any]) -> Steps[bytes]:

@@ -1,4 +1,4 @@
-"""What a topic's partition knows of the mirror that copies to it or from it."""
+"""A partition's replicated state for its mirror: the client that copies it from another broker, or back to it."""
 
 from __future__ import annotations
 
@@ -9,14 +9,16 @@ from plait.mirror_protocol.operations import ReturnPlan
 
 class MirrorState(Struct, frozen=True):
     epoch: int = 0
-    """Of the latest mirror. Those with a lower one are fenced."""
+    """The epoch of the latest mirror, or 0 if there was none. Mirrors with a lower epoch are refused."""
     is_finished: bool = False
     is_locked: bool = False
     """Whether only the mirror may add records."""
     copied_end: int = 0
+    """The offset after the records that were copied from the other broker."""
     next_gaps: list[tuple[int, int]] | None = None
     """Set if the next batch is the mirror's: the inclusive ranges of the offsets that it leaves out."""
     plan: ReturnPlan | None = None
+    """The progress of a mirror that copies this partition back to the other broker."""
 
 
 NOT_MIRRORED = MirrorState()

@@ -93,9 +93,9 @@ class Producer(Struct):
     def find(self, epoch: int, first: int, last: int) -> int | None:
         """Return the base offset of the remembered batch with this epoch and sequence range, if any."""
         if epoch == self.epoch:
-            for batch in self.batches:
-                if batch[0] == first and batch[1] == last:
-                    return batch[2]
+            for batch_first, batch_last, base_offset in self.batches:
+                if batch_first == first and batch_last == last:
+                    return base_offset
         return None
 
 
@@ -132,7 +132,8 @@ class ProducerTable:
         stored = producer.find(epoch, first_sequence, last_sequence(first_sequence, count))
         if stored is not None:
             return Duplicate(stored)
-        check_sequence(producer_id, producer.epoch, producer.batches[-1][1], epoch, first_sequence)
+        _, known_last, _ = producer.batches[-1]
+        check_sequence(producer_id, producer.epoch, known_last, epoch, first_sequence)
         return NEW
 
     def record(
@@ -146,8 +147,12 @@ class ProducerTable:
         keeps_retrying: bool = False,
         keeps_idle: bool = False,
     ) -> None:
-        """Remember a committed batch, and evict idle or excess producers. With `keeps_idle`, none is idle."""
-        now_ms = 0 if keeps_idle else log_time_ms
+        """Remember a committed batch, and evict idle or excess producers.
+
+        `keeps_retrying` lets the table grow for producers that may still retry. `keeps_idle` treats all producers
+        as recently active, because the clock has jumped forward.
+        """
+        now_ms = 0 if keeps_idle else log_time_ms  # at time 0, no producer looks idle
         batch = (first_sequence, last_sequence(first_sequence, count), base_offset)
         producer = self._producers.get(producer_id)
         if producer is None:
@@ -157,7 +162,8 @@ class ProducerTable:
             if producer.epoch != epoch:
                 producer.epoch = epoch
                 producer.batches = ()
-            producer.batches = (*producer.batches[1 - REMEMBERED_BATCHES :], batch)
+            newest = producer.batches[-(REMEMBERED_BATCHES - 1) :]
+            producer.batches = (*newest, batch)
             producer.last_active_ms = log_time_ms
             self._producers.move_to_end(producer_id)
         self.last_base_offset = base_offset
@@ -167,7 +173,8 @@ class ProducerTable:
         """Make room for a new producer. Evicting two lets the table shrink after a burst."""
         producers = self._producers
         for _ in range(min(2, len(producers) - PRODUCERS_MAX)):
-            may_retry = keeps_retrying and next(iter(producers.values())).last_active_ms > log_time_ms - RETRY_MS
+            oldest = next(iter(producers.values()))
+            may_retry = keeps_retrying and oldest.last_active_ms > log_time_ms - RETRY_MS
             if may_retry and len(producers) <= RETRYING_PRODUCERS_MAX:
                 return
             producers.popitem(last=False)
@@ -188,8 +195,12 @@ class ProducerTable:
 
         A row has the producer id, epoch and log time, then first sequence, last sequence and offset per batch.
         """
-        now = [(key, each.epoch, each.last_active_ms, each.batches) for key, each in self._producers.items()]
-        rows = map(_flat_row, now)
+        # Copy the fields now, because the table may change while the rows are encoded.
+        copied = [
+            (producer_id, producer.epoch, producer.last_active_ms, producer.batches)
+            for producer_id, producer in self._producers.items()
+        ]
+        rows = map(_flat_row, copied)
         return gather_steps([SNAPSHOT_FORMAT, pack_rows(rows)])
 
     @classmethod
@@ -203,7 +214,10 @@ class ProducerTable:
             )
         table = cls()
         for producer_id, epoch, log_time_ms, *flat in unpack_rows(producers):
-            batches = tuple(zip(flat[::3], flat[1::3], flat[2::3], strict=True))
+            firsts = flat[0::3]
+            lasts = flat[1::3]
+            base_offsets = flat[2::3]
+            batches = tuple(zip(firsts, lasts, base_offsets, strict=True))
             table._producers[producer_id] = Producer(epoch, batches, log_time_ms)
             if len(table) % STEP_ITEMS == 0:
                 yield
@@ -251,7 +265,9 @@ class SpeculativeProducers:
         """Look up a batch among the stored and proposed ones, without checking the sequence order."""
         if self._order:
             self.drop_applied()
-        producer_id, epoch, first = header.producer_id, header.producer_epoch, header.base_sequence
+        producer_id = header.producer_id
+        epoch = header.producer_epoch
+        first = header.base_sequence
         last = last_sequence(first, header.count)
         proposed = self._proposed.get(producer_id)
         if proposed is not None and (epoch, first, last) in proposed:
@@ -267,8 +283,8 @@ class SpeculativeProducers:
         producer_id = header.producer_id
         proposed = self._proposed.get(producer_id)
         if proposed is not None:
-            if (found := self.find(header)) is not None:
-                return found
+            if (original := self.find(header)) is not None:
+                return original
             known_epoch, _, known_last = proposed[-1]
             check_sequence(producer_id, known_epoch, known_last, header.producer_epoch, header.base_sequence)
             return NEW
@@ -293,15 +309,20 @@ class SpeculativeProducers:
         self._order.append((base_offset, producer_id))
 
     def are_next(self, records: Iterable[tuple[int, int, int]]) -> bool:
-        """Return whether each (producer id, epoch, sequence number) is in order and its producer's only record."""
+        """Return whether each (producer id, epoch, sequence number) is the next that its producer may send.
+
+        No producer may occur twice, or have another batch in flight.
+        """
         self.drop_applied()
         seen = set(self._proposed)
         for producer_id, epoch, sequence in records:
-            known = self._table.get(producer_id)
-            if producer_id in seen or (
-                known is not None and (epoch, sequence) != (known.epoch, (known.batches[-1][1] + 1) % SEQUENCES)
-            ):
+            if producer_id in seen:
                 return False
+            known = self._table.get(producer_id)
+            if known is not None:
+                _, known_last, _ = known.batches[-1]
+                if epoch != known.epoch or sequence != (known_last + 1) % SEQUENCES:
+                    return False
             seen.add(producer_id)
         return True
 
@@ -326,15 +347,19 @@ class SpeculativeProducers:
 
     def drop_applied(self) -> None:
         applied = self._table.last_base_offset
-        while self._order and self._order[0][0] <= applied:
-            _, producer_id = self._order.pop(0)
+        while self._order:
+            base_offset, producer_id = self._order[0]
+            if base_offset > applied:
+                break
+            del self._order[0]
             proposed = self._proposed[producer_id]
             proposed.pop(0)
             if not self._order:
-                self.reset()  # an emptied dict keeps its table
+                self.reset()  # an emptied dict keeps its memory until it is cleared
             elif not proposed:
                 del self._proposed[producer_id]
 
 
-def _flat_row(row: tuple[Any, ...]) -> tuple[Any, ...]:
-    return (*row[:-1], *chain.from_iterable(row[-1]))
+def _flat_row(producer: tuple[int, int, int, tuple[RecentBatch, ...]]) -> tuple[int, ...]:
+    producer_id, epoch, last_active_ms, batches = producer
+    return (producer_id, epoch, last_active_ms, *chain.from_iterable(batches))

@@ -78,10 +78,12 @@ class RedriveSpec(NamedTuple):
         if self.keeps_schedule:
             return list(self)
         if self.id_header:
-            return list(self[:10])
-        if self.subscription:
-            return list(self[:7])
-        return list(self[:6])
+            last_field = "target_group"
+        elif self.subscription:
+            last_field = "subscription"
+        else:
+            last_field = "shared_limit"
+        return list(self[: self._fields.index(last_field) + 1])
 
 
 class TaskRecord(NamedTuple):
@@ -150,11 +152,13 @@ class Redrive(Struct):
         return OUTBOX_PRODUCERS + (self.number << GROUP_BITS) + group
 
     def next(self, spec: RedriveSpec, start: int, before: int, backlog: int, log_time_ms: int) -> Redrive:
+        """Return the redrive that follows this one, and scans the offsets from `start` to below `before`."""
         limit = spec.limit if spec.shared_limit else min(spec.limit, backlog)
         following = Redrive(self.number + 1, spec._replace(limit=limit), start, before, limit)
         following.earlier_tasks = self.tasks()
         if spec.id_header:
-            following.started_ms, following.total = log_time_ms, backlog
+            following.started_ms = log_time_ms
+            following.total = backlog
         return following
 
     def tasks(self) -> list[TaskRecord]:
@@ -162,10 +166,14 @@ class Redrive(Struct):
         spec = self.spec
         if not spec.id_header:
             return self.earlier_tasks
-        states = ("done", "stopped") if self.is_finished else ("running", "stopping")
+        if self.is_finished:
+            state = "stopped" if self.stopped else "done"
+        else:
+            state = "stopping" if self.stopped else "running"
         stayed = [[reason, count] for reason, count in sorted(self.stayed.items())]
-        progress = self.started_ms, self.total, self.moved, stayed
-        latest = TaskRecord(spec.token, states[self.stopped], spec.target, spec.rate_per_s, *progress)
+        latest = TaskRecord(
+            spec.token, state, spec.target, spec.rate_per_s, self.started_ms, self.total, self.moved, stayed
+        )
         return [latest, *self.earlier_tasks[: TASKS_MAX - 1]]
 
     def enqueue(self, target: str, ranges: Iterable[Range], log_time_ms: int) -> None:
@@ -203,7 +211,8 @@ class Redrive(Struct):
 
     def stop(self) -> list[Range]:
         """Stop scanning, and remove and return up to CANCEL_RECORDS_MAX unsent records."""
-        self.stopped |= not self.is_finished
+        if not self.is_finished:
+            self.stopped = True
         cancelled: list[Range] = []
         for _, outbox in sorted(self.outboxes.items()):
             cancelled += outbox.cancel(CANCEL_RECORDS_MAX - count(cancelled), head=False)
@@ -217,18 +226,24 @@ class Redrive(Struct):
     def status(self) -> dict[str, Any]:
         waiting: Counter[str] = Counter()
         for target, outbox in sorted(self.outboxes.items()):
-            waiting[target.rsplit("/", 2)[0]] += outbox.records
-        return {
+            name, *_ = target.rsplit("/", 2)
+            waiting[name] += outbox.records
+        state = "running"
+        if self.is_finished:
+            state = "stopped" if self.stopped else "done"
+        status: dict[str, Any] = {
             "token": self.spec.token,
-            "state": "running" if not self.is_finished else "stopped" if self.stopped else "done",
+            "state": state,
             "to": self.spec.target,
             "from": self.spec.origin,
             "moved": self.moved,
             "waiting": {target: records for target, records in waiting.items() if records},
             "stayed": dict(sorted(self.stayed.items())),
             "left": max(0, min(self.remaining, self.end_offset - self.scan_offset)) if self.is_scanning else 0,
-            **({"tasks": [list(each) for each in tasks]} if (tasks := self.tasks()) else {}),
         }
+        if tasks := self.tasks():
+            status["tasks"] = [list(task) for task in tasks]
+        return status
 
     def snapshot(self) -> list[Any]:
         """Encode the state for a snapshot. The list is empty if no redrive has run."""
@@ -236,7 +251,7 @@ class Redrive(Struct):
             return []
         optional: list[Any] = [True] if self.passed_on else []
         if self.spec.id_header or self.earlier_tasks:
-            optional = [self.passed_on, self.started_ms, self.total, [list(each) for each in self.earlier_tasks]]
+            optional = [self.passed_on, self.started_ms, self.total, [list(task) for task in self.earlier_tasks]]
         return [
             self.number,
             self.spec.to_list(),
@@ -254,9 +269,14 @@ class Redrive(Struct):
     def restored(cls, snapshot: list[Any]) -> Redrive:
         if not snapshot:
             return cls()
-        number, spec, at, before, left, moved, stopped, stayed, outboxes, *optional = snapshot
-        passed_on, started_ms, total, tasks = optional + [False, 0, 0, []][len(optional) :]
-        waiting = {target: Outbox.restored(each) for target, each in outboxes}
-        records = sum(outbox.records for outbox in waiting.values())
-        fields = (number, RedriveSpec(*spec), at, before, left, records, moved, stopped, passed_on)
-        return cls(*fields, dict(stayed), waiting, started_ms, total, [TaskRecord(*each) for each in tasks])
+        number, spec, scan_offset, end_offset, remaining, moved, stopped, stayed, outboxes, *optional = snapshot
+        redrive = cls(number, RedriveSpec(*spec), scan_offset, end_offset, remaining, moved=moved, stopped=stopped)
+        redrive.stayed = dict(stayed)
+        redrive.outboxes = {target: Outbox.restored(outbox) for target, outbox in outboxes}
+        redrive.waiting = sum(outbox.records for outbox in redrive.outboxes.values())
+        if optional:
+            redrive.passed_on = optional.pop(0)
+        if optional:
+            redrive.started_ms, redrive.total, tasks = optional
+            redrive.earlier_tasks = [TaskRecord(*task) for task in tasks]
+        return redrive

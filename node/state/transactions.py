@@ -35,13 +35,13 @@ from replication.machine.snapshot_rows import pack_rows, unpack_rows
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """What one partition allows. Replicas check these when they apply a command, so a release's cannot change."""
+    """What one partition allows. All replicas must check the same values, so released ones can never change."""
 
     open: int
     ranges: int
     """Separate offset ranges of one transaction. A topic needs up to 32 bytes for each."""
     aborted_ranges: int
-    """In a topic, at 16 bytes each. New transactions are then refused until retention removes some."""
+    """Aborted ranges of a topic, at 16 bytes each. At the limit, transactions are refused until a trim."""
     fences: int
     """Ended transactions that are remembered in order to fence their delayed requests."""
     held_records: int | None = None
@@ -61,7 +61,7 @@ RETRY_MS = 100
 
 class OpenTransaction(Struct):
     epoch: int
-    """The serial."""
+    """The transaction's serial. `epoch_of` extracts the producer's epoch from it."""
     opened_ms: int
     until_ms: int
     has_level_7: bool = False
@@ -94,30 +94,36 @@ class OpenTransaction(Struct):
     def next_records(self) -> tuple[int, int, int]:
         """Return the next published offset range to commit or abort, as (first, last, delivery time)."""
         first, last = next(iter(self.records))
-        low, high, deliver_at_ms = self.delayed[0] if self.delayed else (last + 1, last, 0)
-        return (first, min(last, high), deliver_at_ms) if low <= first else (first, min(last, low - 1), 0)
+        if not self.delayed:
+            return first, last, 0
+        delayed_first, delayed_last, deliver_at_ms = self.delayed[0]
+        if delayed_first <= first:
+            return first, min(last, delayed_last), deliver_at_ms
+        return first, min(last, delayed_first - 1), 0
 
     def forget_records(self, first: int, last: int) -> None:
         """Stop tracking the oldest published records, first..last, once they are committed or aborted."""
         self.published -= last - first + 1
         self.records.remove([(first, last)])
-        if self.delayed and self.delayed[0][1] <= last:
-            self.delayed.popleft()
+        if self.delayed:
+            _, delayed_last, _ = self.delayed[0]
+            if delayed_last <= last:
+                self.delayed.popleft()
 
     def snapshot(self, producer_id: int) -> Steps[list[Any]]:
-        """Capture the transaction as a row, and encode it in steps. Only a level-6 row is readable by releases."""
-        ranges: Callable[[PackedRanges], Any] = PackedRanges.snapshot if self.has_level_7 else list
-        rows: Callable[[list[Any]], Any] = pack_rows if self.has_level_7 else list
+        """Capture the transaction as a row, and encode it in steps. Nodes before level 7 read only plain lists."""
+        encode_ranges: Callable[[PackedRanges], Any] = PackedRanges.snapshot if self.has_level_7 else list
+        encode_rows: Callable[[list[Any]], Any] = pack_rows if self.has_level_7 else list
         return gather_steps(
             [
                 producer_id,
                 self.epoch,
                 self.opened_ms,
                 self.until_ms,
-                ranges(self.records),
-                rows(list(self.delayed)),
-                rows(list(self.dedup_ids)),
-                [[name, ranges(self.acked[name])] for name in sorted(self.acked)],
+                encode_ranges(self.records),
+                encode_rows(list(self.delayed)),
+                encode_rows(list(self.dedup_ids)),
+                [[name, encode_ranges(self.acked[name])] for name in sorted(self.acked)],
                 self.attribute_runs,
                 self.committed,
             ]
@@ -128,22 +134,23 @@ class OpenTransaction(Struct):
         """Rebuild a transaction from its row without the producer id, and add its records to `held`."""
         epoch, opened_ms, until_ms, records, delayed, dedup_ids, acked, attribute_runs, committed = row
         has_level_7 = isinstance(records, bytes)
-        ranges: Callable[[Any], PackedRanges] = PackedRanges.restored if has_level_7 else PackedRanges
-        found = cls(epoch, opened_ms, until_ms, has_level_7, ranges(records))
-        found.acked = {name: ranges(each) for name, each in acked}
-        found.attribute_runs, found.committed = attribute_runs, committed
-        for number, (first, last) in enumerate(found.records):
-            found.published += last - first + 1
+        decode_ranges: Callable[[Any], PackedRanges] = PackedRanges.restored if has_level_7 else PackedRanges
+        transaction = cls(epoch, opened_ms, until_ms, has_level_7, decode_ranges(records))
+        transaction.acked = {name: decode_ranges(encoded) for name, encoded in acked}
+        transaction.attribute_runs = attribute_runs
+        transaction.committed = committed
+        for number, (first, last) in enumerate(transaction.records):
+            transaction.published += last - first + 1
             held.add(first, last)
             if number % STEP_ITEMS == 0:
                 yield
         for chunk in delayed:
-            found.delayed.extend(map(tuple, unpack_rows([chunk])))
+            transaction.delayed.extend(map(tuple, unpack_rows([chunk])))
             yield
         for chunk in dedup_ids:
-            found.dedup_ids.extend(map(tuple, unpack_rows([chunk])))
+            transaction.dedup_ids.extend(map(tuple, unpack_rows([chunk])))
             yield
-        return found
+        return transaction
 
 
 _NO_FENCES = Fences()
@@ -230,7 +237,9 @@ class Transactions:
                 reason="transaction",
                 retry_after_ms=RETRY_MS,
             )
-        held_ranges = sum(each.range_count for each in self.open.values()) if limits.held_ranges else 0
+        held_ranges = (
+            sum(transaction.range_count for transaction in self.open.values()) if limits.held_ranges else 0
+        )
         for used, limit, what in (
             (len(self.open), limits.open, "open transactions"),
             (self.held_records, limits.held_records, "uncommitted records"),
@@ -255,8 +264,13 @@ class Transactions:
             return _not_open(producer_id, epoch)
         all_acked = transaction.acked.get(subscription, PackedRanges())
         asked = normalize((first, last) for _, first, last in items)
-        acked = normalize(each for first, last in asked for each in all_acked.overlapping(first - 1, last + 1))
-        if transaction.range_count - len(acked) + len(normalize((*acked, *asked))) > transaction.limits.ranges:
+        # The new ranges merge with the acknowledged ones that they overlap or touch.
+        touching: list[tuple[int, int]] = []
+        for first, last in asked:
+            touching += all_acked.overlapping(first - 1, last + 1)
+        acked = normalize(touching)
+        added_ranges = len(normalize((*acked, *asked))) - len(acked)
+        if transaction.range_count + added_ranges > transaction.limits.ranges:
             return _too_large(transaction, "this partition", "nothing was acknowledged")
         shared = self._shared.get(subscription)
         if shared is None:
@@ -311,14 +325,15 @@ class Transactions:
                 )
             raise _not_open(header.producer_id, header.producer_epoch)
         limits = transaction.limits
-        if transaction.range_count + max(1, attribute_runs) > limits.ranges or (
-            limits.held_records is not None and transaction.published >= limits.held_records
-        ):
+        too_many_ranges = transaction.range_count + max(1, attribute_runs) > limits.ranges
+        too_many_records = limits.held_records is not None and transaction.published >= limits.held_records
+        if too_many_ranges or too_many_records:
             raise _too_large(transaction, name, "the batch was not stored")
 
     def store(self, header: BatchHeader, attributes: Sequence[RecordAttributes]) -> None:
         """Track a stored transactional batch. `attributes` must use log offsets."""
-        first, last = header.base_offset, header.last_offset
+        first = header.base_offset
+        last = header.last_offset
         transaction = self._find(header.producer_id, header.producer_epoch)
         if transaction is None:  # the transaction's end was in flight when the leader accepted the batch
             self._mark_aborted(first, last)
@@ -377,8 +392,8 @@ class Transactions:
 
         A queue's subscription is always included.
         """
-        isolated = (each for each in self._shared.values() if each.rules.isolation != READ_UNCOMMITTED)
-        return [each for each in isolated if each.uncommitted is None or each.window.end >= offset]
+        isolated = (shared for shared in self._shared.values() if shared.rules.isolation != READ_UNCOMMITTED)
+        return [shared for shared in isolated if shared.uncommitted is None or shared.window.end >= offset]
 
     def _deduplicate(self, log_time_ms: int, transaction: OpenTransaction, budget: int) -> int:
         """Check up to `budget` committed deduplication ids and drop duplicates. Return the unused budget."""
@@ -394,8 +409,9 @@ class Transactions:
         """Make published records visible on commit, or discard them on abort. Return the remaining budget."""
         while budget > 0 and transaction.records:
             first, last, deliver_at_ms = transaction.next_records()
-            last = min([last, *(shared.chunk_end(first, budget) - 1 for shared in self._shared.values())])
-            budget -= sum(shared.cost(first, last) for shared in self._shared.values()) or 1
+            for shared in self._shared.values():
+                last = min(last, shared.chunk_end(first, budget) - 1)
+            budget -= max(1, sum(shared.cost(first, last) for shared in self._shared.values()))
             transaction.forget_records(first, last)
             self.held.remove([(first, last)])
             self.held_records -= last - first + 1
@@ -412,7 +428,8 @@ class Transactions:
         """Apply the transaction's acks on commit, or requeue the records on abort, for about `budget` ranges."""
         while budget > 0 and transaction.acked:
             subscription = min(transaction.acked)  # dict order may differ on a restored replica
-            ranges, shared = transaction.acked[subscription], self._shared.get(subscription)
+            ranges = transaction.acked[subscription]
+            shared = self._shared.get(subscription)
             if not ranges or shared is None:
                 del transaction.acked[subscription]
                 continue
@@ -431,20 +448,24 @@ class Transactions:
         """Encode the state for a snapshot, yielding between chunks. The list is empty if there is none."""
         if not (self.open or self.aborted or self._fences):
             return gather_steps([])
-        rows = gather_steps([each.snapshot(producer_id) for producer_id, each in sorted(self.open.items())])
+        rows = gather_steps(
+            [transaction.snapshot(producer_id) for producer_id, transaction in sorted(self.open.items())]
+        )
         return gather_steps([rows, self.aborted.snapshot(), self._fences.snapshot()])
 
     def restore(self, snapshot: Sequence[Any]) -> Steps[None]:
         """Restore a snapshot, yielding between chunks so the event loop is not blocked."""
         rows, aborted, fences = snapshot or ([], b"", [])
-        self.open, self.held = {}, PackedRanges()
+        self.open = {}
+        self.held = PackedRanges()
         for producer_id, *row in rows:
             self.open[producer_id] = yield from OpenTransaction.restored(row, self.held)
-        self.held_records = sum(each.published for each in self.open.values())
+        self.held_records = sum(transaction.published for transaction in self.open.values())
         self.aborted = PackedRanges.restored(aborted)
         self._fences = yield from Fences.restored(fences)
-        for shared in self._shared.values() if not self._is_queue else ():
-            shared.uncommitted = (self.aborted, self.held)
+        if not self._is_queue:
+            for shared in self._shared.values():
+                shared.uncommitted = (self.aborted, self.held)
 
 
 def _not_open(producer_id: int, epoch: int) -> TransactionAborted:
@@ -458,7 +479,8 @@ def _not_open(producer_id: int, epoch: int) -> TransactionAborted:
 def _too_large(transaction: OpenTransaction, name: str, outcome: str) -> PlaitError:
     limits = transaction.limits
     records = "" if limits.held_records is None else f"{limits.held_records:,} records or "
-    return (LimitReached if transaction.has_level_7 else BadRequest)(
+    error_class = LimitReached if transaction.has_level_7 else BadRequest
+    return error_class(
         f"the transaction has {transaction.published:,} records in {transaction.range_count:,} separate offset "
         f"ranges of {name}, and would exceed {records}{limits.ranges:,} ranges; {outcome}: abort the "
         "transaction, and publish larger batches or commit more often",

@@ -1,1 +1,5 @@
-"""Partition commands, each declared with its handler. See declaration.py."""
+"""Partition commands, each declared with its handler.
+
+The leader builds a command and writes it to the Raft log. Every replica then runs its handler on its own state.
+Begin with `declaration.py`, which explains the `@command` decorator, and then `leases.py`.
+"""

@@ -1,4 +1,12 @@
-"""Command handlers for a queue's dead-letter outbox."""
+"""Command handlers for a queue's dead-letter outbox.
+
+The outbox lists the dead letters that have yet to reach their target. Its "head" is the batch to be sent next.
+
+Rule: a dead letter is discarded only if it has nowhere to go: no target is set, no existing queue matches its
+route, or it is in a dead-letter cycle. Each discard is counted in `dropped_now`.
+
+Each handler takes (state, lease id, log time, *arguments), and `since` is its feature level; see declaration.py.
+"""
 
 from __future__ import annotations
 
@@ -27,8 +35,11 @@ def set_target(
     the catalogue's, and also covers an accompanying CONFIGURE.
     """
     state.outbox.set_target(queue, version)
-    shared, budget = state.shared.get(QUEUE_SUBSCRIPTION), DISCARD_RUNS_MAX
-    while shared is not None and state.outbox.has_head and not state.outbox.target.queue and budget > 0:
+    shared = state.shared.get(QUEUE_SUBSCRIPTION)
+    budget = DISCARD_RUNS_MAX
+    if shared is None or state.outbox.target.queue:
+        return
+    while state.outbox.has_head and budget > 0:
         keep = requeue and state.outbox.head().reason == DELIVERIES
         dropped = state.outbox.pop()
         budget -= shared.cost(*dropped)
@@ -40,7 +51,10 @@ def set_target(
 
 @command(310, since=8)
 def pin_target(state: State, _: int, log_time_ms: int, subscription: str, queue: str, /) -> None:
-    """Precede the first batch for a dead-letter queue, or follow a former one's refusal. See `Outbox.pin`."""
+    """Record that the leader is about to send the head to `queue`, so that a later change of target knows of it.
+
+    The leader proposes this before its first batch for a queue, and after a former target has refused the head.
+    """
     if subscription == QUEUE_SUBSCRIPTION:
         state.outbox.pin(queue)
     elif subscription in state.topic_subscriptions:
@@ -49,20 +63,36 @@ def pin_target(state: State, _: int, log_time_ms: int, subscription: str, queue:
 
 @command(312, since=8)
 def fence_outbox(state: State, _: int, log_time_ms: int, producer_id: int, epoch: int, sequence: int, /) -> None:
-    """In a replaced dead-letter queue, refuse late copies of an outbox's last batch, unless that is stored.
+    """Fence an outbox's producer in a queue that is no longer its target, unless its last batch is stored here.
 
-    A copy that was proposed before this command applied is still stored, and a retry finds it.
+    Delayed copies of that batch, which begins at `sequence`, are then refused. A copy that was proposed before
+    this command applied is still stored, and a retry finds it.
     """
     known = state.producers.get(producer_id)
-    if known is None or known.epoch < epoch or (known.epoch == epoch and known.batches[-1][0] != sequence):
-        # After an empty batch, the next epoch still starts at sequence 0.
-        state.producers.record(producer_id, epoch + 1, 0, 0, state.next_offset - 1, log_time_ms, True, True)
+    if known is not None:
+        if known.epoch > epoch:  # already fenced
+            return
+        newest_sequence, _, _ = known.batches[-1]
+        if known.epoch == epoch and newest_sequence == sequence:  # the batch is stored
+            return
+    # Raise the epoch by recording an empty batch, after which that epoch still starts at sequence 0.
+    state.producers.record(
+        producer_id,
+        epoch + 1,
+        first_sequence=0,
+        count=0,
+        base_offset=state.next_offset - 1,
+        log_time_ms=log_time_ms,
+        keeps_retrying=True,
+        keeps_idle=True,
+    )
 
 
 @command(12)
 def dead_lettered(state: State, _: int, log_time_ms: int, subscription: str, first: int, last: int, /) -> None:
     """Confirm that the head of the outbox reached the dead-letter queue."""
-    queue = (state.outbox.former or state.outbox.target).queue.removeprefix(VIA_EXCHANGE)
+    target = state.outbox.former or state.outbox.target
+    queue = target.queue.removeprefix(VIA_EXCHANGE)  # for message tracing; an exchange gives an empty name
     if state.outbox.complete(first, last):
         state.shared[subscription].finish_dead_letters(first, last, queue=queue)
 
@@ -70,10 +100,10 @@ def dead_lettered(state: State, _: int, log_time_ms: int, subscription: str, fir
 @command(70, since=5)
 def drop_cycle(state: State, _: int, log_time_ms: int, subscription: str, first: int, last: int, /) -> None:
     """Discard dead letters that would loop between queues forever, if they are the next to be sent."""
-    reason = DISCARDED + state.outbox.head().reason if state.outbox.has_head else 0
+    history_event = DISCARDED + state.outbox.head().reason if state.outbox.has_head else 0
     if state.outbox.complete(first, last, sent=False):
         shared = state.shared[subscription]
-        shared.dropped_now[DEAD_LETTER_CYCLE] += shared.finish_dead_letters(first, last, reason)
+        shared.dropped_now[DEAD_LETTER_CYCLE] += shared.finish_dead_letters(first, last, history_event)
 
 
 @command(130, since=6, cost=ENTRY_RANGES_MAX)
@@ -84,7 +114,8 @@ def route(
 
     `settings` is a `Route`, and each choice is [first, last, target Raft groups, is a cycle].
     """
-    outbox, ranges = state.outbox, []
+    outbox = state.outbox
+    ranges = []
     if outbox.target.queue != VIA_EXCHANGE or outbox.former:
         return
     for first, last, targets, is_cycle in choices:
@@ -111,12 +142,13 @@ def routed(
     the first records.
     """
     moved = 0
-    for each in state.outbox.routed.complete(target, number, stored=bool(queue), part=part):
-        if each.stored:
-            state.outbox.records -= each.entry.records
-            moved += state.shared[QUEUE_SUBSCRIPTION].finish_dead_letters(*each.entry[:2], queue=queue)
+    for finished in state.outbox.routed.complete(target, number, stored=bool(queue), part=part):
+        entry = finished.entry
+        if finished.stored:
+            state.outbox.records -= entry.records
+            moved += state.shared[QUEUE_SUBSCRIPTION].finish_dead_letters(entry.first, entry.last, queue=queue)
         else:
-            _discard(state, each.entry, DEAD_LETTER_UNROUTABLE)
+            _discard(state, entry, DEAD_LETTER_UNROUTABLE)
     return moved
 
 

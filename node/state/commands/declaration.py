@@ -3,6 +3,9 @@
 A handler takes (state, lease id, log time, *arguments), is deterministic and returns plain data. In arguments,
 `ranges` is [[first, last], ...] and `items` is [[lease id, first, last], ...]. An argument with a default was
 added later, and is only passed once the cluster has its feature level.
+
+The decorator replaces the handler's name with a builder. So `leases.ack(subscription, items)` applies nothing: it
+returns `[2, subscription, items]` for the leader to propose.
 """
 
 from __future__ import annotations
@@ -33,7 +36,7 @@ class Declaration(Struct, frozen=True):
     settles: bool = False
     """Whether its arguments begin (subscription, items), and it can be split by items with the same effect."""
     step: int | None = None
-    """For unbounded work: the number of the command that does a part, given a budget as a further argument."""
+    """If the work is unbounded, the number of the command that does one step. That takes a budget as well."""
 
 
 class Builder(Protocol[P]):
@@ -61,7 +64,12 @@ def command(
     def register(handler: Callable[Concatenate[Any, int, int, P], Any]) -> Builder[P]:
         assert number not in DECLARATIONS, f"command number {number} is taken"
         DECLARATIONS[number] = Declaration(handler, since, cost, settles, step)
-        builder = cast(Builder[P], wraps(handler)(lambda *arguments: [number, *arguments]))
+
+        @wraps(handler)
+        def build(*arguments: Any) -> list[Any]:
+            return [number, *arguments]
+
+        builder = cast(Builder[P], build)
         builder.number = number
         return builder
 

@@ -2,6 +2,8 @@
 
 Whatever names the other cluster's producers, consumers, nodes, Raft groups or catalogue versions is dropped or
 replaced, because those ids mean something else here.
+
+Each handler takes (state, lease id, log time, *arguments), and `since` is its feature level; see declaration.py.
 """
 
 from __future__ import annotations
@@ -89,7 +91,7 @@ def begin(state: Importable, _: int, log_time_ms: int, export_id: str, snapshot_
 def revise(
     state: Importable, _: int, log_time_ms: int, snapshot_bytes: int, dropped: Sequence[Sequence[int]], /
 ) -> None:
-    """Let a standby's import follow a later checkpoint."""
+    """Let an open import follow a later checkpoint of its source, which no longer needs the `dropped` offsets."""
     progress = state.imported
     progress.snapshot_bytes = snapshot_bytes
     progress.drop(dropped)
@@ -97,7 +99,7 @@ def revise(
 
 @command(269, since=9)
 def set_origin(state: Importable, _: int, log_time_ms: int, fields: list[Any], /) -> None:
-    """Record the `Origin` that the import follows from here on. Without fields, it is unknown."""
+    """Record which of the source's checkpoints the import follows from here on. No `fields` means unknown."""
     state.imported.origin = Origin(*fields) if fields else None
 
 
@@ -112,21 +114,23 @@ def finish(state: Importable, _: int, log_time_ms: int) -> None:
     imported = run_steps(decoder_of(state).steps())
     if isinstance(imported, Exception):  # the leader could decode it, so this replica must stop
         raise imported
-    tier, retained = imported.tier, imported.retained_entries() if imported.tier.spans else ()
+    tier = imported.tier
+    retained = imported.retained_entries() if tier.spans else ()
+    # If batches that are still needed were not imported, the partition keeps reading them from the archive.
     lacks_batches = any(state.imported.dropped.count_within(first, last) for first, last in retained)
     imported.tier = replace(tier, restored_end=tier.end) if lacks_batches else NO_TIER
     imported.imported = state.imported.finished(imported.next_offset)
-    imported.log_time_ms, imported.rewound = max(imported.log_time_ms, log_time_ms), None
-    imported.barrier_version, imported.usage, imported.discards = (
-        state.barrier_version,
-        state.usage,
-        state.discards,
-    )
+    imported.log_time_ms = max(imported.log_time_ms, log_time_ms)
+    imported.rewound = None
+    imported.barrier_version = state.barrier_version
+    imported.usage = state.usage
+    imported.discards = state.discards
     imported.outbox.target = state.outbox.target
     _match_subscriptions(imported, state)
     for name, shared in imported.shared.items():
         rules = state.shared[name].rules if name in state.shared else Rules()
-        if name == QUEUE_SUBSCRIPTION and shared.rules.fair_by == BY_SQS_GROUP:  # which is in no setting
+        # Fairness by SQS group comes from the messages and not from a setting, so it must be carried over.
+        if name == QUEUE_SUBSCRIPTION and shared.rules.fair_by == BY_SQS_GROUP:
             rules = rules._replace(fair_by=rules.fair_by or BY_SQS_GROUP)
         shared.set_rules(rules)
     state.adopt(imported)
@@ -134,24 +138,31 @@ def finish(state: Importable, _: int, log_time_ms: int) -> None:
 
 def _match_subscriptions(imported: Importable, state: Importable) -> None:
     """Keep the subscriptions that exist here, under their ids. One without imported state gets every record."""
-    exported, imported.topic_subscriptions = imported.topic_subscriptions, {}
+    exported = imported.topic_subscriptions
+    imported.topic_subscriptions = {}
     for name in exported:
         del imported.shared[name]
     for name, own in state.topic_subscriptions.items():
-        found, has_filter = exported.get(name), own.filtered_until != NO_FILTER
-        if found is None or has_filter != (found.filtered_until != NO_FILTER):
+        subscribed = exported.get(name)
+        has_filter = own.filtered_until != NO_FILTER
+        if subscribed is None or has_filter != (subscribed.filtered_until != NO_FILTER):
             start = imported.start_offset
-            found = TopicSubscription(0, SharedSubscription(start), start if has_filter else NO_FILTER)
-        found.subscription_id, found.outbox.target = own.subscription_id, own.outbox.target
-        imported.topic_subscriptions[name], imported.shared[name] = found, found.shared
+            subscribed = TopicSubscription(0, SharedSubscription(start), start if has_filter else NO_FILTER)
+        subscribed.subscription_id = own.subscription_id
+        subscribed.outbox.target = own.outbox.target
+        imported.topic_subscriptions[name] = subscribed
+        imported.shared[name] = subscribed.shared
         imported.transactions.reset_subscription(name)
 
 
 def _decode(restored: Callable[[bytes], Steps[Importable]], snapshot: bytes, end: int) -> Steps[Importable]:
+    """Restore an exported snapshot, and strip it of the other cluster's producers, leases and transactions."""
     state = yield from restored(snapshot)
     if state.next_offset < end:
         raise ValueError(f"it ends at offset {state.next_offset}, before its batches")
-    state.producers, state.forward_dedup, state.redrive = ProducerTable(), ForwardDedupTable(), Redrive()
+    state.producers = ProducerTable()
+    state.forward_dedup = ForwardDedupTable()
+    state.redrive = Redrive()
     state.mirror = NOT_MIRRORED
     state.stream_marks.requests.clear()
     state.stream_groups.forget_requests()
@@ -160,27 +171,33 @@ def _decode(restored: Callable[[bytes], Steps[Importable]], snapshot: bytes, end
     yield from _end_transactions(state)
     state.outbox = yield from _unsent(state.outbox)
     for subscribed in state.topic_subscriptions.values():
-        subscribed.outbox, subscribed.redriven = (yield from _unsent(subscribed.outbox)), {}
+        subscribed.outbox = yield from _unsent(subscribed.outbox)
+        subscribed.redriven = {}
     for name, shared in state.shared.items():
-        yield from _release(shared, (state.topic_subscriptions.get(name) or state).outbox, state.log_time_ms)
+        outbox = state.topic_subscriptions[name].outbox if name in state.topic_subscriptions else state.outbox
+        yield from _release(shared, outbox, state.log_time_ms)
     return state
 
 
 def _end_transactions(state: Importable) -> Steps[None]:
     """Abort the open transactions, unless their commit had begun, and forget all producer fences."""
     exported = state.transactions
-    for producer_id, each in sorted(exported.open.items()):
-        while exported.end(state.log_time_ms, producer_id, each.epoch, False, 0, STEP_ITEMS):
+    for producer_id, transaction in sorted(exported.open.items()):
+        while exported.end(
+            state.log_time_ms, producer_id, transaction.epoch, committed=False, until_ms=0, budget=STEP_ITEMS
+        ):
             yield
         yield
     state.transactions = Transactions(state.is_queue, state.shared, state.dedup)
-    yield from state.transactions.restore((yield from gather_steps([[], exported.aborted.snapshot(), []])))
+    # Of (open transactions, aborted offsets, fences), only the aborted offsets remain.
+    snapshot = yield from gather_steps([[], exported.aborted.snapshot(), []])
+    yield from state.transactions.restore(snapshot)
 
 
 def _unsent(exported: Outbox) -> Steps[Outbox]:
     """Return an outbox with the same dead letters, none of which is routed or sent yet."""
     outbox = Outbox()
-    routed = (each.entry for batch in exported.routed.unfinished() for each in batch.ranges)
+    routed = (routed_range.entry for batch in exported.routed.unfinished() for routed_range in batch.ranges)
     for first, last, reason, log_time_ms, error in chain(routed, exported.entries()):
         outbox.add([(first, last, reason)], log_time_ms, error)
         yield
@@ -189,7 +206,9 @@ def _unsent(exported: Outbox) -> Steps[Outbox]:
 
 def _release(shared: SharedSubscription, outbox: Outbox, log_time_ms: int) -> Steps[None]:
     """Requeue leased records without counting toward `max_deliveries`, and unlock those of a redrive."""
-    window, leased, moving = shared.window, [], []
+    window = shared.window
+    leased = []
+    moving = []
     for number, (first, last, record) in enumerate(window.states):
         if record.kind == LEASED:
             leased.append((first, last, record))
@@ -201,6 +220,7 @@ def _release(shared: SharedSubscription, outbox: Outbox, log_time_ms: int) -> St
         window.leave(first, last, record)
         window.enter(first, last, returned(record._replace(excused=record.excused + 1), log_time_ms))
         yield
-    for first, last in subtract(normalize(moving), normalize(outbox.ranges())):
+    in_redrive = subtract(normalize(moving), normalize(outbox.ranges()))
+    for first, last in in_redrive:
         unlock_from_redrive(shared, first, last)
         yield

@@ -22,6 +22,7 @@ from node.state.transactions import Transactions
 from plait.backup_protocol.tiers import Tier
 
 Ranges = Sequence[Sequence[int]]
+"""Inclusive offset ranges as they are decoded from the log: [[first, last], ...]."""
 
 
 class State(Protocol):

@@ -1,6 +1,8 @@
 """Command handlers that requeue records after a deadline, a consumer disconnect or a node restart.
 
 The `_step` variants do a bounded amount of work and return True if more may remain.
+
+Each handler takes (state, lease id, log time, *arguments), and `since` is its feature level; see declaration.py.
 """
 
 from __future__ import annotations
@@ -23,10 +25,11 @@ def due(state: State, _: int, log_time_ms: int) -> None:
 
 @command(65, since=5, cost=budget_cost)
 def due_step(state: State, _: int, log_time_ms: int, *step: Any) -> bool:
-    loss, runs = _loss_and_runs(step)
+    loss, budget = _loss_and_budget(step)
     for shared in _in_order(state):
-        runs -= shared.due_runs(log_time_ms, runs, loss)[1]
-    return runs <= 0
+        _, spent = shared.due_runs(log_time_ms, budget, loss)
+        budget -= spent
+    return budget <= 0
 
 
 @command(311, since=8, cost=ranges_cost)
@@ -46,11 +49,11 @@ def consumer_gone(state: State, _: int, log_time_ms: int, consumer: str, /) -> N
 
 @command(66, since=5, cost=budget_cost)
 def consumer_gone_step(state: State, _: int, log_time_ms: int, consumer: str, /, *step: Any) -> bool:
-    loss, runs = _loss_and_runs(step)
+    loss, budget = _loss_and_budget(step)
     state.usage.detach(log_time_ms, consumer)
     for shared in _in_order(state):
-        runs -= shared.requeue_consumer(log_time_ms, consumer, runs, loss)
-    return runs <= 0
+        budget -= shared.requeue_consumer(log_time_ms, consumer, budget, loss)
+    return budget <= 0
 
 
 @command(10, step=67)
@@ -60,7 +63,7 @@ def node_restarted(state: State, _: int, log_time_ms: int, node: int, incarnatio
         for consumer in shared.window.leases.connected():
             if _is_stale(consumer, node, incarnation):
                 shared.consumer_gone(log_time_ms, consumer)
-    for consumer in [each for each in state.usage.consumers if _is_stale(each, node, incarnation)]:
+    for consumer in [name for name in state.usage.consumers if _is_stale(name, node, incarnation)]:
         state.usage.detach(log_time_ms, consumer)
 
 
@@ -68,26 +71,33 @@ def node_restarted(state: State, _: int, log_time_ms: int, node: int, incarnatio
 def node_restarted_step(
     state: State, _: int, log_time_ms: int, node: int, incarnation: int, /, *step: Any
 ) -> bool:
-    loss, runs = _loss_and_runs(step)
+    loss, budget = _loss_and_budget(step)
     for shared in _in_order(state):
         for consumer in shared.window.leases.connected():
             if _is_stale(consumer, node, incarnation):
-                runs -= shared.requeue_consumer(log_time_ms, consumer, runs, loss)
-    if runs > 0:
-        for consumer in [each for each in state.usage.consumers if _is_stale(each, node, incarnation)]:
+                budget -= shared.requeue_consumer(log_time_ms, consumer, budget, loss)
+    if budget > 0:
+        for consumer in [name for name in state.usage.consumers if _is_stale(name, node, incarnation)]:
             state.usage.detach(log_time_ms, consumer)
-    return runs <= 0
+    return budget <= 0
 
 
-def _loss_and_runs(step: tuple[Any, ...]) -> tuple[Loss, int]:
+def _loss_and_budget(step: tuple[Any, ...]) -> tuple[Loss, int]:
     """Decode a command's last arguments: how the leases ended (absent before level 6) and the work limit."""
-    return Loss(*step[0]) if len(step) > 1 else Loss(), step[-1]
+    if len(step) == 1:
+        (budget,) = step
+        return Loss(), budget
+    loss, *_, budget = step
+    return Loss(*loss), budget
 
 
 def _is_stale(consumer: str, node: int, incarnation: int) -> bool:
     """Return whether the consumer connected through `node` before that node restarted as `incarnation`."""
     connection = connection_of(consumer)
-    return bool(connection) and connection[0] == node and connection[1] < incarnation
+    if not connection:
+        return False
+    own_node, own_incarnation, *_ = connection
+    return own_node == node and own_incarnation < incarnation
 
 
 def _in_order(state: State) -> list[SharedSubscription]:

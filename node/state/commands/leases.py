@@ -1,4 +1,9 @@
-"""Command handlers that lease records to consumers and settle those leases."""
+"""Command handlers that lease records to consumers and settle those leases.
+
+Each of `items` is (lease id, first offset, last offset). Records that their lease no longer holds are "lost".
+
+Each handler takes (state, lease id, log time, *arguments), and `since` is its feature level; see declaration.py.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +38,7 @@ def lease(
 ) -> tuple[int, list[tuple[int, int, int]]]:
     """Lease records to a consumer. Return the lease id and the (first, last, delivery count) ranges.
 
-    `whole_groups` (level 6) allows several records of a message group.
+    `whole_groups` (level 6) allows several records of a message group. `large` selects higher in-flight limits.
     """
     shared = state.shared.get(subscription)
     if shared is None:
@@ -42,7 +47,9 @@ def lease(
         visibility.dead_letter_exhausted(shared, ranges)
     grant = shared.lease_groups if whole_groups else shared.lease
     runs = grant(log_time_ms, lease_id, consumer, ranges, lease_ms, large=large)
-    return lease_id, state.compaction.skip_gaps(runs, log_time_ms, shared) if state.compaction else runs
+    if state.compaction:
+        runs = state.compaction.skip_gaps(runs, log_time_ms, shared)
+    return lease_id, runs
 
 
 @command(21, since=5, cost=ENTRY_RANGES_MAX)
@@ -102,7 +109,8 @@ def ack_delivered(
     shared = state.shared.get(subscription)
     if shared is None:
         return _all_lost(items)
-    window, count = shared.window, 0
+    window = shared.window
+    count = 0
     for _, first, last in items:
         for low, high, record in window.runs(first, last):
             if record.deliveries and (record.kind == LEASED or record.kind in FREE):
@@ -154,7 +162,7 @@ def extend(
 def set_visibility(
     state: State, _: int, log_time_ms: int, subscription: str, items: Sequence[LeaseItem], hidden_ms: int, /
 ) -> Settled:
-    """Like `extend`, or `return_` for 0, but also after the leases have ended."""
+    """Change an SQS visibility timeout: like `extend`, or `return_` for 0, even if the leases have ended."""
     shared = state.shared.get(subscription)
     return visibility.set_visibility(shared, log_time_ms, items, hidden_ms) if shared else _all_lost(items)
 
@@ -184,7 +192,8 @@ def drop_undecodable(
 
 def without_trimmed(state: State, subscription: str, settled: Settled) -> Settled:
     """Report no lost lease for records that have left a topic's log, because they are not delivered again."""
-    if not (subscription and state.start_offset):
+    is_topic = subscription != ""  # a queue's subscription has no name
+    if not is_topic or not state.start_offset:
         return settled
     return settled._replace(lost=subtract(settled.lost, [(0, state.start_offset - 1)]))
 

@@ -2,6 +2,11 @@
 
 Offsets that the source lacks become compaction gaps, which every reader skips. A gap never covers a stored record,
 and never lies beyond the end of the log.
+
+A mirror is a client that copies a partition from another broker, or back to it. Each new mirror has a higher
+epoch.
+
+Each handler takes (state, lease id, log time, *arguments), and `since` is its feature level; see declaration.py.
 """
 
 from __future__ import annotations
@@ -18,15 +23,16 @@ from plait.mirror_protocol.plans import extended
 
 @command(340, since=9)
 def claim(state: State, _: int, log_time_ms: int, epoch: int, locks: bool, /) -> None:
-    """Give the partition to a mirror. One that copies to it `locks` it."""
+    """Make `epoch` the partition's mirror. One that copies into the partition `locks` it against publishes."""
     plan = None if locks else state.mirror.plan
     state.mirror = MirrorState(epoch, is_locked=locks, copied_end=state.mirror.copied_end, plan=plan)
-    state.compaction.is_unlimited |= locks
+    if locks:
+        state.compaction.is_unlimited = True  # the source may have any number of gaps
 
 
 @command(341, since=9)
 def finish(state: State, _: int, log_time_ms: int, epoch: int, /) -> None:
-    """Fence the mirror, and take publishes again."""
+    """End the mirroring: refuse the mirror's further writes, and accept publishes again."""
     state.mirror = replace(state.mirror, epoch=epoch, is_finished=True, is_locked=False, next_gaps=None)
 
 
@@ -35,19 +41,20 @@ def skip_to(state: State, _: int, log_time_ms: int, offset: int, /) -> None:
     """Move the end of the log over offsets that have no records."""
     if offset > state.next_offset:
         state.compaction.add_gaps([(state.next_offset, offset - 1)])
-        state.time_index.add(state.next_offset, offset - state.next_offset, 0, log_time_ms, -1)
+        skipped = offset - state.next_offset
+        state.time_index.add(state.next_offset, skipped, 0, log_time_ms, -1)  # no bytes and no timestamp
         state.next_offset = offset
         state.mirror = replace(state.mirror, copied_end=offset)
 
 
 @command(343, since=9)
 def expect_batch(state: State, _: int, log_time_ms: int, gaps: Ranges, /) -> None:
-    """Announce the mirror's next batch. Its gaps take effect with it, because it may never be committed."""
+    """Announce the gaps in the mirror's next batch. They take effect only if and when that batch is applied."""
     state.mirror = replace(state.mirror, next_gaps=[(first, last) for first, last in gaps])
 
 
 @command(344, since=9)
 def plan_return(state: State, _: int, log_time_ms: int, step: bytes, /) -> None:
-    """Extend the plan of the way back."""
+    """Add a step to the plan by which a mirror copies this partition back to the other broker."""
     plan = extended(state.mirror.plan, msgpack.decode(step, type=ReturnPlan))
     state.mirror = replace(state.mirror, plan=plan)

@@ -1,4 +1,9 @@
-"""The commands that replace scaled AMQP priorities with exact ones (node/partition/priority_upgrade.py)."""
+"""The commands that replace scaled AMQP priorities with exact ones (node/partition/priority_upgrade.py).
+
+Before feature level 7, AMQP's priorities were stored scaled down to ten levels.
+
+Each handler takes (state, lease id, log time, *arguments), and `since` is its feature level; see declaration.py.
+"""
 
 from __future__ import annotations
 
@@ -10,18 +15,23 @@ from node.state.subscriptions import QUEUE_SUBSCRIPTION
 
 @command(290, since=8, cost=ENTRY_RANGES_MAX)
 def set_priorities(state: State, _: int, log_time_ms: int, runs: Ranges, /) -> None:
-    """Give the unsettled records in each (first, last, priority) that priority. The runs are sorted and close."""
-    window, start, stop = state.shared[QUEUE_SUBSCRIPTION].window, runs[0][0], runs[-1][1]
-    window.fill_to(stop + 1)
-    window.end = max(window.end, stop + 1)
+    """Set the priority of the unsettled records in each (first, last, priority) of the sorted `runs`."""
+    window = state.shared[QUEUE_SUBSCRIPTION].window
+    lowest, _, _ = runs[0]
+    _, highest, _ = runs[-1]
+    # Only records inside the in-flight window can have a priority, so extend it over all of these.
+    window.fill_to(highest + 1)
+    window.end = max(window.end, highest + 1)
     attributes = window.own_attributes()
-    for level in {each[2] for each in attributes.priority_runs(start, stop)}:
-        window.ready.remove_at_priority(level, start, stop)
+    # Take the whole span out of the ready set, and put it back afterwards. The runs lie close, so this is cheap.
+    old_levels = {level for _, _, level in attributes.priority_runs(lowest, highest)}
+    for level in old_levels:
+        window.ready.remove_at_priority(level, lowest, highest)
     for first, last, priority in runs:
         for low, high, record in window.states.within(first, last):
             if record.kind != DEAD_LETTER_PENDING:
                 attributes.set_priority(low, high, priority)
-    window.offer(start, stop)
+    window.offer(lowest, highest)
 
 
 @command(291, since=8)

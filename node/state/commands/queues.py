@@ -1,4 +1,10 @@
-"""Command handlers for queue settings, purge and overflow."""
+"""Command handlers for queue settings, purge and overflow.
+
+Rule: overflow never removes a leased record, and a purge does so only on request. Every record that these commands
+discard is counted by reason in `dropped_now`.
+
+Each handler takes (state, lease id, log time, *arguments), and `since` is its feature level; see declaration.py.
+"""
 
 from __future__ import annotations
 
@@ -33,12 +39,16 @@ def settings_barrier(state: State, _: int, log_time_ms: int, version: int, /) ->
 
 @command(270, since=7)
 def count_discards(state: State, _: int, log_time_ms: int, incarnation: int, total: int, /) -> None:
-    """Count the messages that a run of a node has dropped because the queue was full."""
-    node, known = incarnation >> NODE_BITS, state.discards.node_totals
-    newest, counted = known.get(node, (0, 0))
-    if (incarnation, total) > (newest, counted):
-        known[node] = incarnation, total
-        state.shared[QUEUE_SUBSCRIPTION].dropped_now[OVERFLOW] += total - (counted if incarnation == newest else 0)
+    """Count the messages that a node has dropped because the queue was full.
+
+    `total` is the count since the node started as `incarnation`, so a repeated or late report adds nothing.
+    """
+    node = incarnation >> NODE_BITS
+    known_incarnation, known_total = state.discards.node_totals.get(node, (0, 0))
+    if (incarnation, total) > (known_incarnation, known_total):
+        state.discards.node_totals[node] = incarnation, total
+        added = total - known_total if incarnation == known_incarnation else total
+        state.shared[QUEUE_SUBSCRIPTION].dropped_now[OVERFLOW] += added
 
 
 @command(20, since=5, cost=ENTRY_RANGES_MAX)
@@ -96,9 +106,8 @@ def drop(
     attributes past `before`.
     """
     shared = state.shared[subscription]
-    shared.dropped_now[OVERFLOW] += overflow.drop_oldest(
-        shared, log_time_ms, *_surplus(state, subscription, records, before, limits)
-    )
+    surplus, before = _surplus(state, subscription, records, before, limits)
+    shared.dropped_now[OVERFLOW] += overflow.drop_oldest(shared, log_time_ms, surplus, before)
 
 
 @command(11, cost=_oldest_cost)
@@ -113,9 +122,8 @@ def dead_letter(
     /,
 ) -> None:
     """Like `drop`, but put the records into the dead-letter outbox."""
-    overflow.dead_letter_oldest(
-        state.shared[subscription], log_time_ms, *_surplus(state, subscription, records, before, limits)
-    )
+    surplus, before = _surplus(state, subscription, records, before, limits)
+    overflow.dead_letter_oldest(state.shared[subscription], log_time_ms, surplus, before)
 
 
 @command(15, since=7, cost=ranges_cost)
@@ -128,14 +136,19 @@ def evict(
 
 
 def _set_sizes_cost(costs: Costs, subscription: str, runs: Ranges) -> int:
-    return len(runs) + costs(subscription, runs[0][0], runs[-1][1]) - 1 if runs else 0
+    if not runs:
+        return 0
+    first, _, _ = runs[0]
+    _, last, _ = runs[-1]
+    return len(runs) + costs(subscription, first, last) - 1
 
 
 @command(16, since=7, cost=_set_sizes_cost)
 def set_sizes(state: State, _: int, log_time_ms: int, subscription: str, runs: Ranges, /) -> None:
     """Record body sizes, as sorted (first, last, bytes of each), for the unsettled records that have none."""
     if runs:
-        state.shared[subscription].window.set_sizes(runs, min(runs[-1][1], state.next_offset - 1))
+        _, last, _ = runs[-1]
+        state.shared[subscription].window.set_sizes(runs, min(last, state.next_offset - 1))
 
 
 def _surplus(

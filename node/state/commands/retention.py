@@ -1,4 +1,11 @@
-"""Command handlers for retention and log compaction of topics."""
+"""Command handlers for retention and log compaction of topics.
+
+The leader chooses what to remove (node/partition/retention/). The rules that every replica enforces are: a trim
+stops at the first pending dead letter, and records leave the local disks for the archive only if the archive's
+spans cover them without a gap.
+
+Each handler takes (state, lease id, log time, *arguments), and `since` is its feature level; see declaration.py.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +33,10 @@ def trim_dead_letters(state: State, _: int, log_time_ms: int, offset: int, lost:
 
 @command(264, since=8)
 def tier(state: State, _: int, log_time_ms: int, encoded: bytes, /) -> None:
-    """Accept the archiver's `Offer` once, so that every replica drops its records."""
+    """Record that the archive has the spans of an `Offer`, so that every replica may drop its copy of them.
+
+    An offer names the version that it extends, so a repeated or outdated one is ignored.
+    """
     offer = msgpack.decode(encoded, type=Offer)
     if state.is_queue or offer.version != state.tier.version:
         return
@@ -38,7 +48,8 @@ def tier(state: State, _: int, log_time_ms: int, encoded: bytes, /) -> None:
 @command(55, since=5)
 def compact(state: State, _: int, log_time_ms: int, ranges: bytes, lift_limit: bool = False, /) -> None:
     """Record the packed ranges that compaction removed. `lift_limit` (level 7) ends the limit on gaps."""
-    state.compaction.is_unlimited |= lift_limit
+    if lift_limit:
+        state.compaction.is_unlimited = True
     start = state.start_offset
     removed = [(max(first, start), last) for first, last in unpack_ranges(ranges) if last >= start]
     state.compaction.add_gaps(removed)

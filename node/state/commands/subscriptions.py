@@ -1,4 +1,10 @@
-"""Command handlers that create, configure, delete, seek and filter a topic's shared subscriptions."""
+"""Command handlers that create, configure, delete, seek and filter a topic's shared subscriptions.
+
+A subscription that is recreated under the same name gets a higher id. Commands carry the id, so that a late one
+never changes or deletes the newer subscription.
+
+Each handler takes (state, lease id, log time, *arguments), and `since` is its feature level; see declaration.py.
+"""
 
 from __future__ import annotations
 
@@ -39,11 +45,13 @@ def create(
         return False
     if subscription is not None:
         state.discards.delete(name, subscription.shared, state.next_offset)
-    at = _clamp(state, offset)
-    shared = state.shared[name] = SharedSubscription(at)
+    start = _clamp(state, offset)
+    shared = SharedSubscription(start)
+    state.shared[name] = shared
     shared.rules = Rules(*rules)
     state.may_be_fair = True
-    state.topic_subscriptions[name] = TopicSubscription(subscription_id, shared, at if has_filter else NO_FILTER)
+    filtered_until = start if has_filter else NO_FILTER
+    state.topic_subscriptions[name] = TopicSubscription(subscription_id, shared, filtered_until)
     state.transactions.reset_subscription(name)
     state.subscriptions_changed = True
     return True
@@ -68,7 +76,9 @@ def configure(
     subscription = _find(state, name, subscription_id)
     if subscription is None:
         return
-    shared, outbox, budget = subscription.shared, subscription.outbox, DISCARD_RUNS_MAX
+    shared = subscription.shared
+    outbox = subscription.outbox
+    budget = DISCARD_RUNS_MAX
     if version > outbox.target.version:
         shared.rules = Rules(*rules)
         state.may_be_fair = True
@@ -97,12 +107,13 @@ def seek(state: State, _: int, log_time_ms: int, name: str, subscription_id: int
     subscription = _find(state, name, subscription_id)
     if subscription is None:
         return None
-    at = _clamp(state, offset)
-    subscription.shared.dropped_now[SEEK] += skipped_by_seek(subscription.shared, at)
-    subscription.shared.seek(at)
-    subscription.shared.window.filtered_until = NO_FILTER if subscription.filtered_until == NO_FILTER else at
+    start = _clamp(state, offset)
+    subscription.shared.dropped_now[SEEK] += skipped_by_seek(subscription.shared, start)
+    subscription.shared.seek(start)
+    has_filter = subscription.filtered_until != NO_FILTER
+    subscription.shared.window.filtered_until = start if has_filter else NO_FILTER
     state.transactions.reset_subscription(name)
-    return at
+    return start
 
 
 @command(38, since=5, cost=ENTRY_RANGES_MAX)
@@ -123,7 +134,7 @@ def apply_filter(
         return False  # a seek or trim happened after the leader scanned these records
     for low, high in unmatched:
         # They may be leased, by a selection made for an earlier subscription of the same name.
-        subscription.shared.drop(log_time_ms, high, low, leased=True)
+        subscription.shared.drop(log_time_ms, first=low, last=high, leased=True)
     subscription.shared.window.advance_filter(end)
     return True
 
@@ -140,20 +151,24 @@ def dead_lettered(
     epoch: int | None = None,
     /,
 ) -> bool:
-    """Confirm that the head of a subscription's outbox was stored. `epoch` (level 6) is the batch's."""
+    """Confirm that a subscription's oldest pending dead letters are stored in its dead-letter queue.
+
+    `epoch` (level 6) is the producer epoch with which they were sent.
+    """
     subscription = _find(state, name, subscription_id)
     if subscription is None:
         return False
     # A batch for an earlier dead-letter queue used none of the current epoch's sequence numbers.
-    if not subscription.outbox.complete(first, last, sent=epoch in (None, subscription.outbox.epoch)):
+    is_current_epoch = epoch is None or epoch == subscription.outbox.epoch
+    if not subscription.outbox.complete(first, last, sent=is_current_epoch):
         return False
     subscription.shared.finish_dead_letters(first, last)
     return True
 
 
 def _find(state: State, name: str, subscription_id: int) -> TopicSubscription | None:
-    found = state.topic_subscriptions.get(name)
-    return found if found is not None and found.subscription_id == subscription_id else None
+    subscription = state.topic_subscriptions.get(name)
+    return subscription if subscription is not None and subscription.subscription_id == subscription_id else None
 
 
 def _clamp(state: State, offset: int) -> int:

@@ -1,7 +1,10 @@
-"""The command that corrects a partition's log time, and the stored times that follow it.
+"""The commands that correct a partition's log time after a clock error.
 
-The times of producers, forwarded requests and transaction fences stay: their tables are bounded by size, and
-remembering an entry for longer is safe.
+Log time is the leader's clock as recorded in log entries. Lease deadlines, delays and TTLs are stored in it, so
+they are shifted with it. The times of producers, forwarded requests and transaction fences are not: their tables
+are bounded by size, and remembering an entry for longer is safe.
+
+Each handler takes (state, lease id, log time, *arguments), and `since` is its feature level; see declaration.py.
 """
 
 from __future__ import annotations
@@ -30,8 +33,9 @@ class Shiftable(State, Protocol):
 
 @command(273, since=7)
 def rewind(state: Shiftable, _: int, log_time_ms: int, to_ms: int, /) -> None:
-    """Move the log time back, with the times that were stored since."""
-    if not state.is_queue and state.next_offset:  # implicit stream IDs follow the log time, and must keep rising
+    """Move the log time back to `to_ms`, together with the times that were stored while it was wrong."""
+    if not state.is_queue and state.next_offset:
+        # Redis stream IDs derive from the log time by default. Store the last one, so that they keep rising.
         state.stream_marks.last_id = state.stream.last_id
     state.rewound = TimeShift.rewind(log_time_ms, to_ms)
     _shift(state, state.rewound)
@@ -46,20 +50,24 @@ def undo_rewind(state: Shiftable, _: int, log_time_ms: int) -> None:
 
 
 def _shift(state: Shiftable, shift: TimeShift) -> None:
-    first = state.time_index.trim_point(shift.since_ms - 1, 0, None)  # of the records stored at a wrong time
+    # The first record that was stored at a wrong time. Earlier records keep their delays and TTLs.
+    first_offset = state.time_index.trim_point(shift.since_ms - 1, 0, None)
     state.log_time_ms = shift.of(state.log_time_ms)
     state.time_index.shift_times(shift.of)
     state.dedup.shift_times(shift.of)
     state.usage.counted_ms = shift.of(state.usage.counted_ms)
     state.compaction.passes = [(until, shift.of(at_ms)) for until, at_ms in state.compaction.passes]
     for shared in state.shared.values():
-        _shift_subscription(shared, shift, first)
+        _shift_subscription(shared, shift, first_offset)
         shared.history = History()
-        shared.history.since_ms = shared.history.now_ms = state.log_time_ms
-    for each in state.transactions.open.values():
-        each.opened_ms = shift.of(each.opened_ms)
-        each.delayed = deque((low, high, shift.of(at_ms)) for low, high, at_ms in each.delayed)
-        each.dedup_ids = deque((name, offset, shift.of(at_ms)) for name, offset, at_ms in each.dedup_ids)
+        shared.history.since_ms = state.log_time_ms
+        shared.history.now_ms = state.log_time_ms
+    for transaction in state.transactions.open.values():
+        transaction.opened_ms = shift.of(transaction.opened_ms)
+        transaction.delayed = deque((low, high, shift.of(at_ms)) for low, high, at_ms in transaction.delayed)
+        transaction.dedup_ids = deque(
+            (name, offset, shift.of(at_ms)) for name, offset, at_ms in transaction.dedup_ids
+        )
     for group in state.stream_groups.groups.values():
         _shift_stream_group(group, shift)
 
@@ -73,6 +81,7 @@ def _shift_subscription(shared: SharedSubscription, shift: TimeShift, first_offs
 
 def _shift_stream_group(group: StreamGroup, shift: TimeShift) -> None:
     for consumer in group.consumers.values():
-        consumer.seen_ms, consumer.active_ms = shift.of(consumer.seen_ms), shift.of(consumer.active_ms)
+        consumer.seen_ms = shift.of(consumer.seen_ms)
+        consumer.active_ms = shift.of(consumer.active_ms)
         consumer.polled_ms = 0
     group.pending.shift_times(shift)

@@ -1,4 +1,7 @@
-"""Command handlers for a partition's part in a transaction."""
+"""Command handlers for a partition's part in a transaction.
+
+Each handler takes (state, lease id, log time, *arguments), and `since` is its feature level; see declaration.py.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +31,7 @@ def begin(
 
 @command(330, since=9)
 def begin_checked(state: State, _: int, log_time_ms: int, producer_id: int, epoch: int, until_ms: int, /) -> None:
-    """Open a transaction for the batch that follows (node/partition/kafka/openings.py)."""
+    """Open a transaction whose limits the leader has already checked. Its first batch follows in the log."""
     state.transactions.begin_checked(log_time_ms, producer_id, epoch, until_ms)
 
 
@@ -47,7 +50,10 @@ def ack(
     items: Sequence[Sequence[int]],
     /,
 ) -> Settled | PlaitError:
-    """Acknowledge records if the transaction commits. Never split, because it must be atomic."""
+    """Lock leased records, to be acknowledged if the transaction commits.
+
+    Unlike a plain ack, this command is never split across log entries, because it must be atomic.
+    """
     return state.transactions.ack(producer_id, epoch, subscription, items)
 
 

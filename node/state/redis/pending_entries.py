@@ -1,4 +1,7 @@
-"""A stream group's pending entries list (PEL): the entries that were delivered and not acknowledged."""
+"""A stream group's pending entries list (PEL): the entries that were delivered and not acknowledged.
+
+After a clock error, all stored times are corrected by a "time shift". The list applies shifts lazily, on reading.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +25,7 @@ class PendingEntry(NamedTuple):
     delivered_ms: int
     deliveries: int
     sequence: int = 0
-    """Orders the entries of one `delivered_ms`, before their IDs do. It is 0 below feature level 9."""
+    """Breaks ties between entries with equal `delivered_ms`. It is 0 below feature level 9, where the ID does."""
     shifts: int = 0
     """The number of its list's time shifts that `delivered_ms` includes. Snapshots leave it out."""
 
@@ -33,7 +36,7 @@ class PendingEntries:
     def __init__(self) -> None:
         self._entries: dict[int, PendingEntry] = {}
         self._ids = SortedInts()
-        self._owned: dict[bytes | None, SortedInts] = {}
+        self._owned: dict[bytes | None, SortedInts] = {}  # each consumer's IDs
         self._by_time: SortedInts | None = None  # built on first use, because most groups never need it
         self._shifts: tuple[TimeShift, ...] = ()
         self.counts: dict[bytes | None, int] = {}
@@ -50,7 +53,7 @@ class PendingEntries:
 
     def get(self, entry_id: int) -> PendingEntry | None:
         entry = self._entries.get(entry_id)
-        return entry and _shifted(entry, self._shifts)
+        return None if entry is None else _shifted(entry, self._shifts)
 
     @property
     def bounds(self) -> tuple[int, int]:
@@ -65,8 +68,9 @@ class PendingEntries:
     def longest_idle(self) -> Iterator[int]:
         """Iterate over the IDs by delivery time. The list must not change during iteration."""
         if self._by_time is None:
-            self._by_time = SortedInts.of([self._time_key(*each) for each in self._entries.items()])
-        return (key & ID_MAX for key in self._by_time.up_to(self._by_time.last or 0))
+            keys = [self._time_key(entry_id, entry) for entry_id, entry in self._entries.items()]
+            self._by_time = SortedInts.of(keys)
+        return (key & ID_MAX for key in self._by_time)  # a key's low bits are the ID
 
     def put(self, entry_id: int, entry: PendingEntry) -> None:
         if entry.shifts != len(self._shifts):
@@ -78,7 +82,8 @@ class PendingEntries:
             self._unindex(entry_id, previous)
         self._entries[entry_id] = entry
         if entry.consumer not in self._owned:
-            self._owned[entry.consumer], self.counts[entry.consumer] = SortedInts(), 0
+            self._owned[entry.consumer] = SortedInts()
+            self.counts[entry.consumer] = 0
         self._owned[entry.consumer].add(entry_id)
         self.counts[entry.consumer] += 1
         if self._by_time is not None:
@@ -90,7 +95,7 @@ class PendingEntries:
         self._by_time = None
 
     def remove(self, entry_id: int) -> bool:
-        """Return whether the entry was pending."""
+        """Remove an entry, and return whether it was pending."""
         entry = self._entries.pop(entry_id, None)
         if entry is not None:
             self._ids.remove(entry_id, entry_id)
@@ -111,6 +116,7 @@ class PendingEntries:
             self._by_time.remove(key, key)
 
     def _time_key(self, entry_id: int, entry: PendingEntry) -> int:
+        """Pack (delivery time, sequence, ID) into one integer that sorts in that order."""
         time_ms = _delivered_ms(entry, self._shifts) if self._shifts else entry.delivered_ms
         position = time_ms << _SEQUENCE_BITS | entry.sequence
         return position << _ID_BITS | entry_id

@@ -31,7 +31,7 @@ class StreamMarks(Struct):
     """The part of a stream's state that does not follow from its log. Empty until a Redis client changes it."""
 
     last_id: int | None = None
-    """None while all records have implicit IDs."""
+    """None while all IDs are implicit: derived from their records' log times and offsets."""
     max_deleted_id: int = 0
     added_surplus: int = 0
     """The number of entries ever added, as set by a client, minus the next offset."""
@@ -60,7 +60,9 @@ class StreamMarks(Struct):
         last_id, max_deleted_id, added_surplus, requests, tokens = snapshot
         marks = cls(last_id, max_deleted_id, added_surplus)
         for stamp in map(Stamp.decode, requests):
-            marks.requests.setdefault(stamp.request[0] >> NODE_BITS, []).append(stamp)
+            incarnation, *_ = stamp.request
+            node = incarnation >> NODE_BITS
+            marks.requests.setdefault(node, []).append(stamp)
         marks.idempotence.load(tokens)
         return marks
 
@@ -119,7 +121,8 @@ class StreamState:
     def live(self, first: int, end: int) -> Sequence[Range]:
         """Return the offset ranges of the entries from `first` to the exclusive `end`."""
         log = self._log
-        first, last = max(first, log.start_offset), min(end, log.last_stable_offset) - 1
+        first = max(first, log.start_offset)
+        last = min(end, log.last_stable_offset) - 1
         if first > last:
             return []
         kept = log.compaction.kept(first, last) if first < log.compaction.end else [(first, last)]
@@ -137,25 +140,30 @@ class StreamState:
         return self._log.stream_marks.requests.get(incarnation >> NODE_BITS, ())
 
     def add(self, stamp: Stamp, base_offset: int) -> None:
-        """Apply the stamp of the batch that was just stored at `base_offset`."""
+        """Apply a new batch's stamp: its stream IDs, and the trims and retry tokens that came with its XADDs."""
         marks = self._log.stream_marks
         marks.last_id = stamp.last_id
         if stamp.request:
             incarnation, number, *after = stamp.request
+            # A request that names no predecessor was not pipelined, so the node will retry no earlier one.
             earlier = self.recent_requests(incarnation) if after else ()
             outcomes = Stamp(stamp.runs, [incarnation, number], stamp.skipped)
-            marks.requests[incarnation >> NODE_BITS] = [*earlier, outcomes][-REQUESTS_KEPT:]
+            node = incarnation >> NODE_BITS
+            marks.requests[node] = [*earlier, outcomes][-REQUESTS_KEPT:]
         for producer, token, entry_id in stamp.tokens:
             marks.idempotence.record(producer, token, entry_id, self._log.log_time_ms)
         for records, trim in stamp.trims:
-            self._log.trim(self.trim_point(trim, None, self.count(base_offset + records, self._log.next_offset)))
+            later_entries = self.count(base_offset + records, self._log.next_offset)
+            self._log.trim(self.trim_point(trim, None, later_entries))
 
     def delete(self, entries: Iterable[Sequence[int]]) -> list[bool]:
         """Delete entries, given as (offset, ID). Return for each whether it still existed."""
-        marks, existed = self._log.stream_marks, []
+        marks = self._log.stream_marks
+        existed = []
         for offset, entry_id in entries:
-            existed.append(self.is_live(offset))
-            if existed[-1]:
+            is_live = self.is_live(offset)
+            existed.append(is_live)
+            if is_live:
                 self._log.compaction.add_gaps([(offset, offset)])
                 marks.max_deleted_id = max(marks.max_deleted_id, entry_id)
         return existed

@@ -17,17 +17,18 @@ from replication.machine.snapshot_rows import CHUNK_ROWS, unpack_rows
 
 
 class GroupLimits(NamedTuple):
-    """The leader puts them in each command. The defaults are those below feature level 7."""
+    """Limits that the leader puts in each command. The defaults are those below feature level 7."""
 
     groups: int = 1_000
-    """Of one stream."""
+    """Maximum groups of one stream."""
     consumers: int = 10_000
+    """Maximum consumers of one group."""
     pending: int = 1_000_000
-    """Of one group."""
+    """Maximum pending entries of one group."""
 
 
 LIMITS = GroupLimits(10_000, 1_000_000, 100_000_000)
-"""They hold while the leader has memory to spare, and the defaults otherwise."""
+"""The limits while the leader has memory to spare. Otherwise the defaults apply."""
 NAME_BYTES_MAX = 512
 """Maximum length of a group or consumer name."""
 COMMAND_ENTRIES_MAX = 10_000
@@ -55,6 +56,17 @@ class StreamGroup(Struct):
     """The highest `PendingEntry.sequence` so far."""
 
 
+class _FrozenGroup(Struct):
+    """A copy of a group, from which a snapshot is encoded while the group changes."""
+
+    name: bytes
+    last_id: int
+    entries_read: int | None
+    consumers: list[list[Any]]
+    pending: Steps[list[Any]]
+    sequence: int
+
+
 class StreamGroups:
     __slots__ = ("_results", "groups", "version")
 
@@ -72,7 +84,8 @@ class StreamGroups:
         return self._results
 
     def forget_requests(self) -> None:
-        self._results, self.version = None, 0
+        self._results = None
+        self.version = 0
 
     def is_referenced(self, entry_id: int) -> bool:
         """Return whether some group has not read an entry yet, or has it pending."""
@@ -87,16 +100,18 @@ class StreamGroups:
 
     def snapshot(self) -> Steps[list[Any]]:
         """Encode the groups as they are now. The result is empty if the stream never had a group command."""
-        groups = [
-            (
-                [name, group.last_id, group.entries_read],
-                sorted([consumer, each.seen_ms, each.active_ms] for consumer, each in group.consumers.items()),
-                group.pending.snapshot(),
-                group.sequence,
+        groups = []
+        for name, group in sorted(self.groups.items()):
+            consumers = sorted(
+                [consumer_name, consumer.seen_ms, consumer.active_ms]
+                for consumer_name, consumer in group.consumers.items()
             )
-            for name, group in sorted(self.groups.items())
-        ]
-        return _encode(self.version, [] if self._results is None else self._results.snapshot(), groups)
+            pending = group.pending.snapshot()
+            groups.append(
+                _FrozenGroup(name, group.last_id, group.entries_read, consumers, pending, group.sequence)
+            )
+        results = [] if self._results is None else self._results.snapshot()
+        return _encode(self.version, results, groups)
 
     @classmethod
     def restored(cls, snapshot: Sequence[Any]) -> Steps[StreamGroups]:
@@ -104,7 +119,8 @@ class StreamGroups:
         state.version, results, groups = snapshot or (0, [], [])
         state._results = RequestResults.restored(results) if results else None
         for name, last_id, entries_read, consumers, pending, *later in groups:
-            group = state.groups[name] = StreamGroup(last_id, entries_read)
+            group = StreamGroup(last_id, entries_read)
+            state.groups[name] = group
             group.sequence = later[0] if later else 0
             group.consumers = {consumer: StreamConsumer(*times) for consumer, *times in consumers}
             for number, (entry_id, *entry) in enumerate(unpack_rows(pending)):
@@ -114,14 +130,13 @@ class StreamGroups:
         return state
 
 
-def _encode(
-    version: int, results: list[Any], groups: Sequence[tuple[list[Any], list[Any], Steps[list[Any]], int]]
-) -> Steps[list[Any]]:
+def _encode(version: int, results: list[Any], groups: Sequence[_FrozenGroup]) -> Steps[list[Any]]:
     encoded = []
-    for head, consumers, pending, sequence in groups:
-        row = [*head, consumers, (yield from pending)]
-        if sequence:  # nodes below feature level 9 cannot read it
-            row.append(sequence)
+    for group in groups:
+        pending = yield from group.pending
+        row = [group.name, group.last_id, group.entries_read, group.consumers, pending]
+        if group.sequence:  # nodes below feature level 9 cannot read it
+            row.append(group.sequence)
         encoded.append(row)
     return [version, results, encoded] if results or groups else []
 
@@ -131,7 +146,8 @@ def advance(stream: StreamState, group: StreamGroup, entry_id: int, is_first: bo
     if group.entries_read is not None and not is_first and not _has_deletions_from(stream, group.last_id):
         group.entries_read += 1
     else:
-        group.entries_read = _position(stream, entry_id, entry_id if is_first else 0)
+        first_id = entry_id if is_first else 0  # 0 stands for unknown
+        group.entries_read = _position(stream, entry_id, first_id)
     group.last_id = entry_id
 
 
@@ -148,13 +164,14 @@ def lag(stream: StreamState, group: StreamGroup, first_id: int) -> int | None:
 
 
 def _has_deletions_from(stream: StreamState, entry_id: int) -> bool:
-    return stream.max_deleted_id >= max(1, entry_id)
+    has_deletions = stream.max_deleted_id > 0
+    return has_deletions and stream.max_deleted_id >= entry_id
 
 
 def _position(stream: StreamState, entry_id: int, first_id: int) -> int | None:
     """Count the entries ever added up to an ID. That is possible only at either end of the stream."""
     if entry_id == stream.last_id:
         return stream.entries_added
-    if entry_id == first_id > stream.max_deleted_id:
+    if entry_id == first_id and first_id > stream.max_deleted_id:
         return stream.entries_added - stream.length + 1
     return None

@@ -2,6 +2,8 @@
 
 The state machine does not know the IDs of stored entries, so the leader looks them up and passes (ID, offset)
 pairs. A result is [Status, value]. An operation that fails has changed no cursor and no pending entry.
+
+Each handler takes (state, lease id, log time, *arguments), and `since` is its feature level; see declaration.py.
 """
 
 from __future__ import annotations
@@ -34,7 +36,7 @@ Pairs = Sequence[Sequence[int]]
 
 
 class Operation(IntEnum):
-    """The function of the same name documents each. Never reuse a number."""
+    """The operations on a group. Each is documented by the function of the same name. Never reuse a number."""
 
     CREATE = 1
     SET_ID = 2
@@ -94,7 +96,7 @@ class _Call(Struct):
 
     def require_room(self, pairs: Pairs) -> None:
         pending = self.group.pending
-        added = sum(entry_id not in pending for entry_id, _ in pairs)
+        added = sum(1 for entry_id, _ in pairs if entry_id not in pending)
         if added and len(pending) + added > self.limits.pending:
             raise _Refused(Status.TOO_MANY_PENDING)
 
@@ -133,7 +135,9 @@ def apply(
     """
     if operation not in _OPERATIONS:
         raise NewerVersion(f"this version does not know the stream group operation {operation}; upgrade this node")
-    results, request_id = state.stream_groups.results, (request[0], request[1])
+    results = state.stream_groups.results
+    incarnation, number = request[:2]  # of the node that sent it; a retry gets the first result
+    request_id = incarnation, number
     if results.may_be_applied(request_id):
         return results.result(request_id) or [Status.FORGOTTEN, None]
     call = _Call(state, name, now_ms, GroupLimits(*limits), keeps_order)
@@ -159,7 +163,8 @@ def create(call: _Call, last_id: int | None, entries_read: int | None) -> bool:
 
 def set_id(call: _Call, last_id: int | None, entries_read: int | None) -> None:
     """Move the cursor, to the end of the stream for None. Pending entries stay."""
-    group, stream = call.group, call.state.stream
+    group = call.group
+    stream = call.state.stream
     group.last_id = stream.last_id if last_id is None else last_id
     group.entries_read = None if entries_read is None else min(entries_read, stream.entries_added)
     call.wake_readers()
@@ -178,7 +183,7 @@ def create_consumer(call: _Call, consumer: bytes) -> bool:
 
 
 def delete_consumer(call: _Call, consumer: bytes) -> list[int]:
-    """Discard some of a consumer's pending entries, and the consumer with the last. Return [discarded, left]."""
+    """Discard a chunk of a consumer's pending entries, and delete it if none is left. Return [discarded, left]."""
     group = call.group
     ids = list(islice(group.pending.ids(consumer=consumer), COMMAND_ENTRIES_MAX))
     for entry_id in ids:
@@ -206,19 +211,32 @@ def read(
 
     Return [[ID, offset, idle ms, earlier deliveries], ...].
     """
-    state, group, now_ms = call.state, call.group, call.now_ms
-    if new and (group.last_id != after_id or not any(state.stream.is_live(pair[1]) for pair in new)):
+    state = call.state
+    group = call.group
+    now_ms = call.now_ms
+    live = []
+    for pair in new:
+        _, offset = pair
+        if state.stream.is_live(offset):
+            live.append(pair)
+    if new and (group.last_id != after_id or not live):
         raise _Refused(Status.STALE)
-    idle = [] if min_idle_ms is None else list(islice(claimable(state, group, now_ms - min_idle_ms), count))
-    new = [pair for pair in new if state.stream.is_live(pair[1])][: count - len(idle)]
+    idle = []
+    if min_idle_ms is not None:
+        idle = list(islice(claimable(state, group, now_ms - min_idle_ms), count))
+    new = live[: count - len(idle)]
     if not no_ack:
         call.require_room(new)
-    reader, rows = call.consumer(consumer), []
+    reader = call.consumer(consumer)
+    rows = []
     for entry_id in idle:
         entry = group.pending[entry_id]
         call.put(entry_id, entry.offset, consumer, now_ms, _one_more(entry.deliveries))
         rows.append([entry_id, entry.offset, now_ms - entry.delivered_ms, entry.deliveries])
-    is_first = bool(new) and not state.stream.count(state.start_offset, new[0][1])
+    is_first = False  # whether the next entry is the stream's oldest
+    if new:
+        _, first_offset = new[0]
+        is_first = not state.stream.count(state.start_offset, first_offset)
     sequence = call.next_sequence()  # one is enough, because these are in ID order
     for entry_id, offset in new:
         advance(state.stream, group, entry_id, is_first)
@@ -233,7 +251,8 @@ def read(
 
 def read_history(call: _Call, consumer: bytes, count: int, after_id: int) -> Pairs:
     """Deliver a consumer's own pending entries again. Deleted entries are listed but not counted as delivered."""
-    pending, rows = call.group.pending, []
+    pending = call.group.pending
+    rows = []
     call.consumer(consumer)
     for entry_id in list(islice(pending.ids(after_id + 1, consumer=consumer), count)):
         entry = pending[entry_id]
@@ -244,7 +263,13 @@ def read_history(call: _Call, consumer: bytes, count: int, after_id: int) -> Pai
 
 
 def ack(call: _Call, ids: Sequence[int]) -> int:
-    return sum(map(call.group.pending.remove, ids))
+    """Remove entries from the pending list, and return how many were in it."""
+    pending = call.group.pending
+    acked = 0
+    for entry_id in ids:
+        if pending.remove(entry_id):
+            acked += 1
+    return acked
 
 
 def claim(
@@ -260,7 +285,10 @@ def claim(
     forced: Pairs,
 ) -> Pairs:
     """Give idle pending entries to a consumer, and the `forced` ones even if they are not pending."""
-    group, now_ms, offsets, rows = call.group, call.now_ms, {pair[0]: pair[1] for pair in forced}, []
+    group = call.group
+    now_ms = call.now_ms
+    offsets = _offsets_by_id(forced)
+    rows = []
     call.require_room(forced)
     claimer = call.consumer(consumer)
     group.last_id = max(group.last_id, last_id)
@@ -271,7 +299,7 @@ def claim(
     for entry_id in ids:
         entry = group.pending.get(entry_id)
         if entry is None and entry_id in offsets:
-            entry = PendingEntry(offsets[entry_id], None, 0, 1)
+            entry = PendingEntry(offsets[entry_id], consumer=None, delivered_ms=0, deliveries=1)
         if entry is None or not call.state.stream.is_live(entry.offset):
             group.pending.remove(entry_id)
         elif is_idle(entry, now_ms, min_idle_ms):
@@ -291,7 +319,9 @@ def auto_claim(
 
     Return [claimed pairs, dropped IDs, the next ID to scan or 0].
     """
-    pending, claimer, now_ms = call.group.pending, call.consumer(consumer), call.now_ms
+    pending = call.group.pending
+    claimer = call.consumer(consumer)
+    now_ms = call.now_ms
     claimed: list[list[int]] = []
     dropped: list[int] = []
     next_id = 0
@@ -317,15 +347,20 @@ def nack(call: _Call, ids: Sequence[int], deliveries: int | None, uncounts: bool
 
     The delivery count becomes `deliveries` if that is given, or else falls by one with `uncounts`.
     """
-    pending, offsets, released = call.group.pending, {pair[0]: pair[1] for pair in forced}, 0
+    pending = call.group.pending
+    offsets = _offsets_by_id(forced)
+    released = 0
     call.require_room(forced)
     for entry_id in ids:
         entry = pending.get(entry_id)
         if entry is None and entry_id in offsets:
-            entry = PendingEntry(offsets[entry_id], None, 0, 0)
+            entry = PendingEntry(offsets[entry_id], consumer=None, delivered_ms=0, deliveries=0)
         if entry is not None:
-            count = max(0, entry.deliveries - uncounts) if deliveries is None else deliveries
-            call.put(entry_id, entry.offset, None, 0, count)
+            if deliveries is not None:
+                count = deliveries
+            else:
+                count = max(0, entry.deliveries - 1 if uncounts else entry.deliveries)
+            call.put(entry_id, entry.offset, consumer=None, delivered_ms=0, deliveries=count)
             released += 1
     call.wake_readers()
     return released
@@ -333,6 +368,10 @@ def nack(call: _Call, ids: Sequence[int], deliveries: int | None, uncounts: bool
 
 def is_idle(entry: PendingEntry, now_ms: int, min_idle_ms: int) -> bool:
     return entry.consumer is None or now_ms - entry.delivered_ms >= min_idle_ms
+
+
+def _offsets_by_id(pairs: Pairs) -> dict[int, int]:
+    return {entry_id: offset for entry_id, offset in pairs}  # noqa: C416  # `dict` is typed for tuples only
 
 
 def _one_more(deliveries: int) -> int:
