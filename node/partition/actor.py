@@ -73,15 +73,18 @@ class Partition(Actor):
         self.number = number
         self.failure: PlaitError | None = NotLeader(f"{self.name} is starting; nothing was done; try again")
         self.settled = trio.Event()  # set once the replica serves, is fenced or is closed
-        self._context = context = context.for_partition(self)
+        context = context.for_partition(self)
+        self._context = context
         self.log = log
         self.leader: PartitionLeader | None = None
         self._is_follower = False
         """Whether this replica is a Raft follower, and so may serve follower reads."""
         self.log_clock = LogClock()
-        self._correction_index = 0  # the entry that the leader role waits for, if it corrects the log time
+        # The index of a pending entry that corrects the log time. The leader role resumes once it is applied.
+        self._correction_index = 0
         self.state = PartitionState(topic.kind == "queue")
-        records = self._records = log if self.state.is_queue else TieredLog(log, self.state, context.archive)
+        records = log if self.state.is_queue else TieredLog(log, self.state, context.archive)
+        self._records = records
         self.limits = LimitLog(context.pressure.limits_reached, context.clock.monotonic_ns)
         self.admission = PartitionAdmission(
             limits_of(topic.settings, context.cluster_settings()),
@@ -189,7 +192,8 @@ class Partition(Actor):
 
     def apply_settings(self, topic: Topic) -> None:
         self.topic = topic
-        self.log.defers &= not has_dead_letter_target(topic.settings)
+        if has_dead_letter_target(topic.settings):
+            self.log.defers = False
         self.policy.apply_settings(topic.settings)
         self.lifecycle.apply_settings(topic)
         self.publishes.is_loading = topic.is_loading
@@ -211,7 +215,8 @@ class Partition(Actor):
             self.leader.upgrade_priorities()
             if self.publishes.has_sqs_groups or self.topic.settings.rules.delayed_retry.type:  # both need LEVEL_9
                 self.post(SettingsChanged(), always=True)
-        length = self.publishes.length.limit = length_limit_of(self.topic.settings, self._context.features())
+        length = length_limit_of(self.topic.settings, self._context.features())
+        self.publishes.length.limit = length
         limits = admission_limits(limits_of(self.topic.settings, self._context.cluster_settings()), length)
         if limits != self.admission.limits:
             self.admission.set_limits(limits, self._context.clock.monotonic_ns())
@@ -246,9 +251,11 @@ class Partition(Actor):
     @property
     def holds_leases(self) -> bool:
         """Whether this replica is the leader and has unacknowledged deliveries or registered consumers."""
-        state, soft = self.state, self.dispatcher.soft
-        leased = (each.window.leased_count for each in state.shared.values())
-        return self.leader is not None and any((soft, state.usage.consumers, *leased))
+        if self.leader is None:
+            return False
+        if self.dispatcher.soft or self.state.usage.consumers:
+            return True
+        return any(shared.window.leased_count for shared in self.state.shared.values())
 
     def refusal(self) -> PlaitError:
         """Return the error for a request that this replica cannot serve, with a leader hint if one is known."""
@@ -280,9 +287,10 @@ class Partition(Actor):
         """Call `respond` once ReadIndex has confirmed this replica's leadership; otherwise reject `message`."""
 
         def on_result(done: Promise[int]) -> None:
+            leader = self.leader
             if done.error is not None:
                 message.promise.reject(done.error)
-            elif self.failure is not None or (leader := self.leader) is None:  # stepped down since
+            elif self.failure is not None or leader is None:  # this replica has stepped down meanwhile
                 message.promise.reject(self.refusal())
             else:
                 try:
@@ -310,7 +318,10 @@ class Partition(Actor):
         return readable_followers(self.group, self._context.is_healthy)
 
     def is_current_follower(self) -> bool:
-        """A follower without a known leader may be cut off from the cluster, and stale indefinitely."""
+        """Return whether this replica is a follower that is recent enough to serve reads.
+
+        A follower without a known leader is not: it may be cut off from the cluster, and stale indefinitely.
+        """
         if self.stopped or not self._is_follower or not self.group.leader_node:
             return False
         return self._context.features() < LEVEL_9 or not self._lag_check.lags(self._context.clock.monotonic_ns())
@@ -349,15 +360,18 @@ class Partition(Actor):
 
     def apply(self, entries: Iterable[Entry]) -> None:
         """Apply committed entries, then complete the requests that were waiting for them."""
-        before = self.state.last_stable_offset, self.state.next_offset
-        leader, start_offset = self.leader, self.state.start_offset
+        stable_before = self.state.last_stable_offset
+        next_before = self.state.next_offset
+        leader = self.leader
+        start_offset = self.state.start_offset
         completed: list[tuple[Waiter, Any]] = []
         is_corrected = False
         for entry in entries:
             if self._context.tap is not None:
                 self._context.tap.before_apply(self.topic, self.number, entry, self.state.transactions)
             results = self.state.apply(entry)
-            self.retention.release_pending |= entry.kind == KIND_COMMANDS
+            if entry.kind == KIND_COMMANDS:
+                self.retention.release_pending = True
             if leader is not None:
                 completed.extend(leader.proposals.pop_applied(entry, results))
             elif entry.index == self._correction_index:
@@ -368,7 +382,7 @@ class Partition(Actor):
             self.importer.decode_ahead()
         if self.state.discards.unreported:
             self.report_discards()
-        has_new_records = self.state.next_offset != before[1] or self.state.last_stable_offset != before[0]
+        has_new_records = self.state.next_offset != next_before or self.state.last_stable_offset != stable_before
         if leader is not None:
             leader.proposals.notify(completed)
             if self.failure is None and self.leader is leader:  # a finished import replaces the leader
@@ -388,7 +402,8 @@ class Partition(Actor):
         return self.state.frozen()
 
     def restore(self, state: bytes) -> Steps[RestoreCallback]:
-        return partial(self._install_state, (yield from PartitionState.restored(state)))
+        restored = yield from PartitionState.restored(state)
+        return partial(self._install_state, restored)
 
     def _install_state(self, state: PartitionState) -> None:
         assert self.leader is None, "a leader never receives a snapshot"
@@ -410,14 +425,16 @@ class Partition(Actor):
     def role_changed(self, change: RoleChange) -> None:
         """End the current leadership, if any, and start a new one if this replica is now a ready leader."""
         change = self._settings_barrier.effective_role(change, self.group, self.role_changed)
-        now_ns, self._correction_index = self._context.clock.monotonic_ns(), 0
+        now_ns = self._context.clock.monotonic_ns()
+        self._correction_index = 0
         if (leader := self.leader) is not None:
             self.leader = None
             self.failure = self._not_serving_error(change)
             leader.stop(self.refusal(), now_ns)
         self._is_follower = change.role is Role.FOLLOWER
         if change.role is Role.LEADER and change.ready:
-            self.failure, self.leader = None, PartitionLeader(self, self._context, change.term)
+            self.leader = PartitionLeader(self, self._context, change.term)
+            self.failure = None
             self.leader.start(now_ns)
         else:
             self.failure = self._not_serving_error(change)
@@ -434,7 +451,8 @@ class Partition(Actor):
 
     def close(self, error: PlaitError) -> None:
         """Stop the replica and fail every pending request with `error`."""
-        messages, self._mailbox = self._mailbox, []
+        messages = self._mailbox
+        self._mailbox = []
         self.failure = error
         self.stop()  # first, so that messages posted by the rejection callbacks are refused
         self._settings_barrier.close()
@@ -464,6 +482,7 @@ class Partition(Actor):
 
     def schedule_turn(self) -> None:
         """Make sure that `handle` runs soon and reviews every deadline, even if no request arrives."""
+        # A turn with only PROPOSING_MESSAGES takes a fast path, which skips that review.
         if not self._mailbox or type(self._mailbox[-1]) in PROPOSING_MESSAGES:
             self._poll()
 

@@ -124,6 +124,7 @@ class PartitionContext:
     """Returns whether any partition of a queue has, or may soon have, dead letters to move."""
     dead_letter_router: DeadLetterRouter | None = None
     has_exited: Callable[[int], bool] = lambda node: True
+    """Returns whether an unreachable node's process is known to have ended."""
     is_healthy: Callable[[int], bool] = lambda node: True
     """Returns whether a node is fit to serve clients."""
     may_serve_readers: Callable[[int], Promise[bool]] = lambda group: resolved(True)
@@ -143,7 +144,7 @@ class PartitionContext:
     stream_cache: EntryCache = field(init=False)
     closed_traffic: TrafficCounters = field(default_factory=TrafficCounters)
     """The summed counters of closed partitions."""
-    # Every partition keeps these methods, so they are bound only once.
+    # These are bound methods. Binding them once here saves an object in each of up to 100,000 partitions.
     has_spare_memory: Callable[[], bool] = field(init=False)
     count_full_window: Callable[[], None] = field(init=False)
     allows_large_windows: Callable[[], bool] = field(init=False)
@@ -154,7 +155,8 @@ class PartitionContext:
         self.validator = BatchValidator(self.tasks)
         self.discard_log = DiscardLog(self.host)
         self.stream_cache = EntryCache(self.pressure.input)
-        self.has_spare_memory, self.count_full_window = self._has_spare_memory, self._count_full_window
+        self.has_spare_memory = self._has_spare_memory
+        self.count_full_window = self._count_full_window
         self.allows_large_windows = self._allows_large_windows
         self.dead_letters_may_be_dropped = self._dead_letters_may_be_dropped
 
@@ -190,4 +192,5 @@ class PartitionContext:
     def dead_letter_of(self, topic: Topic, subscription: str) -> str:
         """Return the dead-letter queue of a queue or shared subscription, or an empty string if it has none."""
         _, subscriptions = self.subscriptions(topic.topic_id)
-        return (subscriptions.get(subscription) or topic).settings.dead_letter or ""
+        owner = subscriptions.get(subscription) or topic  # a queue has no named subscriptions
+        return owner.settings.dead_letter or ""

@@ -28,7 +28,7 @@ ARCHIVE_WAIT_S = 0.05
 REDELIVERIES = 5
 """The delivery count at which the oldest message is reported."""
 OF_SUBSCRIPTION = "of_subscription"
-"""Accompanies "paused" if it is not a queue that is paused."""
+"""A code that follows "paused" when a topic's subscription is paused, as opposed to a queue."""
 PROGRESS = "progress"
 """Listed with the codes if a consumer settled a message recently. It cancels the stalls of other partitions."""
 
@@ -49,17 +49,22 @@ class DeliveryReport(NamedTuple):
 
 def report_delivery(partition: Partition, name: str, now_ms: int) -> DeliveryReport:
     """Report a shared subscription, or a queue under the name QUEUE_SUBSCRIPTION. `now_ms` is the log time."""
-    state, dispatcher = partition.state, partition.dispatcher
+    state = partition.state
+    dispatcher = partition.dispatcher
     shared = state.shared[name]
     window = shared.window
     _, polled_ms = dispatcher.activity(name)
-    consumers = dispatcher.consumer_count(name) or int(now_ms - polled_ms < POLLED_MS)
+    consumers = dispatcher.consumer_count(name)
+    if not consumers and now_ms - polled_ms < POLLED_MS:
+        consumers = 1
     if state.is_queue:
-        backlog, dead_letters = state.backlog_records(), state.outbox.records
+        backlog = state.backlog_records()
+        dead_letters = state.outbox.records
         problem = partition.movers.dead_letter_problem
     else:
         subscribed = state.topic_subscriptions[name]
-        backlog, dead_letters = shared.backlog_records(state.next_offset), subscribed.outbox.records
+        backlog = shared.backlog_records(state.next_offset)
+        dead_letters = subscribed.outbox.records
         problem = partition.subscription_sync.dead_letter_problem(subscribed.subscription_id)
     idle_ms = now_ms - shared.history.last_settled_ms()
     stuck = [PROGRESS] if idle_ms < STALLED_MS else []
@@ -69,13 +74,15 @@ def report_delivery(partition: Partition, name: str, now_ms: int) -> DeliveryRep
         stuck.append(f"dead_letters_blocked {problem}")
     if not backlog:
         return DeliveryReport(0, 0, 0, consumers, 0, stuck, dead_letters)
-    leased, age = window.leased_count + dispatcher.soft.records(name), age_ms(partition, window.floor, now_ms)
+    leased = window.leased_count + dispatcher.soft.records(name)
+    age = age_ms(partition, window.floor, now_ms)
     report = DeliveryReport(backlog, leased, window.counts[DELAYED], consumers, age, stuck, dead_letters)
     is_full = not window.free_capacity(dispatcher.allows_large_windows())
     if is_full and window.end < min(state.last_stable_offset, window.filtered_until):
         cause = f"new messages wait while {window.outstanding:,} are unacknowledged or wait for a retry"
         stuck.append(limit_code(WINDOW_LIMIT, cause))
-    if shared.fair is not None and (limit := _tenant_limit(partition, name)):
+    limit = _tenant_limit(partition, name) if shared.fair is not None else ""
+    if limit:
         stuck.append(limit_code(TENANT_LIMIT, f"newer messages cannot overtake the backlog, because {limit}"))
     if code := _diagnose(partition, name, report, idle_ms, now_ms):
         stuck.append(code)
@@ -89,26 +96,31 @@ def _tenant_limit(partition: Partition, name: str) -> str:
 
 def _diagnose(partition: Partition, name: str, report: DeliveryReport, idle_ms: int, now_ms: int) -> str:
     """Return the code of the reason why a backlog does not move, or an empty string."""
-    state, dispatcher, age = partition.state, partition.dispatcher, report.oldest_age_ms or 0
+    state = partition.state
+    dispatcher = partition.dispatcher
+    age = report.oldest_age_ms or 0
     window = state.shared[name].window
     end = min(state.last_stable_offset, window.filtered_until)
     assigned = sum(last - first + 1 for first, last in window.reserved.ranges_from(window.end))
     ready = window.ready.count > 0 or end - window.end > assigned
     if not report.consumers and (ready or end < state.last_stable_offset):  # a filter runs only for consumers
         return "no_consumers"
-    if ready and (cause := dispatcher.archive_problem(name)):
-        return f"archive_unreadable {cause}"
+    archive_problem = dispatcher.archive_problem(name)
+    if ready and archive_problem:
+        return f"archive_unreadable {archive_problem}"
     if ready and partition.policy.next_ns is not None:
         return "rate_limited"
-    held_ms, (granted_ms, _) = _held_ms(window, now_ms), dispatcher.activity(name)
-    if min(now_ms - granted_ms, held_ms if report.leased else age) >= STALLED_MS:
+    held_ms = _held_ms(window, now_ms)
+    granted_ms, _ = dispatcher.activity(name)
+    waited_ms = held_ms if report.leased else age
+    if waited_ms >= STALLED_MS and now_ms - granted_ms >= STALLED_MS:
         if ready and dispatcher.is_out_of_credit(name, single=partition.policy.single):
             return "prefetch_full"
         if not ready and len(window.attributes.groups) and window.counts[RETURNED] > window.reserved.count:
             return "blocked_group"
     if min(held_ms, idle_ms) >= UNACKNOWLEDGED_MS:
         return "unacknowledged"
-    oldest = next((each for _, _, each in window.runs_from(window.floor)), UNDELIVERED)
+    oldest = window.states.get(window.floor) or UNDELIVERED
     if oldest.kind == HELD or state.last_stable_offset <= window.floor:
         return "open_transaction" if age >= TRANSACTION_MS else ""
     is_retried = oldest.deliveries >= REDELIVERIES and oldest.kind != DEAD_LETTER_PENDING
@@ -121,7 +133,10 @@ def _held_ms(window: InflightWindow, now_ms: int) -> int:
     """Return the age of the oldest durable lease, or 0."""
     lease = next(iter(window.leases.by_id.values()), None)
     runs = window.runs_of_lease(lease, 1) if lease is not None else []
-    return now_ms - runs[0][2].leased_ms if runs else 0
+    if not runs:
+        return 0
+    _, _, state = runs[0]
+    return now_ms - state.leased_ms
 
 
 async def report_redis_groups(partition: Partition, now_ms: int) -> dict[bytes, DeliveryReport]:
@@ -131,27 +146,33 @@ async def report_redis_groups(partition: Partition, now_ms: int) -> dict[bytes, 
 
 
 async def _report_redis_group(partition: Partition, group: StreamGroup, now_ms: int) -> DeliveryReport:
-    state, consumers = partition.state, group.consumers.values()
+    state = partition.state
+    consumers = group.consumers.values()
     is_current = group.last_id >= state.stream.last_id
     cursor = state.next_offset if is_current else await _cursor(partition, group)
-    unread, pending = state.stream.count(cursor, state.next_offset), len(group.pending)
+    unread = state.stream.count(cursor, state.next_offset)
+    pending = len(group.pending)
     unread_ms = age_ms(partition, cursor, now_ms) if unread else 0
     age: int | None = unread_ms
     if pending:
-        offset = group.pending[next(group.pending.ids())].offset
+        oldest_id = next(group.pending.ids())
+        offset = group.pending[oldest_id].offset
         age = max(unread_ms, age_ms(partition, offset, now_ms)) if offset >= state.start_offset else None
-    polled_ms = max((max(each.seen_ms, each.polled_ms) for each in consumers), default=0)
+    polled_ms = max((max(consumer.seen_ms, consumer.polled_ms) for consumer in consumers), default=0)
     stuck = []
     # A blocked read can be older than POLLED_MS, but it leaves no entry unread for that long.
     if unread and (not consumers or min(now_ms - polled_ms, unread_ms) >= POLLED_MS):
         stuck.append("idle_consumers" if consumers else "no_consumers")
-    elif pending and now_ms - max((each.active_ms for each in consumers), default=0) >= UNACKNOWLEDGED_MS:
+    elif pending and now_ms - max((consumer.active_ms for consumer in consumers), default=0) >= UNACKNOWLEDGED_MS:
         stuck.append("unacknowledged")
     return DeliveryReport(unread + pending, pending, 0, len(consumers), age, stuck)
 
 
 async def _cursor(partition: Partition, group: StreamGroup) -> int:
-    """A report does not wait for the archive. It then counts only the unread entries that are on the nodes."""
+    """Return the offset of a Redis group's first unread entry.
+
+    If that needs the archive and it is slow, return the first offset that is still on the nodes' disks instead.
+    """
     if not partition.state.tier.spans:
         return await partition.stream.seek(group.last_id + 1)
     with trio.move_on_after(ARCHIVE_WAIT_S), suppress(Unavailable):

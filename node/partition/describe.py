@@ -29,13 +29,13 @@ class PartitionStats(Struct, frozen=True):
     shared: dict[str, tuple[int, int, int]] = field(default_factory=dict)
     """(backlog records, leased records, consumers) for each shared subscription."""
     stuck: dict[str, list[str]] = field(default_factory=dict)
-    """The codes of each shared subscription (node/broker/overview/stuck.py). Only a leader reports them."""
+    """By shared subscription, the codes that say why its messages do not move. Only a leader reports them."""
     attended: frozenset[str] = frozenset()
     """The shared subscriptions that have a consumer or were polled recently."""
 
     @property
     def is_unavailable(self) -> bool:
-        """Whether these are `unavailable_stats`."""
+        """Whether these are only a placeholder for a partition that has no leader."""
         return bool(self.partition["failure"]) and not self.partition["replicas"]
 
     def pending_dead_letters(self, subscription: str) -> int:
@@ -47,35 +47,36 @@ class PartitionStats(Struct, frozen=True):
 
 def partition_stats(partition: Partition) -> PartitionStats:
     state = partition.state
-    consumers = partition.dispatcher
+    dispatcher = partition.dispatcher
     shared = {
         name: (
             subscription.backlog_records(state.next_offset),
-            subscription.window.leased_count + consumers.soft.records(name),
-            consumers.consumer_count(name),
+            subscription.window.leased_count + dispatcher.soft.records(name),
+            dispatcher.consumer_count(name),
         )
         for name, subscription in state.shared.items()
     }
-    return PartitionStats(
-        {
-            "partition": partition.number,
-            "start": state.start_offset,
-            "end": state.next_offset,
-            "backlog_records": state.backlog_records(),
-            "backlog_bytes": state.backlog_bytes(),
-            "leased": sum(leased for _, leased, _ in shared.values()),
-            "consumers": sum(consumers for _, _, consumers in shared.values()),
-            "leader": partition.group.leader_node,
-            "replicas": sorted(partition.group.membership.members().values()),
-            "caught_up": _caught_up(partition),
-            "failure": "" if partition.group.role is not Role.FENCED else _failure(partition),
-            **(_subscription_fields(partition) if state.topic_subscriptions else {}),
-            **(_dead_letter_fields(partition) if state.is_queue else {}),
-            **_discard_fields(partition),
-            **(_tier_fields(partition) if state.tier.spans or local_retention(partition.topic.settings) else {}),
-        },
-        shared,
-    )
+    fields: dict[str, Any] = {
+        "partition": partition.number,
+        "start": state.start_offset,
+        "end": state.next_offset,
+        "backlog_records": state.backlog_records(),
+        "backlog_bytes": state.backlog_bytes(),
+        "leased": sum(leased for _, leased, _ in shared.values()),
+        "consumers": sum(count for _, _, count in shared.values()),
+        "leader": partition.group.leader_node,
+        "replicas": sorted(partition.group.membership.members().values()),
+        "caught_up": _caught_up(partition),
+        "failure": _failure(partition) if partition.group.role is Role.FENCED else "",
+    }
+    if state.topic_subscriptions:
+        fields |= _subscription_fields(partition)
+    if state.is_queue:
+        fields |= _dead_letter_fields(partition)
+    fields |= _discard_fields(partition)
+    if state.tier.spans or local_retention(partition.topic.settings):
+        fields |= _tier_fields(partition)
+    return PartitionStats(fields, shared)
 
 
 def leader_stats(partition: Partition) -> PartitionStats:
@@ -91,24 +92,24 @@ def leader_stats(partition: Partition) -> PartitionStats:
         stats.partition["tenants"] = tenants
     now_ms = partition.log_time_ms(partition.host.clock.monotonic_ns())
     reports = {name: report_delivery(partition, name, now_ms) for name in stats.shared}
-    attended = frozenset(name for name, each in reports.items() if each.consumers)
-    return replace(stats, stuck={name: each.stuck for name, each in reports.items()}, attended=attended)
+    attended = frozenset(name for name, report in reports.items() if report.consumers)
+    return replace(stats, stuck={name: report.stuck for name, report in reports.items()}, attended=attended)
 
 
 def _tenant_fields(partition: Partition) -> dict[str, list[dict[str, Any]]]:
     """Describe the busiest tenants of each fair subscription."""
-    found: dict[str, list[dict[str, Any]]] = {}
+    tenants: dict[str, list[dict[str, Any]]] = {}
     for name, shared in partition.state.shared.items():
         if shared.fair is not None:
-            found[name] = [
-                {"tenant": each.name.decode(errors="backslashreplace"), "ready": each.ready, "leased": each.leased}
-                for each in shared.fair.busiest()
+            tenants[name] = [
+                {"tenant": load.name.decode(errors="backslashreplace"), "ready": load.ready, "leased": load.leased}
+                for load in shared.fair.busiest()
             ]
             unread = partition.state.next_offset - shared.fair.backlogs.index.end
-            if unread > 0:
+            if unread > 0:  # the leader has not read the tenants of these records yet
                 unread = min(unread, shared.backlog_records(partition.state.next_offset))
-                found[name].append({"tenant": None, "ready": unread, "leased": 0})
-    return found
+                tenants[name].append({"tenant": None, "ready": unread, "leased": 0})
+    return tenants
 
 
 def _busiest_tenants(partitions: Sequence[PartitionStats], subscription: str) -> dict[str, Any]:
@@ -119,9 +120,9 @@ def _busiest_tenants(partitions: Sequence[PartitionStats], subscription: str) ->
     ready: Counter[str | None] = Counter()
     leased: Counter[str | None] = Counter()
     for report in reports:
-        for each in report or ():
-            ready[each["tenant"]] += each["ready"]
-            leased[each["tenant"]] += each["leased"]
+        for load in report or ():
+            ready[load["tenant"]] += load["ready"]
+            leased[load["tenant"]] += load["leased"]
     busiest = (ready + leased).most_common(BUSIEST_TENANTS)
     return {"tenants": [{"tenant": name, "ready": ready[name], "leased": leased[name]} for name, _ in busiest]}
 
@@ -161,10 +162,15 @@ def _dead_letter_fields(partition: Partition) -> dict[str, Any]:
 
 def _subscription_fields(partition: Partition) -> dict[str, Any]:
     """Describe each shared subscription's offset, records lost to retention, and pending dead letters."""
-    found = partition.state.topic_subscriptions
+    subscriptions = partition.state.topic_subscriptions
     return {
-        "subscriptions": {name: [each.shared.window.floor, each.trimmed_records] for name, each in found.items()},
-        "subscription_dead_letters": {name: each.outbox.records for name, each in found.items() if each.outbox},
+        "subscriptions": {
+            name: [subscribed.shared.window.floor, subscribed.trimmed_records]
+            for name, subscribed in subscriptions.items()
+        },
+        "subscription_dead_letters": {
+            name: subscribed.outbox.records for name, subscribed in subscriptions.items() if subscribed.outbox
+        },
     }
 
 
@@ -184,17 +190,20 @@ def _left_out_text(numbers: list[int]) -> str:
 
 
 def describe_topic(topic: Topic, partitions: Sequence[PartitionStats]) -> dict[str, Any]:
-    return {
+    description: dict[str, Any] = {
         "name": topic.name,
         "kind": topic.kind,
         "id": topic.topic_id,
         "partitions": len(topic.groups),
         "settings": settings_to_mapping(topic.settings),
         "partitions_detail": [stats.partition for stats in partitions],
-        **({"discarded": _discarded(partitions, QUEUE_SUBSCRIPTION)} if topic.kind == "queue" else {}),
-        **_busiest_tenants(partitions, QUEUE_SUBSCRIPTION),
-        **(_policies(topic.overlay) if topic.overlay else {}),
     }
+    if topic.kind == "queue":
+        description["discarded"] = _discarded(partitions, QUEUE_SUBSCRIPTION)
+    description |= _busiest_tenants(partitions, QUEUE_SUBSCRIPTION)
+    if topic.overlay:
+        description |= _policies(topic.overlay)
+    return description
 
 
 def _policies(overlay: Overlay) -> dict[str, Any]:
@@ -215,7 +224,7 @@ def describe_subscriptions(
 
     If a partition is out of service, the figures are incomplete and each subscription has its `failure`.
     """
-    found: list[dict[str, Any]] = [
+    descriptions: list[dict[str, Any]] = [
         {
             "subscription": name,
             "kind": "stream",
@@ -224,10 +233,12 @@ def describe_subscriptions(
         }
         for name, stored in sorted(positions.items())
     ]
-    queues = {name for stats in partitions for name in stats.shared if name == QUEUE_SUBSCRIPTION}
-    for name in sorted({*queues, *shared}):  # use the catalogue's names: partitions may lag behind it
+    names = set(shared)  # the catalogue's names, because partitions may lag behind it
+    if any(QUEUE_SUBSCRIPTION in stats.shared for stats in partitions):
+        names.add(QUEUE_SUBSCRIPTION)
+    for name in sorted(names):
         counts = [stats.shared[name] for stats in partitions if name in stats.shared]
-        found.append(
+        descriptions.append(
             {
                 "subscription": name,
                 "kind": "shared",
@@ -238,11 +249,22 @@ def describe_subscriptions(
                 **_topic_subscription_fields(partitions, shared.get(name)),
             }
         )
+    failure = _failure_fields(partitions)
+    return [description | failure for description in descriptions]
+
+
+def _failure_fields(partitions: Sequence[PartitionStats]) -> dict[str, Any]:
+    """Describe the partitions that are out of service. A replica's own failure is preferred as the cause."""
+    fields: dict[str, Any] = {}
+    for stats in partitions:
+        if stats.partition["failure"] and not stats.is_unavailable:
+            fields["failure"] = stats.partition["failure"]
+            break
     left_out = [stats.partition["partition"] for stats in partitions if stats.is_unavailable]
-    failures = (stats.partition["failure"] for stats in partitions if not stats.is_unavailable)
-    failure = next(filter(None, failures), _left_out_text(left_out) if left_out else "")
-    notes = {name: value for name, value in (("failure", failure), ("unavailable", left_out)) if value}
-    return [each | notes for each in found]
+    if left_out:
+        fields.setdefault("failure", _left_out_text(left_out))
+        fields["unavailable"] = left_out
+    return fields
 
 
 def _topic_subscription_fields(
@@ -282,4 +304,4 @@ def _caught_up(partition: Partition) -> list[int]:
     if group.role is not Role.LEADER:
         return []
     own = group.membership.members().get(group.replica, 0)
-    return sorted([own, *(each.node for each in group.followers() if each.caught_up)])
+    return sorted([own, *(follower.node for follower in group.followers() if follower.caught_up)])

@@ -10,26 +10,34 @@ from replication.raft.envelope import unwrap
 from replication.storage.log import GroupLog
 
 LOG_BYTES_MAX = 16 << 10
-"""An unopened queue takes no snapshot, so the entries after its last one stay on disk."""
+"""A queue with a larger log or snapshot is opened. Only an open queue takes snapshots, which free its log."""
 
 
 def may_idle(topic: Topic) -> bool:
-    if not isinstance(settings := topic.settings, QueueSettings) or len(topic.groups) > 1 or topic.restore:
+    """Return whether this is a queue with one partition that is not being restored and never deletes itself."""
+    settings = topic.settings
+    if not isinstance(settings, QueueSettings) or len(topic.groups) > 1 or topic.restore:
         return False
     return not (settings.exclusive or settings.auto_delete or settings.expires_ms)
 
 
 async def is_empty(log: GroupLog) -> bool:
-    """Replay the log of a queue's only replica. Without messages, it has no TTL, delay, lease or dead letter."""
+    """Replay the log of a queue's only replica, and return whether the queue is certainly empty.
+
+    An empty queue has no TTL, delay, lease or dead letter to attend to.
+    """
     try:
         entries = await log.read(log.first_index, LOG_BYTES_MAX)
         is_whole = log.snapshot_index + len(entries) == log.last_index
-        if log.damages or not is_whole or (log.snapshot_row and log.snapshot_row.state_bytes > LOG_BYTES_MAX):
+        has_large_snapshot = log.snapshot_row and log.snapshot_row.state_bytes > LOG_BYTES_MAX
+        if log.damages or not is_whole or has_large_snapshot:
             return False
         if (snapshot := await log.load_snapshot()) is None:
             state = PartitionState(is_queue=True)
         else:
-            state = run_steps(PartitionState.restored(bytes(unwrap(snapshot[2])[1])))
+            _, _, envelope = snapshot
+            _, encoded_state = unwrap(envelope)
+            state = run_steps(PartitionState.restored(bytes(encoded_state)))
         for entry in entries:
             if entry.kind not in (KIND_NOOP, KIND_MEMBERSHIP):
                 state.apply(entry)

@@ -1,4 +1,9 @@
-"""The leader role of a partition: turns publishes, consumer requests and timers into Raft proposals."""
+"""The leader role of a partition: turns publishes, consumer requests and timers into Raft proposals.
+
+Begin with `handle`, which is one "turn": it takes all waiting requests, leases records to consumers, and proposes
+the resulting log entries together. Times in `_ms` are log time, the clock that log entries carry. Times in `_ns`
+are this node's monotonic clock.
+"""
 
 from __future__ import annotations
 
@@ -123,13 +128,16 @@ class PartitionLeader:
         self._replica = replica
         self._context = context
         self._term = term
-        self._stopped = self._is_upgrading = False
-        self._state = state = replica.state
+        self._stopped = False
+        self._is_upgrading = False
+        state = replica.state
+        self._state = state
         self._publishes = replica.publishes
         self._publishes.evict = self._evict
         self._publishes.term = term
         self._fetches = replica.fetches
-        self._dispatcher = dispatcher = replica.dispatcher
+        dispatcher = replica.dispatcher
+        self._dispatcher = dispatcher
         self._policy = replica.policy
         self._lifecycle = replica.lifecycle
         self._retention = replica.retention
@@ -182,7 +190,8 @@ class PartitionLeader:
 
     def stop(self, error: PlaitError, now_ns: int) -> None:
         """Fail every pending request, detach all consumers and tell the background tasks to stop."""
-        self._stopped, self._policy.awaits_priorities = True, False
+        self._stopped = True
+        self._policy.awaits_priorities = False
         self._publishes.reset(error, now_ns)
         self.proposals.fail(error)
         self._fetches.fail(error)
@@ -213,7 +222,10 @@ class PartitionLeader:
 
     def upgrade_priorities(self) -> None:
         """Start to replace scaled AMQP priorities if that is due, and deliver nothing until it is done."""
-        replica, context, state, settings = self._replica, self._context, self._state, self._settings()
+        replica = self._replica
+        context = self._context
+        state = self._state
+        settings = self._settings()
         if self._is_upgrading or not isinstance(settings, QueueSettings):
             return
 
@@ -243,7 +255,8 @@ class PartitionLeader:
         """Handle a batch of mailbox messages, lease records, and propose the resulting log entries together."""
         self._publishes.log_time_ms = log_time_ms
         self._publishes.is_in_grace_period = now_ns < self._context.clock_status.grace_until_ns
-        only_proposes, ack_delay = True, self._ack_delay
+        only_proposes = True
+        ack_delay = self._ack_delay
         for message in messages:
             if type(message) is Publish:
                 self._publishes.offer(message, now_ns)
@@ -264,8 +277,10 @@ class PartitionLeader:
             receives.respond(self._publishes.log_time_ms)
         queued = len(self.proposals.commands) + len(self._publishes.proposals)
         is_delayed = ack_delay.acks > 0 and ack_delay.holds(queued, now_ns)
-        if not is_delayed and self.proposals.flush(self._replica.group) and has_more:
-            self._replica.schedule_turn()
+        if not is_delayed:  # acks may wait briefly, to share a Raft round with the next publish
+            has_proposed = self.proposals.flush(self._replica.group)
+            if has_proposed and has_more:
+                self._replica.schedule_turn()
         if self.tenant_scans is not None and not self._policy.soft:  # a soft lease awaits the commit
             self.tenant_scans.read_proposed(self._publishes.leasable_next)
         self.set_alarm(now_ns, only_requests=only_proposes)
@@ -283,8 +298,12 @@ class PartitionLeader:
             self._replica.subscription_sync.poll()
         if self._state.may_be_fair:
             self._poll_tenants()
-        dispatcher, publishes = self._dispatcher, self._publishes
-        has_work = dispatcher.needs_turn(publishes.proposed_next) if self._receives is None else dispatcher
+        dispatcher = self._dispatcher
+        publishes = self._publishes
+        if self._receives is None:
+            has_work = dispatcher.needs_turn(publishes.proposed_next)
+        else:  # any attached consumer may be a receive request that can now be answered
+            has_work = bool(dispatcher)
         if has_work or publishes.proposals or self.proposals.commands:
             self._replica.schedule_turn()
         else:
@@ -344,12 +363,19 @@ class PartitionLeader:
         except PlaitError as error:
             message.promise.reject(error)
             return
-        kind, waiter = message.command[0], message.promise.complete
-        tap, replica = self._context.tap, self._replica
-        if tap is not None and (parts := tap.split_ack(replica.topic.name, replica.group.group, message.command)):
+        kind = message.command[0]
+        waiter = message.promise.complete
+        tap = self._context.tap
+        replica = self._replica
+        parts = None
+        if tap is not None:  # the test controls can replace an ack with two commands
+            parts = tap.split_ack(replica.topic.name, replica.group.group, message.command)
+        if parts:
+            ack, other = parts
             both = combine_results(len(parts), waiter)
-            for part, on_result in (*self._dispatcher.soft.split_ack(parts[0], both), (parts[1], both)):
+            for part, on_result in self._dispatcher.soft.split_ack(ack, both):
                 self.proposals.add(part, on_result)
+            self.proposals.add(other, both)
         elif kind == lease_commands.claim_idle.number:
             self._claim(message)
         elif kind in (lease_commands.ack.number, lease_commands.reject.number):
@@ -364,8 +390,11 @@ class PartitionLeader:
             self._ack_delay.end()
             waiter(Settled(0, []))
             return
-        if (consumer := self._dispatcher.holder_of(subscription, items[0][0])) is not None:
+        lease_id, _, _ = items[0]
+        consumer = self._dispatcher.holder_of(subscription, lease_id)
+        if consumer is not None:
             waiter = self._dispatcher.anticipate_ack(consumer, items, waiter)
+            # An AMQP client gets no response to an ack, so it does not notice a delay.
             is_unanswered = consumer.holds and kind == lease_commands.ack.number
             if is_unanswered and self._ack_delay.is_busy(now_ns) and not self._awaits_acks(subscription):
                 self._ack_delay.acks += 1
@@ -469,7 +498,8 @@ class PartitionLeader:
 
         shared = self._state.shared.get(subscription)
         is_paused = self._policy.paused or (shared is not None and shared.rules.paused)
-        lease_ms, limit = lease_ms or self._replica.topic.settings.lease_ms, 0 if is_paused else limit
+        lease_ms = lease_ms or self._replica.topic.settings.lease_ms
+        limit = 0 if is_paused else limit
         self.proposals.add(
             lease_commands.claim_idle(subscription, name, lease_ms, ranges, idle_ms, limit, counts), on_claimed
         )
@@ -511,7 +541,8 @@ class PartitionLeader:
             self._retention.release(self._replica.group, now_ns)
             self._expiry.retry()
         may_age = now_ns >= self._grace_until_ns() and self._replica.topic.restore is None
-        self.proposals.add_all(self._retention.trim(self._replica.topic, now_ns, log_time_ms if may_age else 0))
+        aging_time_ms = log_time_ms if may_age else 0  # at time 0 no record is too old, so only the size counts
+        self.proposals.add_all(self._retention.trim(self._replica.topic, now_ns, aging_time_ms))
         if may_age:
             self._queue_retention.check(log_time_ms)
             if self._replica.cleaner is not None:
@@ -526,15 +557,24 @@ class PartitionLeader:
 
     def _grace_until_ns(self) -> int:
         """Return when deletion by age resumes, if the oldest record is from before a jump of the clock, or 0."""
-        status, state = self._context.clock_status, self._state
-        return status.grace_until_ns and status.keeps_until_ns(state.time_index.stored_by_ms(state.start_offset))
+        status = self._context.clock_status
+        state = self._state
+        if not status.grace_until_ns:
+            return 0
+        return status.keeps_until_ns(state.time_index.stored_by_ms(state.start_offset))
 
     def _aging_ns(self, due_ms: int | None) -> int | None:
-        """Return when a deletion that is due at a log time may run. One that is due at 0 is for size."""
-        if due_ms is None or (due_ms and self._replica.topic.restore is not None):
+        """Return when a deletion that is due at the log time `due_ms` may run, or None if it may not.
+
+        A deletion by size has a `due_ms` of 0. One by age waits during a restore, and after a jump of the clock.
+        """
+        if due_ms is None:
+            return None
+        is_by_age = due_ms != 0
+        if is_by_age and self._replica.topic.restore is not None:
             return None
         due_ns = self._replica.log_clock.monotonic_ns_at(due_ms) + NS_PER_MS
-        return max(due_ns, self._grace_until_ns()) if due_ms else due_ns
+        return max(due_ns, self._grace_until_ns()) if is_by_age else due_ns
 
     def _request_housekeeping(self) -> None:
         self._retention.release_pending = True

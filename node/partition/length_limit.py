@@ -3,12 +3,15 @@
 A message is ready unless it is leased, delayed, locked or on its way out of the queue. The leader counts
 uncommitted batches as ready and its uncommitted leases and evictions as not, so a limit is exact under a burst.
 
-A rejecting queue checks each batch before it is proposed. It stores a batch of at-most-once dead letters whole,
-and drops those that do not fit. Of other routed dead letters, it tells the sender how many fit. With
-`reject-publish-dlx`, an accumulator sends rejected messages again, to be stored and dead-lettered at once.
+A queue that rejects on overflow checks each batch before it is proposed. There are three special cases:
 
-An evicting queue stores everything, offers it to the
-consumers, and then evicts from the head of the delivery order, whatever made it too long.
+- A batch of at-most-once dead letters is stored whole, and those that do not fit are then dropped.
+- For other dead letters from an exchange, the refusal tells the sender how many would fit.
+- With `reject-publish-dlx`, the publisher's node resends rejected messages, to be stored and dead-lettered.
+
+A queue that evicts on overflow stores everything and offers it to the consumers. If it is then too long, for
+whatever reason, it evicts from the head of the delivery order. Rule: only ready messages are evicted, and only
+while the queue exceeds its limit.
 """
 
 from __future__ import annotations
@@ -17,7 +20,8 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
 from itertools import groupby, repeat
-from operator import itemgetter
+from math import ceil
+from operator import attrgetter
 from typing import Any
 
 from msgspec import Struct
@@ -65,9 +69,17 @@ class LengthLimit(Struct, frozen=True):
     """Whether rejected messages are dead-lettered (`reject-publish-dlx`)."""
 
     def is_exceeded_by(self, records: int, size_bytes: int) -> bool:
-        return (self.records is not None and records > self.records) or (
-            self.size_bytes is not None and size_bytes > self.size_bytes
-        )
+        if self.records is not None and records > self.records:
+            return True
+        return self.size_bytes is not None and size_bytes > self.size_bytes
+
+
+class _Removal(Struct, frozen=True):
+    """Records that leave a full queue, either as expired or as evicted."""
+
+    first: int
+    last: int
+    expires: bool
 
 
 def length_limit_of(settings: Settings, features: int) -> LengthLimit | None:
@@ -78,7 +90,7 @@ def length_limit_of(settings: Settings, features: int) -> LengthLimit | None:
     def limit(declared: int | None, setting: int | None) -> int | None:
         if declared is None:
             return None
-        return 0 if declared == 0 and setting == 1 else setting  # the setting cannot be 0
+        return 0 if declared == 0 and setting == 1 else setting  # a setting stores a declared 0 as 1
 
     rules = settings.rules
     records = limit(rules.max_length, settings.max_backlog_records)
@@ -132,9 +144,11 @@ class LengthLimiter:
     def _ready_bytes(self, end: int) -> int:
         if self.limit is None or self.limit.size_bytes is None:
             return 0
-        window, committed = self._shared.window, self._state.next_offset
+        window = self._shared.window
+        committed = self._state.next_offset
         proposed = self._proposed.bytes_within(committed, end - 1) if committed < end else 0
-        return max(0, window.ready_bytes + proposed - sum(self._bytes_of(*each) for each in window.reserved))
+        reserved = sum(self._bytes_of(first, last) for first, last in window.reserved)
+        return max(0, window.ready_bytes + proposed - reserved)
 
     def _bytes_of(self, first: int, last: int) -> int:
         committed = self._state.next_offset
@@ -151,28 +165,32 @@ class LengthLimiter:
         if len(sizes.runs) >= SIZE_RUNS_MAX:
             return [round(sizes.total_bytes / sizes.records)] * header.count
         if header.compression != "none" or header.count > MEASURED_RECORDS_MAX:
-            return [-(-len(batch) // header.count)] * header.count
+            return [ceil(len(batch) / header.count)] * header.count
         return [len(record.value or b"") for record in records_of(decompress_body(batch, header), header)]
 
     def rejected(self, count: int, sizes: Sequence[int], end: int, zero_ttl: Sequence[Range]) -> Iterator[int]:
         """Yield the indexes of the records that RabbitMQ would reject, of a batch to be stored at `end`.
 
-        The records at the indexes in `zero_ttl` need room to enter, but leave it to the next.
+        The records at the indexes in `zero_ttl` have a TTL of 0. They need room to enter, but do not occupy it.
         """
         limit = self.limit
         if limit is None or limit.overflow != "refuse":
             return
         ready = self.ready_records(end)
         credit = ready + count if limit.expires_at_once else self.credit()
-        records, spare = max(0, ready - credit), credit - ready
+        spare = credit - ready  # how many new records go straight to a consumer
+        # Count what occupies the queue once the consumers have taken all that they can.
+        records = max(0, ready - credit)
         size_bytes = self._ready_bytes(end) - self._head_bytes(credit, end) if records else 0
         if records and self.zero_ttl.ranges:
             self.zero_ttl.prune()
             for first, last in subtract(self.zero_ttl.ranges, normalize(self._head(credit, end))):
                 records -= last - first + 1
                 size_bytes -= self._bytes_of(first, last)
-        if limit.counts_dead_letters and (waiting := self._state.outbox.records):
-            records, size_bytes = records + waiting, size_bytes + waiting * self._state.mean_record_bytes()
+        waiting = self._state.outbox.records
+        if limit.counts_dead_letters and waiting:
+            records += waiting
+            size_bytes += waiting * self._state.mean_record_bytes()
         if self._shared.rules.retry_type:  # as in RabbitMQ, messages that wait for a retry take up room
             window = self._shared.window
             retries = max(0, window.counts[DELAYED] - window.attributes.schedule.records)
@@ -182,18 +200,20 @@ class LengthLimiter:
             return
         expiring = {index for first, last in zero_ttl for index in range(first, last + 1)}
         for index, size in enumerate(sizes or repeat(0, count)):
-            # A classic queue needs room even if a consumer is idle. A quorum queue rejects once it is over.
-            if limit.is_exceeded_by(
-                *((records, size_bytes) if limit.is_quorum else (records + 1, size_bytes + size))
-            ):
+            if limit.is_quorum:  # it rejects only once it is over its limit
+                is_full = limit.is_exceeded_by(records, size_bytes)
+            else:  # a classic queue needs room for the message, even if a consumer is idle
+                is_full = limit.is_exceeded_by(records + 1, size_bytes + size)
+            if is_full:
                 yield index
             elif spare > 0:
                 spare -= 1
             elif index not in expiring:
-                records, size_bytes = records + 1, size_bytes + size
+                records += 1
+                size_bytes += size
 
     def admits_oversized(self, count: int, sizes: Sequence[int], end: int) -> bool:
-        """Return whether a batch exceeds the limit by itself, and so gets the queue once no message waits."""
+        """Return whether to admit a batch that exceeds the limit by itself. That is so once no message waits."""
         is_oversized = self.limit is not None and self.limit.is_exceeded_by(count, sum(sizes))
         return is_oversized and self.ready_records(end) <= self.credit()
 
@@ -209,16 +229,21 @@ class LengthLimiter:
     def reset(self) -> None:
         """Forget the drops that were not proposed, because leadership has ended."""
         while self._drops:
-            self._drops.pop()[1](None)
+            _, on_result = self._drops.pop()
+            on_result(None)  # releases the reserved records
 
     def _head_bytes(self, records: int, end: int) -> int:
         """Return the size of the next `records` ready records."""
         return sum(self._bytes_of(first, last) for first, last in self._head(records, end))
 
     def _head(self, records: int, end: int) -> Iterator[Range]:
-        for first, last in self.in_delivery_order(end) if records else ():
+        """Yield the next `records` ready records."""
+        if not records:
+            return
+        for first, last in self.in_delivery_order(end):
             yield first, min(last, first + records - 1)
-            if (records := records - (last - first + 1)) <= 0:
+            records -= last - first + 1
+            if records <= 0:
                 break
 
     def in_delivery_order(self, end: int) -> Iterator[Range]:
@@ -234,9 +259,10 @@ class LengthLimiter:
         self._proposed.remove(base_offset, HIGHEST_OFFSET - 1)  # of withdrawn batches
         if self._state.next_offset:
             self._proposed.remove(0, self._state.next_offset - 1)
-        plain = subtract([(0, len(sizes) - 1)], [(each.first, each.last) for each in attributes])
+        uncovered = subtract([(0, len(sizes) - 1)], [(attrs.first, attrs.last) for attrs in attributes])
+        plain = [RecordAttributes(first, last) for first, last in uncovered]
         sized = []
-        for attrs in sorted([*attributes, *(RecordAttributes(*each) for each in plain)]):
+        for attrs in sorted([*attributes, *plain]):
             first = attrs.first
             for size_bytes, run in groupby(sizes[first : attrs.last + 1]):
                 last = first + len(list(run)) - 1
@@ -265,7 +291,8 @@ class LengthLimiter:
         return bool(self._drops)
 
     def pop_drops(self) -> list[QueuedCommand]:
-        drops, self._drops = self._drops, []
+        drops = self._drops
+        self._drops = []
         return drops
 
     def evict(self, end: int) -> list[QueuedCommand]:
@@ -274,8 +301,11 @@ class LengthLimiter:
             self.zero_ttl.prune()
         if self.limit is None or not self.must_evict(end):
             return []
-        limit, shared, selector = self.limit, self._shared, LeaseSelector(self._shared, is_fair=False)
-        records, size_bytes = self.ready_records(end), self._ready_bytes(end)
+        limit = self.limit
+        shared = self._shared
+        selector = LeaseSelector(self._shared, is_fair=False)
+        records = self.ready_records(end)
+        size_bytes = self._ready_bytes(end)
         commands: list[QueuedCommand] = []
         while len(commands) < EVICTIONS_PER_TURN_MAX:
             ranges: list[Range] = []
@@ -286,7 +316,8 @@ class LengthLimiter:
                 if not (chosen := selector.choose(surplus, end, budget)):
                     break
                 for first, last in chosen:
-                    records, size_bytes = records - (last - first + 1), size_bytes - self._bytes_of(first, last)
+                    records -= last - first + 1
+                    size_bytes -= self._bytes_of(first, last)
                     budget -= shared.cost(first, last)
                     extend(ranges, first, last)
             if not ranges:
@@ -299,23 +330,24 @@ class LengthLimiter:
 
     def _expire_or_evict(self, reserved: list[Range], limit: LengthLimit) -> Iterator[QueuedCommand]:
         """Remove records in order. One with a TTL of 0 expires, unless it exceeds the limit by itself."""
-        for expires, runs in groupby(self._split_by_reason(reserved, limit), key=itemgetter(0)):
+        for expires, removals in groupby(self._split_by_reason(reserved, limit), key=attrgetter("expires")):
             ranges: list[Range] = []
-            for _, first, last in runs:
-                extend(ranges, first, last)
+            for removal in removals:
+                extend(ranges, removal.first, removal.last)
             if expires:
                 yield self._removal(lease_expiry.expire_early(QUEUE_SUBSCRIPTION, ranges), ranges)
             else:
                 yield self._eviction(ranges, dead_letters=limit.overflow == "dead-letter")
 
-    def _split_by_reason(self, reserved: list[Range], limit: LengthLimit) -> Iterator[tuple[bool, int, int]]:
-        """Yield (whether they expire, first, last) for the records in `reserved`, in the same order."""
+    def _split_by_reason(self, reserved: list[Range], limit: LengthLimit) -> Iterator[_Removal]:
+        """Split `reserved` into the records that expire and those that are evicted, keeping their order."""
         for first, last in reserved:
             evicted = subtract([(first, last)], self.zero_ttl.ranges)
             evicted = normalize([*evicted, *self._oversized(first, last, limit)])
-            runs = [(False, *each) for each in evicted]
-            runs += [(True, *each) for each in subtract([(first, last)], evicted)]
-            yield from sorted(runs, key=itemgetter(1))
+            expired = subtract([(first, last)], evicted)
+            removals = [_Removal(low, high, expires=False) for low, high in evicted]
+            removals += [_Removal(low, high, expires=True) for low, high in expired]
+            yield from sorted(removals, key=attrgetter("first"))
 
     def _oversized(self, first: int, last: int, limit: LengthLimit) -> list[Range]:
         """Return the records in first..last that would not fit into the empty queue."""
@@ -326,7 +358,7 @@ class LengthLimiter:
         return [(low, high) for low, high, size in (*committed, *proposed) if limit.is_exceeded_by(1, size)]
 
     def _least_surplus(self, size_bytes: int) -> int:
-        """Return how many records must go even if they are the largest, so that none goes that would fit."""
+        """Return a lower bound on the records to evict for the byte limit, as if all had the largest size."""
         if self.limit is None or self.limit.size_bytes is None:
             return 0
         largest_bytes = max(1, self._shared.window.attributes.sizes.largest_bytes, self._proposed.largest_bytes)

@@ -2,6 +2,9 @@
 
 Requests run one at a time, and each waits until its entries are applied. So the state that a request checks is the
 state that its commands meet. Only the latest mirror can write, and only while clients have published nothing.
+
+A mirror is a client process, and each new one has a higher epoch. It claims the partition, copies pages of
+records, and finishes. A mirror in the return direction, from Plait to the other broker, stores only its plan here.
 """
 
 from __future__ import annotations
@@ -48,6 +51,7 @@ class MirroredPartition:
         )
 
     async def claim(self, epoch: int, locks: bool) -> PartitionStatus:
+        """Make `epoch` the partition's mirror. With `locks`, clients cannot publish until it has finished."""
         async with self._exclusive() as leader:
             if epoch > self._state.mirror.epoch:
                 if locks:
@@ -62,6 +66,7 @@ class MirroredPartition:
                 await self._apply(leader, mirrors.finish(epoch))
 
     async def plan_return(self, step: PlanStep) -> None:
+        """Store the next step of a mirror that copies this partition back to the other broker."""
         if len(step.plan.anchors) > RECORDS_MAX + 1:
             raise BadRequest(f"a step has at most {RECORDS_MAX} records; nothing was stored")
         async with self._exclusive() as leader:
@@ -71,11 +76,11 @@ class MirroredPartition:
                 await self._apply(leader, mirrors.plan_return(msgpack.encode(step.plan)))
 
     async def copy(self, page: Page) -> None:
-        """Store what the log lacks of a page."""
+        """Append the batches of a page that the log does not have yet."""
         partition = self._partition
         batches = await self._context.tasks.offload(THREAD_QUEUE, partial(check_page, page))
         async with self._exclusive() as leader:
-            batches = [each for each in batches if each.end > self._state.next_offset]
+            batches = [batch for batch in batches if batch.end > self._state.next_offset]
             self._check_page(page, batches)
             end = max(page.end, self._state.next_offset)
             applied = leader.proposals.propose_now(partition.group, self._proposals(page, batches, end))
@@ -83,8 +88,8 @@ class MirroredPartition:
             await applied.wait()
         traffic = partition.publishes.traffic
         traffic.batches += len(batches)
-        traffic.records += sum(each.records for each in batches)
-        traffic.size_bytes += sum(len(each.data) for each in batches)
+        traffic.records += sum(batch.records for batch in batches)
+        traffic.size_bytes += sum(len(batch.data) for batch in batches)
 
     @asynccontextmanager
     async def _exclusive(self) -> AsyncIterator[PartitionLeader]:
@@ -105,24 +110,30 @@ class MirroredPartition:
             raise used_error(self._partition.name)
 
     def _check_page(self, page: Page, batches: list[CheckedBatch]) -> None:
-        partition, state = self._partition, self._state
+        partition = self._partition
+        state = self._state
         self._check_epoch(page.epoch)
         self._check_unused()
         if not state.mirror.is_locked:
             raise InUse(f"{partition.name} is mirrored in the other direction; nothing was stored")
-        if page.first > state.next_offset or (batches and batches[0].first < state.next_offset):
+        leaves_gap = page.first > state.next_offset
+        overlaps = bool(batches) and batches[0].first < state.next_offset
+        if leaves_gap or overlaps:
             raise BadRequest(f"the page does not continue {partition.name} at offset {state.next_offset}")
         if not batches:
             return
-        stamp = batches[0].stamp
+        stamp = batches[0].stamp  # the records' Redis stream IDs, if they have any
         if stamp is None and partition.publishes.stream_ids.is_active:
             raise BadRequest(f"{partition.name} is a Redis stream, and the page has no IDs; nothing was stored")
-        if stamp is not None and stamp.runs[0][0] <= state.stream.last_id:
-            raise BadRequest(f"{partition.name} already has a later stream ID; nothing was stored")
+        if stamp is not None:
+            first_id, _ = stamp.runs[0]
+            if first_id <= state.stream.last_id:
+                raise BadRequest(f"{partition.name} already has a later stream ID; nothing was stored")
         if (refusal := partition.admission.resource_refusal()) is not None:
             raise refusal.error(partition.name, partition.number)
 
     def _proposals(self, page: Page, batches: list[CheckedBatch], end: int) -> list[Proposal]:
+        """Build a page's log entries. Commands skip the offsets that the source lacks, and repeat its trims."""
         proposals = []
         position = self._state.next_offset
         for batch in batches:

@@ -1,7 +1,8 @@
-"""Gives exact priorities to the AMQP messages that were stored with theirs scaled to ten levels, before LEVEL_7.
+"""Restores the exact priorities of AMQP messages that were stored before feature level 7.
 
-Newer messages of a lower priority would otherwise overtake them. The leader reads the headers of the unsettled
-messages in entries from before LEVEL_7, once per partition. Meanwhile it serves everything but deliveries.
+Until that level, AMQP's priorities of up to 255 were scaled down to ten levels. A newer message with a lower, but
+unscaled, priority would overtake such a message. So once per partition, the leader reads the original priorities
+from the headers of the old unsettled messages. Meanwhile it serves everything but deliveries.
 """
 
 from __future__ import annotations
@@ -9,11 +10,11 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import cache, partial
-from itertools import starmap
 from typing import Any
 
 from cluster.model.features import LEVEL_8
 from cluster.model.topic_settings import QueueSettings
+from node.delivery.attributes import AttributeIndex
 from node.partition.context import PartitionContext
 from node.records.decompress import decode_in_thread
 from node.records.delivery_options import OptionCache, parse_options
@@ -49,34 +50,55 @@ async def upgrade_priorities(
     submit: Callable[[list[list[Any]]], Promise[None]],
     is_wanted: Callable[[], bool],
 ) -> None:
-    """Return once `is_wanted` is false, which it must be after FINISH_PRIORITIES or the end of the term."""
-    offset, newer_bytes, is_fenced = 0, 0, False
+    """Scan the log and commit the exact priorities, for as long as `is_wanted` is true.
+
+    It must become false once FINISH_PRIORITIES is applied or the term ends.
+    """
+    offset = 0
+    newer_bytes = 0
+    is_fenced = False
     while is_wanted():
         window = state.shared[QUEUE_SUBSCRIPTION].window
-        offset = max(offset, next((run[0] for run in window.runs_from(offset)), window.end))
+        offset = window.first_unsettled(offset)
         try:
-            if not is_fenced:  # once this is applied, so are all scaled priorities, and no leader writes more
+            if not is_fenced:
+                # After this barrier, every entry with scaled priorities is applied, and no leader writes another.
                 await submit([queues.settings_barrier(context.catalogue_version())]).wait()
                 is_fenced = True
             elif offset >= state.next_offset or newer_bytes >= NEWER_BYTES_MAX:
                 await submit([priorities.finish_priorities()]).wait()
             else:
                 entries = await _read_batches(log, offset)
-                older = [each for each in entries if not read_envelope(each.payload).flags & KEEPS_SENDERS]
+                older = [entry for entry in entries if _is_before_level_7(entry)]
                 if older:
                     exact = await decode_in_thread(context.tasks, partial(_exact_priorities, older, settings))
-                    steps = [exact[at : at + ENTRY_RANGES_MAX] for at in range(0, len(exact), ENTRY_RANGES_MAX)]
-                    steps = [runs for runs in steps if not all(starmap(window.attributes.has_priority, runs))]
-                    await submit([priorities.set_priorities(each) for each in steps]).wait()
-                newer_bytes = 0 if older else newer_bytes + sum(len(each.payload) for each in entries)
-                offset = max([offset + 1, *(each.base_offset + each.record_count for each in entries)])
+                    await submit(_corrections(window.attributes, exact)).wait()
+                    newer_bytes = 0
+                else:
+                    newer_bytes += sum(len(entry.payload) for entry in entries)
+                read_end = max((entry.base_offset + entry.record_count for entry in entries), default=0)
+                offset = max(offset + 1, read_end)  # advance even if nothing was readable
         except PlaitError:
             await context.clock.sleep_ms(RETRY_MS)
 
 
+def _is_before_level_7(entry: Entry) -> bool:
+    return not read_envelope(entry.payload).flags & KEEPS_SENDERS  # every later batch has this flag
+
+
+def _corrections(attributes: AttributeIndex, exact: list[list[int]]) -> list[list[Any]]:
+    """Build the commands that set the `exact` priorities, omitting those that would change nothing."""
+    commands = []
+    for start in range(0, len(exact), ENTRY_RANGES_MAX):
+        runs = exact[start : start + ENTRY_RANGES_MAX]
+        if not all(attributes.has_priority(first, last, priority) for first, last, priority in runs):
+            commands.append(priorities.set_priorities(runs))
+    return commands
+
+
 async def _read_batches(log: GroupLog, offset: int) -> list[Entry]:
-    with suppress(StorageDamaged):  # its delivery reports it
-        return [each for each in await log.read_from_offset(offset, READ_BYTES) if each.kind == KIND_BATCH]
+    with suppress(StorageDamaged):  # the damage is reported when the record is delivered
+        return [entry for entry in await log.read_from_offset(offset, READ_BYTES) if entry.kind == KIND_BATCH]
     return []
 
 
@@ -86,7 +108,8 @@ def _exact_priorities(entries: Sequence[Entry], settings: QueueSettings, max_byt
     parsed: OptionCache = {}
     level_of = cache(partial(settings.rules.priority_level, max_priority=settings.max_priority))
     for entry in entries:
-        batch, base = batch_of(entry.payload), entry.base_offset
+        batch = batch_of(entry.payload)
+        base = entry.base_offset
         with suppress(BadRequest, BatchInvalid):
             for run in parse_options(batch, read_header(batch), max_bytes, parsed) or ():
                 if run.amqp_priority:

@@ -84,7 +84,10 @@ class ProposalQueue:
         waiters: list[list[Waiter]] = []
         if publishes.openings is not None and publishes.openings.commands:
             opening = publishes.openings.commands
-            base_offset = publishes.proposals[0][0].base_offset if publishes.proposals else publishes.proposed_next
+            base_offset = publishes.proposed_next
+            if publishes.proposals:
+                first_batch, _ = publishes.proposals[0]
+                base_offset = first_batch.base_offset
             payload = encode_commands(publishes.log_time_ms, [command for command, _ in opening], LEVEL_9)
             proposals.append(Proposal(KIND_COMMANDS, base_offset, 0, payload))
             waiters.append([waiter for _, waiter in opening])
@@ -96,24 +99,28 @@ class ProposalQueue:
         costs: Costs = self._state.cost
         if self._soft.acking > SOFT_RANGES_MAX:
             costs = partial(worst_cost, costs)
-        for chunk in pack_entries(ordered, costs, self._split_item) if ordered else ():
+        chunks = pack_entries(ordered, costs, self._split_item) if ordered else ()
+        for chunk in chunks:
             commands = [command for command, _ in chunk]
             features = max(self._context.features(), LEVEL_5)  # a stale catalogue may show less
-            is_known = features >= FEATURES or all(declaration_of(each).since <= features for each in commands)
+            is_known = features >= FEATURES or all(
+                declaration_of(command).since <= features for command in commands
+            )
             assert is_known, "a command needs a higher feature level and would stop replicas on older nodes"
             payload = encode_commands(publishes.log_time_ms, commands, features)
-            proposals.append(Proposal(KIND_COMMANDS, publishes.proposed_next or self._import_end, 0, payload))
+            base_offset = publishes.proposed_next or self._import_end  # `proposed_next` stays 0 during an import
+            proposals.append(Proposal(KIND_COMMANDS, base_offset, 0, payload))
             waiters.append([waiter for _, waiter in chunk])
         self.commands.clear()
         if not proposals:
             return False
         try:
-            first = group.propose(proposals, self._term)
+            first_index = group.propose(proposals, self._term)
         except PlaitError as error:  # leadership or quorum was lost; nothing was appended
             publishes.withdraw()
             self.notify((waiter, error) for waiter in chain.from_iterable(waiters))
             return False
-        self.in_flight.extend(enumerate(waiters, first))
+        self.in_flight.extend(enumerate(waiters, first_index))
         publishes.proposals.clear()
         return True
 
@@ -128,18 +135,25 @@ class ProposalQueue:
         return applied
 
     def propose_now(self, group: Group, proposals: list[Proposal]) -> Promise[Any]:
-        """Resolve when the last entry, which has one batch or command, is applied. Raises PlaitError."""
+        """Propose entries at once, bypassing the queue. Raises PlaitError.
+
+        The promise gets the result of the last entry, which must hold exactly one batch or command.
+        """
         applied: Promise[Any] = Promise()
-        first = group.propose(proposals, self._term)
-        self.in_flight.append((first + len(proposals) - 1, [applied.complete]))
+        first_index = group.propose(proposals, self._term)
+        self.in_flight.append((first_index + len(proposals) - 1, [applied.complete]))
         return applied
 
     def pop_applied(self, entry: Entry, results: Iterable[Any]) -> Iterable[tuple[Waiter, Any]]:
         """Return (callback, result) pairs for an applied entry, or nothing if this leader did not propose it."""
-        if not self.in_flight or self.in_flight[0][0] != entry.index or entry.term != self._term:
+        if not self.in_flight:
             return ()
+        index, waiters = self.in_flight[0]
+        if index != entry.index or entry.term != self._term:
+            return ()
+        del self.in_flight[0]
         self._soft.entry = entry.index
-        return zip(self.in_flight.pop(0)[1], results, strict=True)
+        return zip(waiters, results, strict=True)
 
     def notify(self, results: Iterable[tuple[Waiter, Any]]) -> None:
         """Call each waiter with its result. A waiter that raises affects neither the replica nor other waiters."""
@@ -151,9 +165,11 @@ class ProposalQueue:
 
     def fail(self, error: PlaitError) -> None:
         """Fail queued commands with `error`, and proposed entries, which may still commit, with OutcomeUnknown."""
-        commands, self.commands = self.commands, []
+        commands = self.commands
+        self.commands = []
         self.notify((waiter, error) for _, waiter in commands)
-        in_flight, self.in_flight = self.in_flight, []
+        in_flight = self.in_flight
+        self.in_flight = []
         unknown = OutcomeUnknown(
             f"{self._name} lost its leadership while the request was in flight, so the request may or may not "
             "have been applied; an idempotent producer can retry safely, and a consumer may get the message again"

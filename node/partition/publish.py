@@ -1,6 +1,10 @@
 """The leader's publish path: deduplication, validation, admission and offset assignment.
 
 The state here covers publishes that are not committed yet. It is not replicated and starts empty in each term.
+
+Begin with `PublishHandler.offer`, which answers retries, validates the batch and asks for admission. `_decide`
+acts on the answer, at once or after backpressure, and `_propose` builds the log entry. `on_committed` then
+responds.
 """
 
 from __future__ import annotations
@@ -199,7 +203,7 @@ class PublishHandler:
         self.has_sqs_groups = False
         """Whether a batch had a MessageGroupId, which makes a standard queue fair."""
         self.has_new_sqs_groups = False
-        """Set together with that, and cleared once the leader has updated the queue's rules."""
+        """Set together with `has_sqs_groups`, and cleared once the leader has updated the queue's rules."""
         self.term = 0
         """The leader's Raft term, which each batch stores as its leader epoch."""
         self._name = name
@@ -219,7 +223,7 @@ class PublishHandler:
         """Whether a full queue drops the routed dead letters of a Raft group, instead of making them wait."""
         self.proposed_next = state.next_offset  # the offset after the last proposed record
         self._unleasable: list[int] = []  # by batch, the first offset that cannot be leased until applied
-        self._newest_expiry_ms = 0  # the earliest in the last batch, if the queue has a length limit
+        self._newest_expiry_ms = 0  # with a length limit: when the first TTL in the newest batch ends, or 0
         self.proposals: list[tuple[Proposal, Publish]] = []
         self.openings: Openings | None = None
         """Created for the term's first Kafka transaction."""
@@ -256,7 +260,8 @@ class PublishHandler:
 
     def offer(self, publish: Publish, now_ns: int) -> None:
         """Accept a publish for replication, hold it under backpressure, reject it, or answer it as a duplicate."""
-        if self._state.usage.expired:  # retries too: the log also has the batches that `on_committed` failed
+        # Retries are refused too. The log may have their batch, although `on_committed` reported it as failed.
+        if self._state.usage.expired:
             self._reject(publish, self._being_deleted_error())
             return
         if self._handle_forwarded_retry(publish) or self._handle_duplicate(publish):
@@ -270,13 +275,14 @@ class PublishHandler:
         if publish.validation_error is not None:
             refuse(self.read_index, publish.promise, publish.validation_error)
             return
-        if self._state.outbox and (error := self._check_outbox_limit(publish)) is not None:
+        error = self._check_outbox_limit(publish) if self._state.outbox else None
+        if error is None and self.settings is not None:
+            error = self._resolve_options(publish, self.settings)
+        if error is not None:
             self._reject(publish, error)
             return
-        if self.settings is not None and (error := self._resolve_options(publish, self.settings)) is not None:
-            self._reject(publish, error)
-            return
-        if self.needs_keys and (error := self._validate_keys(publish)) is not None:
+        error = self._validate_keys(publish) if self.needs_keys else None
+        if error is not None:
             refuse(self.read_index, publish.promise, error)
             return
         header = publish.header
@@ -352,11 +358,13 @@ class PublishHandler:
     def reset(self, error: PlaitError, now_ns: int) -> None:
         """Reject every publish that has not been proposed, because leadership has ended."""
         self.length.reset()
-        waiting, self._waiting = self._waiting, {}
+        waiting = self._waiting
+        self._waiting = {}
         for ticket, publish in waiting.items():
             self._admission.cancel(ticket)
             self._reject(publish, error)
-        proposals, self.proposals = self.proposals, []
+        proposals = self.proposals
+        self.proposals = []
         for _, publish in proposals:
             self.on_failed(publish, error, now_ns)
 
@@ -366,7 +374,10 @@ class PublishHandler:
             self.proposed_next -= publish.header.count
             if self._unleasable and self._unleasable[-1] >= self.proposed_next:
                 self._unleasable.pop()
-            for _ in range(publish.header.count if publish.producers else int(publish.header.producer_id >= 0)):
+            if publish.producers:  # a merged batch has a sequence number for each record
+                for _ in range(publish.header.count):
+                    self._producers.withdraw()
+            elif publish.header.producer_id >= 0:
                 self._producers.withdraw()
         self.length.zero_ttl.truncate(self.proposed_next)
         self.stream_ids.withdraw(self.proposed_next)
@@ -399,11 +410,11 @@ class PublishHandler:
         if first is not None:
             first.retries.append((publish.promise, False))
             return True
-        found = self._state.forward_dedup.find(origin)
-        if found is None:
+        original = self._state.forward_dedup.find(origin)
+        if original is None:
             return False
-        if isinstance(found, Stored):
-            stored = Published(self._partition, found.base_offset, found.log_time_ms, 0, False)
+        if isinstance(original, Stored):
+            stored = Published(self._partition, original.base_offset, original.log_time_ms, 0, False)
             publish.promise.resolve(stored)
         else:
             publish.promise.reject(
@@ -418,7 +429,8 @@ class PublishHandler:
 
     def _follows_accepted(self, publish: Publish) -> bool:
         """Return whether the publish named by `after` is stored, proposed, or waits ahead of this one."""
-        previous = publish.origin[0], publish.after
+        sender, _ = publish.origin
+        previous = sender, publish.after
         return previous in self._by_forward_id or isinstance(self._state.forward_dedup.find(previous), Stored)
 
     def _accepts_each(self, merged: Publish, now_ns: int) -> bool:
@@ -433,23 +445,24 @@ class PublishHandler:
         header = publish.header
         if header.producer_id < 0:
             return False
-        found = self._producers.find(header)
-        if found is None:
+        original = self._producers.find(header)
+        if original is None:
             return False
-        if isinstance(found, Duplicate):
+        if isinstance(original, Duplicate):
             publish.promise.resolve(
-                Published(self._partition, found.base_offset, self._state.log_time_ms, 0, True)
+                Published(self._partition, original.base_offset, self._state.log_time_ms, 0, True)
             )
-        elif found.key in self._in_flight:
-            self._in_flight[found.key].retries.append((publish.promise, True))
+        elif original.key in self._in_flight:
+            self._in_flight[original.key].retries.append((publish.promise, True))
         else:
-            self._retry_of_part(found.key).then(publish.promise.complete_from)
+            self._retry_of_part(original.key).then(publish.promise.complete_from)
         return True
 
     def _retry_of_part(self, key: tuple[int, int, int]) -> Promise[Published]:
         """Return the result for a producer's retry of a record that is in flight in a merged batch."""
         for merged in self._by_forward_id.values():
-            if key in (producers := list(PRODUCER.iter_unpack(merged.producers))):
+            producers = list(PRODUCER.iter_unpack(merged.producers))
+            if key in producers:
                 whole: Promise[Published] = Promise()
                 merged.retries.append((whole, True))
                 return whole.map(partial(Published.part, index=producers.index(key)))
@@ -467,10 +480,12 @@ class PublishHandler:
     def _decide(
         self, publish: Publish, outcome: Admit | Evict | Refuse, now_ns: int, *, waited: bool = False
     ) -> None:
+        """Act on the outcome of admission: reject the publish, or make the last checks and propose it."""
         if isinstance(outcome, Refuse):
             self._reject(publish, outcome.error(self._name, self._partition))
             return
-        publish.permit, publish.throttle_ms = outcome.permit, outcome.throttle_ms
+        publish.permit = outcome.permit
+        publish.throttle_ms = outcome.throttle_ms
         if publish.promise.abandoned and not publish.retries:
             self._reject(publish, Closed("the publish was cancelled and not stored"))
             self._release_permit(publish, now_ns)
@@ -485,14 +500,17 @@ class PublishHandler:
         if self._state.mirror.is_locked:
             self.on_failed(publish, mirrored_error(self._name), now_ns)
             return
-        if (limit := self.length.limit) and (error := self._check_length(publish, limit, now_ns)) is not None:
+        limit = self.length.limit
+        error = self._check_length(publish, limit, now_ns) if limit else None
+        if error is not None:
             self.on_failed(publish, error, now_ns)
             return
         if publish.appends is not None:
             self._propose_appends(publish, publish.appends, now_ns)
             return
         needs_ids = self.stream_ids.is_active
-        if needs_ids and (error := self._check_ids_left(publish)) is not None:
+        error = self._check_ids_left(publish) if needs_ids else None
+        if error is not None:
             self.on_failed(publish, error, now_ns)
             return
         if not self._begin_sequence(publish, waited):
@@ -512,24 +530,28 @@ class PublishHandler:
             publish.sizes = self.length.measure(publish.batch, publish.header)
         except PlaitError as error:
             return error
-        header, batch = publish.header, (publish.header.count, publish.sizes, self.proposed_next)
+        header = publish.header
+        end = self.proposed_next
         if publish.kind == BatchKind.REJECTED:
             publish.dropped = range(header.count)
             return None
         if publish.options:
             publish.zero_ttl = self._zero_ttl_indexes(publish)
-        is_routed = header.producer_id >= ROUTED_PRODUCERS
+        is_routed = header.producer_id >= ROUTED_PRODUCERS  # dead letters from an exchange
         if is_routed and self.may_drop_from(header.producer_id - ROUTED_PRODUCERS):
-            if not limit.is_quorum:  # which takes such dead letters even if it is full
-                publish.dropped = list(self.length.rejected(*batch, publish.zero_ttl))
+            if not limit.is_quorum:  # a quorum queue takes such dead letters even if it is full
+                publish.dropped = list(self.length.rejected(header.count, publish.sizes, end, publish.zero_ttl))
             return None
-        fits = next(self.length.rejected(*batch, publish.zero_ttl), header.count)
-        if not fits and is_routed and limit.records != 0:  # one that can never fit must not block the others
-            fits = int(self.length.admits_oversized(1, publish.sizes[:1], self.proposed_next))
+        rejected = self.length.rejected(header.count, publish.sizes, end, publish.zero_ttl)
+        fits = next(rejected, header.count)  # the number of records before the first rejected one
+        is_blocked = is_routed and not fits and limit.records != 0
+        if is_blocked and self.length.admits_oversized(1, publish.sizes[:1], end):
+            fits = 1  # a dead letter that can never fit must not block the others
         if fits == header.count:
             return None
-        if not is_routed and publish.kind == BatchKind.WHOLE and self.length.admits_oversized(*batch):
-            return None  # or it would never fit
+        is_indivisible = not is_routed and publish.kind == BatchKind.WHOLE
+        if is_indivisible and self.length.admits_oversized(header.count, publish.sizes, end):
+            return None  # otherwise it could never be published
         full = self._admission.refuse_as_full(now_ns).error(self._name, self._partition)
         if is_routed and isinstance(full, Overloaded):
             full.details["fits"] = fits
@@ -598,7 +620,8 @@ class PublishHandler:
         parts = assigned(batch, self.proposed_next, self.term)
         attributes = self._attributes(publish)
         if self.length.limit is not None:
-            self._newest_expiry_ms = min(filter(None, (each.expires_at_ms for each in attributes)), default=0)
+            expiries_ms = (attrs.expires_at_ms for attrs in attributes if attrs.expires_at_ms)
+            self._newest_expiry_ms = min(expiries_ms, default=0)
         if publish.sizes:
             attributes = self.length.with_sizes(attributes, publish.sizes, self.proposed_next)
         if publish.zero_ttl:
@@ -633,14 +656,16 @@ class PublishHandler:
         """
         if publish.header.producer_id >= OUTBOX_PRODUCERS:
             return None
-        records_max, bytes_max = self._admission.limits.backlog_records, self._admission.limits.backlog_bytes
+        records_max = self._admission.limits.backlog_records
+        bytes_max = self._admission.limits.backlog_bytes
         if (length := self.length.limit) is not None:
-            records_max, bytes_max = records_max or length.records, bytes_max or length.size_bytes
+            records_max = records_max or length.records
+            bytes_max = bytes_max or length.size_bytes
         records = self._state.outbox.records
         size_bytes = records * self._state.mean_record_bytes()
-        if (records_max is None or records < max(records_max, OUTBOX_RECORDS_MIN)) and (
-            bytes_max is None or size_bytes < max(bytes_max, OUTBOX_BYTES_MIN)
-        ):
+        too_many = records_max is not None and records >= max(records_max, OUTBOX_RECORDS_MIN)
+        too_large = bytes_max is not None and size_bytes >= max(bytes_max, OUTBOX_BYTES_MIN)
+        if not too_many and not too_large:
             return None
         return Overloaded(
             f"{self._name} has {plural(records, 'dead letter')} waiting for its dead-letter queue; nothing "
@@ -657,8 +682,10 @@ class PublishHandler:
         except PlaitError as error:
             return error
         is_from_producer = publish.producers or 0 <= publish.header.producer_id < OUTBOX_PRODUCERS
-        if not (self.has_sqs_groups or is_from_producer or settings.rules.by_amqp):
-            self.has_sqs_groups = self.has_new_sqs_groups = may_have_sqs_groups(publish.batch)
+        may_be_from_sqs = not is_from_producer and not settings.rules.by_amqp
+        if may_be_from_sqs and not self.has_sqs_groups:
+            self.has_sqs_groups = may_have_sqs_groups(publish.batch)
+            self.has_new_sqs_groups = self.has_sqs_groups
         state = self._state
         if not publish.options:
             return None
@@ -669,7 +696,7 @@ class PublishHandler:
                 "batches"
             )
         large = self.has_spare_memory()
-        if state.dedup.is_full(self.log_time_ms, large) and any(each.delivery.dedup for each in publish.options):
+        if state.dedup.is_full(self.log_time_ms, large) and any(run.delivery.dedup for run in publish.options):
             held = f"{len(state.dedup):,} deduplication ids"
         elif state.attributed_records >= (RECORDS_WITH_OPTIONS_LARGE_MAX if large else RECORDS_WITH_OPTIONS_MAX):
             held = f"{state.attributed_records:,} messages with delivery options"
@@ -683,14 +710,15 @@ class PublishHandler:
         )
 
     def _attributes(self, publish: Publish) -> Sequence[RecordAttributes]:
+        """Return the records' delivery attributes, and note which must commit before they can be leased."""
         if publish.header.is_transactional:
             self._unleasable.append(self.proposed_next)
         if not publish.options or self.settings is None:
             return ()
         attributes = list(resolve_attributes(publish.options, self.log_time_ms, self.settings, self.features()))
         if self.features() < LEVEL_6:
-            attributes = [each._replace(message_id="") for each in attributes]
-        if any(not each.is_plain for each in attributes) and not publish.header.is_transactional:
+            attributes = [attrs._replace(message_id="") for attrs in attributes]
+        if any(not attrs.is_plain for attrs in attributes) and not publish.header.is_transactional:
             direct = self._deliverable_at_once(attributes)
             if direct < publish.header.count:
                 self._unleasable.append(self.proposed_next + direct)
@@ -701,10 +729,12 @@ class PublishHandler:
 
         Waiting for the commit to order them by priority would let a short TTL pass.
         """
-        if any(each.deliver_at_ms or each.group or each.dedup for each in attributes):
+        if any(attrs.deliver_at_ms or attrs.group or attrs.dedup for attrs in attributes):
             return 0
         credit = self.length.credit()
-        return credit and max(0, credit - self.length.ready_records(self.proposed_next))
+        if not credit:
+            return 0
+        return max(0, credit - self.length.ready_records(self.proposed_next))
 
     def _mark_leasable(self, publish: Publish) -> None:
         """Allow leasing a batch that had to commit first, because it is transactional or has delivery options."""
@@ -720,11 +750,13 @@ class PublishHandler:
             refuse(self.read_index, promise, error)
 
     def _forget(self, publish: Publish) -> None:
-        if self._in_flight and self._in_flight.get(key := _key(publish.header)) is publish:
-            del self._in_flight[key]
+        if self._in_flight:
+            key = _key(publish.header)
+            if self._in_flight.get(key) is publish:
+                del self._in_flight[key]
         if self._by_forward_id.get(publish.origin) is publish:
             del self._by_forward_id[publish.origin]
-        if not self._in_flight and not self._by_forward_id:  # an emptied dict keeps its table
+        if not self._in_flight and not self._by_forward_id:  # an emptied dict keeps its memory until it is cleared
             self._in_flight.clear()
             self._by_forward_id.clear()
             self._producers.drop_applied()
@@ -760,7 +792,8 @@ def eviction_command(state: PartitionState, outcome: Evict, publishes: PublishHa
     The command removes no more than the excess at apply time: the incoming batch may be a duplicate, and the
     size of the evicted records is not known earlier.
     """
-    by_bytes = -(-outcome.size_bytes // max(1, state.mean_record_bytes()))
+    mean_bytes = max(1, state.mean_record_bytes())
+    by_bytes = (outcome.size_bytes + mean_bytes - 1) // mean_bytes  # rounded up
     build = queues.dead_letter if outcome.to_dead_letter else queues.drop
     return build(
         QUEUE_SUBSCRIPTION, max(outcome.records, by_bytes), publishes.proposed_next, outcome.backlog_target

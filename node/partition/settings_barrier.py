@@ -2,6 +2,9 @@
 
 A partition confirms a settings change by writing the catalogue version to its log. A later leader serves only once
 its node has that version. Otherwise it could deliver from a paused queue, or trim records that must now be kept.
+
+The catalogue is the cluster's metadata. If a leader's copy stays behind, it hands the leadership to another
+replica.
 """
 
 from __future__ import annotations
@@ -62,14 +65,16 @@ class SettingsBarrier:
         return self._context.catalogue_version() < self._state.barrier_version
 
     async def _wait(self, change: RoleChange, group: Group, on_ready: Callable[[RoleChange], None]) -> None:
-        clock, attempts, polls = self._context.clock, Counter[int](), 0
+        clock = self._context.clock
+        attempts: Counter[int] = Counter()  # leadership transfers tried, by node
+        polls = 0
         while self._waiting is change and self._is_behind():
             polls += 1
-            if polls % CATALOGUE_POLLS_MAX == 0 and (
-                successor := choose_successor(group, lambda node: True, attempts)
-            ):
-                attempts[successor.node] += 1
-                group.transfer(successor.replica)  # success arrives as a role change
+            if polls % CATALOGUE_POLLS_MAX == 0:
+                successor = choose_successor(group, lambda node: True, attempts)
+                if successor:
+                    attempts[successor.node] += 1
+                    group.transfer(successor.replica)  # success arrives as a role change
             await clock.sleep_ms(CATALOGUE_POLL_MS)
         if self._waiting is change:
             on_ready(change)
@@ -82,7 +87,8 @@ def configure_commands(
 
     The list is empty if the state was configured from a newer catalogue than this node has.
     """
-    settings, outbox = topic.settings, state.outbox
+    settings = topic.settings
+    outbox = state.outbox
     version = context.catalogue_version()
     if not isinstance(settings, QueueSettings) or version < outbox.target.version:
         return []
@@ -90,8 +96,9 @@ def configure_commands(
     rules = Rules(settings.max_deliveries or 0, has_dead_letter_queue, settings.expired == "dead-letter")
     if topic.restore is not None:
         rules = rules._replace(keeps_expired=True)
-    keeps = settings.rules.keeps_unmoved and context.features() >= LEVEL_6
-    if keeps and settings.dead_letter and context.topic(settings.dead_letter) is None:
+    keeps_unmoved = settings.rules.keeps_unmoved and context.features() >= LEVEL_6
+    if keeps_unmoved and settings.dead_letter and context.topic(settings.dead_letter) is None:
+        # As in SQS, messages stay deliverable while their dead-letter queue does not exist.
         rules = rules._replace(max_deliveries=0)
     if context.features() >= LEVEL_9:
         retry = settings.rules.delayed_retry
@@ -106,12 +113,22 @@ def configure_commands(
     if rules != state.shared[QUEUE_SUBSCRIPTION].rules:
         commands.append(queues.configure(QUEUE_SUBSCRIPTION, rules.encoded()))
     target = settings.dead_letter or (VIA_EXCHANGE if has_dead_letter_queue else "")
-    if commands or target != outbox.target.queue or (outbox.has_head and not target):
-        commands.append(dead_letters.set_target(target, version, *([True] if keeps else ())))
+    has_stranded_dead_letters = outbox.has_head and not target
+    if commands or target != outbox.target.queue or has_stranded_dead_letters:
+        if keeps_unmoved:
+            commands.append(dead_letters.set_target(target, version, keeps_unmoved))
+        else:  # older nodes do not accept the last argument
+            commands.append(dead_letters.set_target(target, version))
     return commands
 
 
 def _default_fair_by(topic: Topic, state: PartitionState, has_sqs_groups: bool) -> str:
-    """A standard queue is fair from its first MessageGroupId on. Until then, no leader reads its backlog."""
-    has_sqs_groups |= state.shared[QUEUE_SUBSCRIPTION].rules.fair_by == BY_SQS_GROUP
-    return BY_SQS_GROUP if has_sqs_groups and not topic.name.endswith(SQS_FIFO_SUFFIX) else ""
+    """Return `fair_by` for a queue whose settings have none.
+
+    An SQS standard queue becomes fair with its first MessageGroupId, and stays so. Until then, leaders are spared
+    reading its backlog for tenants.
+    """
+    if topic.name.endswith(SQS_FIFO_SUFFIX):
+        return ""
+    is_fair_already = state.shared[QUEUE_SUBSCRIPTION].rules.fair_by == BY_SQS_GROUP
+    return BY_SQS_GROUP if has_sqs_groups or is_fair_already else ""

@@ -6,7 +6,7 @@ sizes. Until it is done, the count is too low, so the queue never evicts a messa
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Any
 
@@ -20,7 +20,7 @@ from node.state.commands import queues
 from node.state.commands.declaration import ENTRY_RANGES_MAX
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from node.structures.ranges import Range, normalize, subtract
-from plait.wire.batch.records import iterate_run
+from plait.wire.batch.records import Record, iterate_run
 from plait.wire.errors import PlaitError
 from replication.runtime.promise import Promise
 
@@ -41,6 +41,8 @@ async def backfill_sizes(
     submit: Callable[[list[Any]], Promise[Any]],
     is_wanted: Callable[[], bool],
 ) -> None:
+    """Commit the sizes of the unsettled records that have none. Stop early once `is_wanted` is false."""
+
     async def commit(runs: list[list[int]]) -> None:
         while is_wanted():
             with suppress(PlaitError):
@@ -48,26 +50,45 @@ async def backfill_sizes(
                 return
             await context.clock.sleep_ms(RETRY_MS)
 
-    await commit([])  # so that the publishes that were proposed without sizes are applied
-    first, end = 0, state.next_offset
+    # An empty command serves as a barrier: after it, all publishes that were proposed without sizes are applied.
+    await commit([])
+    first = 0
+    end = state.next_offset
     while is_wanted():
         window = state.shared[QUEUE_SUBSCRIPTION].window
-        first = max(first, next((run[0] for run in window.runs_from(first)), window.end))
+        first = window.first_unsettled(first)
         if first >= end:
             return
-        last, sizes = min(first + STEP_RECORDS, end) - 1, window.attributes.sizes
-        unsettled = [run[:2] for run in window.runs(first, last)]
-        unsettled += [(max(first, window.end), last)] if window.end <= last else []
-        wanted = subtract(normalize(unsettled), [run[:2] for run in sizes.runs.within(first, last)])
-        if len(sizes.runs) >= SIZE_RUNS_MAX:
-            runs = [[*each, round(sizes.total_bytes / sizes.records)] for each in wanted]
+        last = min(first + STEP_RECORDS, end) - 1
+        sizes = window.attributes.sizes
+        unsettled = [(low, high) for low, high, _ in window.runs(first, last)]
+        if window.end <= last:  # records that were never delivered
+            unsettled.append((max(first, window.end), last))
+        measured = [(low, high) for low, high, _ in sizes.runs.within(first, last)]
+        wanted = subtract(normalize(unsettled), measured)
+        if len(sizes.runs) >= SIZE_RUNS_MAX:  # more distinct sizes would take too much memory, so use the mean
+            runs = [[low, high, round(sizes.total_bytes / sizes.records)] for low, high in wanted]
         else:
             runs = await measure_bodies(source, wanted)
         async with trio.open_nursery() as nursery:
-            for at in range(0, len(runs), ENTRY_RANGES_MAX):
-                nursery.start_soon(commit, runs[at : at + ENTRY_RANGES_MAX])
+            for start in range(0, len(runs), ENTRY_RANGES_MAX):
+                nursery.start_soon(commit, runs[start : start + ENTRY_RANGES_MAX])
         await trio.lowlevel.checkpoint()
         first = last + 1
+
+
+def _add_sizes(runs: list[list[int]], records: Iterable[Record]) -> None:
+    """Add the records that have a body to `runs`, merging consecutive records of equal size."""
+    for record in records:
+        if not record.value:
+            continue
+        size_bytes = len(record.value)
+        if runs:
+            first, last, run_size_bytes = runs[-1]
+            if last == record.offset - 1 and run_size_bytes == size_bytes:
+                runs[-1] = [first, record.offset, size_bytes]
+                continue
+        runs.append([record.offset, record.offset, size_bytes])
 
 
 async def measure_bodies(source: RecordCache, ranges: list[Range]) -> list[list[int]]:
@@ -77,12 +98,8 @@ async def measure_bodies(source: RecordCache, ranges: list[Range]) -> list[list[
         with suppress(PlaitError):
             while first <= last:
                 await source.load(first)
-                found, first = source.runs(first, min(last, source.end_of(first)))
-                for record in (record for run in found for record in iterate_run(run) if record.value):
-                    size_bytes = len(record.value or b"")
-                    if runs and runs[-1][1:] == [record.offset - 1, size_bytes]:
-                        runs[-1][1] = record.offset
-                    else:
-                        runs.append([record.offset, record.offset, size_bytes])
+                record_runs, first = source.runs(first, min(last, source.end_of(first)))
+                for record_run in record_runs:
+                    _add_sizes(runs, iterate_run(record_run))
                 await trio.lowlevel.checkpoint()
     return runs

@@ -1,6 +1,10 @@
 """Brings a partition's log time back to the cluster's time after a clock error.
 
-The leader role holds many times of its own. So it ends when the command is proposed, and restarts once that is
+Log time is the clock in a partition's log entries, on which leases, TTLs and retention run. It does not go back by
+itself, so a leader whose clock jumped ahead leaves it in the future. A rewind command then shifts all stored times
+back. If the clock later jumps forward by the same amount, the rewind was a mistake, and is undone.
+
+The leader role holds many times of its own. So it ends when such a command is proposed, and restarts once that is
 applied, as if the leader had changed.
 """
 
@@ -42,27 +46,35 @@ class LeadingReplica(Protocol):
 
 def correct_time(replica: LeadingReplica, context: PartitionContext, now_ns: int) -> int:
     """Correct the leader's log time if it is wrong. Return the index of the entry that does so, or 0."""
-    status, state = context.clock_status, replica.state
-    log_time_ms, wall_ms = replica.log_time_ms(now_ns), context.clock.wall_ms()
+    status = context.clock_status
+    state = replica.state
+    log_time_ms = replica.log_time_ms(now_ns)
+    wall_ms = context.clock.wall_ms()
     if not status.is_agreed and log_time_ms > wall_ms + STEP_MS and now_ns >= status.grace_until_ns:
-        # An earlier leader's time has jumped forward, and this node's has not.
-        status.jumped_to_ms, status.grace_until_ns = log_time_ms, now_ns + GRACE_MS * NS_PER_MS
+        # An earlier leader's clock jumped forward, and the nodes do not agree which time is right. Start the grace
+        # period, during which nothing is deleted by age.
+        status.jumped_to_ms = log_time_ms
+        status.grace_until_ns = now_ns + GRACE_MS * NS_PER_MS
     if not status.is_agreed or replica.publishes.is_importing:
         return 0
     if status.must_rewind(log_time_ms, wall_ms):
         return _propose(replica, context, log_time_ms, time_shift.rewind(wall_ms))
-    if state.rewound is not None:  # a wrong undo only delays deadlines, and a missing one deletes records
-        least_ms = -state.rewound.by_ms - STEP_MS
-        if status.jump_ms > least_ms and wall_ms - state.log_time_ms > least_ms:
+    if state.rewound is not None:
+        # In doubt, undo the rewind: a needless undo only delays deadlines, while a missing one deletes records.
+        rewound_ms = -state.rewound.by_ms  # a shift into the past is negative
+        least_jump_ms = rewound_ms - STEP_MS
+        if status.jump_ms > least_jump_ms and wall_ms - state.log_time_ms > least_jump_ms:
             return _propose(replica, context, 0, time_shift.undo_rewind())
     if wall_ms > log_time_ms + STEP_MS and now_ns >= status.grace_until_ns:
-        replica.log_clock.reset()
+        replica.log_clock.reset()  # log time is behind, and moving it forward needs no command
     return 0
 
 
 def _propose(replica: LeadingReplica, context: PartitionContext, log_time_ms: int, command: list[Any]) -> int:
+    """Propose a correction and suspend the leader role. Return the entry's index, or 0 if it must wait."""
     publishes = replica.publishes
-    if context.features() < LEVEL_7 or publishes.proposals:  # those already have the wrong time
+    # Batches that wait to be proposed carry the wrong time, so they must enter the log before the correction.
+    if context.features() < LEVEL_7 or publishes.proposals:
         return 0
     payload = encode_commands(log_time_ms, [command])
     with suppress(PlaitError):  # the next turn tries again

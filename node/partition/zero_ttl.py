@@ -15,15 +15,17 @@ from node.structures.ranges import Range, extend, normalize, subtract
 ZERO_TTL_MS = 1
 """How a TTL of 0 is stored."""
 RANGES_MAX = 16
-"""Bounds the work per publish. Further ranges follow other messages, where they take up room in RabbitMQ too."""
+"""Maximum tracked ranges, which bounds the work per publish. Later records count as taking up room. They do in
+RabbitMQ too, because they wait behind other messages.
+"""
 
 
 def zero_ttl_indexes(attributes: Iterable[RecordAttributes], log_time_ms: int) -> list[Range]:
     """Return the records of a new batch that expire unless a consumer is waiting."""
     return normalize(
-        (each.first, each.last)
-        for each in attributes
-        if each.expires_at_ms == log_time_ms + ZERO_TTL_MS and not each.deliver_at_ms
+        (attrs.first, attrs.last)
+        for attrs in attributes
+        if attrs.expires_at_ms == log_time_ms + ZERO_TTL_MS and not attrs.deliver_at_ms
     )
 
 
@@ -33,7 +35,7 @@ class ZeroTtlRecords:
     def __init__(self, state: PartitionState) -> None:
         self._state = state
         self.ranges: list[Range] = []
-        """Their offsets. Call `prune` first to get only the ready ones."""
+        """The offsets of the records with a TTL of 0. Call `prune` first to get only the ready ones."""
 
     def add(self, indexes: Iterable[Range], base_offset: int) -> None:
         for first, last in indexes:
@@ -47,5 +49,7 @@ class ZeroTtlRecords:
     def prune(self) -> None:
         """Forget the records that are reserved, leased or gone."""
         window = self._state.shared[QUEUE_SUBSCRIPTION].window
-        free = normalize(each for first, last in self.ranges for each in window.free_ranges(first, last))
-        self.ranges = subtract(free, list(window.reserved))
+        free: list[Range] = []
+        for first, last in self.ranges:
+            free += window.free_ranges(first, last)
+        self.ranges = subtract(normalize(free), list(window.reserved))

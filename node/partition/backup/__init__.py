@@ -1,1 +1,5 @@
-"""Export of a partition and its import into an empty one."""
+"""Export of a partition and its import into an empty one.
+
+Begin with `saved_state.py`, which captures a replica's snapshot and reads the batches that it refers to.
+`exporter.py` serves those as pages, and `importer.py` writes such pages into a new partition's log.
+"""

@@ -1,7 +1,8 @@
-"""Carries the origin of a subscription's dead letters through a backup.
+"""Keeps dead letters redrivable to their source subscription after a backup and restore.
 
-A redrive finds their partition and subscription from the ids in the batch's producer id
-(docs/decisions/0009-redrive-reopens-the-original-record.md). A restored cluster assigns other ids.
+The producer id of a dead-letter batch encodes its source: OUTBOX_PRODUCERS + (subscription id << GROUP_BITS) + the
+partition's Raft group (docs/decisions/0009-redrive-reopens-the-original-record.md). A restored cluster assigns
+other ids. So a backup translates the ids into names, and a restore translates the names into the new ids.
 """
 
 from __future__ import annotations
@@ -28,22 +29,33 @@ def origin_of(payload: Buffer, context: PartitionContext) -> SubscriptionOrigin 
     topic = context.topic(context.dead_letter_router.queue_name(group))
     if topic is None or topic.kind != "topic" or group not in topic.groups:
         return None
-    subscriptions = context.subscriptions(topic.topic_id)[1]
-    name = next((name for name, each in subscriptions.items() if each.subscription_id == subscription_id), "")
-    return SubscriptionOrigin(topic.name, topic.groups.index(group), name)
+    partition = topic.groups.index(group)
+    _, subscriptions = context.subscriptions(topic.topic_id)
+    for name, subscription in subscriptions.items():
+        if subscription.subscription_id == subscription_id:
+            return SubscriptionOrigin(topic.name, partition, name)
+    return SubscriptionOrigin(topic.name, partition, "")
 
 
 def translate_origin(batch: memoryview, origin: SubscriptionOrigin | None, context: PartitionContext) -> None:
-    """Replace the ids in a dead-letter batch, in place. Without a source here, they name no partition."""
+    """Rewrite a dead-letter batch's producer id, in place, with this cluster's ids for `origin`.
+
+    If the source does not exist in this cluster, the batch gets an id that matches no partition.
+    """
     header = read_header(batch)
     if header.producer_id < OUTBOX_PRODUCERS:
         return
     producer_id = OUTBOX_PRODUCERS if is_outbox_of_queue(header.producer_id) else _UNKNOWN_SUBSCRIPTION
     topic = context.topic(origin.topic) if origin is not None else None
     if origin is not None and topic is not None and origin.partition < len(topic.groups):
-        producer_id = _UNKNOWN_SUBSCRIPTION + topic.groups[origin.partition]
-        if found := context.subscriptions(topic.topic_id)[1].get(origin.subscription):
-            producer_id = OUTBOX_PRODUCERS + (found.subscription_id << GROUP_BITS) + topic.groups[origin.partition]
+        group = topic.groups[origin.partition]
+        _, subscriptions = context.subscriptions(topic.topic_id)
+        subscription = subscriptions.get(origin.subscription)
+        if subscription:
+            producer_id = OUTBOX_PRODUCERS + (subscription.subscription_id << GROUP_BITS) + group
+        else:
+            producer_id = _UNKNOWN_SUBSCRIPTION + group
     header = replace(header, producer_id=producer_id)
     HEADER.pack_into(batch, 0, *astuple(header))
-    HEADER.pack_into(batch, 0, *astuple(replace(header, crc=checksum(batch))))
+    header = replace(header, crc=checksum(batch))  # the checksum covers the new producer id
+    HEADER.pack_into(batch, 0, *astuple(header))

@@ -2,6 +2,9 @@
 
 The leader takes a snapshot, and keeps the records that it refers to on disk until they are exported. An export
 exists only in that leader's memory, so it must start again after a leader change.
+
+The pages carry the record batches first, and then the snapshot. So a cursor has two parts: the offset of the next
+record, and the byte position in the snapshot.
 """
 
 from __future__ import annotations
@@ -59,11 +62,14 @@ class Exporter:
     def with_pinned(self, live: Sequence[Range]) -> Sequence[Range]:
         """Add the offsets that exports still need to the partition's `live` offsets."""
         leader = self._partition.leader
-        return with_pinned([each.saved for each in self._exports.values() if each.leader is leader], live)
+        return with_pinned([export.saved for export in self._exports.values() if export.leader is leader], live)
 
     async def read(self, export_id: str, offset: int, position: int) -> ExportedPage:
         """Return the page at a cursor. The cursor (0, 0) begins the export. Raises PlaitError."""
-        export = self._find(export_id) if offset or position else await self._begin(export_id)
+        if offset == 0 and position == 0:
+            export = await self._begin(export_id)
+        else:
+            export = self._find(export_id)
         self._keep_alive(export)
         try:
             read = export.saved.read(self._partition.name, offset, export.saved.end, self._context.clock)
@@ -74,18 +80,22 @@ class Exporter:
             raise self._interrupted() from None
         if self._find(export_id) is not export:  # its records were not pinned throughout the read
             raise self._interrupted()
-        room = PAGE_BYTES - sum(len(each.payload) for each in batches) if is_complete else 0
+        room = 0
+        if is_complete:  # all batches have been read, so the snapshot fills the rest of the page
+            room = PAGE_BYTES - sum(len(batch.payload) for batch in batches)
         chunk = export.snapshot[position : position + max(0, room)]
         is_queue = self._partition.state.is_queue
         page = Page(PAGE_FORMAT, export_id, is_queue, offset, batches, len(export.snapshot), position, chunk)
         position += len(chunk)
-        if is_last := position == len(export.snapshot):
+        is_last = position == len(export.snapshot)
+        if is_last:
             self._end(export_id)
         offset = batches[-1].end if batches else offset
         return ExportedPage(offset, position, is_last, records, export.records, msgpack.encode(page))
 
     async def _begin(self, export_id: str) -> _Export:
-        partition, state = self._partition, self._partition.state
+        partition = self._partition
+        state = self._partition.state
         await partition.read_index().wait()
         self._end_stale()
         self._exports.pop(export_id, None)
@@ -99,7 +109,8 @@ class Exporter:
                 retry_after_ms=EXPORTS_RETRY_MS,
             )
         saved = save_partition(state, self._log, self._context, ())
-        export = self._exports[export_id] = _Export(partition.leader, saved)
+        export = _Export(partition.leader, saved)
+        self._exports[export_id] = export
         self._keep_alive(export)
         export.snapshot, export.records = await saved.encoded(self._context.clock)
         return export
@@ -127,7 +138,7 @@ class Exporter:
 
     async def _expire(self) -> None:
         while self._exports:
-            await self._context.clock.sleep_until(min(each.expires_ns for each in self._exports.values()))
+            await self._context.clock.sleep_until(min(export.expires_ns for export in self._exports.values()))
             self._end_stale()
         self._is_expiring = False
 

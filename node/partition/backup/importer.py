@@ -3,6 +3,13 @@
 The leader appends the batches at their original offsets, and then the exported snapshot. The partition stays empty
 to clients until IMPORT_FINISH activates that snapshot. Each page says where it belongs, so a retry adds only what
 the log lacks.
+
+An import can also stay open while a restore follows an archive, as a standby cluster does. That client is called
+"the follower" here. It announces each checkpoint of the source, the import's "origin", with `prepare`, and frees
+space with `trim`.
+
+Rules: only a partition that has received no messages is imported into. `trim` drops only batches that the source
+no longer retains, and an import does not finish if its snapshot needs a dropped one.
 """
 
 from __future__ import annotations
@@ -69,8 +76,9 @@ class Importer:
         state = self._partition.state
         progress = state.imported
         start = state.tier.end
-        if progress.dropped.count_within(0, 0):
-            start = progress.dropped[0][1] + 1
+        if progress.dropped.count_within(0, 0):  # the dropped offsets begin at 0
+            _, last_dropped = progress.dropped[0]
+            start = last_dropped + 1
         return ImportStatus(
             export_id=progress.export_id,
             origin=progress.origin,
@@ -89,15 +97,12 @@ class Importer:
             progress = partition.state.imported
             is_same = progress.export_id == request.export_id
             origin = progress.origin
-            if (
-                is_same
-                and origin
-                and request.origin
-                and not origin.leads_to(request.origin, is_final=progress.is_final)
-            ):
-                raise self._refused(
-                    f"holds another checkpoint, number {origin.number}", "delete it, and run the restore again"
-                )
+            if is_same and origin and request.origin:
+                is_continuation = origin.leads_to(request.origin, is_final=progress.is_final)
+                if not is_continuation:
+                    raise self._refused(
+                        f"holds another checkpoint, number {origin.number}", "delete it, and run the restore again"
+                    )
             if is_same and not progress.is_active:
                 return IMPORT_COMPLETE
             topic = self._context.topic(partition.topic.name)
@@ -114,7 +119,10 @@ class Importer:
             return partition.state.imported.end
 
     def _preparation(self, request: PrepareImport) -> list[list[Any]]:
-        """Return the commands that are still needed. The origin precedes every change that it accounts for."""
+        """Return the commands that `request` still needs.
+
+        The new origin is logged first, so that no batch is dropped while the import names an older checkpoint.
+        """
         progress = self._partition.state.imported
         commands = []
         if not progress.is_active:
@@ -130,7 +138,10 @@ class Importer:
         return commands
 
     async def trim(self, request: TrimImport) -> None:
-        """Collect a snapshot, and then drop the batches that it does not need. No later snapshot needs them."""
+        """Receive a chunk of the source's snapshot. Once that is complete, drop the batches that it does not need.
+
+        No later snapshot of the source needs them either.
+        """
         partition = self._partition
         async with self._exclusive(0) as leader:
             progress = partition.state.imported
@@ -159,6 +170,7 @@ class Importer:
 
     @asynccontextmanager
     async def _exclusive(self, catalogue_version: int) -> AsyncIterator[PartitionLeader]:
+        """Confirm this replica's leadership, and admit one request at a time. Raises PlaitError."""
         await self._partition.read_index().wait()
         if self._context.catalogue_version() < catalogue_version:
             raise self._overloaded("has not received the latest definitions")
@@ -173,7 +185,8 @@ class Importer:
             self._is_busy = False
 
     async def _write(self, leader: PartitionLeader, page: Page, hold: bool) -> bool:
-        partition, state = self._partition, self._partition.state
+        partition = self._partition
+        state = self._partition.state
         if state.imported.export_id == page.export_id and not state.imported.is_active:
             return True
         self._check(page, hold)
@@ -185,15 +198,14 @@ class Importer:
         return True
 
     def _check(self, page: Page, hold: bool) -> None:
-        partition, progress = self._partition, self._partition.state.imported
+        partition = self._partition
+        progress = self._partition.state.imported
         if page.is_queue != partition.state.is_queue:
             raise self._refused(f"is a {partition.topic.kind}, and the page is not from one")
         if partition.publishes.proposed_next:
             raise self._refused("has received messages", "move them elsewhere, delete it, and restore again")
-        if progress.is_active and (progress.export_id, progress.snapshot_bytes) != (
-            page.export_id,
-            page.snapshot_bytes,
-        ):
+        is_same_export = progress.export_id == page.export_id and progress.snapshot_bytes == page.snapshot_bytes
+        if progress.is_active and not is_same_export:
             raise self._refused("holds part of another backup", "delete it, or finish that restore")
         if page.previous_end > progress.end or page.chunk_position > progress.received_bytes:
             raise self._refused("lacks an earlier page", "send the pages in order")
@@ -202,31 +214,35 @@ class Importer:
 
     def _proposals(self, page: Page, hold: bool) -> list[Proposal]:
         """Return the log entries for the parts of a page that are not imported yet."""
-        progress, proposals = self._partition.state.imported, []
+        progress = self._partition.state.imported
+        proposals = []
         if not progress.is_active:
             proposals.append(self._command(0, imports.begin(page.export_id, page.snapshot_bytes)))
         if hold:
             return proposals
-        batches = [each for each in page.batches if each.base_offset >= progress.end]
+        batches = [batch for batch in page.batches if batch.base_offset >= progress.end]
         proposals += map(self._batch, batches)
-        if chunk := page.chunk[progress.received_bytes - page.chunk_position :]:
+        already_received = progress.received_bytes - page.chunk_position
+        chunk = page.chunk[already_received:]
+        if chunk:
             end = batches[-1].end if batches else progress.end
             proposals.append(self._command(end, imports.add_chunk(chunk)))
         return proposals
 
-    def _batch(self, each: PageBatch) -> Proposal:
-        payload = bytearray(each.payload)
+    def _batch(self, batch: PageBatch) -> Proposal:
+        payload = bytearray(batch.payload)
         # Kafka consumers ignore metadata with a lower leader epoch than that of a batch they have read.
-        assign(batch_of(payload), each.base_offset, self._partition.publishes.term)
-        translate_origin(batch_of(payload), each.origin, self._context)
-        return Proposal(KIND_BATCH, each.base_offset, each.record_count, bytes(payload))
+        assign(batch_of(payload), batch.base_offset, self._partition.publishes.term)
+        translate_origin(batch_of(payload), batch.origin, self._context)
+        return Proposal(KIND_BATCH, batch.base_offset, batch.record_count, bytes(payload))
 
     def _command(self, offset: int, command: list[Any]) -> Proposal:
         log_time_ms = self._partition.log_time_ms(self._context.clock.monotonic_ns())
         return Proposal(KIND_COMMANDS, offset, 0, encode_commands(log_time_ms, [command]))
 
     async def _finish(self, leader: PartitionLeader) -> None:
-        partition, state = self._partition, self._partition.state
+        partition = self._partition
+        state = self._partition.state
         decoded: object = await TimeSlice(self._context.clock).finish(decoder_of(state).steps())
         if not isinstance(decoded, PartitionState) or decoded.is_queue != state.is_queue:
             raise self._refused(f"cannot read the backup's snapshot ({decoded!r:.300})", "delete it")
@@ -239,16 +255,16 @@ class Importer:
             )
         if partition.leader is not leader:
             raise partition.refusal()
-        if self._context.subscriptions(partition.topic.topic_id)[1].keys() - state.topic_subscriptions.keys():
+        _, subscriptions = self._context.subscriptions(partition.topic.topic_id)
+        if subscriptions.keys() - state.topic_subscriptions.keys():
             raise self._overloaded("is still creating its subscriptions")
         topic = self._context.topic(partition.topic.name)
-        if (topic and topic.restore != partition.topic.restore) or configure_commands(
-            partition.topic, state, self._context
-        ):
+        has_stale_topic = topic is not None and topic.restore != partition.topic.restore
+        if has_stale_topic or configure_commands(partition.topic, state, self._context):
             raise self._overloaded("is still applying its settings")
 
         def restart_leader(done: Promise[Any]) -> None:
-            """Run at once, because the leader role refers to parts of the replaced state."""
+            """Restart the leader role without delay, because it refers to parts of the state that was replaced."""
             if done.error is None:
                 partition.role_changed(RoleChange(partition.publishes.term, Role.LEADER, ready=True))
 

@@ -38,12 +38,20 @@ Committed = Container[tuple[int, int]]
 """The (producer id, serial) of transactions whose commit is decided."""
 
 
+def _last_offset(offsets: Range) -> int:
+    _, last = offsets
+    return last
+
+
 def _unchanged(entry: Entry) -> PageBatch:
     return PageBatch(entry.base_offset, entry.record_count, bytes(entry.payload))
 
 
 class SavedState:
-    """Its owner keeps the entries on disk, with `with_pinned`."""
+    """A snapshot for a backup, with access to the records that were live, or still needed, when it was taken.
+
+    The owner must keep those records on disk, by passing the replica's live offsets through `with_pinned`.
+    """
 
     def __init__(
         self,
@@ -54,6 +62,7 @@ class SavedState:
         convert: Callable[[Entry], PageBatch] = _unchanged,
         tier: Tier = NO_TIER,
     ) -> None:
+        # The steps that encode the state, and after the first call of `encoded` their result.
         self._encoded: Steps[tuple[bytes, int]] | tuple[bytes, int] = steps
         self._lock = trio.Lock()
         self._log = log
@@ -63,19 +72,29 @@ class SavedState:
         self.tier = tier
 
     async def encoded(self, clock: Clock) -> tuple[bytes, int]:
-        """Return the encoded state, and the number of its messages, offsets or strings."""
+        """Return the encoded state and its item count: messages for a partition, or else offsets or strings."""
         async with self._lock:
-            found: tuple[bytes, int] = await TimeSlice(clock).finish(self._encoded)
-            self._encoded = found
-            return found
+            result: tuple[bytes, int] = await TimeSlice(clock).finish(self._encoded)
+            self._encoded = result
+            return result
 
     async def read(self, name: str, offset: int, end: int, clock: Clock) -> tuple[list[PageBatch], int, bool]:
-        """Return a page of the live batches from `offset`, their live records, and whether they reach `end`."""
+        """Read a page of the batches from `offset` that have live records.
+
+        Returns the batches, the number of their live records, and whether none remain before `end`.
+        """
         batches: list[PageBatch] = []
-        live, records, size_bytes = self.live, 0, 0
+        live = self.live
+        records = 0
+        size_bytes = 0
         time_slice = TimeSlice(clock)
-        while self._log is not None and (at := bisect_left(live, offset, key=lambda each: each[1])) < len(live):
-            if (offset := max(offset, live[at][0])) >= end:
+        while self._log is not None:
+            position = bisect_left(live, offset, key=_last_offset)
+            if position == len(live):
+                break
+            first_live, _ = live[position]
+            offset = max(offset, first_live)
+            if offset >= end:
                 break
             if size_bytes >= PAGE_BYTES:
                 return batches, records, False
@@ -85,7 +104,10 @@ class SavedState:
             for entry in entries:
                 await time_slice.maybe_yield()
                 offset = entry.base_offset + entry.record_count
-                if entry.base_offset >= end or not (count := live.count_within(entry.base_offset, offset - 1)):
+                if entry.base_offset >= end:
+                    continue
+                count = live.count_within(entry.base_offset, offset - 1)
+                if not count:
                     continue
                 size_bytes += len(entry.payload)
                 if batches and (size_bytes > PAGE_BYTES or len(batches) == PAGE_BATCHES):
@@ -96,10 +118,12 @@ class SavedState:
 
 
 def with_pinned(saved: Sequence[SavedState], live: Sequence[Range]) -> Sequence[Range]:
-    """Add the offsets that a replica's saved states need, the oldest first, to its `live` offsets."""
+    """Return a replica's `live` offsets plus those that its `saved` states, listed oldest first, still need."""
     if not saved:
         return live
-    oldest, end = saved[0], saved[-1].end  # offsets never become live again, so it covers the others below its end
+    # Offsets never become live again. So below its own end, the oldest state needs all that the later ones need.
+    oldest = saved[0]
+    end = saved[-1].end
     pinned = oldest.live.copy()
     pinned.remove_below(oldest.tier.end)
     pinned.add([(oldest.end, end - 1)])
@@ -110,39 +134,56 @@ def with_pinned(saved: Sequence[SavedState], live: Sequence[Range]) -> Sequence[
 def save_partition(
     state: PartitionState, log: GroupLog, context: PartitionContext, committed: Committed
 ) -> SavedState:
-    """Save a state in which the commits of the `committed` transactions have begun. An import completes them."""
-    undecided = ((key, each) for key, each in state.transactions.open.items() if each.committed is None)
-    decided = [each for producer_id, each in undecided if (producer_id, each.epoch) in committed]
-    for each in decided:
-        each.committed = True
+    """Save a partition's state for a backup.
+
+    The coordinator may have decided to commit transactions that are still open here. Those in `committed` are
+    saved as committing, and an import completes them.
+    """
+    decided = []
+    for producer_id, transaction in state.transactions.open.items():
+        if transaction.committed is None and (producer_id, transaction.epoch) in committed:
+            decided.append(transaction)
+    # Mark them only while the copy is taken: the replicated state itself must not change.
+    for transaction in decided:
+        transaction.committed = True
     frozen = state.frozen()
-    for each in decided:
-        each.committed = None
-    live, end = paged(state.retained_entries()), state.next_offset
+    for transaction in decided:
+        transaction.committed = None
+    live = paged(state.retained_entries())
+    end = state.next_offset
 
     def steps() -> Steps[tuple[bytes, int]]:
-        return (yield from frozen), live.count_within(0, end - 1)
+        snapshot = yield from frozen
+        return snapshot, live.count_within(0, end - 1)
 
     source = TieredLog(log, _Frozen(state.tier), context.archive) if state.tier.spans else log
-    return SavedState(
-        steps(), source, live, end, partial(_page_batch, context if state.is_queue else None), state.tier
-    )
+    convert = partial(_page_batch, context if state.is_queue else None)
+    return SavedState(steps(), source, live, end, convert, state.tier)
 
 
 class _Frozen(Struct):
+    """Stands in for the partition's state, so that reads use the archived ranges as they were when saved."""
+
     tier: Tier
 
 
 def latest_of(batches: list[PageBatch]) -> tuple[int, int, bytes]:
-    stored_ms, last = max(read_envelope(each.payload).log_time_ms for each in batches), batches[-1]
-    timestamp_ms = max(read_header(batch_of(each.payload)).max_timestamp_ms for each in batches)
+    """Return the batches' latest log time, their highest record timestamp, and their last Redis stream ID."""
+    stored_ms = max(read_envelope(batch.payload).log_time_ms for batch in batches)
+    last = batches[-1]
+    timestamp_ms = max(read_header(batch_of(batch.payload)).max_timestamp_ms for batch in batches)
     ids = BatchIds(Entry(0, 0, KIND_BATCH, last.base_offset, last.record_count, last.payload))
-    return stored_ms, timestamp_ms, ids.between(last.end - 1, last.end - 1)[0].to_bytes(16)
+    last_id = ids.between(last.end - 1, last.end - 1)[0]
+    return stored_ms, timestamp_ms, last_id.to_bytes(16)
 
 
 def _page_batch(queue_context: PartitionContext | None, entry: Entry) -> PageBatch:
-    """Drop the attributes and producers, which the snapshot has, so that the largest batch fits in a frame."""
-    envelope, payload = read_envelope(entry.payload), entry.payload
+    """Convert a log entry for a backup.
+
+    Its attributes and producers are left out, so that the largest batch fits in a frame. The snapshot has them.
+    """
+    envelope = read_envelope(entry.payload)
+    payload = entry.payload
     if envelope.flags & (HAS_ATTRIBUTES | HAS_PRODUCERS):
         payload = encode_batch(envelope.log_time_ms, NO_FORWARD_ID, [batch_of(payload)], stamp=read_stamp(payload))
     origin = None if queue_context is None else origin_of(payload, queue_context)

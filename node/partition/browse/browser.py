@@ -149,7 +149,8 @@ class Browser:
     # Peek
 
     async def _peek(self, query: PeekQuery) -> dict[str, Any]:
-        source, page = RecordCache(self._log, self._tasks), Page(min(query.limit, PEEK_MESSAGES_MAX))
+        source = RecordCache(self._log, self._tasks)
+        page = Page(min(query.limit, PEEK_MESSAGES_MAX))
         cursor: Cursor | None = (query.priority, query.offset)
         if query.order == "offset" and query.since_ms:
             cursor = 0, max(query.offset, self._state.time_index.before_timestamp(query.since_ms))
@@ -163,10 +164,13 @@ class Browser:
                 break
             elif span.state is None:
                 cursor = span.priority, span.last + 1
-            elif (run := source.run(span.first, min(span.last, span.first + STEP_RECORDS - 1))) is None:
-                cursor = span.priority, await self._load(source, query.subscription, span.first)
             else:
-                cursor = span.priority, self._add_matches(page, query, shared, span.state, run)
+                run = source.run(span.first, min(span.last, span.first + STEP_RECORDS - 1))
+                if run is None:  # not in memory yet
+                    next_offset = await self._load(source, query.subscription, span.first)
+                else:
+                    next_offset = self._add_matches(page, query, shared, span.state, run)
+                cursor = span.priority, next_offset
         return {"messages": page.items, "after": cursor, "records_read": page.records_read}
 
     async def _load(self, source: RecordCache, subscription: str, offset: int) -> int:
@@ -176,7 +180,8 @@ class Browser:
             return offset
         except StorageDamaged:
             shared = self._shared(subscription)
-            if offset >= shared.window.end or shared.window.runs(offset, offset):
+            is_unsettled = offset >= shared.window.end or shared.window.runs(offset, offset)
+            if is_unsettled:
                 raise
             return offset + 1
 
@@ -185,7 +190,8 @@ class Browser:
     ) -> int:
         """Add the matching records of `run` to the page, and return the offset to resume at."""
         page.charge_records(run)
-        now_ms, record_filter = self._log_time_ms(), self._filter_of(query.subscription)
+        now_ms = self._log_time_ms()
+        record_filter = self._filter_of(query.subscription)
         matcher = matcher_of(record_filter) if record_filter is not None else None
         for record in iterate_run(run):
             if page.is_full:
@@ -197,7 +203,9 @@ class Browser:
             if matcher and record.offset >= shared.window.filtered_until and not matcher.matches(record):
                 continue
             name = state_name(shared, record.offset, state, now_ms)
-            if name and query.state in ("", name) and (query.order == "offset" or name == READY):
+            if not name or query.state not in ("", name):
+                continue
+            if query.order == "offset" or name == READY:  # delivery order lists only ready messages
                 size_bytes = len(record.value or b"") + len(record.key or b"") + len(record.packed_headers)
                 page.add(describe_message(shared, record, state, name), size_bytes)
         return run.last_offset + 1
@@ -214,38 +222,45 @@ class Browser:
 
     def _scan_leases(self, page: Page, query: PendingQuery, offset: int) -> int | None:
         """Add matching leases to `page` in a bounded scan. Return the offset to resume at, or None at the end."""
-        now_ms, scanned, next_offset = self._log_time_ms(), 0, offset
+        now_ms = self._log_time_ms()
+        scanned = 0
+        next_offset = offset
         for first, last, state in islice(self._shared(query.subscription).window.runs_from(offset), STEP_RUNS):
             if page.is_full:
                 page.charge_runs(scanned)
                 return next_offset
-            scanned, next_offset = scanned + 1, last + 1
+            scanned += 1
+            next_offset = last + 1
             if state.kind == LEASED and query.consumer in ("", state.consumer):
-                found = record_state.pending(max(first, offset), last, state, now_ms)
-                if found.idle_ms >= query.idle_ms:
-                    page.add(_describe_lease(found), 0)
+                lease = record_state.pending(max(first, offset), last, state, now_ms)
+                if lease.idle_ms >= query.idle_ms:
+                    page.add(_describe_lease(lease), 0)
         page.charge_runs(scanned)
         return next_offset if scanned == STEP_RUNS else None
 
     # Trace
 
     async def _trace(self, query: TraceQuery) -> dict[str, Any]:
-        offset, next_offset = query.offset, self._state.next_offset
+        offset = query.offset
+        next_offset = self._state.next_offset
         if offset >= next_offset:
             raise NotFound(f"{self._name} has no message {offset} yet; the next one gets offset {next_offset}")
         published_ms = await self._published_ms(offset)
         dead_letter = self._dead_letter(query.subscription)
-        found = trace_record(self._shared(query.subscription), offset, self._log_time_ms(), dead_letter)
-        return {**found, "published_ms": published_ms}
+        trace = trace_record(self._shared(query.subscription), offset, self._log_time_ms(), dead_letter)
+        return {**trace, "published_ms": published_ms}
 
     async def _published_ms(self, offset: int) -> int | None:
         """Return the log time at which a record was stored, or None if its batch has been removed."""
         entries = self._log.cached_from_offset(offset, 1)
-        try:
-            found = entries if entries is not None else await self._log.read_from_offset(offset, 1)
-        except StorageDamaged:
+        if entries is None:
+            try:
+                entries = await self._log.read_from_offset(offset, 1)
+            except StorageDamaged:
+                return None
+        if not entries or entries[0].base_offset > offset:
             return None
-        return read_envelope(found[0].payload).log_time_ms if found and found[0].base_offset <= offset else None
+        return read_envelope(entries[0].payload).log_time_ms
 
 
 async def _yield_if_due(page: Page) -> None:
@@ -256,7 +271,7 @@ async def _yield_if_due(page: Page) -> None:
 
 
 def _describe_lease(lease: record_state.Pending) -> dict[str, Any]:
-    found = lease._asdict()
+    fields = lease._asdict()
     if not has_deadline(lease.first_delivery_ms, lease.deadline_ms):
-        del found["deadline_ms"]
-    return found
+        del fields["deadline_ms"]
+    return fields

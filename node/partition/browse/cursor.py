@@ -57,8 +57,8 @@ _STATE_NAMES = {LEASED: "leased", DELAYED: "delayed", HELD: "held", DEAD_LETTER_
 Cursor = tuple[int, int]
 """The (priority, offset) at which a scan resumes. The priority is ignored in offset order.
 
-Clients start at PRIORITY_MAX, which therefore includes the higher AMQP priorities. To resume among those, or after
-them, the cursor has the priority plus one.
+Clients start a scan with the priority PRIORITY_MAX, so that value means "from the highest priority". But AMQP
+priorities can be higher. In a queue that has such, a cursor stores each priority from PRIORITY_MAX on plus one.
 """
 
 
@@ -139,7 +139,8 @@ def next_span(
 ) -> StateSpan | None:
     """Return the next records to examine in the query's order, or None at the end."""
     if query.order == "offset":
-        return by_offset(shared, cursor[1], next_offset, KINDS_BY_STATE_NAME[query.state], page)
+        _, offset = cursor
+        return by_offset(shared, offset, next_offset, KINDS_BY_STATE_NAME[query.state], page)
     return by_delivery(shared, cursor, next_offset)
 
 
@@ -147,7 +148,8 @@ def by_offset(
     shared: SharedSubscription, offset: int, next_offset: int, kinds: tuple[int, ...], page: Page
 ) -> StateSpan | None:
     """Return the first records at or after `offset` whose state is one of `kinds`, or None at the end."""
-    scanned, scan_end = 0, offset
+    scanned = 0
+    scan_end = offset
     for first, last, state in islice(shared.window.runs_from(offset), STEP_RUNS):
         scanned += 1
         if state.kind in kinds:
@@ -164,20 +166,28 @@ def by_offset(
 def by_delivery(shared: SharedSubscription, cursor: Cursor, next_offset: int) -> StateSpan | None:
     """Return the next ready records in delivery order, or None at the end."""
     priority, offset = cursor
-    shifts = priority > PRIORITY_MAX or next(shared.window.ready.levels())[0] > PRIORITY_MAX
+    highest, _ = next(shared.window.ready.levels())
+    has_amqp_priorities = priority > PRIORITY_MAX or highest > PRIORITY_MAX
+    starts_at_highest = priority == PRIORITY_MAX
     for level, ready in shared.window.ready.levels():
-        level += shifts and level >= PRIORITY_MAX
-        if level <= priority or priority == PRIORITY_MAX:
-            found = next(ready.ranges_from(offset if level == priority else 0), None)
-            if found is not None:
-                first, last, state = next(shared.window.runs_from(found[0]))
-                return StateSpan(max(first, found[0]), min(last, found[1]), state, level)
-    first, last = max(offset if priority == 0 else 0, shared.window.end), next_offset - 1
-    for reserved in shared.window.reserved.ranges_from(first):  # skip records reserved for a consumer
-        if reserved[0] > first:
-            last = min(last, reserved[0] - 1)
+        if has_amqp_priorities and level >= PRIORITY_MAX:
+            level += 1  # see `Cursor`
+        if level > priority and not starts_at_highest:
+            continue
+        ready_range = next(ready.ranges_from(offset if level == priority else 0), None)
+        if ready_range is not None:
+            ready_first, ready_last = ready_range
+            first, last, state = next(shared.window.runs_from(ready_first))
+            return StateSpan(max(first, ready_first), min(last, ready_last), state, level)
+
+    # Last come the records that were never delivered, except those that are reserved for a consumer.
+    first = max(offset, shared.window.end) if priority == 0 else shared.window.end
+    last = next_offset - 1
+    for reserved_first, reserved_last in shared.window.reserved.ranges_from(first):
+        if reserved_first > first:
+            last = min(last, reserved_first - 1)
             break
-        first = reserved[1] + 1
+        first = reserved_last + 1
     return StateSpan(first, last, UNDELIVERED) if first <= last else None
 
 
@@ -185,22 +195,28 @@ def has_header(record: Record, name: str, value: bytes | None) -> bool:
     """Return whether a record has the header `name` with `value`, or with any value if `value` is None."""
     if name.encode() not in record.packed_headers:  # fast path that avoids parsing the headers
         return False
-    return any(each == name and value in (None, actual or b"") for each, actual in record.headers)
+    values = [actual or b"" for header, actual in record.headers if header == name]
+    return bool(values) if value is None else value in values
 
 
 def state_name(shared: SharedSubscription, offset: int, state: RecordState, now_ms: int) -> str:
     """Return a record's user-facing state, or an empty string if it expired or its transaction aborted."""
     if state.kind != RETURNED:
         return _STATE_NAMES[state.kind]
-    if shared.uncommitted is not None and any(offset in each for each in shared.uncommitted):
-        return "" if offset in shared.uncommitted[0] else _STATE_NAMES[HELD]
+    if shared.uncommitted is not None:
+        aborted, in_open_transaction = shared.uncommitted
+        if offset in aborted:
+            return ""
+        if offset in in_open_transaction:
+            return _STATE_NAMES[HELD]
     attributes = shared.window.attributes
     if not attributes or offset >= shared.window.end:
         return READY
     expires_at_ms = attributes.expiry.at(offset)
     if expires_at_ms is not None and expires_at_ms <= now_ms and shared.window.expires:
         return ""
-    return READY if any(attributes.priority_runs(offset, offset)) else WAITING
+    is_blocked_by_group = not any(attributes.priority_runs(offset, offset))
+    return WAITING if is_blocked_by_group else READY
 
 
 def describe_message(shared: SharedSubscription, record: Record, state: RecordState, name: str) -> dict[str, Any]:

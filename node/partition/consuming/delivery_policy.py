@@ -2,6 +2,8 @@
 
 The policy decides how many records may be leased; the dispatcher decides which consumer gets them. The token
 bucket is not replicated, so a new leader starts with a full one.
+
+A soft lease is kept only in the leader's memory (node/dispatch/soft_leases.py). Any other is a LEASE command.
 """
 
 from __future__ import annotations
@@ -55,12 +57,14 @@ class DeliveryPolicy:
 
     def apply_settings(self, settings: Settings) -> None:
         queue = settings if isinstance(settings, QueueSettings) else QueueSettings()
-        self.paused, self.single = queue.paused, queue.single_active_consumer
+        self.paused = queue.paused
+        self.single = queue.single_active_consumer
         self.soft = queue.leases == "soft"
         self._is_quorum = queue.rules.is_quorum
         self.next_ns = None
         rate = queue.max_deliver_records_per_s
-        if rate != (self._bucket.rate_per_s if self._bucket is not None else None):
+        current_rate = self._bucket.rate_per_s if self._bucket is not None else None
+        if rate != current_rate:
             self._bucket = TokenBucket(rate, self._clock.monotonic_ns()) if rate else None
 
     def allowance(self) -> int:
@@ -82,14 +86,16 @@ class DeliveryPolicy:
         Return (commands to replicate, leases to keep only in memory).
         """
         if self._is_quorum and state.shared[QUEUE_SUBSCRIPTION].selected is None:
-            state.shared[QUEUE_SUBSCRIPTION].selected = 0
+            state.shared[QUEUE_SUBSCRIPTION].selected = 0  # this makes its priorities take turns
         length = publishes.length
         if self.awaits_priorities:
             return length.pop_drops(), []
         if length.limit is None and not length.has_drops:
             return self._lease(dispatcher, publishes, state, settings)
         commands = length.pop_drops()
-        commands += length.evict_requeued(min(max(self._offered_next, state.next_offset), publishes.leasable_next))
+        # New records do not count yet, because consumers must first get the chance to take them.
+        already_offered = min(max(self._offered_next, state.next_offset), publishes.leasable_next)
+        commands += length.evict_requeued(already_offered)
         leases, soft = self._lease(dispatcher, publishes, state, settings)
         self._offered_next = publishes.leasable_next
         if (leases or soft) and length.credit():  # the consumers take more in the next turn
@@ -100,32 +106,38 @@ class DeliveryPolicy:
     def amqp_credit(self, dispatcher: Dispatcher) -> int:
         """Return how many more records the queue's AMQP consumers can be given now."""
         credit = dispatcher.amqp_credit(QUEUE_SUBSCRIPTION, single=self.single)
-        return credit and min(credit, self.allowance())
+        return min(credit, self.allowance()) if credit else 0
 
     def _lease(
         self, dispatcher: Dispatcher, publishes: PublishHandler, state: PartitionState, settings: Settings
     ) -> tuple[list[QueuedCommand], list[SoftLease]]:
-        dispatcher.now_ms, dispatcher.retry_ms = publishes.log_time_ms, None
-        if (
-            not dispatcher
-            or not (allowance := self.allowance())
-            or not dispatcher.may_choose(publishes.proposed_next)
-        ):
+        dispatcher.now_ms = publishes.log_time_ms
+        dispatcher.retry_ms = None
+        if not dispatcher:  # no consumers
+            return [], []
+        allowance = self.allowance()
+        if not allowance or not dispatcher.may_choose(publishes.proposed_next):
             return [], []
         softly = self.soft and dispatcher.soft.is_open
         next_offset = state.next_offset if softly else publishes.leasable_next
         grants = dispatcher.choose(next_offset, state.mean_record_bytes(), allowance, single=self.single)
-        commands, soft, records = [], [], 0
+        commands = []
+        soft = []
+        records = 0
         for grant in grants:
             consumer = grant.consumer
             lease_ms = consumer.lease_ms or settings.lease_ms
             records += grant.records
-            # An SQS receipt must survive this leader.
-            if is_connection(consumer.consumer_id) if softly else _is_soft_share(grant, dispatcher, state):
+            if softly:
+                is_soft = is_connection(consumer.consumer_id)  # an SQS receipt must survive this leader
+            else:
+                is_soft = _is_soft_share(grant, dispatcher, state)
+            if is_soft:
                 shared = state.shared[consumer.subscription]
                 soft.append(SoftLease(grant, shared, lease_ms, publishes.log_time_ms, grant.records))
             else:
-                if lease_ms == NO_DEADLINE_MS and consumer.attached_ms in (0, publishes.log_time_ms):
+                has_just_arrived = consumer.attached_ms in (0, publishes.log_time_ms)  # 0 is a receive request
+                if lease_ms == NO_DEADLINE_MS and has_just_arrived:
                     commands += _expire_missed(grant, publishes, state)
                 commands.append(_lease_command(dispatcher, grant, lease_ms))
         self.charge(records)
@@ -164,33 +176,44 @@ def _expire_missed(grant: Grant, publishes: PublishHandler, state: PartitionStat
         return []
     end = publishes.proposed_next if is_node_owner(grant.consumer.consumer_id) else grant.consumer.stored_before
     ranges = [(first, min(last, end - 1)) for first, last in grant.ranges if first < end]
-    may_expire = state.shared[QUEUE_SUBSCRIPTION].window.attributes.expiry.records
-    if not ranges or not (may_expire or ranges[-1][1] >= state.next_offset):
+    if not ranges:
+        return []
+    _, highest = ranges[-1]
+    has_ttls = state.shared[QUEUE_SUBSCRIPTION].window.attributes.expiry.records
+    has_uncommitted = highest >= state.next_offset  # their TTLs are not indexed yet
+    if not has_ttls and not has_uncommitted:
         return []
     return [(lease_expiry.expire_early(QUEUE_SUBSCRIPTION, ranges), ignore_result)]
 
 
 def _is_soft_share(grant: Grant, dispatcher: Dispatcher, state: PartitionState) -> bool:
-    """Return whether a share consumer's lease in a topic needs no log entry. It ends with the term anyway."""
-    consumer, first, last = grant.consumer, grant.ranges[0][0], grant.ranges[-1][1]
+    """Return whether a grant is for a Kafka share consumer of a topic, and can be a soft lease.
+
+    Such a consumer loses its leases at a leader change anyway.
+    """
+    consumer = grant.consumer
+    first, _ = grant.ranges[0]
+    _, last = grant.ranges[-1]
     if state.is_queue or not is_share_owner(consumer.consumer_id) or not dispatcher.soft.is_open:
         return False
     shared = state.shared.get(consumer.subscription)
     if shared is None or last >= state.next_offset or state.compaction:
         return False
-    return not any(each.overlapping(first, last) for each in shared.uncommitted or ())  # LEASE would skip them
+    # Only a LEASE command skips the records of aborted and open transactions.
+    return not any(offsets.overlapping(first, last) for offsets in shared.uncommitted or ())
 
 
 def _is_current(lease: SoftLease, state: PartitionState) -> bool:
-    """Return whether its subscription still exists, in a log that has no gaps for LEASE to skip."""
+    """Return whether the lease's subscription still exists, and compaction has left no gaps for LEASE to skip."""
     return state.shared.get(lease.grant.consumer.subscription) is lease.shared and not state.compaction
 
 
 def _lease_command(dispatcher: Dispatcher, grant: Grant, lease_ms: int) -> QueuedCommand:
     consumer = grant.consumer
     command = lease_commands.lease(consumer.subscription, consumer.consumer_id, lease_ms, grant.ranges)
+    # Optional arguments are added only where needed, because older nodes do not accept them.
     if dispatcher.large:
-        command += consumer.whole_groups, True
+        command += [consumer.whole_groups, dispatcher.large]
     elif consumer.whole_groups:
-        command.append(True)
+        command.append(consumer.whole_groups)
     return command, partial(dispatcher.on_lease_result, grant)

@@ -69,14 +69,16 @@ class FilterScanner:
 
     def _has_work(self) -> bool:
         shared = self._subscribed.shared
-        ahead = shared.window.ready.count + shared.window.filtered_until - shared.window.end
-        ranges_max = (LARGE_WINDOW_MAX if self._allows_large_window() else WINDOW_RANGES_MAX) // 2
-        return (
-            self._active
-            and shared.window.filtered_until < self._end()
-            and (ahead < FILTER_AHEAD_RECORDS or shared.fair is not None)
-            and (shared.window.range_count < ranges_max or shared.window.filtered_range_count < ranges_max)
-        )
+        window = shared.window
+        window_max = LARGE_WINDOW_MAX if self._allows_large_window() else WINDOW_RANGES_MAX
+        if not self._active or window.filtered_until >= self._end():
+            return False
+        awaiting_delivery = window.ready.count + window.filtered_until - window.end
+        if awaiting_delivery >= FILTER_AHEAD_RECORDS and shared.fair is None:
+            return False
+        # Scattered matches each take a range of the in-flight window. They may fill only half of it.
+        ranges_max = window_max // 2
+        return window.range_count < ranges_max or window.filtered_range_count < ranges_max
 
     async def _run(self) -> None:
         try:
@@ -92,9 +94,15 @@ class FilterScanner:
         """Scan one chunk starting at `first` and commit the result. Raises PlaitError."""
         scan_end, unmatched = await self._scan(first, self._end())
         while first < scan_end and self._has_work():
-            part, unmatched = unmatched[:FILTER_RANGES_MAX], unmatched[FILTER_RANGES_MAX:]
-            until = part[-1][1] + 1 if unmatched else scan_end
-            if not await self._submit([first, until, [list(each) for each in part]]).wait():
+            part = unmatched[:FILTER_RANGES_MAX]
+            unmatched = unmatched[FILTER_RANGES_MAX:]
+            until = scan_end
+            if unmatched:  # another command follows
+                _, last_unmatched = part[-1]
+                until = last_unmatched + 1
+            ranges = [[low, high] for low, high in part]
+            is_applied = await self._submit([first, until, ranges]).wait()
+            if not is_applied:
                 return  # a seek or trim moved the subscription
             first = until
 
@@ -103,7 +111,9 @@ class FilterScanner:
         entries = self._log.cached_from_offset(first, FILTER_SCAN_BYTES)
         if entries is None:
             entries = await self._log.read_from_offset(first, FILTER_SCAN_BYTES)
-        offset, unmatched, pacer = first, list[Range](), ScanPacer(self._tasks)
+        offset = first
+        unmatched: list[Range] = []
+        pacer = ScanPacer(self._tasks)
         for entry in entries:
             if entry.base_offset + entry.record_count > end:
                 break  # uncommitted, or beyond the start of an open transaction
@@ -111,6 +121,8 @@ class FilterScanner:
                 if high >= first:
                     extend(unmatched, max(low, first), high)
             offset = entry.base_offset + entry.record_count
-        if offset <= first and (offset := min(self._next_kept(first), end)) <= first:  # it may end in a gap
+        if offset <= first:  # nothing was read, but compaction may have removed the last records
+            offset = min(self._next_kept(first), end)
+        if offset <= first:
             raise StorageDamaged(f"{self._name} has no record at offset {first} on disk")
         return offset, unmatched

@@ -1,7 +1,11 @@
-"""Finds the registered consumers, and the owners of leases without a deadline, whose node is unreachable.
+"""Finds the consumers whose node is unreachable, so that the leader can release what they hold.
 
-Other leases time out. These would stay until the node restarts or is declared dead, which takes minutes.
-Those of a node that has exited end at the next check, before its clients have reconnected to another.
+Most leases time out by themselves. But AMQP leases have no deadline, and neither has a consumer's registration
+with an exclusive or expiring queue. Both would stay until the node restarts or is declared dead, which takes
+minutes.
+
+If the node's process has exited, they are released at the next check, before its clients have reconnected to
+another node. If the node is only silent, they are released after SILENT_MS.
 """
 
 from __future__ import annotations
@@ -23,14 +27,18 @@ def has_owner_without_deadline(state: PartitionState) -> bool:
 
 
 def _lease_owners(state: PartitionState) -> list[str]:
-    found: list[str] = []
+    """Return the connected consumers whose leases have no deadline, judging each by its oldest lease."""
+    owners: list[str] = []
     for shared in state.shared.values():
         leases = shared.window.leases
-        for owner in filter(connection_of, leases.connected()):
-            for _, _, run in shared.window.runs_of_lease(leases.by_id[leases.lease_ids(owner, 1)[0]], 1):
-                if run.until_ms - run.leased_ms >= NO_DEADLINE_MS:
-                    found.append(owner)
-    return found
+        for owner in leases.connected():
+            if not connection_of(owner):
+                continue
+            oldest_id = leases.lease_ids(owner, limit=1)[0]
+            for _, _, record_state in shared.window.runs_of_lease(leases.by_id[oldest_id], limit=1):
+                if record_state.until_ms - record_state.leased_ms >= NO_DEADLINE_MS:
+                    owners.append(owner)
+    return owners
 
 
 class OrphanedLeases:
@@ -44,7 +52,7 @@ class OrphanedLeases:
         self._state = state
         self._is_up = is_up
         self._has_exited = has_exited
-        self._since_ms: dict[int, int] = {}  # by node
+        self._since_ms: dict[int, int] = {}  # by node, when a check first found it unreachable
         self.next_ms: int | None = None
         """The log time at which to call `check`."""
 
@@ -55,13 +63,17 @@ class OrphanedLeases:
     def check(self, now_ms: int) -> list[str]:
         """Return the owners whose leases must be released now."""
         owners = _lease_owners(self._state)
-        nodes = {owner: connection_of(owner)[0] for owner in [*owners, *self._state.usage.consumers]}
-        down = {owner: node for owner, node in nodes.items() if not self._is_up(node)}
+        down: dict[str, int] = {}  # the unreachable node of each owner
+        for owner in [*owners, *self._state.usage.consumers]:
+            node, *_ = connection_of(owner)
+            if not self._is_up(node):
+                down[owner] = node
         self._since_ms = {node: self._since_ms.get(node, now_ms) for node in down.values()}
         self.next_ms = now_ms + CHECK_MS if down else None
-        for consumer in sorted(down.keys() - owners):
+        only_registered = down.keys() - owners
+        for consumer in sorted(only_registered):
             if any(shared.leased_by(consumer) for shared in self._state.shared.values()):
-                del down[consumer]  # its leases time out first
+                del down[consumer]  # its leases have deadlines, so wait until they have timed out
         return [
             owner
             for owner, node in down.items()

@@ -2,10 +2,14 @@
 
 The leases belong to an anonymous owner named after the request. A retry therefore finds them in the replicated
 state, on any leader, and gets the same records again instead of new ones.
+
+Only IDLE_RECEIVES_MAX idle long polls per subscription are examined in every turn. Further ones are "parked": set
+aside until records arrive for them or they time out.
 """
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from dataclasses import replace
@@ -51,7 +55,9 @@ class LeaseTimes(NamedTuple):
 class ReceiveResult(NamedTuple):
     runs: list[LeasedRun]
     available: bool = False
-    """Whether there are records to lease, if `max_records` is 0 or they have to wait for exact priorities."""
+    """Whether records are available although none was leased: `max_records` was 0, or deliveries wait for an
+    upgrade of the stored priorities.
+    """
     ready: int = 0
     """The number of records that are left in the partition and not leased."""
     times: Sequence[LeaseTimes] = ()
@@ -96,23 +102,26 @@ class _Waiting(Struct):
 
     @property
     def is_leasing(self) -> bool:
+        """Whether records were assigned to the request, and their lease has not begun yet."""
         return self.consumer.reserved > self.consumer.soft_records
 
     def collect(self, runs: list[LeasedRun]) -> None:
         """Keep leased records until `max_bytes` is reached. The last record kept may exceed it."""
         for leased in runs:
-            run, room = leased.run, self.request.max_bytes - self.size_bytes
+            run = leased.run
+            room = self.request.max_bytes - self.size_bytes
             count = run.count if room > 0 else 0
             if 0 < room < len(run.body):
                 starts = positions(run.body)
-                count = sum(start < room for start in starts)
+                count = bisect_left(starts, room)  # the records that begin within the room
                 leased = leased._replace(run=replace(run, count=count, body=run.body[: starts[count]]))
             if count:
                 state = self.shared.window.states.get(run.first_offset) or UNDELIVERED
                 if leased.deliveries > 1 and self.consumer.batch_records_max and not leased.isolation_ms:
                     failures = leased.deliveries - 1 - state.excused
                     if batch_records_max(failures, self.shared.rules.max_deliveries) == 1:
-                        leased = leased._replace(isolation_ms=ISOLATION_MS)  # so that no partition adds to it
+                        # The record must stay alone, so other partitions must not add to the response.
+                        leased = leased._replace(isolation_ms=ISOLATION_MS)
                 self.runs.append(leased)
                 self.times.append(LeaseTimes(state.first_delivery_ms, state.leased_ms))
                 self.size_bytes += len(leased.run.body)
@@ -146,7 +155,8 @@ class ReceiveHandler:
         """The log time at which `respond` must run again."""
 
     def receive(self, request: Receive, now_ms: int) -> None:
-        owner, shared = request.owner, self._state.shared.get(request.subscription)
+        owner = request.owner
+        shared = self._state.shared.get(request.subscription)
         if owner in self._releasing:  # the retry must not get records that are about to be requeued
             self._releasing[owner].then(partial(self._after_release, request, now_ms))
             return
@@ -160,10 +170,13 @@ class ReceiveHandler:
         self._unpark(owner)
         if (earlier := self._waiting.pop(owner, None)) is not None:
             earlier.request.promise.reject(_ended_error())
-        deliver, on_closed = partial(self._deliver, owner), partial(self._on_closed, request)
+        deliver = partial(self._deliver, owner)
+        on_closed = partial(self._on_closed, request)
         consumer = Consumer(owner, request.subscription, 0, request.lease_ms, deliver, on_closed)
-        consumer.whole_groups, consumer.whole_batches = request.whole_groups, owner.startswith(BATCHES_REQUEST)
-        if shared.rules.max_deliveries and not counts_every_timeout(owner):  # SQS gives up whole batches too
+        consumer.whole_groups = request.whole_groups
+        consumer.whole_batches = owner.startswith(BATCHES_REQUEST)
+        # Batches shrink near the delivery limit, except for SQS, which lets a whole batch reach that limit.
+        if shared.rules.max_deliveries and not counts_every_timeout(owner):
             consumer.batch_records_max = request.max_records
         self._waiting[owner] = _Waiting(request, consumer, shared, now_ms + request.wait_ms)
         shared.gaps = self._state.compaction
@@ -178,8 +191,9 @@ class ReceiveHandler:
         request.promise.resolve(None)
 
     def postpone(self, duration_ms: int) -> None:
-        while (first := self._parked.first_deadline()) is not None:
-            self._unpark(first[1])
+        while (earliest := self._parked.first_deadline()) is not None:
+            _, owner = earliest
+            self._unpark(owner)
         for waiting in self._waiting.values():
             waiting.deadline_ms += duration_ms
 
@@ -198,11 +212,15 @@ class ReceiveHandler:
         if not self._waiting and not self._parked:
             self.next_ms = None
             return
-        while (first := self._parked.first_deadline()) is not None and first[0] <= now_ms:
-            self._unpark(first[1])
-        idle: defaultdict[str, int] = defaultdict(int)
-        due: list[int] = []
-        woken: defaultdict[str, int] = defaultdict(int)
+        while (earliest := self._parked.first_deadline()) is not None:
+            deadline_ms, owner = earliest
+            if deadline_ms > now_ms:
+                break
+            self._unpark(owner)
+
+        idle: defaultdict[str, int] = defaultdict(int)  # by subscription, the polls that keep waiting unparked
+        woken: defaultdict[str, int] = defaultdict(int)  # by subscription, the polls told that there are records
+        due: list[int] = []  # the times at which to look again
         for owner, waiting in list(self._waiting.items()):
             request = waiting.request
             if waiting.is_leasing or (_has_records(waiting) and self._dispatcher.is_reading_for(owner)):
@@ -214,35 +232,47 @@ class ReceiveHandler:
             available = self._dispatcher.available(request.subscription, self._state.next_offset)
             available = min(available, self._policy.allowance()) if available else 0
             timed_out = now_ms >= waiting.deadline_ms
-            if not request.max_records and available > (0 if timed_out else woken[request.subscription]):
-                woken[request.subscription] += 1  # one record must not wake every long poll
+            promised = 0 if timed_out else woken[request.subscription]  # one record must not wake every long poll
+            if not request.max_records and available > promised:
+                woken[request.subscription] += 1
                 self._finish(waiting, available=True)
-            elif not (timed_out or available or _has_records(waiting)) and (
-                idle[request.subscription] >= IDLE_RECEIVES_MAX
-            ):
+            elif timed_out:
+                if self._may_wait_longer(waiting, available, now_ms):
+                    due.append(now_ms + RECHECK_MS)
+                else:
+                    self._finish(waiting, available=available > 0 and self._policy.awaits_priorities)
+            elif not available and not _has_records(waiting) and idle[request.subscription] >= IDLE_RECEIVES_MAX:
                 waiting.consumer.throttled = True
                 self._parked.add(owner, request.subscription, waiting.deadline_ms, self._waiting.pop(owner))
-            elif not timed_out:
+            else:
                 idle[request.subscription] += 1
                 due.append(min(waiting.deadline_ms, now_ms + RECHECK_MS) if available else waiting.deadline_ms)
-            elif now_ms < waiting.deadline_ms + GRACE_MS and (
-                available or waiting.shared.window.filtered_until < self._state.last_stable_offset
-            ):
-                due.append(now_ms + RECHECK_MS)
-            else:
-                self._finish(waiting, available=available > 0 and self._policy.awaits_priorities)
+
+        # Unpark enough polls to take the available records, and to replace the idle ones that have ended.
         for name in self._parked.subscriptions():
             available = self._dispatcher.available(name, self._state.next_offset)
             available = min(available, self._policy.allowance()) if available else 0
             for owner in self._parked.oldest(name, max(available, IDLE_RECEIVES_MAX) - idle[name]):
                 self._wake(owner)
-        if (first := self._parked.first_deadline()) is not None:
-            self.next_ms = -(-min([first[0], *due]) // TIMEOUT_STEP_MS) * TIMEOUT_STEP_MS
+
+        if (earliest := self._parked.first_deadline()) is not None:
+            deadline_ms, _ = earliest
+            next_ms = min([deadline_ms, *due])
+            self.next_ms = (next_ms + TIMEOUT_STEP_MS - 1) // TIMEOUT_STEP_MS * TIMEOUT_STEP_MS  # rounded up
         else:
             self.next_ms = min(due, default=None)
 
+    def _may_wait_longer(self, waiting: _Waiting, available: int, now_ms: int) -> bool:
+        """Return whether a request that has timed out is in its grace period, and may be about to get records."""
+        if now_ms >= waiting.deadline_ms + GRACE_MS:
+            return False
+        return bool(available) or waiting.shared.window.filtered_until < self._state.last_stable_offset
+
     def _deliver(self, owner: str, runs: list[LeasedRun]) -> None:
-        """Find the request by its owner, because a consumer that referred to it would form a reference cycle."""
+        """Add leased records to `owner`'s request, and answer it if no more are on their way.
+
+        The request is looked up here, because a callback that referred to it would form a reference cycle.
+        """
         self._unpark(owner)
         waiting = self._waiting[owner]
         waiting.collect(runs)
@@ -278,6 +308,7 @@ class ReceiveHandler:
         request.promise.resolve(ReceiveResult(waiting.runs, available, ready, waiting.times))
 
     def _abort(self, owner: str, error: PlaitError) -> None:
+        """Reject `owner`'s request, and requeue its records without counting their delivery."""
         self._unpark(owner)
         waiting = self._waiting.get(owner)
         if waiting is not None:
@@ -316,6 +347,7 @@ class ReceiveHandler:
             self._schedule_turn()
 
     def _remember(self, owner: str, attempt: int) -> None:
+        """Refuse `owner`'s attempts below `attempt` from now on."""
         if attempt:
             self._attempts[owner] = attempt
             if len(self._attempts) > ATTEMPTS_REMEMBERED:

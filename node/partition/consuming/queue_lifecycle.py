@@ -99,7 +99,8 @@ class QueueLifecycle:
         """Consumers whose attach is waiting for a command to be applied."""
         self._idle_check_in_flight = False
         self._deleting = False
-        self._cancelled_ms = -1
+        self._cancelled_ms: int | None = None
+        """`usage.counted_ms` when the last consumer cancelled. While they are equal, no other has come since."""
         self._auto_delete = False
         self._expires_ms: int | None = None
         self._has_dead_letter_queue = False
@@ -111,10 +112,13 @@ class QueueLifecycle:
         self._expiry_changed = False
 
     def apply_settings(self, topic: Topic) -> None:
-        if isinstance(settings := topic.settings, QueueSettings) and self._is_first_partition:
+        settings = topic.settings
+        if isinstance(settings, QueueSettings) and self._is_first_partition:
             expires_ms = settings.expires_ms if topic.restore is None else None
-            self._expiry_changed |= expires_ms != self._expires_ms
-            self._auto_delete, self._expires_ms = settings.auto_delete and not topic.is_loading, expires_ms
+            if expires_ms != self._expires_ms:
+                self._expiry_changed = True
+            self._auto_delete = settings.auto_delete and not topic.is_loading
+            self._expires_ms = expires_ms
             self._has_dead_letter_queue = has_dead_letter_target(settings)
 
     def set_term(self, term: int, log_time_ms: int, *, alone: bool) -> None:
@@ -158,14 +162,20 @@ class QueueLifecycle:
                 self.expect(consumer)
                 return usage_commands.touch()  # see `_awaits_exclusive`
             return None
-        name, usage, exclusive = consumer.consumer_id, self._state.usage, consumer.options.exclusive
+        name = consumer.consumer_id
+        usage = self._state.usage
+        exclusive = consumer.options.exclusive
         if usage.exclusive not in ("", name):
             raise self._conflict(consumer, [usage.exclusive], HAS_EXCLUSIVE)
         if any(other != name and attaching.options.exclusive for other, attaching in self._attaching.items()):
             raise Unavailable(f"an exclusive consumer is attaching to {self._topic.name}; try again")
         if exclusive and usage.exclusive != name:
             self._check_exclusive(consumer, attached)
-        if usage.exclusive == name if exclusive else not self.tracks_consumers or name in usage.consumers:
+        if exclusive:
+            must_register = usage.exclusive != name
+        else:
+            must_register = self.tracks_consumers and name not in usage.consumers
+        if not must_register:
             return None
         self.expect(consumer)
         return usage_commands.attach(name, exclusive)
@@ -176,7 +186,7 @@ class QueueLifecycle:
             return self._refusal(QUEUE_EXPIRED)
         if is_node_owner(owner):  # AMQP's basic.get ignores an exclusive consumer
             return None
-        is_attaching = any(each.options.exclusive for each in self._attaching.values())
+        is_attaching = any(consumer.options.exclusive for consumer in self._attaching.values())
         if self._state.usage.exclusive or is_attaching or self._dispatcher.has_exclusive():
             return self._refusal(HAS_EXCLUSIVE)
         return self._reattaching_error() if self._awaits_exclusive() else None
@@ -221,7 +231,10 @@ class QueueLifecycle:
         gone.then(on_result)
 
     def _conflict(self, consumer: Consumer, others: list[str], reason: int) -> PlaitError:
-        """Return the error for a consumer that `others` keep out. An AMQP client takes a refusal as final."""
+        """Return the error for a consumer that `others` keep out.
+
+        An AMQP client takes a refusal as final, so it gets a retriable error if the others may already be gone.
+        """
         if consumer.holds and all(map(self._may_be_ending, others)):
             return Unavailable(f"a consumer of {self._topic.name} may have ended with its node; try again")
         return self._refusal(reason)
@@ -230,7 +243,7 @@ class QueueLifecycle:
         """Return whether a consumer's node has exited, or may just have crashed or restarted."""
         if not is_connection(name):
             return False
-        node = connection_of(name)[0]
+        node, *_ = connection_of(name)
         if not self._context.is_up(node):
             return self._context.has_exited(node)
         is_attached = name in self._attaching or self._dispatcher.find(name) is not None
@@ -294,7 +307,9 @@ class QueueLifecycle:
         if self._expiry_changed:
             return 0
         counted_ms = max(usage.counted_ms, self._term_start_ms)
-        part_ms = max(0, min(self._expires_ms - usage.unused_ms, -(-self._expires_ms // IDLE_STEPS)))
+        step_ms = (self._expires_ms + IDLE_STEPS - 1) // IDLE_STEPS  # rounded up
+        remaining_ms = self._expires_ms - usage.unused_ms
+        part_ms = max(0, min(remaining_ms, step_ms))
         return max(counted_ms + part_ms, self._keep_until_ms)
 
     def idle_command(self, log_time_ms: int, attached: Callable[[], list[str]]) -> list[Any] | None:
@@ -307,7 +322,8 @@ class QueueLifecycle:
         if due_ms is None or due_ms > log_time_ms:
             return None
         self._idle_check_in_flight = True
-        for name in attached():
+        if names := attached():
+            name = names[0]
             return usage_commands.attach(name, False) if is_connection(name) else usage_commands.touch()
         ends_now = self._auto_delete and self._state.usage.consumed
         if self._expiry_changed and not ends_now:
@@ -318,7 +334,9 @@ class QueueLifecycle:
             name = f"{self._topic.name}/last-letters"
             self._context.tasks.spawn(name, self._wait_for_dead_letters, self._term, counted_ms)
             return None
-        return usage_commands.unused(self._term_start_ms, 0 if ends_now else self._expires_ms or 0)
+        if ends_now:
+            return usage_commands.unused(self._term_start_ms, 0)
+        return usage_commands.unused(self._term_start_ms, self._expires_ms or 0)
 
     def on_idle_result(self, _: Any) -> None:
         """Allow the next `idle_command`, whether the last one was applied or failed."""

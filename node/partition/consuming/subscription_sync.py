@@ -2,6 +2,9 @@
 
 The leader creates, configures and removes subscriptions: when its term starts, when the catalogue
 changes, and on request. Its catalogue may be stale, so it leaves newer subscriptions alone.
+
+A subscription's id is comparable with catalogue versions: a catalogue whose version is at least the id has seen
+its creation. Rule: a subscription is deleted only if such a catalogue no longer has it.
 """
 
 from __future__ import annotations
@@ -98,10 +101,10 @@ class SubscriptionSync:
         for subscription in existing.values():
             self.subscribe(subscription).then(self._warn_on_error)
         for name, subscribed in self._state.topic_subscriptions.items():
-            found = existing.get(name)
-            if subscribed.subscription_id <= version and (
-                found is None or found.subscription_id > subscribed.subscription_id
-            ):
+            in_catalogue = existing.get(name)
+            has_seen_creation = subscribed.subscription_id <= version
+            is_gone = in_catalogue is None or in_catalogue.subscription_id > subscribed.subscription_id
+            if has_seen_creation and is_gone:
                 self._delete(name, subscribed.subscription_id)
 
     def subscribe(self, subscription: Subscription) -> Promise[bool]:
@@ -118,38 +121,48 @@ class SubscriptionSync:
 
     def _configure(self, subscription: Subscription, promise: Promise[bool], previous: Promise[Any]) -> None:
         """Submit commands until the settings apply and no dead letters without a dead-letter queue remain."""
-        number, version = subscription.subscription_id, subscription.settings_version
-        found = self._state.topic_subscriptions.get(subscription.name)
+        subscription_id = subscription.subscription_id
+        version = subscription.settings_version
         if previous.error is not None:
             promise.reject(previous.error)
-        elif (
-            found is not None
-            and found.subscription_id == number
-            and (found.outbox.target.version < version or (found.outbox and not found.outbox.target.queue))
-        ):
-            changed = _rules_of(subscription), subscription.settings.dead_letter or "", version
-            submitted = self._submit(subscriptions.configure(subscription.name, number, *changed))
+        elif self._needs_configure(subscription):
+            rules = _rules_of(subscription)
+            target = subscription.settings.dead_letter or ""
+            submitted = self._submit(
+                subscriptions.configure(subscription.name, subscription_id, rules, target, version)
+            )
             submitted.then(partial(self._configure, subscription, promise))
         else:
             self._start_tasks(subscription)
             promise.resolve(True)
 
+    def _needs_configure(self, subscription: Subscription) -> bool:
+        subscribed = self._state.topic_subscriptions.get(subscription.name)
+        if subscribed is None or subscribed.subscription_id != subscription.subscription_id:
+            return False
+        outbox = subscribed.outbox
+        if outbox.target.version < subscription.settings_version:
+            return True
+        return bool(outbox) and not outbox.target.queue
+
     def _create(self, subscription: Subscription) -> Promise[bool]:
-        number = subscription.subscription_id
-        found = self._state.topic_subscriptions.get(subscription.name)
-        if found is not None and found.subscription_id >= number:
+        subscription_id = subscription.subscription_id
+        subscribed = self._state.topic_subscriptions.get(subscription.name)
+        if subscribed is not None and subscribed.subscription_id >= subscription_id:
             self._start_tasks(subscription)
             return resolved(True)
-        promise = self._in_flight.get(number)
+        promise = self._in_flight.get(subscription_id)
         if promise is None and self._is_deleted(subscription):
             promise = rejected(NotFound(f"subscription {subscription.name} was deleted; nothing was done"))
         if promise is None:
-            rules, has_filter = _rules_of(subscription), subscription.settings.filter is not None
-            promise = self._in_flight[number] = self._start_of(subscription).and_then(
+            rules = _rules_of(subscription)
+            has_filter = subscription.settings.filter is not None
+            promise = self._start_of(subscription).and_then(
                 lambda offset: self._submit(
-                    subscriptions.create(subscription.name, number, offset, rules, has_filter)
+                    subscriptions.create(subscription.name, subscription_id, offset, rules, has_filter)
                 )
             )
+            self._in_flight[subscription_id] = promise
             promise.then(partial(self._on_subscribed, subscription))
         return promise
 
@@ -171,10 +184,12 @@ class SubscriptionSync:
             state.subscriptions_changed = False
             self._dispatcher.retain_subscriptions(state.shared)
             existing = {subscribed.subscription_id for subscribed in state.topic_subscriptions.values()}
-            for number in [number for number in self._movers if number not in existing]:
-                self._movers.pop(number).set_term(0)
-            for number in [number for number in self._scanners if number not in existing]:
-                self._scanners.pop(number).poll(False)
+            for subscription_id in list(self._movers):
+                if subscription_id not in existing:
+                    self._movers.pop(subscription_id).set_term(0)
+            for subscription_id in list(self._scanners):
+                if subscription_id not in existing:
+                    self._scanners.pop(subscription_id).poll(False)
         for mover in self._movers.values():
             mover.poll()
         if self._scanners:
@@ -184,8 +199,9 @@ class SubscriptionSync:
                     self._scanners[subscribed.subscription_id].poll(consumed)
 
     def filter_of(self, name: str) -> Filter | None:
-        found = self._context.subscriptions(self._topic.topic_id)[1].get(name)
-        return found.settings.filter if found is not None else None
+        _, existing = self._context.subscriptions(self._topic.topic_id)
+        subscription = existing.get(name)
+        return subscription.settings.filter if subscription is not None else None
 
     def dead_letter_problem(self, subscription_id: int) -> str:
         """Return the error that blocks a subscription's dead letters on the leader, or an empty string."""
@@ -195,7 +211,8 @@ class SubscriptionSync:
     def _start_of(self, subscription: Subscription) -> Promise[int]:
         if self._number >= subscription.partitions:
             return resolved(0)  # the partition was added after the subscription
-        start, start_ms = subscription.settings.start, subscription.settings.start_ms
+        start = subscription.settings.start
+        start_ms = subscription.settings.start_ms
         is_late = self._context.clock.wall_ms() - subscription.created_ms >= LATE_START_MS
         if start == "end" and start_ms is None and is_late:
             return self._locate(0, subscription.created_ms, by_log_time=True)
@@ -224,20 +241,23 @@ class SubscriptionSync:
     def _is_deleted(self, subscription: Subscription) -> bool:
         """Return whether the local catalogue shows that the subscription has been deleted."""
         version, existing = self._context.subscriptions(self._topic.topic_id)
-        found = existing.get(subscription.name)
+        in_catalogue = existing.get(subscription.name)
         return subscription.subscription_id <= version and (
-            found is None or found.subscription_id != subscription.subscription_id
+            in_catalogue is None or in_catalogue.subscription_id != subscription.subscription_id
         )
 
     def _start_tasks(self, subscription: Subscription) -> None:
         """Start an existing subscription's filter scanner and dead-letter mover, if it needs them."""
-        state, number = self._state, subscription.subscription_id
+        state = self._state
+        subscription_id = subscription.subscription_id
         subscribed = state.topic_subscriptions.get(subscription.name)
-        if subscribed is None or subscribed.subscription_id != number:
+        if subscribed is None or subscribed.subscription_id != subscription_id:
             return
-        target, topic, context = subscription.settings.dead_letter, self._topic, self._context
-        if subscription.settings.filter is not None and number not in self._scanners:
-            self._scanners[number] = FilterScanner(
+        target = subscription.settings.dead_letter
+        topic = self._topic
+        context = self._context
+        if subscription.settings.filter is not None and subscription_id not in self._scanners:
+            self._scanners[subscription_id] = FilterScanner(
                 f"{self._name}/{subscription.name}",
                 subscribed,
                 matcher_of(subscription.settings.filter),
@@ -245,37 +265,44 @@ class SubscriptionSync:
                 context.tasks,
                 context.clock,
                 lambda: state.last_stable_offset,
-                lambda found: self._submit(subscriptions.apply_filter(subscription.name, number, *found)),
+                lambda scanned: self._submit(
+                    subscriptions.apply_filter(subscription.name, subscription_id, *scanned)
+                ),
                 lambda offset: state.compaction.next_kept(offset),
                 context.allows_large_windows,
             )
             # Consumers may have attached before the local catalogue had the subscription.
-            self._scanners[number].poll(self._dispatcher.consumer_count(subscription.name) > 0)
-        if (target or subscribed.outbox.target.queue) and number not in self._movers:
-            epoch = 0
+            self._scanners[subscription_id].poll(self._dispatcher.consumer_count(subscription.name) > 0)
+        if (target or subscribed.outbox.target.queue) and subscription_id not in self._movers:
+            epoch = 0  # of the last batch sent; the command that confirms its move repeats it
 
             def send(queue: str, source: int, batch: bytes) -> Promise[Published]:
                 nonlocal epoch
                 epoch = read_header(batch).producer_epoch
                 return context.send_dead_letters(queue, source, batch)
 
-            group = (number << SUBSCRIPTION_ID_SHIFT) + topic.groups[self._number]
-            mover = self._movers[number] = DeadLetterMover(
+            # Once the settings have changed, the replicated state names the target.
+            default_target = target if target and not subscription.settings_version else ""
+            group = (subscription_id << SUBSCRIPTION_ID_SHIFT) + topic.groups[self._number]
+            mover = DeadLetterMover(
                 DeadLetterSource(topic.name, group, subscription.name),
-                "" if subscription.settings_version else target or "",  # after a change, the log names it
+                default_target,
                 subscribed,
                 RecordCache(self._log, context.tasks),
                 context,
                 send,
-                lambda moved: self._on_dead_lettered(subscription.name, number, moved, epoch),
+                lambda moved: self._on_dead_lettered(subscription.name, subscription_id, moved, epoch),
                 lambda queue: self._submit(dead_letters.pin_target(subscription.name, queue)),
             )
+            self._movers[subscription_id] = mover
             mover.set_term(self._term)
 
-    def _on_dead_lettered(self, name: str, number: int, moved: Range, epoch: int) -> Promise[None]:
-        self._traffic.dead_lettered_records += moved[1] - moved[0] + 1
-        optional = [epoch] if self._context.features() >= LEVEL_6 else []
-        return self._submit(subscriptions.dead_lettered(name, number, *moved, *optional))
+    def _on_dead_lettered(self, name: str, subscription_id: int, moved: Range, epoch: int) -> Promise[None]:
+        first, last = moved
+        self._traffic.dead_lettered_records += last - first + 1
+        if self._context.features() >= LEVEL_6:
+            return self._submit(subscriptions.dead_lettered(name, subscription_id, first, last, epoch))
+        return self._submit(subscriptions.dead_lettered(name, subscription_id, first, last))
 
     def _drop_undecodable(self, name: str, item: LeaseItem) -> None:
         build = leases.drop_undecodable if self._context.features() >= LEVEL_6 else leases.ack
@@ -293,10 +320,15 @@ class SubscriptionSync:
 
 def _rules_of(subscription: Subscription) -> list[Any]:
     settings = subscription.settings
-    limit, has_target = settings.max_deliveries or 0, settings.dead_letter is not None
-    isolation, max_leased = settings.isolation or "", settings.max_leased or 0
-    fair_by = settings.fair_by or ""
-    return Rules(limit, has_target, False, isolation, max_leased, settings.paused, fair_by=fair_by).encoded()
+    rules = Rules(
+        max_deliveries=settings.max_deliveries or 0,
+        dead_letters=settings.dead_letter is not None,
+        isolation=settings.isolation or "",
+        max_leased=settings.max_leased or 0,
+        paused=settings.paused,
+        fair_by=settings.fair_by or "",
+    )
+    return rules.encoded()
 
 
 def _offset_of(start: str | int) -> int:

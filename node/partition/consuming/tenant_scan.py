@@ -2,6 +2,9 @@
 
 Nothing of this is replicated. So a change of `fair_by` applies to the stored messages, and followers pay nothing.
 In exchange, a new leader reads its backlog once. Records that it has not read yet wait behind the others.
+
+A tenant is a name in each message, at the place that `fair_by` gives. Tenants take turns
+(node/delivery/fairness/).
 """
 
 from __future__ import annotations
@@ -43,7 +46,9 @@ READ_BYTES = 256 << 10
 STEP_RECORDS = 1_000
 """Maximum records that are parsed without yielding to the event loop."""
 BACKGROUND_STEP_RECORDS = 200
-"""The same for a large batch. A request takes many turns of the event loop, and waits for a step in each."""
+"""STEP_RECORDS for a large batch. It is lower, because a client's request waits for one step in each of the many
+turns of the event loop that it takes.
+"""
 RETRY_MS = 5_000
 
 
@@ -79,10 +84,13 @@ class TenantScans:
 
     def stop(self) -> None:
         while self.by_subscription:
-            self.by_subscription.popitem()[1].stop()
+            _, scan = self.by_subscription.popitem()
+            scan.stop()
 
 
 class TenantScan:
+    """Feeds one subscription's `FairOrder` with the tenants of its records."""
+
     def __init__(
         self,
         state: PartitionState,
@@ -219,7 +227,8 @@ class TenantScan:
             self._schedule_turn()
 
     async def _read_next(self) -> None:
-        first, end = self._index.end, self._end()
+        first = self._index.end
+        end = self._end()
         try:
             entries = await self._log.read_from_offset(first, READ_BYTES)
         except PlaitError:  # the delivery of these records reports it
@@ -250,8 +259,10 @@ class TenantScan:
             section: Section | None = first_section
             while section is not None and not self._is_stopped:
                 await self._add_section(section)
-                is_whole_batch = section[1] is header
-                section = None if is_whole_batch else await pacer.offload(lambda _: next(parts, None))
+                _, section_header = section
+                if section_header is header:  # the batch has only this section
+                    break
+                section = await pacer.offload(lambda _: next(parts, None))
         if not self._is_stopped:
             self._backlogs.add((), entry.base_offset + entry.record_count)
 
@@ -260,12 +271,16 @@ class TenantScan:
         mean_record_bytes = 1 + len(body) // max(1, header.count)
         step_records = min(BACKGROUND_STEP_RECORDS, 1 + INLINE_BYTES_MAX // mean_record_bytes)
         records = checked_records(body, header)
-        while not self._is_stopped and (step := list(islice(records, step_records))):
+        while not self._is_stopped:
+            step = list(islice(records, step_records))
+            if not step:
+                break
             self._backlogs.add(self._reader.starts(step), step[-1].offset + 1)
             self._backlogs.list_some()
             await trio.lowlevel.checkpoint()
 
 
 def _open(batch: Buffer, header: BatchHeader, max_bytes: int) -> tuple[Iterator[Section], Section]:
+    """Start to decompress a batch in sections. Return the iterator of the later ones, and the first."""
     parts = sections(batch, header, max_bytes)
     return parts, next(parts)

@@ -1,4 +1,8 @@
-"""The leader's side of a dead-letter exchange: routes dead letters once, then sends them to each target."""
+"""The leader's side of a dead-letter exchange: routes dead letters once, then sends them to each target.
+
+Dead letters wait in the partition's replicated outbox. Their targets are committed before anything is sent, so a
+new leader sends the same batches even if the bindings have changed. A target is identified by its Raft group.
+"""
 
 from __future__ import annotations
 
@@ -8,6 +12,7 @@ from itertools import islice
 from typing import Any
 
 import trio
+from msgspec import Struct
 
 from cluster.model.dead_letter_counts import counts_header, cycle_queues, first_and_last_deaths
 from cluster.model.features import LEVEL_7
@@ -50,6 +55,16 @@ ROUTING = -1
 """The key of the routing task among the tasks that send to a Raft group."""
 
 
+class _Choice(Struct):
+    """Where the dead letters first..last go."""
+
+    first: int
+    last: int
+    targets: list[int]
+    is_cycle: bool
+    """Whether there is no target because every matching queue would close a dead-letter cycle."""
+
+
 class ExchangeMover:
     """Runs one task that routes a queue's dead letters, and one per target that has batches to store."""
 
@@ -72,13 +87,16 @@ class ExchangeMover:
         self._traffic = traffic
         self._term = 0
         self._tasks: dict[int, str] = {}
-        """The running tasks, each with the error that is blocking it or an empty string."""
+        """By target or ROUTING, the running tasks: the error that is blocking each, or an empty string."""
         self._sends = trio.Semaphore(SENDS_MAX)
 
     @property
     def problem(self) -> str:
         """An error that is blocking dead letters, or an empty string."""
-        return next(filter(None, self._tasks.values()), "")
+        for problem in self._tasks.values():
+            if problem:
+                return problem
+        return ""
 
     def set_term(self, term: int) -> None:
         """Start working as the leader of `term`, or stop if `term` is 0."""
@@ -95,26 +113,31 @@ class ExchangeMover:
 
     def _has_work(self, key: int) -> bool:
         outbox = self._state.outbox
-        if not self._term or key != ROUTING:
-            return bool(self._term) and key in outbox.routed.pending
+        if not self._term:
+            return False
+        if key != ROUTING:
+            return key in outbox.routed.pending
+        if outbox.former:  # the previous dead-letter queue must first answer for the batch that it was sent
+            return False
         has_room = outbox.routed.copies < PENDING_COPIES_MAX
-        return outbox.has_head and outbox.target.queue == VIA_EXCHANGE and has_room and not outbox.former
+        return outbox.has_head and outbox.target.queue == VIA_EXCHANGE and has_room
 
     async def _run(self, key: int, step: Callable[[int], Awaitable[None]]) -> None:
-        clock, warning = self._context.clock, BlockedWarning(self._origin.queue, self._context.clock)
+        clock = self._context.clock
+        warning = BlockedWarning(self._origin.queue, self._context.clock)
         full_ms = FULL_RETRY_MS
         try:
             while self._has_work(key):
                 try:
                     await step(self._term)
-                    self._tasks[key], full_ms = "", FULL_RETRY_MS
+                    self._tasks[key] = ""
+                    full_ms = FULL_RETRY_MS
                 except PlaitError as error:
                     target = self._router.queue_name(key)
                     self._tasks[key] = f"{target}: {error.message}" if target else error.message
                     warning.log(target, str(error))
-                    delay_ms = (
-                        full_ms if isinstance(error, Overloaded) and error.fits is not None else MOVE_RETRY_MS
-                    )
+                    is_full = isinstance(error, Overloaded) and error.fits is not None
+                    delay_ms = full_ms if is_full else MOVE_RETRY_MS
                     full_ms = min(2 * full_ms, MOVE_RETRY_MS)
                     await clock.sleep_ms(delay_ms)
         finally:
@@ -129,28 +152,34 @@ class ExchangeMover:
         choices = await self._choose(route, entries)
         if term == self._term:
             deleted = sorted(filter(self._context.is_deleted, self._state.outbox.routed.sequences))
-            await self._submit(dead_letters.route(list(route), choices, deleted)).wait()
+            rows = [[choice.first, choice.last, choice.targets, choice.is_cycle] for choice in choices]
+            await self._submit(dead_letters.route(list(route), rows, deleted)).wait()
 
-    async def _choose(self, route: Route, entries: list[OutboxEntry]) -> list[list[Any]]:
-        """Return [first, last, targets, whether a cycle was cut] for as many records as fit in one batch."""
-        choices: list[list[Any]] = []
-        records = copies = size_bytes = 0
+    async def _choose(self, route: Route, entries: list[OutboxEntry]) -> list[_Choice]:
+        """Choose the targets of as many records as fit in one batch."""
+        choices: list[_Choice] = []
+        records = 0
+        copies = 0
+        size_bytes = 0
         topic = self._context.topic(self._origin.queue)
-        waits = topic is not None and topic.settings.rules.dead_letters_at_least_once
+        waits_for_route = topic is not None and topic.settings.rules.dead_letters_at_least_once
         for entry in entries:
             offset = entry.first
             while offset <= entry.last:
                 for record in await read_records(self._source, offset, min(entry.last, offset + MOVE_RECORDS)):
-                    choice = await self._targets(route, entry, record)
-                    if waits and choice == [[], False]:
+                    targets, is_cycle = await self._targets(route, entry, record)
+                    if waits_for_route and not targets and not is_cycle:
                         if choices:
                             return choices
                         raise Unavailable("a dead letter has no route; bind a queue to the dead-letter exchange")
-                    if offset > entry.first and choices[-1][2:] == choice:
-                        choices[-1][1] = offset
+                    previous = choices[-1] if offset > entry.first else None
+                    if previous is not None and previous.targets == targets and previous.is_cycle == is_cycle:
+                        previous.last = offset
                     else:
-                        choices.append([offset, offset, *choice])
-                    offset, records, copies = offset + 1, records + 1, copies + len(choice[0])
+                        choices.append(_Choice(offset, offset, targets, is_cycle))
+                    offset += 1
+                    records += 1
+                    copies += len(targets)
                     size_bytes += _size_bytes(record)
                     if records == MOVE_RECORDS or copies >= BATCH_COPIES_MAX or size_bytes >= MOVE_BYTES:
                         return choices
@@ -158,37 +187,53 @@ class ExchangeMover:
                         await trio.lowlevel.checkpoint()
         return choices
 
-    async def _targets(self, route: Route, entry: OutboxEntry, record: Record) -> list[Any]:
-        queue, headers = self._origin.queue, record.headers
+    async def _targets(self, route: Route, entry: OutboxEntry, record: Record) -> tuple[list[int], bool]:
+        """Return a record's targets, and whether it has none because of a dead-letter cycle."""
+        queue = self._origin.queue
+        headers = record.headers
         counts = death_counts(headers, route, queue, REASONS[entry.reason], entry.log_time_ms)
         deaths = [(name, value.encode()) for name, value in first_and_last_deaths(counts).items()]
         matches = await self._router.match(
             queue, route.exchange, routing_keys(headers, route), [*headers, *deaths]
         )
         cycle = cycle_queues(counts)
-        targets = sorted(each.groups[0] for each in matches if each.name not in cycle)
-        return [targets, bool(matches) and not targets]
+        targets = sorted(match.groups[0] for match in matches if match.name not in cycle)
+        return targets, bool(matches) and not targets
 
     async def _send(self, target: int, term: int) -> None:
         """Send a target its oldest batch, and commit how much it has stored, or that it no longer exists."""
-        routed, name, part = self._state.outbox.routed, "", []
-        batch, sequence = routed.pending[target][0], routed.sequences.get(target, 0)
-        if not self._context.is_deleted(target):
-            entries, name = batch.entries_for(target), await self._router.find_queue(target)
+        routed = self._state.outbox.routed
+        batch = routed.pending[target][0]
+        sequence = routed.sequences.get(target, 0)
+        if self._context.is_deleted(target):
+            command = dead_letters.routed(target, batch.number, "")
+        else:
+            entries = batch.entries_for(target)
+            name = await self._router.find_queue(target)
             store = partial(self._store, TargetPartition(name, 0, target), term, sequence, batch.route, entries)
-            records = total = sum(each.records for each in entries)
-            for attempts_left in reversed(range(PART_ATTEMPTS)):
-                try:
-                    await store(records)
-                    break
-                except PlaitError as error:
-                    records = _acceptable_records(error, sequence)
-                    if not (attempts_left and 0 < records <= total and self._context.features() >= LEVEL_7):
-                        raise
-            part = [[sequence, records]] if records < total else []
+            total = sum(entry.records for entry in entries)
+            stored = await self._store_what_fits(store, sequence, total)
+            if stored < total:
+                command = dead_letters.routed(target, batch.number, name, [sequence, stored])
+            else:
+                command = dead_letters.routed(target, batch.number, name)
         if term == self._term:
-            moved = await self._submit(dead_letters.routed(target, batch.number, name, *part)).wait()
+            moved = await self._submit(command).wait()
             self._traffic.dead_lettered_records += moved
+
+    async def _store_what_fits(self, store: Callable[[int], Awaitable[None]], sequence: int, total: int) -> int:
+        """Store all `total` records, or as many as the target takes. Return their number. Raises PlaitError."""
+        records = total
+        for attempt in range(1, PART_ATTEMPTS + 1):
+            try:
+                await store(records)
+                break
+            except PlaitError as error:
+                records = _acceptable_records(error, sequence)
+                takes_part = 0 < records <= total
+                if attempt == PART_ATTEMPTS or not takes_part or self._context.features() < LEVEL_7:
+                    raise
+        return records
 
     async def _store(
         self, to: TargetPartition, term: int, sequence: int, route: Route, entries: list[OutboxEntry], records: int
@@ -199,13 +244,16 @@ class ExchangeMover:
         async with self._sends:
             for entry in entries:
                 await self._pack(builder, route, entry._replace(last=min(entry.last, entry.first + records - 1)))
-                if (records := records - entry.records) <= 0:
+                records -= entry.records
+                if records <= 0:
                     break
             if term == self._term:
                 await self._context.send_dead_letters(to, group, builder.build()).wait()
 
     async def _pack(self, builder: BatchBuilder, route: Route, entry: OutboxEntry) -> None:
-        origin, reason, offset = self._origin, REASONS[entry.reason], entry.first
+        origin = self._origin
+        reason = REASONS[entry.reason]
+        offset = entry.first
         while offset <= entry.last:
             for record in await read_records(self._source, offset, entry.last):
                 state = self._state.delivery_state(offset)
@@ -226,7 +274,9 @@ def _acceptable_records(error: PlaitError, sequence: int) -> int:
     """
     if isinstance(error, SequenceOutOfOrder) and error.expected is not None:
         return (error.expected - sequence) % SEQUENCES
-    return error.fits or 0 if isinstance(error, Overloaded) else 0
+    if isinstance(error, Overloaded):
+        return error.fits or 0
+    return 0
 
 
 def _size_bytes(record: Record) -> int:

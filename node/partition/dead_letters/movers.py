@@ -1,4 +1,7 @@
-"""Owns the background tasks that move a queue's records to other queues: dead-lettering and redrive."""
+"""Owns the background tasks that move a queue's records to other queues: dead-lettering and redrive.
+
+It also starts the size backfill, which measures the stored messages once a queue gets a limit on their bytes.
+"""
 
 from __future__ import annotations
 
@@ -69,7 +72,8 @@ class Movers:
 
     def apply_settings(self, settings: Settings) -> None:
         """Update the dead-letter target, creating the mover when one is first configured."""
-        target, context = settings.dead_letter, self._context
+        target = settings.dead_letter
+        context = self._context
         if limits_bytes(settings, context.features()) != self._limits_bytes:
             self._limits_bytes = not self._limits_bytes
             self._backfill_sizes(wanted=self._limits_bytes)
@@ -106,7 +110,10 @@ class Movers:
     @property
     def dead_letter_problem(self) -> str:
         """The error that is blocking dead letters on the leader, or an empty string."""
-        return next((each.problem for each in (self._dead_letters, self._exchange) if each and each.problem), "")
+        for mover in (self._dead_letters, self._exchange):
+            if mover is not None and mover.problem:
+                return mover.problem
+        return ""
 
     def poll(self) -> None:
         if self._dead_letters is not None:
@@ -116,7 +123,8 @@ class Movers:
 
     def redrive_status(self) -> dict[str, Any]:
         """Return the latest redrive's progress and any blocking `problem`, or an empty dict if there was none."""
-        redrive, problem = self._state.redrive, self._redrive.problem if self._redrive is not None else ""
+        redrive = self._state.redrive
+        problem = self._redrive.problem if self._redrive is not None else ""
         return {**redrive.status(), "problem": problem} if redrive.number else {}
 
     def _has_unmeasured(self) -> bool:
@@ -124,12 +132,18 @@ class Movers:
         return shared is not None and shared.window.attributes.sizes.records < self._state.backlog_records()
 
     def _backfill_sizes(self, *, wanted: bool) -> None:
-        number = self._backfills = self._backfills + 1
+        """Stop any running size backfill, and start a new one if it is `wanted` and this replica leads."""
+        self._backfills += 1
         if wanted and self._term:
+            number = self._backfills
+
+            def is_newest() -> bool:
+                return number == self._backfills
+
             context = self._context
             source = RecordCache(self._log, context.tasks)
-            arguments = self._state, source, context, self._submit, lambda: number == self._backfills
-            context.tasks.spawn(f"{self._origin.queue}/sizes", backfill_sizes, *arguments)
+            name = f"{self._origin.queue}/sizes"
+            context.tasks.spawn(name, backfill_sizes, self._state, source, context, self._submit, is_newest)
 
     def _poll_redrive(self) -> None:
         if self._redrive is not None:
@@ -139,7 +153,10 @@ class Movers:
             self._redrive.set_term(self._term)
 
     def _poll_exchange(self) -> None:
-        """Follow the replicated state, not the settings: routed batches are sent even after those change."""
+        """Start or wake the mover for a dead-letter exchange.
+
+        This depends on the replicated state, because routed batches must be sent even after the settings change.
+        """
         outbox = self._state.outbox
         if not outbox.records:
             return
@@ -155,7 +172,8 @@ class Movers:
             self._exchange.set_term(self._term)
 
     def _dead_lettered(self, moved: Range) -> Promise[None]:
-        self._traffic.dead_lettered_records += moved[1] - moved[0] + 1
+        first, last = moved
+        self._traffic.dead_lettered_records += last - first + 1
         message = DeadLettered(moved)
         self._post(message)
         return message.promise

@@ -1,4 +1,11 @@
-"""Moves the pending dead letters (the outbox) of a queue or shared subscription to its dead-letter queue."""
+"""Moves the pending dead letters (the outbox) of a queue or shared subscription to its dead-letter queue.
+
+Rule: the mover removes a dead letter from the outbox only after its target has stored it, or to end a cycle.
+
+The dead-letter queue can be changed while a batch is in flight, and the batch must not end up in both. So the
+leader "pins" a target, by writing it to the log, before it sends anything there. After a change, the pinned queue
+is the "former" target. It is sent the oldest batch once more, and only if it refuses does that go to the new one.
+"""
 
 from __future__ import annotations
 
@@ -57,7 +64,8 @@ class BlockedWarning:
     def log(self, target: str, error: str) -> None:
         now_ns = self._clock.monotonic_ns()
         if error != self._last_error or now_ns >= self._repeat_ns:
-            self._last_error, self._repeat_ns = error, now_ns + WARNING_INTERVAL_MS * 1_000_000
+            self._last_error = error
+            self._repeat_ns = now_ns + WARNING_INTERVAL_MS * 1_000_000
             _logger.warning("dead letters wait", queue=self._queue, target=target, error=error)
 
 
@@ -111,18 +119,27 @@ class DeadLetterMover:
     @property
     def _current_target(self) -> str:
         outbox = self._state.outbox
-        replicated = (outbox.former or outbox.target).queue or outbox.pinned
-        return "" if replicated == VIA_EXCHANGE else replicated or self.target
+        target = outbox.former or outbox.target
+        replicated = target.queue or outbox.pinned
+        if replicated == VIA_EXCHANGE:  # that is the work of `ExchangeMover`
+            return ""
+        return replicated or self.target
 
     async def _fence(self, former: FormerTarget) -> None:
-        """Make the former target's answer to the next attempt hold for delayed attempts too. Raises PlaitError."""
-        await self._context.refresh_catalogue()  # or it could seem to be missing
+        """Make the former target reject earlier attempts that are still on their way. Raises PlaitError.
+
+        Its answer to the next attempt is then final.
+        """
+        await self._context.refresh_catalogue()  # a stale catalogue may not have the queue yet
         if (queue := self._context.topic(former.queue)) is not None:
             fence = fence_outbox(producer_of(self._origin.group, former), former.epoch, former.moved % SEQUENCES)
             await self._context.submit_to_leader(queue.groups[0], fence).wait()
 
     async def _store(self, target: str, batch: bytes, term: int) -> bool:
-        """Return False if a former target refuses the batch. Being fenced, it then never stores a copy."""
+        """Publish a batch to `target`, and return whether it was stored. Raises PlaitError if it must be retried.
+
+        False means that a fenced former target has refused it for good, so it can go to the new target.
+        """
         former = self._state.outbox.former
         try:
             await self._send(target, self._origin.group, batch).wait()
@@ -136,7 +153,9 @@ class DeadLetterMover:
 
     async def _move_all(self) -> None:
         try:
-            while self._state.outbox.has_head and (term := self._term) and (target := self._current_target):
+            while self._state.outbox.has_head and self._term and self._current_target:
+                term = self._term
+                target = self._current_target
                 outbox = self._state.outbox
                 targets = outbox.target, outbox.former
                 try:
@@ -152,16 +171,22 @@ class DeadLetterMover:
                     )
                     if targets != (self._state.outbox.target, self._state.outbox.former):
                         continue  # the target changed while the batch was being built
-                    if term == self._term and batch and not await self._store(target, batch, term):
-                        continue
+                    if term == self._term and batch:
+                        is_stored = await self._store(target, batch, term)
+                        if not is_stored:
+                            continue
                     # The target has stored the batch. Record that only if the term has not changed.
                     if term == self._term:
-                        await (self._moved if batch else self._dropped)(moved).wait()
+                        commit = (
+                            self._moved if batch else self._dropped
+                        )  # there is no batch for records in a cycle
+                        await commit(moved).wait()
                     self.problem = ""
                 except PlaitError as error:
                     self.problem = error.message
                     self._warning.log(target, str(error))
                     await self._context.clock.sleep_ms(MOVE_RETRY_MS)
         finally:
-            self._moving, self.problem = False, ""
+            self._moving = False
+            self.problem = ""
             self._source.clear()

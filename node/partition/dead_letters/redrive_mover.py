@@ -1,4 +1,10 @@
-"""The leader's side of a redrive: moves dead letters back to their source queues, or to a given target."""
+"""The leader's side of a redrive: moves dead letters back to their source queues, or to a given target.
+
+The mover alternates between two steps. It reads some records and commits the target of each, which puts them into
+one outbox per target. Then it sends a batch from each outbox, and commits that the batch has moved.
+
+A target is named "queue/partition/Raft group", or "topic/#subscription id/Raft group" for a shared subscription.
+"""
 
 from __future__ import annotations
 
@@ -109,7 +115,8 @@ class RedriveMover:
     async def _run(self, source: RecordCache) -> None:
         clock = self._context.clock
         try:
-            while (term := self._term) and not self._state.redrive.is_finished:
+            while self._term and not self._state.redrive.is_finished:
+                term = self._term
                 before = self._progress
                 self.problem = await self._select_and_move(source, term)
                 if self.problem and self._progress == before:
@@ -146,7 +153,8 @@ class RedriveMover:
     async def _start_next_partition(self, term: int) -> None:
         """Continue the redrive on the next partition, with the rest of its message limit. Raises PlaitError."""
         await self._context.refresh_catalogue()  # the queue may have got more partitions
-        redrive, topic = self._state.redrive, self._context.topic(self._origin.queue)
+        redrive = self._state.redrive
+        topic = self._context.topic(self._origin.queue)
         if not redrive.must_pass_on:
             return
         groups = topic.groups if topic is not None else ()
@@ -160,7 +168,8 @@ class RedriveMover:
 
     async def _select(self, source: RecordCache, term: int) -> None:
         """Read the next records and commit each one's target queue and partition, which is chosen by key."""
-        redrive, shared = self._state.redrive, self._state.shared[QUEUE_SUBSCRIPTION]
+        redrive = self._state.redrive
+        shared = self._state.shared[QUEUE_SUBSCRIPTION]
         if not redrive.is_scanning or redrive.waiting >= WAITING_RECORDS_MAX:
             return
         if shared.window.free_range_capacity(self._context.allows_large_windows()) < MOVE_RECORDS:
@@ -168,21 +177,26 @@ class RedriveMover:
                 "the skipped messages form too many separate ranges: consume or purge some of them",
                 reason="ranges",
             )
-        number, at, spec, left = redrive.number, redrive.scan_offset, redrive.spec, redrive.remaining
+        number = redrive.number
+        scan_offset = redrive.scan_offset
+        spec = redrive.spec
+        left = redrive.remaining
         if spec.rate_per_s:
             if redrive.waiting:  # a blocked target must not get a burst when it recovers
                 return
             left = min(left, await self._wait_for_tokens(spec.rate_per_s))
         allowed = left
-        first = max(at, shared.window.floor)
+        first = max(scan_offset, shared.window.floor)
         until = min(redrive.end_offset, first + MOVE_RECORDS)
-        picks: dict[str, list[Range]] = {}
-        skipped: dict[str, int] = {}
+        picks: dict[str, list[Range]] = {}  # offsets by target
+        skipped: dict[str, int] = {}  # record counts by reason
         await self._context.refresh_catalogue()  # a key's partition depends on the target's partition count
         self._is_source.clear()
-        for letter in await _read(source, shared.window.free_ranges(first, until - 1) if first < until else []):
+        candidates = shared.window.free_ranges(first, until - 1) if first < until else []
+        for letter in await _read(source, candidates):
             offset = letter.offset
-            if spec.origin and spec.origin not in letter.origins[:1]:
+            latest_origin = letter.origins[0] if letter.origins else None
+            if spec.origin and spec.origin != latest_origin:
                 continue
             if spec.subscription and spec.subscription != letter.subscription:
                 continue
@@ -203,7 +217,7 @@ class RedriveMover:
         if term == self._term:
             chosen = list(picks.items())
             command = redrive_commands.redrive_step(
-                QUEUE_SUBSCRIPTION, number, at, until, chosen, list(skipped.items())
+                QUEUE_SUBSCRIPTION, number, scan_offset, until, chosen, list(skipped.items())
             )
             await self._submit(command).wait()
 
@@ -212,9 +226,12 @@ class RedriveMover:
         clock = self._context.clock
         if self._bucket is None or self._bucket.rate_per_s != rate_per_s:
             self._bucket = TokenBucket(rate_per_s, clock.monotonic_ns())
-        while not (tokens := self._bucket.available(now_ns := clock.monotonic_ns())):
+        while True:
+            now_ns = clock.monotonic_ns()
+            tokens = self._bucket.available(now_ns)
+            if tokens:
+                return tokens
             await clock.sleep_until(now_ns + self._bucket.next_token_ns(now_ns))
-        return tokens
 
     def _route(self, spec: RedriveSpec, letter: _DeadLetter) -> tuple[str, str]:
         """Return the name of a message's target partition, or an empty name and the reason to skip it."""
@@ -227,7 +244,10 @@ class RedriveMover:
         return "", reason
 
     def _partition_in(self, target: Topic, spec: RedriveSpec, letter: _DeadLetter) -> int:
-        """A restored message returns to its own partition, which its producer may not have chosen by key."""
+        """Choose a message's partition in `target`, normally by its key.
+
+        A restored message keeps its partition number, because its producer may not have chosen that by key.
+        """
         if self._keeps_schedule(spec, letter.headers, letter.producer_id):
             queue = self._context.topic(self._origin.queue)
             groups = () if queue is None else queue.groups
@@ -250,13 +270,16 @@ class RedriveMover:
         subscription_id, group = subscription_of(letter.producer_id)
         if topic is None or group not in topic.groups:
             return "", FROM_TOPIC
-        found = self._context.subscriptions(topic.topic_id)[1].get(letter.subscription)
-        # The filter of a recreated subscription may not match the message.
-        if found is None or (found.subscription_id != subscription_id and found.settings.filter is not None):
+        _, subscriptions = self._context.subscriptions(topic.topic_id)
+        subscription = subscriptions.get(letter.subscription)
+        if subscription is None:
             return "", NO_SUBSCRIPTION
-        if found.settings.dead_letter != self._origin.queue:
+        was_recreated = subscription.subscription_id != subscription_id
+        if was_recreated and subscription.settings.filter is not None:  # its filter may not match the message
+            return "", NO_SUBSCRIPTION
+        if subscription.settings.dead_letter != self._origin.queue:
             return "", OTHER_DEAD_LETTER_QUEUE
-        return f"{topic.name}/#{found.subscription_id}/{group}", ""
+        return f"{topic.name}/#{subscription.subscription_id}/{group}", ""
 
     def _choose_target(self, spec: RedriveSpec, origins: Sequence[str]) -> tuple[Topic | None, str]:
         """Return a message's target queue, or None and the reason to skip it.
@@ -292,7 +315,8 @@ class RedriveMover:
         if queue.kind != "queue":  # every subscription would get the message again
             return None, FROM_TOPIC
         if origin not in self._is_source:
-            router, own = self._context.dead_letter_router, self._origin.queue
+            router = self._context.dead_letter_router
+            own = self._origin.queue
             is_routed = router is not None and router.leads_to(queue, own)
             self._is_source[origin] = is_routed or queue.settings.dead_letter == own
         return (queue, "") if self._is_source[origin] else (None, OTHER_DEAD_LETTER_QUEUE)
@@ -303,7 +327,8 @@ class RedriveMover:
         outbox = redrive.outboxes.get(target)
         if not outbox:
             return
-        number, group = redrive.number, self._origin.group
+        number = redrive.number
+        group = self._origin.group
         name, part, target_group = target.rsplit("/", 2)
         if self._context.is_deleted(int(target_group)):
             if term == self._term:
@@ -319,9 +344,9 @@ class RedriveMover:
                 window = self._state.shared[QUEUE_SUBSCRIPTION].window
                 return scheduled_headers(record, window, target_has_delay=spec.target_has_delay)
             kept = with_source_route(kept_headers(record), name)
-            return (
-                _renewed(kept, spec.id_header, f"{spec.token}/{group}/{record.offset}") if spec.id_header else kept
-            )
+            if not spec.id_header:
+                return kept
+            return _renewed(kept, spec.id_header, seed=f"{spec.token}/{group}/{record.offset}")
 
         batch, moved = await pack_head(
             source, outbox, redrive.producer_id(group), headers, restamp=bool(spec.id_header)
@@ -338,14 +363,18 @@ class RedriveMover:
         self, source: RecordCache, term: int, target: str, subscription_id: int, group: int
     ) -> None:
         """Ask a shared subscription to deliver the originals of its next dead letters again."""
-        number, outbox = self._state.redrive.number, self._state.redrive.outboxes[target]
-        head, step = outbox.head(), [number, outbox.moved]
-        first, last = head.first, min(head.last, head.first + REDELIVER_RECORDS - 1)
+        number = self._state.redrive.number
+        outbox = self._state.redrive.outboxes[target]
+        head = outbox.head()
+        step = [number, outbox.moved]
+        first = head.first
+        last = min(head.last, head.first + REDELIVER_RECORDS - 1)
         offsets = [letter.original_offset for letter in await _read(source, [(first, last)])]
         if term != self._term:
             return
         command = redrive_commands.redeliver(subscription_id, self._origin.group, step, offsets)
-        command += [True] * self._context.allows_large_windows()
+        if self._context.allows_large_windows():
+            command.append(True)  # the optional argument `large`
         refusals = await self._context.submit_to_leader(group, command).wait()
         if term == self._term:
             await self._submit(
@@ -357,25 +386,28 @@ def _renewed(headers: Headers, id_header: str, seed: str) -> Headers:
     """Drop the dead-letter history, and set a UUID that depends only on `seed`, so every leader picks the same."""
     digits = blake2b(seed.encode(), digest_size=15).hexdigest()
     new_id = f"{digits[:8]}-{digits[8:12]}-4{digits[12:15]}-8{digits[15:18]}-{digits[18:]}"
-    kept = [each for each in headers if each[0] not in (id_header, COUNTS) and not each[0].startswith(PREFIX)]
+    kept = [
+        (name, value) for name, value in headers if name not in (id_header, COUNTS) and not name.startswith(PREFIX)
+    ]
     return [*kept, (id_header, new_id.encode())]
 
 
 async def _read(source: RecordCache, ranges: list[Range]) -> list[_DeadLetter]:
-    found: list[_DeadLetter] = []
+    letters: list[_DeadLetter] = []
     for first, last in ranges:
         while first <= last:
             runs, following = source.runs(first, last)
             for record in chain.from_iterable(iterate_run(run) for run in runs):
                 deaths = read_deaths(record.headers)
-                origins, original = [each.queue for each in deaths], deaths[0].offset if deaths else -1
+                origins = [death.queue for death in deaths]
+                original = deaths[0].offset if deaths else -1
                 key = record.key if record.key is not None else partitioning_key(record.headers)
                 subscription = (dict(record.headers).get(SUBSCRIPTION) or b"").decode(errors="replace")
                 producer_id = source.producer_id(record.offset)
-                found.append(
+                letters.append(
                     _DeadLetter(record.offset, origins, key, subscription, original, producer_id, record.headers)
                 )
             if following <= last:
                 await source.load(following)
             first = following
-    return found
+    return letters

@@ -1,7 +1,8 @@
-"""Keeps the delay and TTL of a redriven message that is no dead letter, such as one from a restored queue.
+"""Keeps a message's delay and TTL when a redrive moves it, unless it is a dead letter.
 
-The source queue knows both as log times, which the moved message carries as headers. They come only from
-replicated state, so a new leader builds the same batch, and the target recognizes the retry.
+A redrive can also move ordinary messages, such as those of a queue restored from a backup. The source queue knows
+when their delay and TTL end, and the moved message carries those times as headers. They come only from replicated
+state, so a new leader builds the same batch, and the target recognizes the retry.
 """
 
 from __future__ import annotations
@@ -14,13 +15,18 @@ from plait.wire.headers.delivery import DELAY, DELIVER_AT, EXPIRES_AT, TIME_MS_M
 
 
 def is_dead_letter(headers: Headers, producer_id: int, *, is_restored: bool) -> bool:
-    """Headers alone do not tell, because a message keeps them when it is redriven or a client republishes it."""
+    """Return whether a message is in its queue because it was dead-lettered.
+
+    Its headers alone do not tell, because it keeps them when it is redriven or a client republishes it. So the
+    producer id counts too: only the broker's own movers have ids from OUTBOX_PRODUCERS on.
+    """
     names = {name for name, _ in headers}
     if REASON not in names or producer_id < OUTBOX_PRODUCERS:
         return False
     if is_outbox_of_queue(producer_id) or SUBSCRIPTION in names:
         return True
-    # An earlier redrive stored it. In a restored queue it was back at work; elsewhere it was only set aside.
+    # An earlier redrive stored it. In a restored queue, that redrive had returned it for processing, so it is an
+    # ordinary message again. Elsewhere, it only moved from one dead-letter queue to another.
     return not is_restored
 
 
@@ -31,14 +37,16 @@ def scheduled_headers(record: Record, window: InflightWindow, *, target_has_dela
     """
     headers = list(kept_headers(record))
     state = window.states.get(record.offset)
-    deliver_at_ms = 0 if state is None else state.leased_ms  # see `moving_state`
+    # While a record is being moved, `leased_ms` holds the end of its delay.
+    deliver_at_ms = 0 if state is None else state.leased_ms
     if deliver_at_ms:
         headers.append(_time_header(DELIVER_AT, deliver_at_ms))
-    elif target_has_delay:
+    elif target_has_delay:  # the target's default delay must not apply
         headers.append(_time_header(DELAY, 0))
     for _, _, expires_at_ms in window.attributes.expiry.within(record.offset, record.offset):
         headers.append(_time_header(EXPIRES_AT, expires_at_ms))
-        # AMQP consumers see this as `expiration`. It starts again in the target, where the earlier end applies.
+        # Keep the TTL header, which AMQP consumers see as `expiration`. It does not prolong the message's life,
+        # because the target applies whichever of the two ends first.
         headers += [(name, value) for name, value in record.headers if name == TTL]
     return headers
 

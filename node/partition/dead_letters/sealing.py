@@ -1,4 +1,8 @@
-"""Ends a queue's activity before its automatic deletion, so that no dead letter appears after the last check."""
+"""Ends a queue's activity before its automatic deletion, so that no dead letter appears after the last check.
+
+Rule: a partition's messages are discarded only after it has committed that it is expired, which it refuses while
+consumers are registered. Leased messages and pending dead letters are not discarded.
+"""
 
 from __future__ import annotations
 
@@ -21,10 +25,13 @@ async def seal(queue: Topic, submit: Callable[[int, list[Any]], Promise[Any]]) -
     Needs LEVEL_8, because an older leader of another partition would delete the queue at once. Raises PlaitError.
     """
     for group in queue.groups:
-        if not await submit(group, usage.unused(0, 0)).wait():
+        is_expired = await submit(group, usage.unused(0, 0)).wait()  # an idle limit of 0 expires it at once
+        if not is_expired:
             raise Unavailable(f"{queue.name} still has consumers; try again")
-        await submit(group, lease_expiry.due()).wait()
-        first, is_done = 0, False
+        await submit(group, lease_expiry.due()).wait()  # processes the TTLs that have ended
+        includes_leased = False
+        first = 0
+        is_done = False
         while not is_done:
-            step = queues.purge_step(QUEUE_SUBSCRIPTION, first, HIGHEST_OFFSET, False, DELETED)
+            step = queues.purge_step(QUEUE_SUBSCRIPTION, first, HIGHEST_OFFSET, includes_leased, DELETED)
             _, first, is_done = await submit(group, step).wait()

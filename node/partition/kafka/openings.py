@@ -1,8 +1,8 @@
 """Opens a Kafka producer's transaction in the same Raft round as its first batch.
 
-The rule stays that a transaction opens only after its coordinator has recorded the partition, so that a marker
-will end it. The leader keeps that permission in memory until the batch arrives. If it is lost, the batch is
-refused, and the producer's retry gets a new one.
+A transaction may open in a partition only after its coordinator has recorded that partition, so that a commit or
+abort marker will end it. The leader keeps the coordinator's permission in memory until the batch arrives. If the
+permission is lost, the batch is refused, and the producer's retry gets a new permission.
 """
 
 from __future__ import annotations
@@ -18,12 +18,16 @@ from node.state.commands import transactions
 from node.state.machine import PartitionState
 
 OPENINGS_KEPT = 1_000
-"""Per partition. The oldest is dropped first: most likely its batch was refused."""
+"""Maximum permissions per partition. The oldest is dropped first, since most likely its batch was refused."""
 
 
 class _Opening(Struct, frozen=True):
+    """A coordinator's permission to open a transaction."""
+
     serial: int
+    """Identifies the transaction among those of its producer, and includes the producer's epoch."""
     until_ms: int
+    """The log time at which the permission ends."""
 
 
 class Openings:
@@ -35,7 +39,7 @@ class Openings:
         self._state = state
         self._allowed: dict[int, _Opening] = {}  # by producer id
         self.commands: list[QueuedCommand] = []
-        """To be proposed before the admitted batches."""
+        """The commands that open transactions. The leader proposes them before the admitted batches."""
 
     def allow(self, log_time_ms: int, producer_id: int, serial: int, until_ms: int) -> bool:
         """Record the coordinator's permission. Return False if the partition would refuse the transaction."""
@@ -48,10 +52,11 @@ class Openings:
         return True
 
     def is_allowed(self, log_time_ms: int, producer_id: int, epoch: int) -> bool:
-        found = self._allowed.get(producer_id)
-        if found is None or epoch_of(found.serial) != epoch:
+        opening = self._allowed.get(producer_id)
+        if opening is None or epoch_of(opening.serial) != epoch:
             return False
-        return self._state.transactions.check_begin(log_time_ms, producer_id, found.serial, found.until_ms) is None
+        refusal = self._state.transactions.check_begin(log_time_ms, producer_id, opening.serial, opening.until_ms)
+        return refusal is None
 
     def open(self, log_time_ms: int, producer_id: int, epoch: int) -> bool:
         """Queue the command that opens a batch's transaction, if that is allowed. It is idempotent."""

@@ -25,8 +25,9 @@ from replication.runtime.promise import Promise
 
 WAITING_FETCHES = 20_000
 """Maximum long-poll fetches waiting at one partition."""
-CROWD_FETCHES, CROWD_STEP_NS = 100, 100_000_000
-"""Above this number, long polls end together, at this interval, and share a check of the leadership."""
+CROWD_FETCHES = 100
+CROWD_STEP_NS = 100_000_000
+"""Once CROWD_FETCHES are waiting, timeouts are rounded up to this, so that many share one leadership check."""
 FETCH_BYTES_MAX = 8 << 20
 """Maximum bytes that one fetch returns, unless its first batch alone is larger."""
 STRIP_BYTES = 1 << 20
@@ -50,7 +51,8 @@ class Fetched(Struct, frozen=True):
         if sum(map(len, self.batches)) > max_bytes:
             for count, batch in enumerate(self.batches):
                 max_bytes -= len(batch)
-                if max_bytes < 0 and (count or not keep_first):
+                must_keep = keep_first and count == 0
+                if max_bytes < 0 and not must_keep:
                     next_offset = max(offset, read_header(batch).base_offset)
                     return replace(self, next_offset=next_offset, batches=self.batches[:count])
         return self
@@ -94,7 +96,7 @@ class Locate(Struct):
     by_log_time: bool = False
     """Whether a timestamp is compared with the time of storing instead of the records' own."""
     lowest: int = 0
-    """With "start": the offset to give instead, as far as the partition reaches."""
+    """With "start": a lower bound for the result, which is still clamped to the partition's end."""
 
 
 class FetchHandler:
@@ -108,7 +110,7 @@ class FetchHandler:
         self._waiting: list[tuple[int, int, Fetch]] = []  # heap by (deadline_ns, number)
         self._number = 0
         self.watchers: dict[Callable[[], None], None] = {}
-        """Called when an end offset advances and when the replica stops leading. None may change this dict."""
+        """Called when an end offset advances or the replica stops leading. A watcher must not change this dict."""
 
     def end_offset(self, uncommitted: bool) -> int:
         """Return the exclusive end of what a reader may see."""
@@ -138,7 +140,8 @@ class FetchHandler:
 
     def fetch(self, request: Fetch, now_ns: int) -> None:
         """Serve a fetch, or hold it until records arrive or it times out."""
-        state, offset = self._state, request.offset
+        state = self._state
+        offset = request.offset
         if not state.start_offset <= offset <= state.next_offset:
             request.promise.reject(self._out_of_range(offset))
         elif offset < self.end_offset(request.uncommitted):
@@ -156,12 +159,13 @@ class FetchHandler:
             self._number += 1
             due_ns = now_ns + request.wait_ms * 1_000_000
             if len(self._waiting) >= CROWD_FETCHES and request.wait_ms >= 1_000:
-                due_ns += -due_ns % CROWD_STEP_NS
+                due_ns = (due_ns + CROWD_STEP_NS - 1) // CROWD_STEP_NS * CROWD_STEP_NS  # rounded up
             heapq.heappush(self._waiting, (due_ns, self._number, request))
 
     def wake(self) -> None:
         """Serve the waiting fetches that now have records."""
-        waiting, self._waiting = self._waiting, []
+        waiting = self._waiting
+        self._waiting = []
         for deadline_ns, number, request in waiting:
             if request.promise.abandoned:
                 continue
@@ -174,8 +178,11 @@ class FetchHandler:
     def pop_expired(self, now_ns: int) -> list[Fetch]:
         """Remove and return the fetches whose wait has ended. The caller must pass each to `time_out`."""
         expired: list[Fetch] = []
-        while self._waiting and self._waiting[0][0] <= now_ns:
-            request = heapq.heappop(self._waiting)[2]
+        while self._waiting:
+            deadline_ns, _, request = self._waiting[0]
+            if deadline_ns > now_ns:
+                break
+            heapq.heappop(self._waiting)
             if not request.promise.abandoned:
                 expired.append(request)
         return expired
@@ -190,17 +197,22 @@ class FetchHandler:
     @property
     def next_deadline_ns(self) -> int | None:
         """When the next waiting fetch times out."""
-        return self._waiting[0][0] if self._waiting else None
+        if not self._waiting:
+            return None
+        deadline_ns, _, _ = self._waiting[0]
+        return deadline_ns
 
     def fail(self, error: PlaitError) -> None:
-        waiting, self._waiting = self._waiting, []
+        waiting = self._waiting
+        self._waiting = []
         for _, _, request in waiting:
             request.promise.reject(error)
         self._notify_watchers()
 
     def locate(self, request: Locate) -> None:
         """Serve an offset lookup. A search by timestamp runs in a background task."""
-        start, end = self._state.start_offset, self.end_offset(request.uncommitted)
+        start = self._state.start_offset
+        end = self.end_offset(request.uncommitted)
         if request.at == "start":
             request.promise.resolve(Located(max(start, min(request.lowest, end)), start, end))
         elif request.at == "local":
@@ -214,7 +226,11 @@ class FetchHandler:
     def _has_capacity(self) -> bool:
         """Return whether another fetch may wait, dropping abandoned fetches if the limit is reached."""
         if len(self._waiting) >= WAITING_FETCHES:
-            self._waiting = [waiting for waiting in self._waiting if not waiting[2].promise.abandoned]
+            self._waiting = [
+                (deadline_ns, number, request)
+                for deadline_ns, number, request in self._waiting
+                if not request.promise.abandoned
+            ]
             heapq.heapify(self._waiting)
         return len(self._waiting) < WAITING_FETCHES
 
@@ -230,7 +246,9 @@ class FetchHandler:
         if entries is None:
             # Fix the end offset now: an uncommitted entry may be overwritten during the read.
             self._tasks.spawn(f"{self._name}/read", self._read, request, max_bytes, end)
-        elif not (request.nearest and self._refuse_gap(request, entries)):
+        elif request.nearest and self._has_gap(request, entries):
+            request.promise.reject(self._behind_error())
+        else:
             request.promise.resolve(self._fetched(request, entries, end))
 
     async def _read(self, request: Fetch, max_bytes: int, committed: int) -> None:
@@ -246,15 +264,20 @@ class FetchHandler:
             entries = await self._strip_compacted(entries)
         if request.offset < self._state.start_offset:  # trimmed during the read, so entries may be missing
             request.promise.reject(self._out_of_range(request.offset))
-        elif not (request.nearest and self._refuse_gap(request, entries)):
+        elif request.nearest and self._has_gap(request, entries):
+            request.promise.reject(self._behind_error())
+        else:
             request.promise.resolve(self._fetched(request, entries, committed))
 
-    def _refuse_gap(self, request: Fetch, entries: Sequence[Entry]) -> bool:
-        """After a restart or a snapshot, a follower can lack records before it learns that they are tiered."""
-        has_gap = bool(entries) and entries[0].base_offset > self._state.compaction.next_kept(request.offset)
-        if has_gap:
-            request.promise.reject(NotLeader(f"this replica of {self._name} is behind; fetch from the leader"))
-        return has_gap
+    def _has_gap(self, request: Fetch, entries: Sequence[Entry]) -> bool:
+        """Return whether records are missing between the requested offset and `entries`.
+
+        After a restart or a snapshot, a follower can lack records before it learns that they are in the archive.
+        """
+        return bool(entries) and entries[0].base_offset > self._state.compaction.next_kept(request.offset)
+
+    def _behind_error(self) -> NotLeader:
+        return NotLeader(f"this replica of {self._name} is behind; fetch from the leader")
 
     async def _strip_compacted(self, entries: Sequence[Entry]) -> Sequence[Entry]:
         """Strip records that compaction has removed but the log files may still contain."""
@@ -264,7 +287,8 @@ class FetchHandler:
         return await self._tasks.offload(THREAD_QUEUE, lambda: [strip_entry(entry, kept) for entry in entries])
 
     def _fetched(self, request: Fetch, entries: Sequence[Entry], committed: int) -> Fetched:
-        state, offset = self._state, request.offset
+        state = self._state
+        offset = request.offset
         may_be_removed = state.transactions.aborted or offset < state.compaction.end
         batches: list[Buffer] = []
         for entry in entries:
@@ -284,13 +308,15 @@ class FetchHandler:
         Both are checked because compacting an aborted batch also removes it from the aborted set. Neither has
         offsets below the start offset, which may lie inside the batch.
         """
-        first, compacted = max(entry.base_offset, self._state.start_offset), self._state.compaction
+        first = max(entry.base_offset, self._state.start_offset)
+        compacted = self._state.compaction
         if not uncommitted and first in self._state.transactions.aborted:
             return True
         return first < compacted.end and not compacted.kept(first, entry.base_offset + entry.record_count - 1)
 
     def _out_of_range(self, offset: int) -> OffsetOutOfRange:
-        start, end = self._state.start_offset, self._state.last_stable_offset
+        start = self._state.start_offset
+        end = self._state.last_stable_offset
         return OffsetOutOfRange(
             f"offset {offset} is out of range: {self._name} has offsets {start} to {end - 1}; "
             "fetch from the start, the end or a timestamp",
@@ -299,10 +325,15 @@ class FetchHandler:
         )
 
     async def _search(self, request: Locate) -> None:
-        search, end = TimestampSearch(self._state, self._log, self._tasks), self.end_offset(request.uncommitted)
-        first_at = search.first_stored_at if request.by_log_time else search.first_at
+        search = TimestampSearch(self._state, self._log, self._tasks)
+        end = self.end_offset(request.uncommitted)
         try:
-            match = await (first_at(request.at, end) if isinstance(request.at, int) else search.latest(end))
+            if not isinstance(request.at, int):
+                match = await search.latest(end)
+            elif request.by_log_time:
+                match = await search.first_stored_at(request.at, end)
+            else:
+                match = await search.first_at(request.at, end)
         except PlaitError as error:
             request.promise.reject(error)
             return
@@ -328,7 +359,8 @@ class FollowerReadGate:
 
     def reset(self) -> None:
         """Block reads again after a snapshot has been restored."""
-        self._required_offset = self._request = None
+        self._required_offset = None
+        self._request = None
 
     def is_open(self, compacted: bool) -> bool:
         """Return whether follower reads are safe, requesting the leader's end offset if it is needed."""

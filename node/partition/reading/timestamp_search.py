@@ -40,7 +40,7 @@ class TimestampSearch:
     async def first_at(self, timestamp_ms: int, end: int) -> Match | None:
         """Find the first record at or after a timestamp."""
         offset = self._state.time_index.before_timestamp(timestamp_ms)
-        while entries := await self._read(offset, end, lambda each: each.timestamp_ms >= timestamp_ms):
+        while entries := await self._read(offset, end, lambda span: span.timestamp_ms >= timestamp_ms):
             for entry in entries:
                 if matches := await self._matches(entry, timestamp_ms):
                     return matches[0]
@@ -49,10 +49,14 @@ class TimestampSearch:
 
     async def first_stored_at(self, log_time_ms: int, end: int) -> Match | None:
         """Find the first batch that was stored at or after a log time, whatever its timestamps."""
+        # Skip the records that were at least 1 ms old at that time.
         offset = self._state.time_index.trim_point(log_time_ms, 1, None)
-        while entries := await self._read(offset, end, lambda each: each.stored_ms >= log_time_ms):
+        while entries := await self._read(offset, end, lambda span: span.stored_ms >= log_time_ms):
             for entry in entries:
-                if entry.payload and (stored_ms := read_envelope(entry.payload).log_time_ms) >= log_time_ms:
+                if not entry.payload:  # compacted away
+                    continue
+                stored_ms = read_envelope(entry.payload).log_time_ms
+                if stored_ms >= log_time_ms:
                     return Match(entry.base_offset, stored_ms, entry.term)
             offset = entries[-1].base_offset + entries[-1].record_count
         return None
@@ -62,17 +66,23 @@ class TimestampSearch:
         best = await self.first_at(self._state.time_index.max_timestamp_ms, end)
         if best is not None:
             return best
-        offset = 0  # the index still counts a record that was removed, so it is of no help
+        # The record with the index's highest timestamp has been removed, so scan the whole log.
+        offset = 0
+        # An archived span that has lost no records gives a lower bound, below which other spans are skipped. The
+        # first span may have been trimmed, and any span may have been compacted.
         whole = () if self._state.compaction else self._state.tier.spans[1:]
-        floor_ms = max((each.timestamp_ms for each in whole if each.end <= end), default=-1)
-        while entries := await self._read(offset, end, lambda each: each.timestamp_ms >= floor_ms):
+        floor_ms = max((span.timestamp_ms for span in whole if span.end <= end), default=-1)
+        while entries := await self._read(offset, end, lambda span: span.timestamp_ms >= floor_ms):
             for entry in reversed(entries):  # usually the last batch wins, and the others need no decoding
                 matches = await self._matches(entry, -1 if best is None else best.timestamp_ms)
-                best = max([*matches, best] if best else matches, key=_recency, default=None)
+                if best is not None:
+                    matches.append(best)
+                best = max(matches, key=_recency, default=None)
             offset = entries[-1].base_offset + entries[-1].record_count
         return best
 
     async def _read(self, offset: int, end: int, is_wanted: Callable[[Span | Extent], bool]) -> list[Entry]:
+        """Read the next batches from `offset`, skipping the parts of the archive that `is_wanted` rules out."""
         await trio.lowlevel.checkpoint()
         offset = max(offset, self._state.start_offset)
         if isinstance(self._log, TieredLog):
@@ -93,14 +103,15 @@ class TimestampSearch:
             return []
         batch = batch_of(entry.payload)
         header = read_header(batch)
-        first, last = max(entry.base_offset, self._state.start_offset), entry.base_offset + entry.record_count - 1
+        first = max(entry.base_offset, self._state.start_offset)
+        last = entry.base_offset + entry.record_count - 1
         if header.max_timestamp_ms < timestamp_ms or first > last:
             return []
         kept = self._state.compaction.kept(first, last)
         work = partial(_first_and_latest, batch, timestamp_ms, kept)
-        found = decode_inline(work, header.count)
+        matches = decode_inline(work, header.count)
         try:
-            return found if found is not None else await decode_in_thread(self._tasks, work)
+            return matches if matches is not None else await decode_in_thread(self._tasks, work)
         except BatchInvalid:  # stored without being decoded; leave the error to the consumer
             return [Match(first, header.max_timestamp_ms, header.leader_epoch)]
 
@@ -115,10 +126,11 @@ def _first_and_latest(batch: Buffer, timestamp_ms: int, kept: Sequence[Range], m
             offset = min(max(record.offset, header.base_offset), header.last_offset)
             if overlaps(kept, offset, offset):
                 matches.append(Match(offset, record.timestamp_ms, header.leader_epoch))
-                timestamp_ms = record.timestamp_ms + 1
-                del matches[1:-1]
+                timestamp_ms = record.timestamp_ms + 1  # from here on, only a later record matters
+                del matches[1:-1]  # keep the first and the latest
     return matches
 
 
 def _recency(match: Match) -> tuple[int, int]:
+    """Rank matches by timestamp. Among equal ones, the lowest offset ranks highest."""
     return match.timestamp_ms, -match.offset

@@ -39,6 +39,7 @@ def limit_error(status: int, **details: Any) -> LimitReached:
 CLAIM_POLL_MS_MIN = 100
 """The shortest time after which a blocked read looks for idle entries again, if none is pending now."""
 _FIRST = resolved(None)
+"""The turn of a read that need not wait for another."""
 
 
 class GroupRead(NamedTuple):
@@ -50,11 +51,13 @@ class GroupRead(NamedTuple):
 
 
 class Wakeup(NamedTuple):
-    """When an empty read is worth repeating."""
+    """When an empty read is worth repeating: once one of the first two fields is outdated, or after `after_ms`."""
 
     end_offset: int
     version: int
+    """The version of the stream's groups."""
     after_ms: int | None
+    """The time until a pending entry can be claimed, if the read claims any."""
 
 
 class _Pipeline:
@@ -82,6 +85,7 @@ class _Pipeline:
             self._turns[0].resolve(None)
 
     async def drain(self) -> None:
+        """Wait until the latest proposed read has succeeded or failed."""
         await all_of([self.last]).wait()
 
 
@@ -104,9 +108,11 @@ class StreamGroupReads:
         self._pipelines: WeakValueDictionary[bytes, _Pipeline] = WeakValueDictionary()
 
     def propose(self, request: Sequence[int], operation: int, name: bytes, arguments: list[Any]) -> Promise[Any]:
+        """Propose an operation on the group `name`. `request` identifies it, so that a retry is applied once."""
         context = self._context
         has_room = context.features() >= LEVEL_7 and context.pressure.memory_percent < 100
         limits = list(LIMITS) if has_room else []
+        # Older nodes do not accept the optional arguments.
         if context.features() >= LEVEL_9:
             command = stream_groups.apply(request, operation, name, arguments, limits, True)
         elif limits:
@@ -119,8 +125,10 @@ class StreamGroupReads:
         return message.promise
 
     def _note_limit(self, done: Promise[Any]) -> None:
-        if done.value is not None and done.value[0] in _LIMITS:
-            self._limits.refused(limit_error(done.value[0]))
+        if done.value is not None:
+            status = done.value[0]
+            if status in _LIMITS:
+                self._limits.refused(limit_error(status))
 
     async def read(
         self, request: Sequence[int], name: bytes, read: GroupRead
@@ -129,17 +137,22 @@ class StreamGroupReads:
 
         Only a read that proposes nothing needs ReadIndex. A commit in the same term confirms the others.
         """
-        pipeline = self._pipelines.get(name) or self._pipelines.setdefault(name, _Pipeline())
-        replica, overlaps, is_confirmed = self._stream.replica, read.min_idle_ms is None, False
+        pipeline = self._pipelines.get(name)
+        if pipeline is None:
+            pipeline = self._pipelines.setdefault(name, _Pipeline())
+        replica = self._stream.replica
+        is_pipelined = read.min_idle_ms is None
+        is_confirmed = False
         leader = replica.leader
         while True:
             turn = pipeline.enter()
             try:
                 await turn.wait()
-                if not overlaps:
+                if not is_pipelined:
                     await pipeline.drain()
                 wakeup = Wakeup(self._state.last_stable_offset, self._state.stream_groups.version, None)
-                group, proposed = self._state.stream_groups.groups.get(name), None
+                group = self._state.stream_groups.groups.get(name)
+                proposed = None
                 if group is not None:
                     after_id, entries = await self._choose(pipeline, group, read.limit)
                     if replica.leader is not leader:
@@ -148,15 +161,17 @@ class StreamGroupReads:
                         wakeup = wakeup._replace(after_ms=self._claimable_in_ms(group, read.min_idle_ms))
                     if entries or wakeup.after_ms == 0 or self._needs_command(request, group, read.consumer):
                         arguments = [*read, after_id, [[entry.id, entry.offset] for entry in entries]]
-                        pipeline.last = proposed = self.propose(request, Operation.READ, name, arguments)
+                        proposed = self.propose(request, Operation.READ, name, arguments)
+                        pipeline.last = proposed
                         pipeline.last_id = entries[-1].id if entries else after_id
             finally:
                 pipeline.leave(turn)
             if proposed is not None:
                 result = await proposed.wait()
-                if result[0] != Status.STALE:
+                status = result[0]
+                if status != Status.STALE:
                     return result, entries, wakeup
-                overlaps = False
+                is_pipelined = False  # the cursor was not where expected, so retry after the reads in flight
             elif not is_confirmed:
                 await replica.read_index().wait()
                 is_confirmed = True
@@ -178,7 +193,8 @@ class StreamGroupReads:
     def _needs_command(self, request: Sequence[int], group: StreamGroup, consumer: bytes) -> bool:
         """Return whether an empty read must create its consumer, or fetch the result of an earlier attempt."""
         results = self._state.stream_groups.results
-        return consumer not in group.consumers or results.may_be_applied((request[0], request[1]))
+        incarnation, number = request[:2]
+        return consumer not in group.consumers or results.may_be_applied((incarnation, number))
 
     async def _entries_after(self, after_id: int, limit: int) -> list[StreamEntry]:
         if after_id >= self._state.stream.last_id:

@@ -1,4 +1,9 @@
-"""The leader's assignment of stream IDs. It runs when a batch gets its offsets, so both rise together."""
+"""The leader's assignment of stream IDs. It runs when a batch gets its offsets, so both rise together.
+
+A Redis stream ID, "milliseconds-sequence", is held as one integer. A batch stores its records' IDs in a `Stamp`.
+Until a Redis client writes to the topic, batches have no stamp, and IDs are implicit: derived from time and
+offset.
+"""
 
 from __future__ import annotations
 
@@ -25,6 +30,7 @@ class AppendRequest(Struct):
     """The appends that one node collected from its clients."""
 
     request: tuple[int, int]
+    """(incarnation, number): the sending node's process, and its request counter."""
     appends: Sequence[Append]
     stamp: Stamp | None = None
     """Set once the IDs are assigned."""
@@ -41,6 +47,12 @@ class AppendRequest(Struct):
         return builder.build()
 
 
+class _ProposedBatch(Struct, frozen=True):
+    end: int
+    """The offset after the batch."""
+    stamp: Stamp
+
+
 class IdAssigner:
     """Tracks the IDs that one term has proposed. `end` is always the offset after the last proposed record."""
 
@@ -48,7 +60,7 @@ class IdAssigner:
 
     def __init__(self, state: PartitionState) -> None:
         self._state = state
-        self._proposed: list[tuple[int, Stamp]] = []  # with each batch's end offset
+        self._proposed: list[_ProposedBatch] = []
         self.proposed_id: tuple[int, int] | None = None
         """(end, ID) of a STREAM_SET_ID command in flight."""
 
@@ -58,43 +70,58 @@ class IdAssigner:
         return self._state.stream_marks.last_id is not None or bool(self._proposed or self.proposed_id)
 
     def withdraw(self, end: int) -> None:
-        while self._proposed and self._proposed[-1][0] > end:
+        while self._proposed and self._proposed[-1].end > end:
             self._proposed.pop()
 
     def last_id(self, end: int, log_time_ms: int) -> int:
         """Return the last ID, counting proposals. For implicit IDs in flight, it is an upper bound."""
-        proposed, state = self._proposed, self._state
-        while proposed and proposed[0][0] <= state.next_offset:
+        proposed = self._proposed
+        state = self._state
+        while proposed and proposed[0].end <= state.next_offset:  # already applied
             proposed.pop(0)
-        if self.proposed_id is not None and self.proposed_id[0] == end:
-            return self.proposed_id[1]
+        if self.proposed_id is not None:
+            set_at_end, set_id = self.proposed_id
+            if set_at_end == end:  # no record has been proposed since
+                return set_id
         if proposed:
-            return proposed[-1][1].last_id
+            return proposed[-1].stamp.last_id
         return implicit_id(log_time_ms, end - 1) if end > state.next_offset else state.stream.last_id
 
     def stamp_records(self, count: int, end: int, log_time_ms: int) -> Stamp:
         """Assign IDs to a batch from another protocol. The caller must check that enough IDs are left."""
-        stamp = Stamp([(max(self.last_id(end, log_time_ms) + 1, log_time_ms << SEQUENCE_BITS), count)])
-        self._proposed.append((end + count, stamp))
+        first_id = max(self.last_id(end, log_time_ms) + 1, log_time_ms << SEQUENCE_BITS)
+        stamp = Stamp([(first_id, count)])
+        self._proposed.append(_ProposedBatch(end + count, stamp))
         return stamp
 
     def is_next(self, pipelined: AppendRequest) -> bool:
         """Return whether the node's latest request that is stored or proposed is the one that `after` names."""
         incarnation, _ = pipelined.request
-        stamps = [*self._state.stream.recent_requests(incarnation), *(stamp for _, stamp in self._proposed)]
-        numbers = [each.request[1] for each in stamps if each.request and each.request[0] == incarnation]
-        return max(numbers, default=0) == pipelined.after
+        stamps = [*self._state.stream.recent_requests(incarnation), *(batch.stamp for batch in self._proposed)]
+        latest = 0
+        for stamp in stamps:
+            if stamp.request:
+                sender, number = stamp.request[:2]
+                if sender == incarnation:
+                    latest = max(latest, number)
+        return latest == pipelined.after
 
     def stamp_appends(self, request: AppendRequest, end: int, log_time_ms: int) -> Stamp:
         """Assign or check the ID of each append. The stamp has no runs if all of them are skipped."""
-        last_id, now_id, stored = self.last_id(end, log_time_ms), log_time_ms << SEQUENCE_BITS, 0
-        runs: list[list[int]] = []
-        skipped: list[tuple[int, int]] = []
-        trims: list[tuple[int, Trim]] = []
-        tokens: list[tuple[bytes, bytes, int]] = []
-        recent = {(producer, token): each for _, stamp in self._proposed for producer, token, each in stamp.tokens}
+        last_id = self.last_id(end, log_time_ms)
+        now_id = log_time_ms << SEQUENCE_BITS
+        stored = 0
+        runs: list[list[int]] = []  # [first ID, count] of consecutive IDs
+        skipped: list[tuple[int, int]] = []  # (position, the original's ID or an error code)
+        trims: list[tuple[int, Trim]] = []  # (records stored before it, trim)
+        tokens: list[tuple[bytes, bytes, int]] = []  # (producer, idempotence token, ID)
+        recent: dict[tuple[bytes, bytes], int] = {}  # the IDs of uncommitted appends, by (producer, token)
+        for batch in self._proposed:
+            for producer, token, entry_id in batch.stamp.tokens:
+                recent[producer, token] = entry_id
         for position, append in enumerate(request.appends):
-            if append.producer and (first_id := self._find_repeated(append, recent, log_time_ms)):
+            first_id = self._find_repeated(append, recent, log_time_ms) if append.producer else None
+            if first_id:
                 skipped.append((position, first_id))
                 continue
             entry_id = _choose_id(append, last_id, now_id)
@@ -102,7 +129,7 @@ class IdAssigner:
                 skipped.append((position, entry_id))
                 continue
             if runs and entry_id == last_id + 1:
-                runs[-1][1] += 1
+                runs[-1][1] += 1  # the count of the current run
             else:
                 runs.append([entry_id, 1])
             last_id = entry_id
@@ -111,16 +138,20 @@ class IdAssigner:
                 recent[append.producer, append.token] = entry_id
                 tokens.append((append.producer, append.token, entry_id))
             if append.trim is not None:
-                if trims and trims[-1][1] == append.trim:
-                    trims.pop()  # the later trim removes the same entries, and more
+                if trims:
+                    _, previous_trim = trims[-1]
+                    if previous_trim == append.trim:
+                        trims.pop()  # the later trim removes the same entries, and more
                 trims.append((stored, append.trim))
         identity = (*request.request, request.after) if request.after else request.request
-        request.stamp = stamp = Stamp(runs, identity, skipped, trims, tokens)
+        stamp = Stamp(runs, identity, skipped, trims, tokens)
+        request.stamp = stamp
         if stored:
-            self._proposed.append((end + stored, stamp))
+            self._proposed.append(_ProposedBatch(end + stored, stamp))
         return stamp
 
     def _find_repeated(self, append: Append, recent: dict[tuple[bytes, bytes], int], now_ms: int) -> int | None:
+        """Return the ID of the earlier append with the same producer and token, if there is one."""
         idempotence = self._state.stream.idempotence
         if (first_id := recent.get((append.producer, append.token))) is None:
             return idempotence.find(append.producer, append.token, now_ms)
@@ -129,10 +160,14 @@ class IdAssigner:
 
 
 def _choose_id(append: Append, last_id: int, now_id: int) -> int:
+    """Return the ID for an append, or a negative error code."""
     if last_id == ID_MAX:
         return EXHAUSTED
     if append.id is None:
         return max(last_id + 1, now_id)
     if append.id > last_id:
         return append.id
-    return last_id + 1 if append.any_sequence and last_id < append.id | SEQUENCE_MAX else NOT_ABOVE_TOP
+    highest_in_millisecond = append.id | SEQUENCE_MAX
+    if append.any_sequence and last_id < highest_in_millisecond:  # the client sent "milliseconds-*"
+        return last_id + 1
+    return NOT_ABOVE_TOP

@@ -67,7 +67,8 @@ class StreamReader:
 
     async def read(self, first_id: int, last_id: int, count: int, reverse: bool = False) -> list[StreamEntry]:
         """Read at most a page of the entries first_id..last_id. The result is empty only if there are none."""
-        scan, end = self._scan(), self._state.last_stable_offset
+        scan = self._scan()
+        end = self._state.last_stable_offset
         first = await scan.seek(first_id)
         if last_id < ID_MAX:
             end = min(end, await scan.seek(last_id + 1))
@@ -76,43 +77,55 @@ class StreamReader:
     async def read_offsets(self, offsets: Iterable[int]) -> dict[int, StreamEntry]:
         """Read the entries that exist at these offsets."""
         scan = self._scan()
-        return {offset: entry for offset in sorted(offsets) for entry in await scan.read(offset, offset + 1, 1)}
+        entries = {}
+        for offset in sorted(offsets):
+            for entry in await scan.read(offset, offset + 1, 1):
+                entries[offset] = entry
+        return entries
 
     async def find(self, ids: Iterable[int]) -> dict[int, int]:
         """Return the offset of each ID that has an entry."""
-        scan, found = self._scan(), {}
+        scan = self._scan()
+        offsets = {}
         for entry_id in sorted(set(ids)):
             live = self._state.stream.live(await scan.seek(entry_id), self._state.next_offset)
-            if live and await scan.id_at(live[0][0]) == entry_id:
-                found[entry_id] = live[0][0]
-                self._positions.add(entry_id, live[0][0])
-        return found
+            if not live:
+                continue
+            offset, _ = live[0]
+            if await scan.id_at(offset) == entry_id:
+                offsets[entry_id] = offset
+                self._positions.add(entry_id, offset)
+        return offsets
 
     async def stable_id(self) -> int:
-        """See `StreamInfo.stable_id`."""
+        """Return the ID up to which entries are readable. An open transaction hides the later ones."""
         return await self._scan().stable_id()
 
     async def check_stable(self, ids: Iterable[int]) -> None:
         """Raise Overloaded if an open transaction may hide one of the entries, so that a delete would miss it."""
         stable_id = await self.stable_id()
-        if any(stable_id < each <= self._state.stream.last_id for each in ids):
+        if any(stable_id < entry_id <= self._state.stream.last_id for entry_id in ids):
             raise Overloaded(
                 "an entry is in or after an open transaction; nothing was deleted: retry when the transaction ends"
             )
 
     async def describe(self, with_entries: bool = True) -> StreamInfo:
         stable_id = await self.stable_id()
-        stream, scan, end = self._state.stream, self._scan(), self._state.last_stable_offset
+        stream = self._state.stream
+        scan = self._scan()
+        end = self._state.last_stable_offset
         counters = stream.length, stream.last_id, stream.max_deleted_id, stream.entries_added, stable_id
         if not with_entries:
             return StreamInfo(*counters, None, None)
-        first, last = await scan.read(0, end, 1), await scan.read(0, end, 1, reverse=True)
+        first = await scan.read(0, end, 1)
+        last = await scan.read(0, end, 1, reverse=True)
         return StreamInfo(*counters, first[0] if first else None, last[0] if last else None)
 
     async def wait(self, offset: int, wait_ms: float) -> None:
         """Wait until a record at or after `offset` is readable, or for `wait_ms`. Raises if leadership ends."""
         await move_to_task()
-        replica, ready = self.replica, trio.Event()
+        replica = self.replica
+        ready = trio.Event()
 
         def check() -> None:
             if replica.failure is not None or self._state.last_stable_offset > offset:

@@ -3,6 +3,9 @@
 IDs rise with offsets and every batch holds its own, so the log is the index: a lookup is a binary search over
 batches. A bounded table of positions seen earlier narrows it, and serves a reader that resumes. The entries that
 were read stay in the node's cache.
+
+An offset is "live" unless its entry was deleted, trimmed or aborted. A log `Entry` holds a batch of
+`StreamEntry`s.
 """
 
 from __future__ import annotations
@@ -10,7 +13,9 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Sequence
 from functools import partial
-from operator import attrgetter, itemgetter
+from operator import attrgetter
+
+from msgspec import Struct
 
 from node.records.cache import DecodedBatch, Rest
 from node.records.decompress import decode_in_thread, decode_inline
@@ -39,41 +44,56 @@ PAGE_BYTES = 4 << 20
 """A read ends with the batch or cached block in which it reaches this size."""
 
 
+class _Position(Struct, frozen=True, gc=False):
+    entry_id: int
+    offset: int
+
+
 class Positions:
     """Known (ID, offset) pairs, in offset order. Not replicated: committed offsets never change their IDs."""
 
     def __init__(self) -> None:
-        self._pairs: list[tuple[int, int]] = []
+        self._pairs: list[_Position] = []
 
     def add(self, entry_id: int, offset: int) -> None:
         pairs = self._pairs
-        at = bisect_left(pairs, offset, key=itemgetter(1))
-        if at == len(pairs) or pairs[at][1] != offset:
-            if len(pairs) >= POSITIONS_MAX:
+        index = bisect_left(pairs, offset, key=attrgetter("offset"))
+        if index == len(pairs) or pairs[index].offset != offset:
+            if len(pairs) >= POSITIONS_MAX:  # forget every other pair
                 del pairs[::2]
-                at //= 2
-            pairs.insert(at, (entry_id, offset))
+                index //= 2
+            pairs.insert(index, _Position(entry_id, offset))
 
     def narrow(self, target: int, low: int, high: int, stream: StreamState) -> tuple[int, int]:
-        """Narrow the offsets between which a search for `target` ends.
+        """Narrow the offsets between which a search for the ID `target` ends."""
+        del self._pairs[: bisect_left(self._pairs, low, key=attrgetter("offset"))]
+        for pair in self._live_neighbours(target, stream):
+            if pair.entry_id == target - 1:
+                return pair.offset + 1, pair.offset + 1
+            if pair.entry_id == target:
+                return pair.offset, pair.offset
+            if pair.entry_id < target:
+                low = pair.offset + 1
+            else:
+                high = pair.offset
+        return low, high
 
-        Only live entries count, because XSETID lets later entries reuse the IDs of removed ones.
+    def _live_neighbours(self, target: int, stream: StreamState) -> list[_Position]:
+        """Return the last pair below the ID `target` and the first at or above it, as far as they exist.
+
+        Pairs of removed entries are dropped on the way, because XSETID lets later entries reuse their IDs.
         """
         pairs = self._pairs
-        del pairs[: bisect_left(pairs, low, key=itemgetter(1))]
         while True:
-            at = bisect_left(pairs, target, key=itemgetter(0))
-            around = range(max(0, at - 1), min(at + 1, len(pairs)))
-            removed = next((each for each in around if not stream.is_live(pairs[each][1])), None)
-            if removed is None:
-                break
-            del pairs[removed]
-        for entry_id, offset in (pairs[each] for each in around):
-            if entry_id in (target - 1, target):
-                offset += entry_id < target
-                return offset, offset
-            low, high = (offset + 1, high) if entry_id < target else (low, offset)
-        return low, high
+            above = bisect_left(pairs, target, key=attrgetter("entry_id"))
+            below = max(0, above - 1)
+            around = pairs[below : above + 1]
+            for index, pair in enumerate(around, below):
+                if not stream.is_live(pair.offset):
+                    del pairs[index]
+                    break
+            else:
+                return around
 
 
 class StreamScan:
@@ -100,8 +120,10 @@ class StreamScan:
 
     async def seek(self, target: int) -> int:
         """Return an offset that separates the entries with IDs below `target` from the others."""
-        state, stream = self._state, self._stream
-        low, high = state.start_offset, state.last_stable_offset
+        state = self._state
+        stream = self._stream
+        low = state.start_offset
+        high = state.last_stable_offset
         if target > stream.last_id:
             return high
         if target <= 1:
@@ -115,25 +137,29 @@ class StreamScan:
             if not live:
                 high = middle
                 continue
-            probe, is_near = live[0][0], state.time_index.bytes_between(low, high) < READ_BYTES
-            entry = await (self._batch(probe, low, READ_BYTES) if is_near else self._batch(probe, probe, 1))
+            probe, _ = live[0]
+            if state.time_index.bytes_between(low, high) < READ_BYTES:  # one read serves the rest of the search
+                entry = await self._batch(probe, read_from=low, read_bytes=READ_BYTES)
+            else:
+                entry = await self._batch(probe, read_from=probe, read_bytes=1)
             if entry is None:
                 continue
             ids = BatchIds(entry)
-            found = ids.seek(target)
-            for offset in (
-                probe,
-                found - 1,
-                found,
-            ):  # with the last two, the next search for `target` reads nothing
-                if 0 <= offset - entry.base_offset < entry.record_count:
+            batch_end = entry.base_offset + entry.record_count
+            boundary = ids.seek(target)
+            # With both sides of the boundary known, the next search for `target` reads nothing.
+            for offset in (probe, boundary - 1, boundary):
+                if entry.base_offset <= offset < batch_end:
                     self._positions.add(ids.between(offset, offset)[0], offset)
-            if found <= probe:
-                high = max(low, found)
-                low = high if found > entry.base_offset else low
+            # A boundary inside the batch ends the search. One at its edge only tells which side to search.
+            if boundary <= probe:
+                high = max(low, boundary)
+                if boundary > entry.base_offset:
+                    return high
             else:
-                low = min(high, found)
-                high = low if found < entry.base_offset + entry.record_count and stream.is_live(found) else high
+                low = min(high, boundary)
+                if boundary < batch_end and stream.is_live(boundary):
+                    return low
         return low
 
     async def id_at(self, offset: int) -> int | None:
@@ -156,37 +182,51 @@ class StreamScan:
 
     async def read(self, first: int, end: int, count: int, reverse: bool = False) -> list[StreamEntry]:
         """Read at most a page of the entries from offset `first` to the exclusive `end`."""
-        found: list[StreamEntry] = []
-        wanted, size_bytes = min(count, PAGE_ENTRIES), 0
-        while wanted and size_bytes < PAGE_BYTES and (live := self._stream.live(first, end)):
+        page: list[StreamEntry] = []
+        wanted = min(count, PAGE_ENTRIES)
+        size_bytes = 0
+        while wanted and size_bytes < PAGE_BYTES:
+            live = self._stream.live(first, end)
+            if not live:
+                break
             low, high = live[-1] if reverse else live[0]
-            entries = self._cache.find(self._blocks, high if reverse else low)
-            if not (entries := entries or await self._load(low, high, wanted, reverse)):
+            block = self._cache.find(self._blocks, high if reverse else low)
+            if not block:
+                block = await self._load(low, high, wanted, reverse)
+            if not block:  # entries were removed during the read
                 continue
-            base = entries[0].offset
+            base = block[0].offset  # the block's offsets are consecutive
             if reverse:
-                entries = entries[max(low, high + 1 - wanted, base) - base : high + 1 - base]
-                found += reversed(entries)
+                start = max(low, high + 1 - wanted, base)
+                entries = block[start - base : high + 1 - base]
+                page += reversed(entries)
                 end = entries[0].offset
             else:
-                entries = entries[low - base : min(high + 1, low + wanted) - base]
-                found += entries
+                stop = min(high + 1, low + wanted)
+                entries = block[low - base : stop - base]
+                page += entries
                 first = entries[-1].offset + 1
-            if wanted := wanted - len(entries):
+            wanted -= len(entries)
+            if wanted:
                 size_bytes += content_bytes(entries)
-        if found:
-            self._positions.add(found[-1].id, found[-1].offset)
-        return found
+        if page:
+            self._positions.add(page[-1].id, page[-1].offset)
+        return page
 
     async def _load(self, low: int, high: int, wanted: int, reverse: bool) -> list[StreamEntry]:
         """Decode and cache entries from one end of the live offsets low..high. Return [] if some were removed."""
         before, after = neighbours(self._blocks, high if reverse else low)
-        low, high = max(low, before.end if before else 0), min(high, after.first - 1 if after else high)
+        # Stay between the cached blocks.
+        if before:
+            low = max(low, before.end)
+        if after:
+            high = min(high, after.first - 1)
         if reverse:
             entries = await self._decode_range(max(low, high + 1 - wanted), high, reverse)
         else:
-            last, ahead = min(high, low + wanted - 1), 0
-            if before is not None and before.end == low:
+            last = min(high, low + wanted - 1)
+            ahead = 0
+            if before is not None and before.end == low:  # a sequential reader, so decode ahead
                 fitting = AHEAD_BYTES // max(1, self._state.mean_record_bytes())
                 ahead = min(len(before.entries), AHEAD_ENTRIES, fitting, high - last)
             try:
@@ -201,30 +241,43 @@ class StreamScan:
 
     async def _decode_range(self, low: int, high: int, reverse: bool) -> list[StreamEntry]:
         """Decode the batch at one end of low..high, and the whole batches next to it that are in memory."""
-        mean_bytes, start = max(1, self._state.mean_record_bytes()), high if reverse else low
+        mean_bytes = max(1, self._state.mean_record_bytes())
+        start = high if reverse else low
         span = min(high + 1 - low, READ_BYTES // mean_bytes + 1)
-        entry = await self._batch(start, high + 1 - span if reverse else low, 2 * span * mean_bytes)
-        if entry is None or self._stream.count(low, high + 1) <= high - low:  # removed during the read
+        read_from = high + 1 - span if reverse else low
+        entry = await self._batch(start, read_from, read_bytes=2 * span * mean_bytes)
+        if entry is None or self._stream.count(low, high + 1) < high - low + 1:  # removed during the read
             return []
-        parts, size_bytes = [await self._entries(entry, low, high, start)], 0
-        while low <= (offset := parts[-1][0].offset - 1 if reverse else parts[-1][-1].offset + 1) <= high:
-            entry = self._in_memory(offset)
-            if entry is None or not low <= entry.base_offset <= high + 1 - entry.record_count:
+        entries = await self._entries(entry, low, high, start)
+        parts = [entries]
+        size_bytes = 0
+        while True:
+            next_offset = entries[0].offset - 1 if reverse else entries[-1].offset + 1
+            if not low <= next_offset <= high:
+                break
+            entry = self._in_memory(next_offset)
+            if entry is None or entry.base_offset < low or entry.base_offset + entry.record_count > high + 1:
                 break
             size_bytes += len(entry.payload)
-            if size_bytes > AHEAD_BYTES or not (entries := _whole_batch(entry)):
+            if size_bytes > AHEAD_BYTES:
+                break
+            entries = _whole_batch(entry)
+            if not entries:
                 break
             parts.append(entries)
-        return [each for part in (reversed(parts) if reverse else parts) for each in part]
+        if reverse:
+            parts.reverse()
+        return [stream_entry for part in parts for stream_entry in part]
 
     async def _entries(self, entry: Entry, first: int, last: int, start: int) -> list[StreamEntry]:
-        """Return the entries from offset `first` to `last` that are in the batch's section with `start`."""
+        """Decode the entries first..last of a batch. In a large one, decode only the section with `start`."""
         batch = self._decoded
         if batch is None or not batch.first <= start <= batch.last:
-            batch = self._decoded = await self._decode(
-                entry, start, batch.take_rest(entry, start) if batch else None
-            )
-        first, last = max(first, batch.first), min(last, batch.last)
+            rest = batch.take_rest(entry, start) if batch else None
+            batch = await self._decode(entry, start, rest)
+            self._decoded = batch
+        first = max(first, batch.first)
+        last = min(last, batch.last)
         run = batch.run(first, last)
         if run is None or run.last_offset != last:
             raise StorageDamaged(f"records at offsets {first} to {last} are missing from disk; nothing was read")
@@ -243,10 +296,12 @@ class StreamScan:
         if (entry := self._in_memory(offset)) is not None:
             return entry
         await move_to_task()
-        for start in dict.fromkeys((read_from, offset)):
+        # A read from an earlier offset may end before `offset`, and is then followed by a direct one.
+        starts = (offset,) if read_from == offset else (read_from, offset)
+        for start in starts:
             end = self._state.next_offset  # later entries may be overwritten
             entries = await self._log.read_from_offset(start, read_bytes)
-            self._read = [each for each in entries if each.base_offset < end]
+            self._read = [batch for batch in entries if batch.base_offset < end]
             if not self._stream.is_live(offset):
                 return None
             if (entry := _containing(self._read, offset)) is not None:
@@ -265,7 +320,8 @@ def _with_ids(entry: Entry, first: int, last: int, records: Iterable[Record]) ->
     rows = zip(BatchIds(entry).between(first, last), range(first, last + 1), records, strict=False)
     new = tuple.__new__  # the constructor of a NamedTuple takes twice as long
     return [
-        new(StreamEntry, (entry_id, at, each.key, each.value, each.packed_headers)) for entry_id, at, each in rows
+        new(StreamEntry, (entry_id, offset, record.key, record.value, record.packed_headers))
+        for entry_id, offset, record in rows
     ]
 
 
@@ -280,8 +336,10 @@ def _whole_batch(entry: Entry) -> list[StreamEntry]:
 
 
 def _containing(entries: Sequence[Entry] | None, offset: int) -> Entry | None:
-    if entries and (at := bisect_right(entries, offset, key=attrgetter("base_offset"))):
-        entry = entries[at - 1]
-        if offset < entry.base_offset + entry.record_count and entry.payload:
-            return entry
-    return None
+    if not entries:
+        return None
+    index = bisect_right(entries, offset, key=attrgetter("base_offset")) - 1
+    if index < 0:
+        return None
+    entry = entries[index]
+    return entry if offset < entry.base_offset + entry.record_count and entry.payload else None

@@ -1,1 +1,5 @@
-"""Removal of records by age, size and compaction."""
+"""Removal of records by age, size and compaction.
+
+The leader decides what to remove and replicates that as commands. Each replica then frees its own disk space.
+Begin with `topic_retention.py`. `forecast.py` only counts what a change of settings would remove.
+"""

@@ -3,6 +3,11 @@
 As in Kafka's log cleaner, a pass builds a map of each key's newest offset from the uncompacted part of the log,
 then sweeps the log from its start. Unlike in Kafka, the result is replicated as commands, so a new leader resumes
 where the last pass ended. The work is throttled and runs in a thread, for one partition per node at a time.
+
+Rule: a pass removes a record only if a newer committed record has its key, if it is a tombstone that a pass saw at
+least `tombstone_ms` ago, or if its transaction was aborted. It keeps the last stable record and all after it.
+
+Each range of removed offsets is a "gap". Before feature level 7, a partition may have only GAPS_MAX of them.
 """
 
 from __future__ import annotations
@@ -102,9 +107,10 @@ class OffsetMap:
         buckets = self._buckets
         for record, digest in _records(chunk, before):
             number = crc32(digest) % len(buckets)
-            bucket, offset = buckets[number], record.offset.to_bytes(OFFSET_BYTES)
-            head, found, rest = bucket.partition(digest)
-            if not found:
+            bucket = buckets[number]
+            offset = record.offset.to_bytes(OFFSET_BYTES)
+            head, existing_digest, rest = bucket.partition(digest)
+            if not existing_digest:
                 if not self._room:
                     self.full = True
                     return record.offset
@@ -115,11 +121,16 @@ class OffsetMap:
     def sweep(self, chunk: Chunk, before: int, expired_before: int) -> SweepResult:
         """Find superseded records below `before` and tombstones below `expired_before`. Blocking."""
         removable: list[Range] = []
-        tombstones, buckets = 0, self._buckets
+        tombstones = 0
+        buckets = self._buckets
         for record, digest in _records(chunk, before):
-            offset, bucket = record.offset, buckets[crc32(digest) % len(buckets)]
-            at = bucket.find(digest) + DIGEST_BYTES
-            newest = int.from_bytes(bucket[at : at + OFFSET_BYTES]) if at >= DIGEST_BYTES else offset
+            offset = record.offset
+            bucket = buckets[crc32(digest) % len(buckets)]
+            newest = offset
+            position = bucket.find(digest)
+            if position >= 0:
+                offset_start = position + DIGEST_BYTES
+                newest = int.from_bytes(bucket[offset_start : offset_start + OFFSET_BYTES])
             if newest > offset or (record.value is None and offset < expired_before):
                 extend(removable, offset, offset)
             elif record.value is None:
@@ -127,15 +138,22 @@ class OffsetMap:
         return SweepResult(removable, tombstones)
 
 
+def _length(offsets: Range) -> int:
+    first, last = offsets
+    return last - first + 1
+
+
 def _kept_bytes(entries: Sequence[Entry], kept: Sequence[Range]) -> int:
     """Return the size of the batches without the records that compaction removed. Blocking."""
-    return sum(len(batch_of(payload)) for entry in entries if (payload := shrink_entry(entry, kept).payload))
+    payloads = (shrink_entry(entry, kept).payload for entry in entries)
+    return sum(len(batch_of(payload)) for payload in payloads if payload)
 
 
 def _records(chunk: Chunk, before: int) -> Iterator[tuple[Record, bytes]]:
     """Yield the chunk's keyed records below offset `before` that are not compacted away, with their digests."""
     kept = iter(chunk.kept)
-    first = last = -1
+    first = -1
+    last = -1
     new_hash = blake2b(digest_size=DIGEST_BYTES).copy  # twice as fast as the constructor
     for entry in chunk.entries:
         batch = batch_of(entry.payload)
@@ -146,7 +164,7 @@ def _records(chunk: Chunk, before: int) -> Iterator[tuple[Record, bytes]]:
             offset = record.offset
             if offset >= before:
                 return
-            while last < offset:
+            while last < offset:  # advance to the kept range that may contain this record
                 first, last = next(kept, (before, before))
             if first <= offset and record.key is not None:
                 key_hash = new_hash()
@@ -215,7 +233,8 @@ class LogCleaner:
         """Start working as the leader of `term`, or stop if `term` is 0."""
         self._term = term
         self._limits.resumed(GAPS_LIMIT)
-        self._tombstones_removed_before = self._not_before_ms = 0
+        self._tombstones_removed_before = 0
+        self._not_before_ms = 0
         if self._submitted is not None:
             self._submitted.reject(NotLeader(f"this node is no longer the leader of {self._name}"))
 
@@ -223,7 +242,7 @@ class LogCleaner:
         """Lift the gap limit and start a compaction pass, if they are due."""
         if self._can_lift_limit and self._lift_not_before_ms <= log_time_ms:
             self._lift_not_before_ms = log_time_ms + PASS_INTERVAL_MS
-            self._post(Submit(retention.compact(b"", True)))
+            self._post(Submit(retention.compact(b"", True)))  # removes nothing, and only lifts the limit
         due_ms = self._pass_due_ms(log_time_ms)
         if due_ms is not None and due_ms <= log_time_ms:
             self._running = True
@@ -231,9 +250,9 @@ class LogCleaner:
 
     def due_ms(self, log_time_ms: int) -> int | None:
         """Return the log time at which `poll` next has work, or None."""
-        return (
-            max(self._lift_not_before_ms, log_time_ms) if self._can_lift_limit else self._pass_due_ms(log_time_ms)
-        )
+        if self._can_lift_limit:
+            return max(self._lift_not_before_ms, log_time_ms)
+        return self._pass_due_ms(log_time_ms)
 
     @property
     def _can_lift_limit(self) -> bool:
@@ -245,9 +264,11 @@ class LogCleaner:
         """Return the log time at which a pass is next due, or None if one is running or there is no work."""
         if self._running or not self._compacts:
             return None
-        state, compacted = self._state, self._state.compaction
+        state = self._state
+        compacted = self._state.compaction
         times: list[int] = []
-        first, lag_ms = max(compacted.until, state.start_offset), self._settings.compact_lag_ms
+        first = max(compacted.until, state.start_offset)
+        lag_ms = self._settings.compact_lag_ms
         if self._rules is not None:
             return self._kafka_due_ms(KafkaSegments(state, self._rules), first, log_time_ms)
         if first < state.last_stable_offset:
@@ -255,20 +276,21 @@ class LogCleaner:
             if dirty * 100 >= (state.backlog_records() or 1) * DIRTY_PERCENT:
                 times.append(log_time_ms)
             else:
-                last_ms = compacted.passes[-1][1] if compacted.passes else 0
+                last_ms = 0
+                if compacted.passes:
+                    _, last_ms = compacted.passes[-1]
                 times.append(max(last_ms + PASS_INTERVAL_MAX_MS, state.time_index.stored_by_ms(first) + lag_ms))
-                if lag_ms:
+                if lag_ms:  # records become cleanable as they age, so check again
                     times.append(log_time_ms + max(lag_ms // 8, PASS_INTERVAL_MS))
         if compacted.tombstones:
-            times += [
-                at_ms + self._settings.tombstone_ms
-                for until, at_ms in compacted.passes
-                if until > self._tombstones_removed_before
-            ][:1]
+            for until, pass_ms in compacted.passes:
+                if until > self._tombstones_removed_before:  # the oldest pass whose tombstones remain
+                    times.append(pass_ms + self._settings.tombstone_ms)
+                    break
         return max(min(times), self._not_before_ms) if times else None
 
     def _kafka_due_ms(self, segments: KafkaSegments, first: int, log_time_ms: int) -> int | None:
-        """As in Kafka, only uncompacted records start a pass. Expired tombstones wait for one."""
+        """Like `_pass_due_ms`, with Kafka's rules: only uncompacted records start a pass, never old tombstones."""
         lag_ms = self._settings.compact_lag_ms
         end = segments.cleanable_end(log_time_ms, lag_ms)
         due_ms = segments.compaction_due_ms(first, end)
@@ -305,24 +327,30 @@ class LogCleaner:
 
     async def _pass(self, term: int, log_time_ms: int) -> bool:
         """Compact the log once. Return False if GAPS_MAX, the limit on offset gaps, kept it from finishing."""
-        state, pass_settings = self._state, self._settings
+        state = self._state
+        pass_settings = self._settings
         expired_before_ms = log_time_ms - pass_settings.tombstone_ms
         expired_before = state.compaction.compacted_by(expired_before_ms)
         # Always keep the last record, so that readers can reach the end of the log.
         last = state.last_stable_offset - 1
         keys, until = await self._build_offset_map(term, self._cleanable_end(log_time_ms))
-        offset, tombstones, skipped = state.start_offset, 0, 0
+        offset = state.start_offset
+        tombstones = 0
+        skipped = 0
         while (chunk := await self._read(term, offset, until)) is not None:
             offset = chunk.end
             swept = await self._run_throttled(keys.sweep, chunk, until, min(expired_before, last))
             tombstones += swept.tombstones
-            aborted = (each for each in chunk.aborted if each[1] < min(last, until))
-            found = normalize((*swept.removable, *aborted))
-            removable = self._within_gap_limit(found, chunk.kept)
-            skipped += len(found) - len(removable)
+            aborted = [(low, high) for low, high in chunk.aborted if high < min(last, until)]
+            obsolete = normalize((*swept.removable, *aborted))
+            removable = self._within_gap_limit(obsolete, chunk.kept)
+            skipped += len(obsolete) - len(removable)
             if removable:
-                lift_limit = [True] if self._features() >= LEVEL_7 else []
-                await self._submit(term, pass_settings, retention.compact(pack_ranges(removable), *lift_limit))
+                if self._features() >= LEVEL_7:
+                    command = retention.compact(pack_ranges(removable), True)  # also lifts the gap limit
+                else:
+                    command = retention.compact(pack_ranges(removable))
+                await self._submit(term, pass_settings, command)
         if skipped:
             _logger.warning("too many gaps to compact all", partition=self._name, gaps=state.compaction.gaps)
             self._limits.paused(GAPS_LIMIT, f"compaction stops at {GAPS_MAX:,} gaps until every node is upgraded")
@@ -334,14 +362,17 @@ class LogCleaner:
         return True
 
     async def _trim_to_size(self, term: int, pass_settings: TopicSettings, until: int) -> None:
-        """Apply `retention_bytes` as Kafka does, to the size after compaction, which only the log tells."""
-        state, limit_bytes, rules = self._state, pass_settings.retention_bytes, self._rules
+        """Apply `retention_bytes` to the size after compaction, as Kafka does. This reads the log again."""
+        state = self._state
+        limit_bytes = pass_settings.retention_bytes
+        rules = self._rules
         if rules is None or limit_bytes is None or pass_settings.cleanup == "compact":
             return
         limit_bytes += rules.segment_bytes
         if state.time_index.live_bytes <= limit_bytes:
             return
-        offset = start_offset = state.start_offset
+        offset = state.start_offset
+        start_offset = state.start_offset
         sizes: list[tuple[int, int]] = []  # (end offset, bytes) of each chunk
         while (chunk := await self._read(term, offset, until)) is not None:
             offset = chunk.end
@@ -361,9 +392,13 @@ class LogCleaner:
         until = max(until, offset)
         keys = OffsetMap(min(KEYS_MAX, until - offset))
         self._work_percent = BEHIND_WORK_PERCENT if until - offset >= BEHIND_RECORDS else WORK_PERCENT
-        while not keys.full and (chunk := await self._read(term, offset, until)) is not None:
+        while not keys.full:
+            chunk = await self._read(term, offset, until)
+            if chunk is None:
+                break
             offset = await self._run_throttled(keys.index, chunk, until)
-        return keys, offset if keys.full else until
+        complete_until = offset if keys.full else until
+        return keys, complete_until
 
     async def _read(self, term: int, offset: int, until: int) -> Chunk | None:
         """Read the next chunk from `offset`. Return None at `until` or if the term has ended."""
@@ -374,12 +409,19 @@ class LogCleaner:
         if not entries or entries[0].base_offset >= until:
             return None
         end = entries[-1].base_offset + entries[-1].record_count
-        kept, aborted_offsets = self._state.compaction.kept(offset, end - 1), self._state.transactions.aborted
+        kept = self._state.compaction.kept(offset, end - 1)
+        aborted_offsets = self._state.transactions.aborted
         # A batch is tested by its last offset, because the start offset may lie inside it.
-        spans = [(entry.base_offset, entry.base_offset + entry.record_count - 1) for entry in entries]
-        aborted = [span for span in spans if span[1] in aborted_offsets]
+        aborted: list[Range] = []
+        committed: list[Entry] = []
+        for entry in entries:
+            last = entry.base_offset + entry.record_count - 1
+            if last in aborted_offsets:
+                aborted.append((entry.base_offset, last))
+            else:
+                committed.append(entry)
         if aborted:
-            entries = [each for each, span in zip(entries, spans, strict=True) if span[1] not in aborted_offsets]
+            entries = committed
         return Chunk(entries, kept, end, aborted)
 
     async def _submit(self, term: int, pass_settings: TopicSettings, command: list[Any]) -> None:
@@ -411,11 +453,17 @@ class LogCleaner:
 
     def _within_gap_limit(self, removable: list[Range], kept: Sequence[Range]) -> list[Range]:
         """Choose ranges to remove. Where GAPS_MAX applies, prefer those next to a gap, then the longest."""
-        found = intersect(removable, list(kept))
+        candidates = intersect(removable, list(kept))
         room = GAPS_MAX - self._state.compaction.gaps
-        if len(found) <= room or self._features() >= LEVEL_7:
-            return found
-        firsts, lasts = {first for first, _ in kept[1:]}, {last for _, last in kept[:-1]}
-        longer = [each for each in found if each[0] in firsts or each[1] in lasts]
-        others = [each for each in found if each[0] not in firsts and each[1] not in lasts]
-        return sorted(longer + nlargest(max(0, room), others, key=lambda each: each[1] - each[0]))
+        if len(candidates) <= room or self._features() >= LEVEL_7:
+            return candidates
+        after_gap = {first for first, _ in kept[1:]}
+        before_gap = {last for _, last in kept[:-1]}
+        widening: list[Range] = []  # these only make an existing gap longer
+        new_gaps: list[Range] = []
+        for first, last in candidates:
+            if first in after_gap or last in before_gap:
+                widening.append((first, last))
+            else:
+                new_gaps.append((first, last))
+        return sorted(widening + nlargest(max(0, room), new_gaps, key=_length))

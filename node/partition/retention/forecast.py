@@ -1,4 +1,4 @@
-"""Counts the stored messages that other settings would remove from a partition."""
+"""Forecasts how many stored messages a change of settings would remove from a partition. It removes nothing."""
 
 from __future__ import annotations
 
@@ -20,47 +20,67 @@ async def forecast(
     state: PartitionState, source: RecordCache, clock: Clock, log_time_ms: int, settings: Settings
 ) -> dict[str, int]:
     """Return the numbers of `stored` and `removed` messages, and whether the latter is `estimated`."""
-    stored, estimated = state.backlog_records(), False
+    stored = state.backlog_records()
+    estimated = False
     if not isinstance(settings, QueueSettings):
-        first, evicted = state.start_offset, 0
-        too_old = retention_point(state, settings, log_time_ms, 1) - first
+        first = state.start_offset
+        evicted = 0
+        too_old = retention_point(state, settings, log_time_ms, factor=1) - first
     else:
         first = state.shared[QUEUE_SUBSCRIPTION].window.floor
         too_old = state.time_index.trim_point(log_time_ms, settings.max_age_ms, None) - first
         evicted, estimated = await _evicted(state, source, clock, settings)
-    estimated |= too_old > evicted and stored < state.next_offset - first  # offsets also count the gaps
+    # `too_old` is a difference of offsets, so it also counts any messages among them that are already gone.
+    has_gaps = stored < state.next_offset - first
+    if too_old > evicted and has_gaps:
+        estimated = True
     return {"stored": stored, "removed": min(max(evicted, too_old), stored), "estimated": estimated}
 
 
 async def _evicted(
     state: PartitionState, source: RecordCache, clock: Clock, settings: QueueSettings
 ) -> tuple[int, bool]:
+    """Return how many messages a queue's length limits would evict, and whether that is an estimate."""
     if settings.overflow in ("refuse", "block"):
         return 0, False
-    records, size_bytes, evicted, estimated = settings.max_backlog_records, settings.max_backlog_bytes, 0, False
-    if (limit := length_limit_of(settings, FEATURES)) is not None:
+    records_max = settings.max_backlog_records
+    bytes_max = settings.max_backlog_bytes
+    evicted = 0
+    estimated = False
+    # A limit declared through AMQP counts only ready messages, and replaces the limit on the whole backlog.
+    amqp_limit = length_limit_of(settings, FEATURES)
+    if amqp_limit is not None:
         ranges = list(LengthLimiter(state).in_delivery_order(state.next_offset))
-        kept = ready = count(ranges)
-        if limit.size_bytes is not None:
-            size_bytes, (kept, estimated) = None, await _fitting(ranges, limit.size_bytes, source, clock)
-        if limit.records is not None:
-            records, kept = None, min(kept, limit.records)
+        ready = count(ranges)
+        kept = ready
+        if amqp_limit.size_bytes is not None:
+            bytes_max = None
+            kept, estimated = await _fitting(ranges, amqp_limit.size_bytes, source, clock)
+        if amqp_limit.records is not None:
+            records_max = None
+            kept = min(kept, amqp_limit.records)
         evicted = ready - kept
     unleased = state.backlog_records() - state.shared[QUEUE_SUBSCRIPTION].window.leased_count
-    return max(0, evicted, min(unleased, state.surplus_records(records, size_bytes))), estimated
+    backlog_surplus = min(unleased, state.surplus_records(records_max, bytes_max))
+    return max(0, evicted, backlog_surplus), estimated
 
 
 async def _fitting(ranges: list[Range], limit_bytes: int, source: RecordCache, clock: Clock) -> tuple[int, bool]:
-    """Return how many of the last records fit with their bodies, and whether that is an estimate."""
-    until_ns, kept, used_bytes = clock.monotonic_ns() + MEASURE_MS * NS_PER_MS, 0, 0
+    """Count backwards how many records' bodies fit into `limit_bytes`. Also return whether that is an estimate."""
+    until_ns = clock.monotonic_ns() + MEASURE_MS * NS_PER_MS
+    kept = 0
+    used_bytes = 0
     for first, last in reversed(ranges):
         for end in range(last, first - 1, -STEP_RECORDS):
-            if kept and clock.monotonic_ns() > until_ns:
+            if kept and clock.monotonic_ns() > until_ns:  # out of time, so extrapolate
                 return kept * limit_bytes // max(1, used_bytes), True
             start = max(first, end - STEP_RECORDS + 1)
             for low, high, size_bytes in reversed(await measure_bodies(source, [(start, end)])):
-                if (room := (limit_bytes - used_bytes) // size_bytes) <= high - low:
-                    return kept + end - high + room, False
-                used_bytes += (high - low + 1) * size_bytes
+                records = high - low + 1  # each has `size_bytes`
+                fitting = (limit_bytes - used_bytes) // size_bytes
+                if fitting < records:
+                    kept_in_step = end - high  # the records after this run
+                    return kept + kept_in_step + fitting, False
+                used_bytes += records * size_bytes
             kept += end - start + 1
     return kept, False

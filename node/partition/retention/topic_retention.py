@@ -1,4 +1,8 @@
-"""Retention: trims a topic by age and size, and releases the log entries that a replica no longer needs."""
+"""Retention: trims a topic by age and size, and releases the log entries that a replica no longer needs.
+
+Rule: a trim removes only the oldest records, and never goes beyond the topic's `retention_point`. A record that a
+subscription has yet to move to its dead-letter queue is kept for DEAD_LETTER_RETENTION_FACTOR times the limits.
+"""
 
 from __future__ import annotations
 
@@ -54,7 +58,8 @@ class Retention:
 
     def due_ms(self, settings: Settings) -> int | None:
         """Return the log time at which retention can next trim, or None if time alone will not trigger it."""
-        if (rules := settings.rules.segments) is not None and isinstance(settings, TopicSettings):
+        rules = settings.rules.segments
+        if rules is not None and isinstance(settings, TopicSettings):
             return KafkaSegments(self._state, rules).retention_due_ms(settings)
         return self._state.retention_due_ms(settings)
 
@@ -84,33 +89,41 @@ def trim_commands(topic: Topic, state: PartitionState, log_time_ms: int) -> list
 
     Pending dead letters delay trimming until the topic holds DEAD_LETTER_RETENTION_FACTOR times its limit.
     """
-    start_offset = retention_point(state, topic.settings, log_time_ms, 1)
-    commands: list[list[Any]] = [retention.trim(offset) for offset in trim_steps(state, start_offset)]
-    lost = retention_point(state, topic.settings, log_time_ms, DEAD_LETTER_RETENTION_FACTOR)
-    for name, subscribed in state.topic_subscriptions.items() if commands else ():
-        first = subscribed.outbox.first_offset(lost)
-        if first < lost:
+    start_offset = retention_point(state, topic.settings, log_time_ms, factor=1)
+    steps = list(trim_steps(state, start_offset))
+    if not steps:
+        return []
+    assert steps[-1] <= start_offset, "a trim must stop at the retention point"
+    commands: list[list[Any]] = [retention.trim(offset) for offset in steps]
+    lost_before = retention_point(state, topic.settings, log_time_ms, DEAD_LETTER_RETENTION_FACTOR)
+    for name, subscribed in state.topic_subscriptions.items():
+        first = subscribed.outbox.first_offset(lost_before)
+        if first < lost_before:
             _logger.warning(
                 "dead letters lost, nobody takes them", topic=topic.name, subscription=name, first=first
             )
-            commands[0] = retention.trim_dead_letters(commands[0][1], lost)
+            commands[0] = retention.trim_dead_letters(steps[0], lost_before)
             break
     return commands
 
 
 def retention_point(state: PartitionState, settings: Settings, log_time_ms: int, factor: int) -> int:
-    if (rules := settings.rules.segments) is not None and isinstance(settings, TopicSettings):
+    """Return the first offset to keep, if the topic's retention time and size are multiplied by `factor`."""
+    rules = settings.rules.segments
+    if rules is not None and isinstance(settings, TopicSettings):
         return KafkaSegments(state, rules).retention_point(settings, log_time_ms, factor)
     return state.retention_point(settings, log_time_ms, factor)
 
 
 def trim_steps(state: PartitionState, start_offset: int) -> Iterator[int]:
     """Yield intermediate offsets up to `start_offset`, so that no single trim blocks the event loop for long."""
-    offset, runs = state.start_offset, max(1, ENTRY_RANGES_MAX // max(1, len(state.shared)))
+    offset = state.start_offset
+    runs_per_subscription = max(1, ENTRY_RANGES_MAX // max(1, len(state.shared)))
     for _ in range(TRIMS_MAX):
         if offset >= start_offset:
             return
-        offset = min(
-            [start_offset, *(shared.window.offset_after_runs(offset, runs) for shared in state.shared.values())]
-        )
+        step_ends = [
+            shared.window.offset_after_runs(offset, runs_per_subscription) for shared in state.shared.values()
+        ]
+        offset = min([start_offset, *step_ends])
         yield offset
