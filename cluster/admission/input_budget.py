@@ -8,8 +8,9 @@ from __future__ import annotations
 HELD_SHARE = 8
 """The held requests may take the memory limit divided by this."""
 TRANSACTION_SHARE = 4
+"""A protocol's open transactions may take the memory limit divided by this."""
 LARGE_TRANSACTION_BYTES = 1024 * 1024
-"""A protocol's transactions may take the memory limit divided by the share. Only large ones are refused."""
+"""When transactions have used up their share, only those above this size are refused."""
 CONNECTION_BYTES_MIN = 64 * 1024
 """A connection that holds no more than this keeps reading, so that each one makes progress."""
 
@@ -29,7 +30,10 @@ class InputBudget:
 
     def share(self, divisor: int, size_bytes_max: int) -> int:
         """Return a fraction of the memory limit, but at most `size_bytes_max`."""
-        return min(self.memory_bytes_max // divisor or size_bytes_max, size_bytes_max)
+        share_bytes = self.memory_bytes_max // divisor
+        if not share_bytes:  # the memory limit is unknown
+            return size_bytes_max
+        return min(share_bytes, size_bytes_max)
 
 
 class HeldInput:
@@ -47,6 +51,9 @@ class HeldInput:
         budget = self._budget
         budget.held_bytes += size_bytes - self._size_bytes
         self._size_bytes = size_bytes
-        return size_bytes > CONNECTION_BYTES_MIN and (
-            size_bytes > self.size_bytes_max or 0 < budget.memory_bytes_max < budget.held_bytes * HELD_SHARE
-        )
+        if size_bytes <= CONNECTION_BYTES_MIN:
+            return False
+        if size_bytes > self.size_bytes_max:
+            return True
+        has_memory_limit = budget.memory_bytes_max > 0
+        return has_memory_limit and budget.held_bytes * HELD_SHARE > budget.memory_bytes_max

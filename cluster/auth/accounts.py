@@ -1,4 +1,15 @@
-"""Replicated authentication state: whether logins are required, and the rules for changing user accounts."""
+"""Replicated authentication state: whether logins are required, and the rules for changing user accounts.
+
+These rules hold:
+
+- Once logins are required, the last administrator cannot be deleted or demoted.
+- A replaced password stops working at once, unless a rotation keeps it until a deadline. A user has at most one
+  such old password.
+
+A *pair* is the SCRAM-SHA-256 and the SCRAM-SHA-512 hash of one password, in one string. The second may be missing.
+A *salting* is a hash's salt and iteration count. The commands that this module builds for the user table are not
+logged, so their last field, the log time, is 0.
+"""
 
 from __future__ import annotations
 
@@ -64,6 +75,7 @@ class OldPassword(NamedTuple):
     hashes: dict[str, str]
     """By SCRAM mechanism."""
     kept_ms: int
+    """For how long after the rotation it stays valid."""
     until_ms: int
 
     def matches(self, sha256: str, sha512: str) -> bool:
@@ -71,7 +83,7 @@ class OldPassword(NamedTuple):
 
 
 class Accounts:
-    """Only the catalogue modifies this."""
+    """Applies account commands to the user table. Only the catalogue calls `apply`."""
 
     def __init__(self, users: Users, find_host: Callable[[str], object]) -> None:
         """`find_host` raises NotFound for an unknown virtual host."""
@@ -85,7 +97,7 @@ class Accounts:
         self.epochs: dict[str, int] = {}
         """By user: the catalogue version that created it or last ended its logins."""
         self.next_epoch = 0
-        """The catalogue sets it before each command. It is 0 below feature level 8, where no epochs are kept."""
+        """The catalogue version after the current command, or 0 below feature level 8, which has no epochs."""
 
     @property
     def enabled(self) -> bool:
@@ -97,13 +109,15 @@ class Accounts:
     def password_hash(self, name: str, mechanism: str = MECHANISM) -> str:
         """Return "" if the user does not exist or has no password."""
         user = self._users.get(name)
-        return "" if user is None else user.password_sha512 if mechanism == SHA_512 else user.password
+        if user is None:
+            return ""
+        return user.password_sha512 if mechanism == SHA_512 else user.password
 
     def valid_hashes(self, name: str, now_ms: int, mechanism: str = MECHANISM) -> list[str]:
         """Return the hash of the user's password, and then that of an old one which is still valid."""
         old = self.old_passwords.get(name)
         kept = old.hashes[mechanism] if old is not None and now_ms < old.until_ms else ""
-        return [each for each in (self.password_hash(name, mechanism), kept) if each]
+        return [password_hash for password_hash in (self.password_hash(name, mechanism), kept) if password_hash]
 
     def saltings(self, name: str) -> dict[str, Salting]:
         """Return how a rotation must hash the new password, by mechanism. Raises NotFound."""
@@ -157,12 +171,7 @@ class Accounts:
             case PutAccount():
                 return self._put_account(command)
             case UpgradePassword(name, old_hash, password_hash):
-                is_better = is_imported(old_hash) or has_two_spellings(password_hash)
-                if not is_better or self.password_hash(name) != old_hash:
-                    return False
-                if self.next_epoch:  # keeps the SHA-512 credential
-                    return self._users.store(replace(self._find(name), password=password_hash))
-                return self._put(name, password_hash, list(self._find(name).tags))
+                return self._upgrade_password(name, old_hash, password_hash)
             case RotatePassword():
                 return self._rotate(command)
             case EndLogins(name):
@@ -194,6 +203,17 @@ class Accounts:
             case DeleteAccessKey(user, key_id):
                 return self.keys.delete(self._find(user).name, key_id)
 
+    def _upgrade_password(self, name: str, old_hash: str, new_hash: str) -> bool:
+        """Replace a hash with one of the same password that more clients can use, if the user still has it."""
+        is_better = is_imported(old_hash) or has_two_spellings(new_hash)
+        if not is_better or self.password_hash(name) != old_hash:
+            return False
+        user = self._find(name)
+        has_level_8 = self.next_epoch != 0
+        if has_level_8:  # unlike `_put`, this keeps the SHA-512 hash and the user's logins
+            return self._users.store(replace(user, password=new_hash))
+        return self._put(name, new_hash, list(user.tags))
+
     def _enable(self, command: EnableAuthentication) -> bool:
         if self.enabled and not command.reset:
             return False
@@ -207,9 +227,12 @@ class Accounts:
         existing = self._users.get(command.name)
         if existing is None:
             return self._put(command.name, command.password_hash, [ADMINISTRATOR] if command.administrator else [])
-        is_same_role = command.password_hash or command.administrator == (ADMINISTRATOR in existing.tags)
         sha256, _ = split_pair(command.password_hash)
-        if existing.password == sha256 and is_same_role:  # with a random salt, only a retry
+        # Salts are random, so an equal hash means a retry. Without a password, the role must be equal too.
+        is_retry = existing.password == sha256
+        if is_retry and not command.password_hash:
+            is_retry = command.administrator == (ADMINISTRATOR in existing.tags)
+        if is_retry:
             return False
         raise AlreadyExists(
             f"user {command.name!r} already exists; to change its password, use `plait user passwd`"
@@ -218,13 +241,19 @@ class Accounts:
     def _put_account(self, command: PutAccount) -> bool:
         if ADMINISTRATOR not in command.tags:
             self._check_not_last_administrator(command.name, "demoted")
-        given, stored = command.password_hash, self.password_hash(command.name)
+        given = command.password_hash
+        stored = self.password_hash(command.name)
         # Importing a hash again must not undo its upgrade, which would lock out SCRAM clients.
         is_kept = command.keep_password or self.has_hash(command.name, given)
         keeps_logins = isinstance(command, PutAccountKeepingLogins)
         return self._put(command.name, stored if is_kept else given, command.tags, keeps_logins)
 
     def _rotate(self, command: RotatePassword) -> bool:
+        """Set a new password, and keep the present one valid for `keep_old_ms`.
+
+        Setting the current password again only changes how long the old one stays valid. While the old one is
+        valid, the user can return to it, but cannot get a third.
+        """
         user = self._find(command.name)
         saltings = self.saltings(user.name)
         for mechanism, verifier in parse_pair(command.password_hash).items():
@@ -233,15 +262,16 @@ class Accounts:
         sha256, sha512 = split_pair(command.password_hash)
         now_ms = command.log_time_ms
         old = self.old_passwords.get(user.name)
-        kept = old if old is not None and now_ms < old.until_ms else None
+        valid_old = old if old is not None and now_ms < old.until_ms else None
         if not _is_new_password(user, sha256, sha512):
-            is_completed = self._pair_with(user.name, sha512)
-            if kept is None or kept.kept_ms == command.keep_old_ms:
-                return is_completed
-            hashes = kept.hashes
-        elif kept is not None and not kept.matches(sha256, sha512):
+            gained_sha512 = self._pair_with(user.name, sha512)
+            if valid_old is None or valid_old.kept_ms == command.keep_old_ms:
+                return gained_sha512
+            hashes = valid_old.hashes
+        elif valid_old is not None and not valid_old.matches(sha256, sha512):
+            remaining_s = (valid_old.until_ms - now_ms) // 1_000
             raise InUse(
-                f"user {user.name!r} has two valid passwords for another {(kept.until_ms - now_ms) // 1_000} s; "
+                f"user {user.name!r} has two valid passwords for another {remaining_s} s; "
                 "nothing was done: wait, or end the older one by setting the current one with --keep-old 0s"
             )
         else:
@@ -249,7 +279,7 @@ class Accounts:
                 MECHANISM: "" if user.password == sha256 else user.password,
                 SHA_512: "" if user.password_sha512 == sha512 else user.password_sha512,
             }
-            restored = kept.hashes[SHA_512] if kept else ""
+            restored = valid_old.hashes[SHA_512] if valid_old else ""
             self._users.store(
                 replace(user, password=sha256, password_sha512=sha512 or restored, is_paired=bool(sha512))
             )
@@ -258,21 +288,27 @@ class Accounts:
 
     def _change_administrator(self, user: User, administrator: bool) -> bool:
         if administrator:
-            return ADMINISTRATOR not in user.tags and self._put(
-                user.name, user.password, [*user.tags, ADMINISTRATOR]
-            )
+            if ADMINISTRATOR in user.tags:
+                return False
+            return self._put(user.name, user.password, [*user.tags, ADMINISTRATOR])
         self._check_not_last_administrator(user.name, "demoted")
         return self._put(user.name, user.password, [tag for tag in user.tags if tag != ADMINISTRATOR])
 
     def _check_not_last_administrator(self, name: str, action: str) -> None:
-        if self.enabled and [user.name for user in self._users.all() if ADMINISTRATOR in user.tags] == [name]:
+        if not self.enabled:
+            return
+        administrators = [user.name for user in self._users.all() if ADMINISTRATOR in user.tags]
+        if administrators == [name]:
             raise InUse(
                 f"user {name!r} is the last administrator and was not {action}; promote another user first"
             )
 
     def _change_acls(self, command: ChangeAcls) -> bool:
+        """Add or remove ACLs. A missing user is created, and deleted again if the change fails."""
         user = command.user
-        is_new = user != EVERYONE and not self.exists(user) and self._put(user, "", [])
+        is_new = user != EVERYONE and not self.exists(user)
+        if is_new:
+            self._put(user, "", [])
         try:
             change = ChangeRights(command.host, user, command.remove, {"acls": command.acls}, 0)
             return self._change_rights(change, needs_user=False) or is_new
@@ -283,7 +319,8 @@ class Accounts:
 
     def _change_rights(self, command: ChangeRights, needs_user: bool = True) -> bool:
         self._find_host(command.host)
-        host, user = command.host, self._find(command.user).name if needs_user else command.user
+        host = command.host
+        user = self._find(command.user).name if needs_user else command.user
         held = asdict(self._users.permissions(user, host) or NO_PERMISSIONS)
         for right in sorted(command.patterns):
             if right not in held:
@@ -294,7 +331,8 @@ class Accounts:
         return self._users.clear_permissions(ClearPermissions(host, user, 0))
 
     def _set_credential(self, command: SetCredential) -> bool:
-        name, password_hash = command.name, command.password_hash
+        name = command.name
+        password_hash = command.password_hash
         if password_hash:
             parse_hash(password_hash, command.mechanism)
             if not self.exists(name):
@@ -320,15 +358,17 @@ class Accounts:
         return self._users.store(replace(user, password_sha512=sha512, is_paired=False))
 
     def _put(self, name: str, pair: str, tags: list[str], keeps_logins: bool = False) -> bool:
+        """Create or update a user. A new password also ends the user's logins, unless `keeps_logins`."""
         sha256, sha512 = split_pair(pair)
         if sha512:
-            parse_pair(pair)
+            parse_pair(pair)  # raises if it is malformed
         old = self._users.get(name)
         changed = self._users.put(PutUser(name, sha256, False, tags, 0))
         changed |= self._pair_with(name, sha512)
         if old is None or _is_new_password(old, sha256, sha512):
             self.old_passwords.pop(name, None)
-            if self.next_epoch and not (old and keeps_logins):
+            needs_new_epoch = old is None or not keeps_logins
+            if self.next_epoch and needs_new_epoch:
                 self.epochs[name] = self.next_epoch
         return changed
 
@@ -346,7 +386,7 @@ class Accounts:
             "access_keys": self.keys.to_snapshot(),
             "issuers": self.issuers.to_snapshot(),
             "login_epochs": dict(self.epochs),
-            "old_passwords": {name: list(each) for name, each in self.old_passwords.items()},
+            "old_passwords": {name: list(old) for name, old in self.old_passwords.items()},
         }
         return {name: section for name, section in sections.items() if section}
 
@@ -365,14 +405,16 @@ class Accounts:
 
 
 def _is_new_password(user: User, sha256: str, sha512: str) -> bool:
-    """A password that only gains its second hash is not new."""
+    """Return whether the hashes replace the user's password. Only adding its SHA-512 hash does not."""
     if sha512 and user.password_sha512 and sha512 != user.password_sha512:
         return True
     return sha256 != user.password
 
 
 def _changed_pattern(command: ChangeRights, right: str, pattern: str) -> str:
-    held, given = split_rules(pattern), split_rules(command.patterns[right])
+    """Return the pattern of one right after the command's rules are added or removed. Raises NotFound."""
+    held = split_rules(pattern)
+    given = split_rules(command.patterns[right])
     if not command.remove:
         return "\n".join(dict.fromkeys(held + given))
     for rule in given:

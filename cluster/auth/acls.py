@@ -1,4 +1,7 @@
-"""Kafka's ACLs, stored as "[deny ]RESOURCE OPERATION GLOB" so that they are listed as they were created."""
+"""Kafka's ACLs, stored as "[deny ]RESOURCE OPERATION GLOB" so that they are listed as they were created.
+
+An allow rule grants its operation and the one that it implies, as in Kafka. A deny rule denies only its own.
+"""
 
 from __future__ import annotations
 
@@ -11,13 +14,31 @@ from plait.wire.errors import BadRequest
 
 RESOURCES = ("topic", "group", "cluster", "transactional_id", "delegation_token", "user")
 OPERATIONS = (
-    *("all", "read", "write", "create", "delete", "alter", "describe", "cluster_action", "describe_configs"),
-    *("alter_configs", "idempotent_write", "create_tokens", "describe_tokens", "two_phase_commit"),
+    "all",
+    "read",
+    "write",
+    "create",
+    "delete",
+    "alter",
+    "describe",
+    "cluster_action",
+    "describe_configs",
+    "alter_configs",
+    "idempotent_write",
+    "create_tokens",
+    "describe_tokens",
+    "two_phase_commit",
 )
 """In the order of Kafka's numbers, like RESOURCES."""
 CLUSTER = "kafka-cluster"
 DENY = "deny "
-_IMPLIED = dict.fromkeys(("read", "write", "delete", "alter"), "describe") | {"alter_configs": "describe_configs"}
+_IMPLIED = {
+    "read": "describe",
+    "write": "describe",
+    "delete": "describe",
+    "alter": "describe",
+    "alter_configs": "describe_configs",
+}
 ACL_RIGHTS: dict[tuple[str, str], tuple[str, ...]] = {
     ("topic", "read"): ("read",),
     ("topic", "write"): ("write",),
@@ -35,7 +56,9 @@ ACL_RIGHTS: dict[tuple[str, str], tuple[str, ...]] = {
 }
 """The allow rules that feature level 7 knows, and the rights of `plait user grant` that they also give."""
 
-_PLAIN_GLOB = re.compile(r"((?:\[[*?\[r]\]|[^*?\[])*)(\*?)")
+_ESCAPED_CHARACTER = r"\[[*?\[r]\]"  # [*], [?], [[] or [r]
+_ORDINARY_CHARACTER = r"[^*?\[]"
+_PLAIN_GLOB = re.compile(rf"(?P<name>(?:{_ESCAPED_CHARACTER}|{_ORDINARY_CHARACTER})*)(?P<star>\*?)")
 
 
 class StoredAcl(NamedTuple):
@@ -52,24 +75,32 @@ class StoredAcl(NamedTuple):
         """Return the operations that it decides. A deny rule implies no other operation."""
         if self.operation == "all":
             return OPERATIONS
-        implied = self.allows and _IMPLIED.get(self.operation)
-        return (self.operation, implied) if implied else (self.operation,)
+        if self.allows and self.operation in _IMPLIED:
+            return self.operation, _IMPLIED[self.operation]
+        return (self.operation,)
 
 
 def glob_of(name: str, is_prefix: bool) -> str:
     """Return the rule for a Kafka resource pattern. The literal name "*" means every name."""
     if name == "*" and not is_prefix:
         return name
-    rule = glob.escape(name) + "*" * is_prefix
-    return "[r]" + rule[1:] if rule.startswith(REGEX_PREFIX) else rule
+    rule = glob.escape(name)
+    if is_prefix:
+        rule += "*"
+    if rule.startswith(REGEX_PREFIX):  # escape the "r" of "re:", or it would be read as a regular expression
+        return "[r]" + rule[1:]
+    return rule
 
 
 def resource_of(rule: str) -> tuple[str, bool] | None:
-    """Invert `glob_of`. Return None for a rule that is neither a name nor a prefix."""
+    """Invert `glob_of`: return (name, is_prefix), or None for a rule that is neither a name nor a prefix."""
     parsed = None if rule.startswith(REGEX_PREFIX) else _PLAIN_GLOB.fullmatch(rule)
     if parsed is None:
         return None
-    return (re.sub(r"\[(.)\]", r"\1", parsed[1]), bool(parsed[2])) if parsed[1] else ("*", False)
+    if not parsed["name"]:
+        return "*", False
+    unescaped = re.sub(r"\[(.)\]", r"\1", parsed["name"])
+    return unescaped, bool(parsed["star"])
 
 
 def parse_acl(text: str) -> StoredAcl:
@@ -79,14 +110,17 @@ def parse_acl(text: str) -> StoredAcl:
             f"{text!r:.100} is not an ACL that Plait supports; nothing was changed: "
             "write [deny] RESOURCE OPERATION NAME, such as 'topic read orders'"
         )
-    return StoredAcl(parts[0], parts[1], parts[2], not text.startswith(DENY))
+    resource, operation, name_glob = parts
+    return StoredAcl(resource, operation, name_glob, allows=not text.startswith(DENY))
 
 
 def normalize_acl(typed: str) -> str:
     """Return the stored form of a rule that a person has typed. Raises BadRequest if it could never match."""
     is_deny = typed.split()[:1] == [DENY.strip()]
-    acl = parse_acl(" ".join(typed.strip().split(maxsplit=3 if is_deny else 2)))
-    join_rules([acl.glob])
+    words_before_name = 3 if is_deny else 2  # the name itself may contain spaces
+    words = typed.strip().split(maxsplit=words_before_name)
+    acl = parse_acl(" ".join(words))
+    join_rules([acl.glob])  # raises if the glob is invalid
     if acl.resource == "cluster" and not any(rule.matches(CLUSTER) for rule in compile_rules(acl.glob)):
         raise BadRequest(f"{typed!r:.100} has no effect, because the cluster's name is {CLUSTER}")
     return acl.text
@@ -95,9 +129,17 @@ def normalize_acl(typed: str) -> str:
 def fits_level_7(acls: list[str]) -> bool:
     """Return whether nodes of feature level 7 enforce all of them. Raises BadRequest."""
     parsed = list(map(parse_acl, acls))
-    return all(each.allows and each[:2] in ACL_RIGHTS for each in parsed)
+    return all(acl.allows and (acl.resource, acl.operation) in ACL_RIGHTS for acl in parsed)
 
 
 def rules_from_acls(acls: list[str], right: str) -> list[str]:
-    parts = (each.split(" ", 2) for each in acls)
-    return [each[2] for each in parts if len(each) == 3 and right in ACL_RIGHTS.get((each[0], each[1]), ())]
+    """Return the globs of the allow rules that give a right. A deny rule matches no key of ACL_RIGHTS."""
+    globs = []
+    for acl in acls:
+        words = acl.split(" ", 2)
+        if len(words) != 3:
+            continue
+        resource, operation, name_glob = words
+        if right in ACL_RIGHTS.get((resource, operation), ()):
+            globs.append(name_glob)
+    return globs

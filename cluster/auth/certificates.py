@@ -25,9 +25,12 @@ _SPECIAL = re.compile(r'[,=+<>#;"\\]|^ | \Z')
 
 
 def user_names(source: str, certificate: dict[str, Any], der: bytes) -> tuple[str, ...]:
-    """Return the names that a certificate's user may have. The first that exists counts, and errors show the last.
+    """Return the user names that a certificate may stand for.
 
-    `certificate` is `der` as the `ssl` module decodes it. It names nobody if it has no such name or several.
+    The client logs in as the first of them that exists. If none does, the error shows the last.
+
+    `source` says where the name is: in the whole "subject", in a "uri", or else in the common name. A certificate
+    with no such field, or with several, names nobody. `certificate` is `der` as the `ssl` module decodes it.
     """
     subject = certificate.get("subject", ())
     if source == "subject":
@@ -35,13 +38,21 @@ def user_names(source: str, certificate: dict[str, Any], der: bytes) -> tuple[st
     if source == "uri":
         names = [value for kind, value in certificate.get("subjectAltName", ()) if kind == "URI"]
     else:
-        names = [value for part in subject for kind, value in part if kind == "commonName"]
+        names = []
+        for part in subject:
+            names += [value for kind, value in part if kind == "commonName"]
     return (names[0],) if len(names) == 1 and names[0] else ()
 
 
 def _subject_names(subject: Any, der: bytes) -> tuple[str, ...]:
-    """The name of version 0.3 comes first, so that an upgrade gives no certificate another user."""
-    old_name = ",".join("+".join(_old_attribute(*attribute) for attribute in part) for part in reversed(subject))
+    """Return the subject as Plait 0.3 wrote it, and as Kafka writes it.
+
+    The old form comes first, so that a certificate keeps its user after an upgrade.
+    """
+    old_parts = []
+    for part in reversed(subject):
+        old_parts.append("+".join(_old_attribute(kind, value) for kind, value in part))
+    old_name = ",".join(old_parts)
     try:
         return old_name, kafka_name(subject_of(der))
     except (IndexError, ValueError):  # OpenSSL also accepts some encodings that are not DER
@@ -49,7 +60,9 @@ def _subject_names(subject: Any, der: bytes) -> tuple[str, ...]:
 
 
 def _old_attribute(kind: str, value: str) -> str:
+    """Write one attribute as Plait 0.3 did: as hexadecimal DER, or as text with backslash escapes."""
     if kind in _ENCODED:
-        (oid, tag), data = _ENCODED[kind], value.encode()
+        oid, tag = _ENCODED[kind]
+        data = value.encode()
         return f"{oid}=#{tag:02x}{len(data):02x}{data.hex()}"
     return _KEYWORDS.get(kind, kind) + "=" + _SPECIAL.sub(r"\\\g<0>", value)

@@ -14,6 +14,7 @@ SHOWN_CHARACTERS_MAX = 256
 
 
 def can_expand(name: str) -> bool:
+    """Return whether `Issuer.expand_claim` affects a claim: it is a nested path or a list of scopes."""
     return "." in name or name in SCOPES
 
 
@@ -23,9 +24,10 @@ def nested_claim(claims: Claims, path: str) -> object:
     Names may contain dots, as in `kubernetes.io.namespace`. At each level, the longest name that fits counts.
     """
     while path not in claims:
-        name = max((name for name in claims if path.startswith(f"{name}.")), key=len, default=None)
-        if name is None:
+        prefixes = [name for name in claims if path.startswith(f"{name}.")]
+        if not prefixes:
             return None
+        name = max(prefixes, key=len)
         inner = claims[name]
         if not isinstance(inner, dict):
             return None

@@ -10,7 +10,7 @@ WRONG_SIGNATURE_INTERVAL_MS = 10_000
 
 
 class FetchLimit:
-    """For one issuer. A method that returns True has counted the fetch."""
+    """Limits the fetches of one issuer's keys. Each method returns whether to fetch now, and if so counts it."""
 
     def __init__(self) -> None:
         self._unknown_keys: set[str] = set()

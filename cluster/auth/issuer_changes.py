@@ -1,5 +1,8 @@
 """Finds the access that a change of an issuer would grant by surprise.
 
+An issuer is a trusted identity provider. Its *mappings* (`Issuer.users`) are an ordered list of (claim value,
+user), and a token logs in as the user of the first that matches. Without mappings, the claim is the user's name.
+
 Invariant: if a change only removes or reorders mappings, passes `check_keeps_mappings` and has no
 `fallthrough_users`, then every token selects the same user as before, or nobody.
 
@@ -33,20 +36,22 @@ def check_keeps_mappings(old: Issuer | None, new: Issuer, claim_is_user: bool) -
 def fallthrough_users(old: Issuer, new: Issuer) -> list[str]:
     """Return the users that a token may newly select only because mappings were removed or reordered.
 
-    That happens to a kept mapping when one for another user no longer comes before it, and a token can match both.
+    For example, with the mappings [interns -> guest, staff -> admin], a token in both groups logs in as guest.
+    Once the first mapping is removed, that token falls through to admin.
     """
     old_mappings = old.mappings()
     old_ranks = {value: rank for rank, value in enumerate(old_mappings)}
     old_rules = set(old.users)
-    unmatched = dict(old_mappings)  # those whose tokens no earlier mapping of `new` takes
+    unmatched = dict(old_mappings)  # the old mappings that `new` has removed, or puts after the current one
     reached = set()
     for value, user in new.mappings().items():
         unmatched.pop(value, None)
-        if (value, user) not in old_rules:
+        if (value, user) not in old_rules:  # a new mapping is intended
             continue
-        if old_mappings[value] != user:
+        if old_mappings[value] != user:  # an earlier mapping of the same value used to hide this one
             reached.add(user)
         elif new.user_claim not in SINGLE_VALUED and user not in reached:
+            # A token with several values changes its user if a mapping to another one used to come first.
             rival = next((other for other, selected in unmatched.items() if selected != user), None)
             if rival is not None and old_ranks[rival] < old_ranks[value]:
                 reached.add(user)
@@ -69,7 +74,7 @@ def overtaken_users(old: Issuer, new: Issuer) -> list[str]:
 
 
 def check_no_fallthrough(old: Issuer, new: Issuer) -> None:
-    """Raises BadRequest."""
+    """Raise BadRequest if the change has any `fallthrough_users`."""
     if users := fallthrough_users(old, new):
         raise BadRequest(
             f"a token whose {new.user_claim} matched a removed or moved mapping of issuer {new.name!r} could now "

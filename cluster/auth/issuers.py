@@ -1,4 +1,8 @@
-"""The identity providers whose tokens the cluster trusts, with their public keys."""
+"""The identity providers whose tokens the cluster trusts, with their public keys.
+
+A token belongs to an issuer only if it has the issuer's URL and audience. If the issuer has mappings (`users`),
+its tokens can log in as the mapped users and as nobody else.
+"""
 
 from __future__ import annotations
 
@@ -41,6 +45,7 @@ class Issuer(Struct, frozen=True, forbid_unknown_fields=True):
     """Whether the keys come from the API server of the Kubernetes cluster in which the nodes run."""
 
     def issues(self, url: object) -> bool:
+        """Return whether a token's `iss` names this issuer."""
         return isinstance(url, str) and url.removesuffix("/") == self.url.removesuffix("/")
 
     def is_audience_of(self, claims: Claims) -> bool:
@@ -83,7 +88,7 @@ def issuer_from(fields: dict[str, Any]) -> Issuer:
 
 
 class Issuers:
-    """Only the catalogue modifies this."""
+    """The table of issuers. Only the catalogue modifies it."""
 
     def __init__(self) -> None:
         self.by_name: dict[str, Issuer] = {}
@@ -92,21 +97,24 @@ class Issuers:
         """Return whether the state changed."""
         if isinstance(command, PutIssuer):
             return self._put(issuer_from(command.fields), version)
-        if (old := self.by_name.get(command.name)) is None:
+        old = self.by_name.get(command.name)
+        if old is None:
             raise NotFound(f"there is no issuer {command.name!r:.100}; see `plait issuer list`")
         if isinstance(command, DeleteIssuer):
             del self.by_name[command.name]
             return True
-        return old.revision == command.revision and self._put(replace(old, keys=command.keys), version)
+        if old.revision != command.revision:  # the issuer has changed since these keys were fetched
+            return False
+        return self._put(replace(old, keys=command.keys), version)
 
     def _put(self, new: Issuer, version: int) -> bool:
         old = self.by_name.get(new.name)
         if old is None and len(self.by_name) >= ISSUERS_MAX:
             raise LimitReached(f"a cluster has at most {ISSUERS_MAX} issuers; remove one first", reason="issuers")
-        for each in self.by_name.values():
-            is_same_audience = each.audience == new.audience and each.audience_claim == new.audience_claim
-            if each is not old and each.issues(new.url) and is_same_audience:
-                raise AlreadyExists(f"issuer {each.name!r} has this URL and audience; change or remove that one")
+        for other in self.by_name.values():
+            is_same_audience = other.audience == new.audience and other.audience_claim == new.audience_claim
+            if other is not old and other.issues(new.url) and is_same_audience:
+                raise AlreadyExists(f"issuer {other.name!r} has this URL and audience; change or remove that one")
         if old is not None and old == replace(new, revision=old.revision):
             return False
         self.by_name[new.name] = replace(new, revision=version)
@@ -116,4 +124,4 @@ class Issuers:
         return [issuer.to_fields() for issuer in self.by_name.values()]
 
     def restore(self, rows: list[dict[str, Any]]) -> None:
-        self.by_name = {each.name: each for each in map(issuer_from, rows)}
+        self.by_name = {issuer.name: issuer for issuer in map(issuer_from, rows)}

@@ -1,4 +1,13 @@
-"""Parsing and validation of stored password hashes, which plait/wire/passwords.py creates."""
+"""Parsing and validation of stored password hashes, which plait/wire/passwords.py creates.
+
+A stored hash is a SCRAM verifier, `MECHANISM$iterations:salt$StoredKey:ServerKey`, or was *imported* from
+RabbitMQ. An empty hash matches no password.
+
+- A *spelling* is the bytes that a client hashes: the password as it is, or after SASLprep. If the two differ, a
+  verifier has keys for both.
+- A *pair* is the SCRAM-SHA-256 and the SCRAM-SHA-512 hash of one password, in one string.
+- A *decoy* is a made-up verifier for an unknown user, so that a login does not reveal who exists.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +17,6 @@ import hmac
 import re
 from base64 import b64decode
 from collections.abc import Mapping
-from contextlib import suppress
 from dataclasses import dataclass
 
 from cluster.model.features import LEVEL_8, LEVEL_9
@@ -34,7 +42,8 @@ KEY_BYTES = {MECHANISM: 32, SHA_512: 64}
 
 _BASE64 = "([A-Za-z0-9+/=]+)"
 _KEYS = rf"\${_BASE64}:{_BASE64}"
-_HASH_FORMAT = re.compile(rf"\$([1-9][0-9]{{3,6}}):{_BASE64}{_KEYS}(?:{_KEYS})?", re.ASCII)
+_ITERATIONS = "([1-9][0-9]{3,6})"
+_HASH_FORMAT = re.compile(rf"\${_ITERATIONS}:{_BASE64}{_KEYS}(?:{_KEYS})?", re.ASCII)
 
 
 @dataclass(frozen=True, slots=True, repr=False)
@@ -52,16 +61,32 @@ class Verifier:
 
 
 def parse_hash(password_hash: str, mechanism: str = MECHANISM) -> Verifier:
-    """Raises BadRequest without revealing the hash."""
-    limit = HASH_CHARACTERS_MAX * (2 if mechanism == SHA_512 or has_two_spellings(password_hash) else 1)
-    fits = len(password_hash) <= limit and password_hash.startswith(mechanism)
-    parsed = _HASH_FORMAT.fullmatch(password_hash, len(mechanism)) if fits else None
-    if parsed is not None and int(parsed[1]) <= ITERATIONS_MAX:
-        with suppress(binascii.Error):
-            salt, *keys = (b64decode(each, validate=True) for each in parsed.groups()[1:] if each)
-            if salt and all(keys):
-                return Verifier(salt, list(zip(keys[::2], keys[1::2], strict=True)), int(parsed[1]))
-    raise BadRequest(f"the password hash is not in {mechanism} format; nothing was done")
+    """Parse a SCRAM verifier. Raises BadRequest without revealing the hash."""
+    verifier = _parse_verifier(password_hash, mechanism)
+    if verifier is None:
+        raise BadRequest(f"the password hash is not in {mechanism} format; nothing was done")
+    return verifier
+
+
+def _parse_verifier(password_hash: str, mechanism: str) -> Verifier | None:
+    limit = HASH_CHARACTERS_MAX
+    if mechanism == SHA_512 or has_two_spellings(password_hash):
+        limit *= 2
+    if len(password_hash) > limit or not password_hash.startswith(mechanism):
+        return None
+    parsed = _HASH_FORMAT.fullmatch(password_hash, len(mechanism))
+    if parsed is None:
+        return None
+    iterations, *base64_fields = parsed.groups()
+    try:
+        salt, *keys = [b64decode(field, validate=True) for field in base64_fields if field]
+    except binascii.Error:
+        return None
+    if int(iterations) > ITERATIONS_MAX or not salt or not all(keys):
+        return None
+    stored_keys = keys[::2]
+    server_keys = keys[1::2]
+    return Verifier(salt, list(zip(stored_keys, server_keys, strict=True)), int(iterations))
 
 
 def parse_pair(pair: str) -> dict[str, Verifier]:
@@ -90,7 +115,10 @@ def is_same_password(one: str, other: str, mechanism: str) -> bool:
 
 def check_hash(password_hash: str) -> str:
     """Validate and return a password hash. Raises BadRequest."""
-    (parse_imported if is_imported(password_hash) else parse_hash)(password_hash)
+    if is_imported(password_hash):
+        parse_imported(password_hash)
+    else:
+        parse_hash(password_hash)
     return password_hash
 
 
@@ -107,32 +135,39 @@ def has_two_spellings(password_hash: str) -> bool:
 
 
 def completed_hash(password: str, stored: str, salt: bytes) -> str:
-    """Return "" for a wrong password, and otherwise the hash with which all SCRAM clients can log in.
+    """Check a password against its `stored` hash, and return "" if it is wrong.
 
-    `salt` is used unless `stored` is a verifier. This takes milliseconds, also without a hash.
+    Otherwise return the hash to store from now on: a verifier for all spellings, with which every SCRAM client can
+    log in. It gets `salt` unless `stored` is already a verifier. The password is hashed even if `stored` is empty,
+    so this always takes milliseconds.
     """
     verifier = parse_hash(stored) if is_scram(stored) else Verifier(salt, [], ITERATIONS)
     try:
-        found = hash_spellings(spellings(password), verifier.salt, verifier.iterations)
-    except BadRequest:
+        computed = hash_spellings(spellings(password), verifier.salt, verifier.iterations)
+    except BadRequest:  # SCRAM cannot take this password, but RabbitMQ may have accepted it
         return stored if is_imported(stored) and matches_imported(password, stored) else ""
     if is_imported(stored):
-        return found if matches_imported(password, stored) else ""
-    keys = parse_hash(found).keys
-    if not any(hmac.compare_digest(one, other) for one, _ in keys for other, _ in verifier.keys):
-        return ""
-    return found if len(keys) > len(verifier.keys) else stored
+        return computed if matches_imported(password, stored) else ""
+    keys = parse_hash(computed).keys
+    for computed_key, _ in keys:
+        if any(hmac.compare_digest(computed_key, stored_key) for stored_key, _ in verifier.keys):
+            adds_spelling = len(keys) > len(verifier.keys)
+            return computed if adds_spelling else stored
+    return ""
 
 
 def matches_imported(password: str, password_hash: str) -> bool:
-    """Like RabbitMQ, this refuses the empty password whatever the hash."""
+    """Check a password against a hash from RabbitMQ. As there, an empty password never matches."""
     algorithm, salt, digest = parse_imported(password_hash)
-    found = hashlib.new(algorithm, salt + password.encode(errors="replace"), usedforsecurity=False).digest()
-    return hmac.compare_digest(found, digest) and bool(password)
+    computed = hashlib.new(algorithm, salt + password.encode(errors="replace"), usedforsecurity=False).digest()
+    return hmac.compare_digest(computed, digest) and bool(password)
 
 
 def derived_salt(key: bytes, source: str) -> bytes:
-    """Return a salt that reveals nothing about `source`. No user name gives a decoy the same one."""
+    """Return a salt that reveals nothing about `source`.
+
+    No UTF-8 text begins with the byte 0xFF, so the result differs from the salt of every `decoy`.
+    """
     return hmac.digest(key, b"\xff" + source.encode(), "sha256")[:SALT_BYTES]
 
 

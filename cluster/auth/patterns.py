@@ -1,6 +1,6 @@
 """Permission patterns. A stored pattern has one rule per line, and a rule must match a whole name.
 
-A rule is a glob, or a regular expression if it begins with "re:".
+A rule is a glob, or a regular expression if it begins with "re:". A rule that cannot be compiled matches no name.
 """
 
 from __future__ import annotations
@@ -21,17 +21,27 @@ NO_NAME = "re:^$"
 _SEARCH = "re:.*(?:{}).*"
 """The rule for an expression of RabbitMQ, which is searched for in a name."""
 _EVERYTHING = (".*", "^.*", "^.*$")
-EVERY_NAME = ("*", *(form.format(each) for each in _EVERYTHING for form in ("re:{}", _SEARCH)))
+EVERY_NAME = (
+    "*",
+    "re:.*",
+    _SEARCH.format(".*"),
+    "re:^.*",
+    _SEARCH.format("^.*"),
+    "re:^.*$",
+    _SEARCH.format("^.*$"),
+)
+"""The usual ways to write a rule that matches every name."""
 _ANY_CHARACTER = "\0"
 _ANY_TEXT = _ANY_CHARACTER * 256
 """Stands for a "*" in a sample name. Only another "*" matches it."""
 _GLOB_PART = re.compile(r"\[([^!])\]|(.)", re.DOTALL)
+"""Matches one character of a glob. The first group has it if it is escaped, as in "[*]", and else the second."""
 
 
 class Rule(NamedTuple):
     text: str
     matches: Callable[[str], bool | None]
-    """Returns None if that takes too much work."""
+    """Tests a name. Returns None if the match would take too much work."""
 
 
 def split_rules(pattern: str) -> list[str]:
@@ -48,16 +58,25 @@ def join_rules(rules: Sequence[str]) -> str:
 
 
 def compile_rules(pattern: str) -> list[Rule]:
-    """Leave out the rules that this version rejects, and RabbitMQ's "^$", which grants nothing."""
+    """Compile the rules of a stored pattern.
+
+    Leave out the rules that this version rejects, and RabbitMQ's "^$", which grants nothing.
+    """
     compiled = []
     for rule in split_rules(pattern):
+        if _searched(rule) == "^$":
+            continue
         with suppress(BadRequest):
-            compiled += [] if _searched(rule) == "^$" else [Rule(rule, _compile(rule))]
+            compiled.append(Rule(rule, _compile(rule)))
     return compiled
 
 
 def sample_name(rule: str) -> str | None:
-    """Return a name that only this glob and wider ones match. An expression or a character class has none."""
+    """Return a made-up name that only this glob and wider ones match.
+
+    A rule that matches the sample therefore covers the whole glob. Returns None for a regular expression, and for
+    a glob with a character class.
+    """
     if rule in EVERY_NAME:
         return _ANY_TEXT
     parts = _GLOB_PART.findall(rule)
@@ -78,21 +97,31 @@ def shown_name(sample: str) -> str:
 
 
 def rules_of(expression: str, as_given: bool) -> list[str]:
-    """Convert an expression of RabbitMQ. Nodes below level 8 need it in its shortest form. Raises BadRequest."""
-    if not expression or (expression == "^$" and not as_given):
+    """Convert a permission expression of RabbitMQ to rules. Raises BadRequest.
+
+    With `as_given`, `expression_of` returns the same text again. Otherwise the expressions for no name and for
+    every name are shortened, which nodes below feature level 8 need.
+    """
+    if not expression:
         return []
-    if expression in (_EVERYTHING[:1] if as_given else _EVERYTHING):
+    if expression == ".*":
         return ["*"]
-    _compile(REGEX_PREFIX + expression)
+    if not as_given:
+        if expression == "^$":
+            return []
+        if expression in _EVERYTHING:
+            return ["*"]
+    _compile(REGEX_PREFIX + expression)  # raises if it is invalid
     return [_SEARCH.format(expression)]
 
 
 def expression_of(rules: Sequence[str]) -> str:
     """Return one expression for RabbitMQ's API that is found in the names that `rules` match."""
-    return "|".join(_searched(each) or f"^(?:{_regex_of(each)})$" for each in rules if each != NO_NAME)
+    return "|".join(_searched(rule) or f"^(?:{_regex_of(rule)})$" for rule in rules if rule != NO_NAME)
 
 
 def _searched(rule: str) -> str:
+    """Return the RabbitMQ expression from which `rules_of` makes this rule, or "" if there is none."""
     before, _, after = _SEARCH.partition("{}")
     if rule.startswith(before) and rule.endswith(after):
         return rule[len(before) : -len(after)]
@@ -104,7 +133,10 @@ def _regex_of(rule: str) -> str:
 
 
 def _compile(rule: str) -> Callable[[str], bool | None]:
-    """Raises BadRequest. Never call this while applying a command: versions accept different expressions."""
+    """Return a function that tests a name against a rule.
+
+    Raises BadRequest. Never call this while applying a command: versions accept different expressions.
+    """
     if len(rule) > PATTERN_CHARACTERS_MAX and rule.startswith(REGEX_PREFIX):
         raise BadRequest(f"a pattern has at most {PATTERN_CHARACTERS_MAX:,} characters; nothing was changed")
     if not rule.startswith(REGEX_PREFIX):  # the standard library translates globs so that they do not backtrack
@@ -117,6 +149,7 @@ def _compile(rule: str) -> Callable[[str], bool | None]:
         raise BadRequest(f"{problem}; nothing was changed") from None
     if expression := _searched(rule):
         with suppress(ValueError):
-            search = compile_pattern(expression, is_python=True)  # the same, but faster
-            return lambda name: (whole if "\n" in name else search).matches(name)
+            search = compile_pattern(expression, is_python=True)
+            # A search is faster. It gives the same result unless there is a line break, which ".*" cannot cross.
+            return lambda name: whole.matches(name) if "\n" in name else search.matches(name)
     return whole.matches

@@ -17,7 +17,7 @@ _KEYWORDS = {
     "0.9.2342.19200300.100.1.1": "UID",
     "0.9.2342.19200300.100.1.25": "DC",
 }
-"""Those of RFC 2253. Any other attribute is written as its object identifier and its encoded value."""
+"""RFC 2253's keywords, by object identifier. Another attribute is written as its identifier and encoded value."""
 _ENCODINGS = {0x0C: "utf-8", 0x13: "ascii", 0x14: "latin-1", 0x16: "ascii", 0x1B: "ascii", 0x1E: "utf-16-be"}
 """By ASN.1 tag: UTF8String, PrintableString, T61String, IA5String, GeneralString and BMPString."""
 _SPECIAL = re.compile(r'[,=+<>#;"\\]')
@@ -33,11 +33,18 @@ def _attribute(attribute: Item) -> str:
     identifier, value = attribute.children()
     kind = dotted(identifier)
     if kind in _KEYWORDS and value.tag in _ENCODINGS:
-        return f"{_KEYWORDS[kind]}={_escaped(value.content.decode(_ENCODINGS[value.tag], errors='replace'))}"
+        text = value.content.decode(_ENCODINGS[value.tag], errors="replace")
+        return f"{_KEYWORDS[kind]}={_escaped(text)}"
     return f"{_KEYWORDS.get(kind, kind)}=#{value.encoded.hex()}"
 
 
 def _escaped(value: str) -> str:
+    """Put a backslash before each special character, and before each space or CR at either end."""
     text = _SPECIAL.sub(r"\\\g<0>", value).replace("\0", r"\00")
-    unpadded = range(len(text) - len(text.lstrip(_PADDING)), len(text.rstrip(_PADDING)))
-    return "".join(character if at in unpadded else "\\" + character for at, character in enumerate(text))
+    content_start = len(text) - len(text.lstrip(_PADDING))
+    content_end = len(text.rstrip(_PADDING))
+    characters = []
+    for position, character in enumerate(text):
+        is_content = content_start <= position < content_end
+        characters.append(character if is_content else "\\" + character)
+    return "".join(characters)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable
-from typing import Generic, TypeVar
+from typing import Generic, NamedTuple, TypeVar
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -20,12 +20,22 @@ USER_INTERVAL_MS = 1_000
 SOURCE_BURST = 100
 """Failures allowed at once for all users from one address."""
 SOURCE_INTERVAL_MS = 100
-CHANGED_BURST, CHANGED_INTERVAL_MS, CHANGED_FOR_MS = 1_000, 10, 3_600_000
-"""The limit for an address that has logged in with a user's previous password. Programs that still retry that one
-must not lock out those with the new one.
+CHANGED_BURST = 1_000
+"""Replaces both limits after a password change, for an address that had logged in with the previous password.
+Programs there that still retry the old password must not lock out those with the new one.
 """
+CHANGED_INTERVAL_MS = 10
+CHANGED_FOR_MS = 3_600_000
+"""How long that higher limit applies."""
 ENTRIES_MAX = 10_000
 """Size of each table. The least recently updated entry is dropped first."""
+
+
+class _KnownLogin(NamedTuple):
+    credential: object
+    """The user's credential when it was last looked at."""
+    changed_until_ms: int
+    """Until when CHANGED_BURST applies."""
 
 
 class LoginThrottle:
@@ -34,8 +44,8 @@ class LoginThrottle:
         self._changed: _Buckets[tuple[str, str]] = _Buckets(CHANGED_BURST, CHANGED_INTERVAL_MS)
         self._users: _Buckets[tuple[str, str]] = _Buckets(USER_BURST, USER_INTERVAL_MS)
         self._sources: _Buckets[str] = _Buckets(SOURCE_BURST, SOURCE_INTERVAL_MS)
-        self._known: OrderedDict[tuple[str, str], tuple[object, int]] = OrderedDict()
-        """After a login: the user's credential, and until when it counts as changed."""
+        self._known: OrderedDict[tuple[str, str], _KnownLogin] = OrderedDict()
+        """Each (source address, user) that has logged in."""
 
     def wait_ms(self, source: str, user: str, now_ms: int) -> int:
         """Return the time until an attempt is allowed, or 0."""
@@ -52,14 +62,21 @@ class LoginThrottle:
         self._sources.take(source, now_ms)
 
     def succeeded(self, source: str, user: str) -> None:
-        _remember(self._known, (source, user), self._known.get((source, user)) or (self._credential_of(user), 0))
+        known = self._known.get((source, user))
+        if known is None:
+            known = _KnownLogin(self._credential_of(user), changed_until_ms=0)
+        _remember(self._known, (source, user), known)
 
     def _is_changed(self, source: str, user: str, now_ms: int) -> bool:
-        if (known := self._known.get((source, user))) is None:
+        """Return whether the user has logged in from this address, and its password has changed recently."""
+        known = self._known.get((source, user))
+        if known is None:
             return False
-        if known[0] != (credential := self._credential_of(user)):
-            known = self._known[source, user] = credential, now_ms + CHANGED_FOR_MS
-        return now_ms < known[1]
+        credential = self._credential_of(user)
+        if known.credential != credential:
+            known = _KnownLogin(credential, now_ms + CHANGED_FOR_MS)
+            self._known[source, user] = known
+        return now_ms < known.changed_until_ms
 
 
 class _Buckets(Generic[K]):
@@ -74,7 +91,8 @@ class _Buckets(Generic[K]):
         return max(0, self._full_at_ms.get(key, now_ms) - now_ms - self._tolerance_ms)
 
     def take(self, key: K, now_ms: int) -> None:
-        _remember(self._full_at_ms, key, max(now_ms, self._full_at_ms.get(key, now_ms)) + self._interval_ms)
+        full_at_ms = max(now_ms, self._full_at_ms.get(key, now_ms))
+        _remember(self._full_at_ms, key, full_at_ms + self._interval_ms)
 
 
 def _remember(table: OrderedDict[K, V], key: K, value: V) -> None:

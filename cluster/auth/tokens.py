@@ -1,4 +1,8 @@
-"""Checks JSON Web Tokens with PyJWT, which is an extra and slow to import. No error contains a token."""
+"""Checks JSON Web Tokens with PyJWT, which is an optional dependency and slow to import.
+
+A token is accepted only if it names a trusted issuer and its audience, is signed with one of that issuer's keys,
+and is within its time of validity. No error contains a token.
+"""
 
 from __future__ import annotations
 
@@ -16,14 +20,18 @@ from plait.wire.errors import AuthenticationFailed, BadRequest
 from plait.wire.passwords import TOKEN_CHARACTERS_MAX
 
 ALGORITHMS = {
-    **{
-        f"{family}{bits}": kind
-        for family, kind in (("RS", "RSA"), ("PS", "RSA"), ("ES", "EC"))
-        for bits in (256, 384, 512)
-    },
+    "RS256": "RSA",
+    "RS384": "RSA",
+    "RS512": "RSA",
+    "PS256": "RSA",
+    "PS384": "RSA",
+    "PS512": "RSA",
+    "ES256": "EC",
+    "ES384": "EC",
+    "ES512": "EC",
     "EdDSA": "OKP",
 }
-"""The key type of each. None is symmetric, because a public key would then do as the secret."""
+"""The key type of each algorithm. Symmetric ones are refused, or anyone could sign with a public key."""
 KEYS_MAX = 32
 KEY_FIELD_CHARACTERS_MAX = 1_400
 """Fits an RSA key of 8,192 bits."""
@@ -61,7 +69,10 @@ class Token:
     @cached_property
     def signing_key(self) -> Key | None:
         """The issuer's key that made the signature, if any."""
-        return next(filter(self._is_signed_by, self.keys), None)
+        for key in self.keys:
+            if self._is_signed_by(key):
+                return key
+        return None
 
     def user_for(self, issuer: Issuer) -> str:
         """Return the user that an issuer's mappings select, or ""."""
@@ -78,13 +89,17 @@ class Token:
         return self.user_for(issuer) if is_genuine else ""
 
     def verify(self, now_ms: int) -> int:
-        """Return when the token expires. PyJWT would check the times by this machine's clock."""
+        """Check the signature and the times, and return when the token expires. Raises AuthenticationFailed.
+
+        The times are compared with `now_ms` here, because PyJWT would use this machine's clock.
+        """
         if not self.keys:
             raise AuthenticationFailed("its key is not among the issuer's keys")
         if self.signing_key is None:
             raise AuthenticationFailed("its signature is wrong")
-        begins_s, ends_s = self.claims.get("nbf", 0), self.claims.get("exp")
-        if not all(type(each) in (int, float) and abs(each) < 1e12 for each in (begins_s, ends_s)):
+        begins_s = self.claims.get("nbf", 0)
+        ends_s = self.claims.get("exp")
+        if not (_is_time_in_seconds(begins_s) and _is_time_in_seconds(ends_s)):
             raise AuthenticationFailed("its exp or nbf is not a time in seconds")
         if ends_s * 1_000 <= now_ms:
             raise AuthenticationFailed("it has expired")
@@ -104,7 +119,10 @@ class Token:
         raise AuthenticationFailed("it is for another audience")
 
     def _keys_of(self, issuer: Issuer) -> list[Key]:
-        return [key for key in issuer.keys if self.key_id in ("", key.get("kid", self.key_id))]
+        """Return the keys that may have signed the token. A missing key id, on either side, matches any."""
+        if self.key_id == "":
+            return list(issuer.keys)
+        return [key for key in issuer.keys if "kid" not in key or key["kid"] == self.key_id]
 
     def _is_signed_by(self, key: Key) -> bool:
         if key.get("alg", self._algorithm) != self._algorithm or key.get("kty") != ALGORITHMS[self._algorithm]:
@@ -116,21 +134,29 @@ class Token:
         return True
 
 
+def _is_time_in_seconds(claim: Any) -> bool:
+    return type(claim) in (int, float) and abs(claim) < 1e12
+
+
 def signing_keys(key_set: bytes) -> list[Key]:
     """Return the public parts of the usable keys in a JSON Web Key Set. Raises BadRequest."""
     try:
         given = msgspec.convert(msgspec.json.decode(key_set)["keys"], list[dict[str, Any]])
     except (*_INVALID, KeyError, msgspec.MsgspecError):
         raise BadRequest('the keys are not a JSON Web Key Set, which has the form {"keys": [...]}') from None
-    signing = [each for each in given if each.get("use", "sig") == "sig"]
+    signing = [key for key in given if key.get("use", "sig") == "sig"]
     if len(signing) > KEYS_MAX:
         raise BadRequest(f"the key set has {len(signing)} signing keys; at most {KEYS_MAX} are allowed")
-    public = ({name: each[name] for name in _PUBLIC_FIELDS if isinstance(each.get(name), str)} for each in signing)
-    if not (usable := sorted(filter(_is_usable, public), key=str)):
+    usable = []
+    for key in signing:
+        public = {name: key[name] for name in _PUBLIC_FIELDS if isinstance(key.get(name), str)}
+        if _is_usable(public):
+            usable.append(public)
+    if not usable:
         raise BadRequest(
             f"the key set has no signing key of type EC, Ed25519, or RSA with {RSA_BITS_MIN} to 8192 bits"
         )
-    return usable
+    return sorted(usable, key=str)
 
 
 def _is_usable(key: Key) -> bool:

@@ -85,7 +85,7 @@ class Users:
         self._users: dict[str, User] = {}
         self._permissions: dict[tuple[str, str], Permissions] = {}  # by (user, virtual host)
         self.sorts_tags = True
-        """As below feature level 8. The catalogue sets it before each command."""
+        """Whether to sort a user's tags, as feature levels below 8 do. The catalogue sets it for each command."""
         self.keys = AccessKeys()
         """Stored in a snapshot section of its own."""
 
@@ -102,12 +102,11 @@ class Users:
 
     def permissions_of(self, user: str) -> dict[str, Permissions]:
         """Return a user's permissions by virtual host, sorted by host."""
-        return {
-            host: self._permissions[user, host] for host in sorted(h for u, h in self._permissions if u == user)
-        }
+        hosts = sorted(host for holder, host in self._permissions if holder == user)
+        return {host: self._permissions[user, host] for host in hosts}
 
     def permissions_in(self, host: str) -> list[Permissions]:
-        return [granted for (_, each), granted in self._permissions.items() if each == host]
+        return [granted for (_, granted_in), granted in self._permissions.items() if granted_in == host]
 
     # Commands. Each validates before modifying the state, and returns whether the state changed.
 
@@ -133,7 +132,8 @@ class Users:
 
     def store(self, user: User) -> bool:
         """Store a user that the caller has validated."""
-        existing, self._users[user.name] = self._users.get(user.name), user
+        existing = self._users.get(user.name)
+        self._users[user.name] = user
         return user != existing
 
     def delete(self, command: DeleteUser) -> bool:
@@ -141,8 +141,8 @@ class Users:
         self._find(command.name)
         del self._users[command.name]
         self.keys.drop_user(command.name)
-        for key in [key for key in self._permissions if key[0] == command.name]:
-            del self._permissions[key]
+        for host in self.permissions_of(command.name):
+            del self._permissions[command.name, host]
         return True
 
     def set_permissions(self, command: SetPermissions) -> bool:
@@ -152,8 +152,9 @@ class Users:
         return self.store_permissions(command.user, command.host, granted)
 
     def store_permissions(self, user: str, host: str, granted: Permissions) -> bool:
-        if user != EVERYONE or not granted.acls:
-            self._find(user)
+        is_acl_for_everyone = user == EVERYONE and bool(granted.acls)
+        if not is_acl_for_everyone:
+            self._find(user)  # raises NotFound
         check_lengths(granted)
         key = user, host
         existing = self._permissions.get(key)
@@ -167,7 +168,7 @@ class Users:
         return granted != existing
 
     def replace_permissions(self, command: ReplacePermissions) -> bool:
-        """Raises NotFound, BadRequest or LimitReached."""
+        """Change several users' permissions, all or none. Raises NotFound, BadRequest or LimitReached."""
         before = dict(self._permissions)
         try:
             for user in command.cleared:
@@ -186,8 +187,9 @@ class Users:
         return self._permissions.pop((command.user, command.host), None) is not None
 
     def drop_host(self, host: str) -> None:
-        for key in [key for key in self._permissions if key[1] == host]:
-            del self._permissions[key]
+        users = [user for user, granted_in in self._permissions if granted_in == host]
+        for user in users:
+            del self._permissions[user, host]
 
     def _find(self, name: str) -> User:
         user = self._users.get(name)
@@ -197,7 +199,9 @@ class Users:
 
     def to_snapshot(self) -> list[list[list[Any]]]:
         users = [_user_row(user) for user in self._users.values()]
-        rows = [_trimmed([*key, *structs.astuple(granted)], 5) for key, granted in self._permissions.items()]
+        rows = []
+        for (user, host), granted in self._permissions.items():
+            rows.append(_trimmed([user, host, *structs.astuple(granted)], known=5))
         return [users, rows]
 
     def restore(self, users: Sequence[Sequence[Any]], permissions: Sequence[Sequence[Any]]) -> None:
@@ -207,7 +211,9 @@ class Users:
 
 def _user_row(user: User) -> list[Any]:
     row = [user.name, user.password, list(user.tags), user.namespace, user.password_sha512]
-    return [*row, True] if user.is_paired else _trimmed(row, 3)
+    if user.is_paired:
+        return [*row, user.is_paired]
+    return _trimmed(row, known=3)
 
 
 def check_lengths(granted: Permissions) -> None:
@@ -221,7 +227,7 @@ def check_lengths(granted: Permissions) -> None:
 
 
 def _trimmed(row: list[Any], known: int) -> list[Any]:
-    """Keep only the fields that older nodes know, unless a later one is in use."""
+    """Keep only the first `known` fields, which older nodes can read, unless a later one is in use."""
     return row if any(row[known:]) else row[:known]
 
 

@@ -1,5 +1,8 @@
 """The last checkpoint of each archive, which decides whether an archiver may add the next one.
 
+An archive is a continuous backup in a folder or bucket, and a checkpoint is one restorable state in it. A
+checkpoint's parent is the one before it. The *nodes' archive* is the one that their `--archive` option names.
+
 An archiver claims a random id, stores the checkpoint with that id, and confirms it. The rules are:
 
 1. A claim is accepted only if its parent is the archive's last checkpoint. The catalogue on a copied disk does not
@@ -7,7 +10,7 @@ An archiver claims a random id, stores the checkpoint with that id, and confirms
 2. Of the claims with one parent, only one is confirmed. So two copies of an archive cannot both continue.
 3. The nodes' URL keeps leading to the same archive, unless the operator takes it over.
 
-A URL is only ever a reason to refuse.
+Archives are identified by their ids. A URL can get a claim refused, but a matching URL never gets one accepted.
 """
 
 from __future__ import annotations
@@ -20,9 +23,9 @@ from plait.backup_protocol.histories import Claim, lacks_checkpoint, written_by_
 from plait.wire.errors import InUse
 
 HISTORIES_MAX = 256
-"""Beyond it, the archive that was written longest ago is forgotten, and needs `--take-over` to continue."""
+"""With more archives, the one written longest ago is forgotten, and needs `--take-over` to continue."""
 CLAIMS_MAX = 64
-"""Failed attempts leave their claims, until the archive's next checkpoint."""
+"""Maximum unconfirmed claims. The claim of a failed attempt stays until the archive's next checkpoint."""
 
 
 class ArchiveHistory(Struct, array_like=True):
@@ -36,7 +39,7 @@ class ArchiveHistory(Struct, array_like=True):
 
 
 class ArchiveHistories(Struct, array_like=True):
-    """Methods raise InUse, and are safe to repeat."""
+    """The table of histories. `claim` and `confirm` are safe to repeat, and raise InUse if a rule is broken."""
 
     histories: dict[str, ArchiveHistory] = {}
     """By archive id. The one that was written longest ago is first."""
@@ -90,6 +93,7 @@ class ArchiveHistories(Struct, array_like=True):
         return archive_id in self.histories and self.histories[archive_id].last_id == checkpoint_id
 
     def _check_parent(self, claim: Claim) -> None:
+        """Enforce rule 1: the claim must continue the archive's last checkpoint."""
         history = self.histories.get(claim.archive_id)
         parent_number = claim.number - 1
         if history is None:
@@ -103,6 +107,7 @@ class ArchiveHistories(Struct, array_like=True):
             raise InUse(written_by_another(claim.url, parent_number))
 
     def _check_place(self, claim: Claim) -> None:
+        """Enforce rule 3: the nodes' URL and the nodes' archive must stay together."""
         if claim.takes_over:
             return
         for history in self._used_by_nodes_as(claim.node_url):
@@ -122,6 +127,7 @@ class ArchiveHistories(Struct, array_like=True):
 
     def _drop_a_claim(self) -> None:
         """Drop the oldest claim of the archiver that fails most, so that it cannot displace another's."""
-        ((url, _),) = Counter(claim.url for claim in self.claims.values()).most_common(1)
+        claims_by_url = Counter(claim.url for claim in self.claims.values())
+        url = max(claims_by_url, key=lambda url: claims_by_url[url])
         oldest = next(key for key, claim in self.claims.items() if claim.url == url)
         del self.claims[oldest]

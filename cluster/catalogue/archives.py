@@ -1,4 +1,8 @@
-"""What the catalogue knows about archives: their histories, and what archivers and standbys last reported."""
+"""What the catalogue knows about archives: their histories, and what archivers and standbys last reported.
+
+An archive is a continuous backup, to which an archiver adds checkpoints. A standby is a cluster that keeps
+restoring them.
+"""
 
 from __future__ import annotations
 
@@ -16,18 +20,18 @@ from plait.backup_protocol.histories import Claim, KnownArchives, ReportedCheckp
 ARCHIVES_MAX = 8
 LATE_INTERVALS = 3
 LATE_MS = 60_000
-"""A checkpoint is late once it is older than `LATE_INTERVALS` plus this time."""
+"""A checkpoint is late once it is older than `LATE_INTERVALS` times the archive's interval, plus this time."""
 
 
 class Archives:
     def __init__(self) -> None:
         self.checkpoints = 0
-        """How many were reported so far."""
+        """How many checkpoints were reported so far."""
         self._reports: dict[tuple[str, str], RecordArchive] = {}  # by URL and role, the oldest first
         self._histories = ArchiveHistories()
 
     def apply(self, command: RecordArchive | RecordClaim | RecordCheckpoint) -> None:
-        """Raises InUse for a checkpoint that does not continue its archive's history."""
+        """Apply a command. Raises InUse for a checkpoint that does not continue its archive's history."""
         match command:
             case RecordClaim():
                 self._histories.claim(msgpack.decode(command.claim, type=Claim))
@@ -39,7 +43,10 @@ class Archives:
                 self._record(command)
 
     def _confirm(self, command: RecordCheckpoint) -> None:
-        """After a move, the old URL's last error no longer holds, and no checkpoint is due there."""
+        """Confirm a checkpoint.
+
+        If the archive has a new URL, mark the old URL's report as moved, so that it is never shown as late.
+        """
         before = self._histories.histories.get(command.archive_id)
         self._histories.confirm(command.archive_id, command.checkpoint_id, command.damaged_objects)
         new_url = self._histories.histories[command.archive_id].node_url
@@ -50,16 +57,24 @@ class Archives:
             self._reports[key] = replace(self._reports[key], interval_ms=0, error=f"it has moved to {new_url}")
 
     def _record(self, report: RecordArchive) -> None:
-        # Before the first checkpoint, the age counts from the first attempt.
-        before = self._reports.pop((report.url, report.role), replace(report, time_ms=report.log_time_ms))
+        """Store a report. One without a checkpoint or an interval keeps those of the previous report."""
+        before = self._reports.pop((report.url, report.role), None)
+        if before is None:  # until the first checkpoint, the age counts from this first attempt
+            before = replace(report, time_ms=report.log_time_ms)
         if report.checkpoint:
             self.checkpoints += 1
         else:
             report = replace(report, checkpoint=before.checkpoint, time_ms=before.time_ms)
         report = replace(report, interval_ms=report.interval_ms or before.interval_ms)
         self._reports[report.url, report.role] = report
-        if len(self._reports) > ARCHIVES_MAX:  # single checkpoints go first
-            del self._reports[min(self._reports, key=lambda key: self._reports[key].interval_ms > 0)]
+        if len(self._reports) > ARCHIVES_MAX:
+            self._drop_a_report()
+
+    def _drop_a_report(self) -> None:
+        """Drop the oldest report of an archive that is not written at an interval, or else the oldest of all."""
+        unscheduled = [key for key, report in self._reports.items() if report.interval_ms <= 0]
+        candidates = unscheduled or list(self._reports)
+        del self._reports[candidates[0]]
 
     def known(self, features: int) -> KnownArchives:
         reports = [

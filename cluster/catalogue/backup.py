@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import chain
 
 from msgspec import UNSET
@@ -76,27 +76,36 @@ def encoded_entries(catalogue: Catalogue, *, with_loading: bool = True) -> Itera
 def entries_of(catalogue: Catalogue, *, with_loading: bool) -> Iterator[Entry]:
     """Capture the catalogue as it is now, and convert it lazily. An entry follows those that it refers to.
 
-    Strings are left out, and so is what belongs to a connection: exclusive queues, their bindings and
-    ephemeral subscriptions. A cut also leaves out what is still being restored, whose copy would look complete.
+    Redis strings are left out, and so is what belongs to a connection: exclusive queues, their bindings and
+    ephemeral subscriptions. Unless `with_loading`, so are topics that are still being restored, because their
+    copies would look complete.
     """
-    topics = [each for each in catalogue.topics() if not each.internal and not is_exclusive(each)]
-    topics = [each for each in topics if with_loading or not each.is_loading]
-    names = {each.name for each in topics}
-    paused = {each.name: at_ms for each in topics if each.restore and (at_ms := each.restore.deadline_ms)}
-    deadlines, quotas = paused | catalogue.keys.deadlines, catalogue.definitions.quotas
-    subscriptions = [
-        (topic.name, each)
-        for topic in topics
-        for each in catalogue.subscriptions.of_topic(topic.topic_id).values()
-        if each.settings.durable
-    ]
+    topics = [topic for topic in catalogue.topics() if not topic.internal and not is_exclusive(topic)]
+    if not with_loading:
+        topics = [topic for topic in topics if not topic.is_loading]
+    names = {topic.name for topic in topics}
+    paused_deadlines = {}  # of restored Redis keys whose expiry has not resumed yet
+    subscriptions = []
+    for topic in topics:
+        if topic.restore and topic.restore.deadline_ms:
+            paused_deadlines[topic.name] = topic.restore.deadline_ms
+        for subscription in catalogue.subscriptions.of_topic(topic.topic_id).values():
+            if subscription.settings.durable:
+                subscriptions.append((topic.name, subscription))
+    deadlines = paused_deadlines | catalogue.keys.deadlines
+    quotas = catalogue.definitions.quotas
+    owners = [quotas.owners.get(topic.name, "") for topic in topics]
+    # Lists capture the tables that can change. Topics and subscriptions are immutable, and are converted later.
     return chain(
-        [SettingEntry(*each) for each in catalogue.shared_settings.to_snapshot().items()],
+        [SettingEntry(name, value) for name, value in catalogue.shared_settings.to_snapshot().items()],
         list(_account_entries(catalogue)),
         [PolicyEntry(*row) for row in catalogue.definitions.policies.to_snapshot()],
-        map(_topic_entry, topics, [quotas.owners.get(each.name, "") for each in topics]),
+        map(_topic_entry, topics, owners),
         [QuotaEntry(*row) for row in quotas.rows()],
-        (SubscriptionEntry(name, each.name, non_default_settings(each.settings)) for name, each in subscriptions),
+        (
+            SubscriptionEntry(name, subscription.name, non_default_settings(subscription.settings))
+            for name, subscription in subscriptions
+        ),
         [GroupConfigsEntry(*row) for row in catalogue.definitions.group_configs.to_snapshot()],
         list(_routing_entries(catalogue, names)),
         [OwnerEntry(*row) for row in sorted(catalogue.definitions.owners.items.items())],
@@ -106,17 +115,19 @@ def entries_of(catalogue: Catalogue, *, with_loading: bool) -> Iterator[Entry]:
 
 def unavailable_partitions(catalogue: Catalogue, down: list[int]) -> list[tuple[str, int, list[str]]]:
     """Return (name, partition, its nodes that are down) for each partition that has no majority without `down`."""
-    labels = {each.node_id: f"node {each.node_id} ({each.native or each.name})" for each in catalogue.nodes()}
-    found = []
-    for topic in catalogue.topics() if down else ():
+    if not down:
+        return []
+    labels = {node.node_id: f"node {node.node_id} ({node.native or node.name})" for node in catalogue.nodes()}
+    unavailable = []
+    for topic in catalogue.topics():
         for number, group in enumerate(topic.groups):
             assignment = catalogue.assignment(group)
             if assignment is None or not assignment.settled:  # only the group knows its current voters
                 continue
             missing = [labels[node] for node in assignment.voters.values() if node in down]
             if 2 * len(missing) >= len(assignment.voters):
-                found.append((topic.name, number, missing))
-    return found
+                unavailable.append((topic.name, number, missing))
+    return unavailable
 
 
 def is_exclusive(topic: Topic) -> bool:
@@ -137,7 +148,9 @@ def _account_entries(catalogue: Catalogue) -> Iterator[Entry]:
     if catalogue.accounts.enabled:
         yield AuthenticationEntry()
     for host in catalogue.definitions.hosts.all():
-        fields = (host.changed({"state": "open"}) if host.state == "closed" else host).fields()  # for its queues
+        if host.state == "closed":  # it is being deleted, but must be open for its queues to be restored
+            host = host.changed({"state": "open"})
+        fields = host.fields()
         if host.name != ROOT or fields:
             yield NamespaceEntry(host.namespace, host.name, fields or UNSET)
     users, permissions = catalogue.definitions.users.to_snapshot()
@@ -151,33 +164,60 @@ def _account_entries(catalogue: Catalogue) -> Iterator[Entry]:
 
 
 def _routing_entries(catalogue: Catalogue, queues: set[str]) -> Iterator[Entry]:
+    """Yield the exchanges and bindings that would remain if only `queues` existed."""
     exchanges = catalogue.definitions.exchanges
-
-    def is_kept(each: Binding) -> bool:
-        if each.to == "exchange" or each.destination in queues:
-            return True
-        is_subscription = bool(exchanges.attributes.get((each.host, each.source, each.destination)))
-        return is_subscription and catalogue.topic(each.destination) is None
-
-    bindings = list(filter(is_kept, exchanges.bindings))
-    auto_delete = {(each.host, each.name) for each in exchanges.declared() if each.auto_delete}
-    auto_delete &= {(each.host, each.source) for each in exchanges.bindings}
+    bindings = [binding for binding in exchanges.bindings if _is_backed_up(binding, catalogue, queues)]
+    auto_delete = {(exchange.host, exchange.name) for exchange in exchanges.declared() if exchange.auto_delete}
+    auto_delete &= _sources_of(exchanges.bindings)
     dropped: set[tuple[str, str]] = set()
     # An auto-delete exchange goes with its last binding, and so do the bindings to it.
-    while unbound := auto_delete - dropped - {(each.host, each.source) for each in bindings}:
+    while True:
+        unbound = auto_delete - dropped - _sources_of(bindings)
+        if not unbound:
+            break
         dropped |= unbound
-        bindings = [b for b in bindings if b.to != "exchange" or (b.host, b.destination) not in unbound]
-    for each in exchanges.declared():
-        if (each.host, each.name) in dropped:
+        bindings = [binding for binding in bindings if binding.destination_key not in unbound]
+    for exchange in exchanges.declared():
+        if (exchange.host, exchange.name) in dropped:
             continue
-        attributes = dict(exchanges.attributes.get((each.host, each.name, "")))
-        flags = each.durable, each.auto_delete, each.internal
-        yield ExchangeEntry(each.host, each.name, each.type, *flags, dict(each.arguments), attributes)
-    for bound in bindings:
-        owner = bound.host, bound.source, bound.destination
-        attributes = dict(exchanges.attributes.get(owner)) if bound.is_plain else {}
-        route = bound.host, bound.source, bound.to, bound.destination, bound.routing_key
-        yield BindingEntry(*route, dict(bound.arguments), attributes)
+        attributes = dict(exchanges.attributes.get((exchange.host, exchange.name, "")))
+        yield ExchangeEntry(
+            exchange.host,
+            exchange.name,
+            exchange.type,
+            exchange.durable,
+            exchange.auto_delete,
+            exchange.internal,
+            dict(exchange.arguments),
+            attributes,
+        )
+    for binding in bindings:
+        owner = binding.host, binding.source, binding.destination
+        attributes = dict(exchanges.attributes.get(owner)) if binding.is_plain else {}
+        yield BindingEntry(
+            binding.host,
+            binding.source,
+            binding.to,
+            binding.destination,
+            binding.routing_key,
+            dict(binding.arguments),
+            attributes,
+        )
+
+
+def _is_backed_up(binding: Binding, catalogue: Catalogue, queues: set[str]) -> bool:
+    if binding.to == "exchange" or binding.destination in queues:
+        return True
+    # A binding with attributes is an SNS subscription, which can exist without its queue.
+    attributes = catalogue.definitions.exchanges.attributes.get(
+        (binding.host, binding.source, binding.destination)
+    )
+    return bool(attributes) and catalogue.topic(binding.destination) is None
+
+
+def _sources_of(bindings: Iterable[Binding]) -> set[tuple[str, str]]:
+    """Return the (virtual host, name) of each exchange that has one of the bindings."""
+    return {(binding.host, binding.source) for binding in bindings}
 
 
 def restore_commands(entry: Entry, catalogue: Catalogue, now_ms: int, avoid: list[int]) -> list[Command]:
@@ -206,19 +246,8 @@ def restore_commands(entry: Entry, catalogue: Catalogue, now_ms: int, avoid: lis
                 commands.append(SetCredential(name, SHA_512, entry.password_sha512, now_ms))
             return commands
         case PermissionEntry(user, host, configure, write, read):
-            is_old = fits_level_7(split_rules(entry.acls))
-            acls = ChangeAcls(host, user, False, entry.acls, now_ms)  # first, because they may deny
-            if user == EVERYONE:
-                return [acls]
-            added = {
-                right: rules for right in ("view", "group", "create", "acls") if (rules := getattr(entry, right))
-            }
-            changes = [ChangeRights(host, user, False, added, now_ms)] if added else []
-            return [
-                *([] if is_old else [acls]),
-                SetPermissions(host, user, configure, write, read, now_ms),
-                *changes,
-            ]
+            base = SetPermissions(host, user, configure, write, read, now_ms)
+            return _permission_commands(entry, base, now_ms)
         case AccessKeyEntry(user, key_id, secret, created_ms):
             check_key(key_id, secret)
             return [CreateAccessKey(user, key_id, secret, min(created_ms, now_ms))]
@@ -250,6 +279,23 @@ def restore_commands(entry: Entry, catalogue: Catalogue, now_ms: int, avoid: lis
             bind = Bind(host, source, to, destination, routing_key, arguments, now_ms)
             return [bind, *_attribute_commands(host, source, destination, attributes, now_ms)]
     return []
+
+
+def _permission_commands(entry: PermissionEntry, base: SetPermissions, now_ms: int) -> list[Command]:
+    """Return `base`, which grants configure, write and read, with the commands for the entry's other rights."""
+    needs_level_8 = not fits_level_7(split_rules(entry.acls))
+    add_acls = ChangeAcls(base.host, base.user, remove=False, acls=entry.acls, log_time_ms=now_ms)
+    if base.user == EVERYONE:
+        return [add_acls]
+    commands: list[Command] = []
+    if needs_level_8:  # such ACLs may deny, so they must be in place before anything is granted
+        commands.append(add_acls)
+    commands.append(base)
+    rights = {"view": entry.view, "group": entry.group, "create": entry.create, "acls": entry.acls}
+    added = {right: pattern for right, pattern in rights.items() if pattern}
+    if added:
+        commands.append(ChangeRights(base.host, base.user, remove=False, patterns=added, log_time_ms=now_ms))
+    return commands
 
 
 def _attribute_commands(

@@ -29,7 +29,7 @@ from plait.wire.errors import SettingInvalid
 from plait.wire.setting_limits import QUANTITY_MAX
 
 SILENCE_MS_DEFAULT = 1_000
-"""Also the lowest `silence_ms`, because a node's longest stalls must stay below half of it."""
+"""Default and minimum time before a silent node counts as down. A node's stalls must stay below half of it."""
 SILENCE_MS_MAX = 30_000
 SLOW_HOST_MS_DEFAULT = 100
 SLOW_HOST_MS_MIN = 10
@@ -97,7 +97,8 @@ def _limit(unit: str, description: str) -> Any:
 
 
 def _kafka_default(name: str, default: Value, unit: str, *, is_limit: bool = False) -> Any:
-    check = IntegerCheck(int(is_limit), QUANTITY_MAX, unit, optional=is_limit)
+    lowest = 1 if is_limit else 0
+    check = IntegerCheck(lowest, QUANTITY_MAX, unit, optional=is_limit)
     return _setting(
         default, check, unit, f"The {name} of topics created through Kafka", "the topic or a policy", LEVEL_7
     )
@@ -232,8 +233,8 @@ class ClusterSettings:
     kafka_compact_lag_ms: int = _kafka_default("compact_lag_ms", 0, "milliseconds")
 
 
-NAMES = tuple(each.name for each in fields(ClusterSettings))
-_FIELDS = {each.name: each for each in fields(ClusterSettings)}
+NAMES = tuple(setting.name for setting in fields(ClusterSettings))
+_FIELDS = {setting.name: setting for setting in fields(ClusterSettings)}
 
 
 class SharedSettings:
@@ -265,13 +266,13 @@ class SharedSettings:
             {
                 "name": name,
                 "value": getattr(self.values, name),
-                "default": each.default,
+                "default": setting.default,
                 "changed": self.is_changed(name),
-                "unit": each.metadata["unit"],
-                "description": each.metadata["description"],
-                "over": each.metadata["over"],
+                "unit": setting.metadata["unit"],
+                "description": setting.metadata["description"],
+                "over": setting.metadata["over"],
             }
-            for name, each in _FIELDS.items()
+            for name, setting in _FIELDS.items()
         ]
 
     def _set_overrides(self, changed: Mapping[str, Value]) -> None:

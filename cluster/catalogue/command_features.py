@@ -16,22 +16,28 @@ from cluster.model.topic_settings import declared_feature
 from plait.wire.passwords import split_pair
 
 _CHANGED_AT_LEVEL_5 = (
-    *("timestamps", "attributes", "max_priority"),
-    *("dead_letter_exchange", "dead_letter_routing_key", "dead_letter_namespace"),
+    "timestamps",
+    "attributes",
+    "max_priority",
+    "dead_letter_exchange",
+    "dead_letter_routing_key",
+    "dead_letter_namespace",
 )
 """Level 6 settings that version 0.1 let a level 5 cluster change. Its logs may hold such changes."""
 
 
 def feature_to_propose(command: Command) -> int:
+    """Return the lowest feature level (cluster/model/features.py) at which all nodes understand a command."""
     if isinstance(command, ChangeClusterSettings):
         return max(feature_of(command), declared_feature(ClusterSettings, [*command.values, *command.reset]))
     if isinstance(command, PutIssuer) and any(name in command.fields for name in LEVEL_9_FIELDS):
         return LEVEL_9
+    # A command that sets a password needs the level that can read its hashes (cluster/auth/passwords.py).
     pair = command.password if isinstance(command, PutUser) else getattr(command, "password_hash", "")
     sha256, sha512 = split_pair(pair)
     if sha512:
         return LEVEL_9
-    if has_two_spellings(sha256):
+    if has_two_spellings(sha256):  # it has keys for the password both with and without SASLprep
         return LEVEL_8
     if isinstance(command, PutUser) and is_imported(command.password):
         return LEVEL_7

@@ -15,7 +15,10 @@ class DeadLetterIndex:
         return sorted(self._sources.get(target, ()))
 
     def move(self, sources: list[int], target: str | None) -> None:
-        """Set or remove the target of sources that have had the same one, or none."""
+        """Give all `sources` a new dead-letter queue, or none.
+
+        They must all have the same one now, or all none.
+        """
         if old := self._targets.get(sources[0]):
             for source in sources:
                 del self._targets[source]

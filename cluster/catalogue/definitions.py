@@ -54,7 +54,8 @@ class Definitions:
     def __init__(self, topics: Topics) -> None:
         self._topics = topics
         self.hosts = topics.hosts
-        self.policies = policies = topics.policies
+        policies = topics.policies
+        self.policies = policies
         """Stored in a snapshot section of their own."""
         self._has_dropped_policies = False
         """Whether a deleted host's topics may still have its policies, until the next change of any policy."""
@@ -76,12 +77,9 @@ class Definitions:
         self.exchanges.scale = LEVEL_7_SCALE if features >= LEVEL_7 else 1
         match command:
             case CreateVirtualHost():
-                # The namespace may adopt queues, which the default namespace's policies then no longer match.
-                return self._apply_policies(self.hosts.create(command), bool(self.policies))
+                return self._create_host(command)
             case PutVirtualHost():
-                if (host := self.hosts.put(command)) is not None and host.state == "deleted":
-                    self._empty_host(host)
-                return self._apply_policies(host is not None, bool(self.policies and command.namespace))
+                return self._put_host(command)
             case DeleteVirtualHost():
                 return self._delete_host(command.name)
             case ChangeGroupConfigs():
@@ -111,7 +109,7 @@ class Definitions:
                     may_be_missing = features >= LEVEL_7 and any(command.attributes.values())
                     self._check_destination(command.host, command.queue, may_be_missing)
                 return self.exchanges.configure_fanout(command)
-        self.hosts.find(command.host)
+        self.hosts.find(command.host)  # raises NotFound: the remaining commands need a registered host
         match command:
             case SetPermissions():
                 return self.users.set_permissions(command)
@@ -123,16 +121,21 @@ class Definitions:
                 return self._change_policies(command)
 
     def plan(self, command: AffectsSettings, features: int) -> Iterator[list[Topic]]:
-        """Return `Topics.plan_policies` for a command, without applying it. Raises PlaitError."""
+        """Return the topics whose settings a command would change, in groups with equal settings.
+
+        The command is applied only to a copy of the hosts and policies. Raises PlaitError.
+        """
         trial = Definitions(Topics(first_group=1))
         trial.hosts.restore(self.hosts.to_snapshot())
         trial.policies.restore(self.policies.to_snapshot())
-        if not trial.apply(command, features) or not (self.policies or trial.policies):
+        is_changed = trial.apply(command, features)
+        has_policies = bool(self.policies or trial.policies)
+        if not is_changed or not has_policies:
             return iter(())
         return self._topics.plan_policies(trial.policies, self._patterns_changed_by(command))
 
     def _patterns_changed_by(self, command: AffectsSettings) -> PatternSet | None:
-        """Return None if the command may change any topic."""
+        """Return the patterns of the names that a command affects, or None if it may change any topic."""
         if self._has_dropped_policies or not isinstance(command, PutPolicy | PutPolicies | DeletePolicy):
             return None
         return PatternSet(self.policies.patterns_changed_by(command))
@@ -147,10 +150,26 @@ class Definitions:
             self._has_dropped_policies = False
         return changed
 
-    def _apply_policies(self, changed: bool, is_needed: bool = True) -> bool:
-        if changed and is_needed:
+    def _create_host(self, command: CreateVirtualHost) -> bool:
+        is_new = self.hosts.create(command)
+        if is_new:
+            self._namespaces_changed()
+        return is_new
+
+    def _put_host(self, command: PutVirtualHost) -> bool:
+        changed_host = self.hosts.put(command)
+        if changed_host is None:
+            return False
+        if changed_host.state == "deleted":
+            self._empty_host(changed_host)
+        if command.namespace:
+            self._namespaces_changed()
+        return True
+
+    def _namespaces_changed(self) -> None:
+        """Apply the policies again, because existing queues may now belong to another virtual host."""
+        if self.policies:
             self._topics.apply_policies()
-        return changed
 
     def topic_deleted(self, name: str) -> None:
         self.exchanges.drop_queue(name)
@@ -165,12 +184,14 @@ class Definitions:
             )
         self.hosts.remove(name)
         self._empty_host(host)
-        return self._apply_policies(True, bool(self.policies))
+        self._namespaces_changed()
+        return True
 
     def _empty_host(self, host: VirtualHost) -> None:
         self.exchanges.drop_host(host.name)
         self.users.drop_host(host.name)
-        self._has_dropped_policies |= bool(self.policies.all(host.name))
+        if self.policies.all(host.name):
+            self._has_dropped_policies = True
         self.policies.drop_host(host.name)
         self.quotas.drop_namespace(host.namespace)
 

@@ -33,19 +33,27 @@ def defaults_among(cluster_settings: Mapping[str, int | None]) -> Defaults:
 
 
 def with_defaults(declared: Settings, policies: Overlay | None, defaults: Mapping[str, Any]) -> Overlay | None:
-    """Add the `defaults` for which neither the topic nor a policy has a value to the overlay of its policies."""
+    """Apply the `defaults` for which neither the topic nor a policy has a value.
+
+    An `Overlay` holds the settings in effect and where each comes from. `policies` is the topic's overlay so far,
+    or None if no policy applies. It is returned as it is if no default applies.
+    """
     attributes = declared.attributes or {}
     if not defaults or not isinstance(declared, TopicSettings) or not declared.rules.by_kafka:
         return policies
-    if attributes.get(ATTRIBUTE_PREFIX + "cleanup.policy") == "":  # it keeps everything
+    if attributes.get(ATTRIBUTE_PREFIX + "cleanup.policy") == "":  # in Kafka, such a topic never deletes records
         return policies
     base = policies or Overlay(declared, declared, NO_POLICIES, {})
-    values, sources = {}, dict(base.sources)
+    values = {}
+    sources = dict(base.sources)
     for name, (setting, config) in INHERITED.items():
         is_set = ATTRIBUTE_PREFIX + config in attributes or getattr(declared, setting) != getattr(_UNSET, setting)
         if name in defaults and not is_set and setting not in sources:
-            values[setting], sources[setting] = defaults[name], _SOURCE + name
-    return Overlay(declared, replace(base.effective, **values), base.policies, sources) if values else policies
+            values[setting] = defaults[name]
+            sources[setting] = _SOURCE + name
+    if not values:
+        return policies
+    return Overlay(declared, replace(base.effective, **values), base.policies, sources)
 
 
 def inherited(overlay: Overlay) -> tuple[str, ...]:

@@ -2,6 +2,12 @@
 
 A rejected command returns an error and changes nothing. Ids are never reused, so recreating a deleted name gives
 it new ids.
+
+Nodes delete data on the catalogue's word, so only an id that was allocated and then removed counts as deleted. An
+unknown id does not, because this replica may lag.
+
+A *host* is a server, which runs one node or several as its *shards*. Each partition is a Raft *group*. Its *home*
+is the host near its clients, which should lead it.
 """
 
 from __future__ import annotations
@@ -106,7 +112,7 @@ PRODUCER_BLOCK_IDS = 1_000
 """Producer ids given to a node at a time."""
 CLUSTER_ID_CHARACTERS_MAX = 64
 WIDE_PARTITIONS = 128
-"""This many are placed in steps before their command is applied, so that the event loop is not blocked."""
+"""From this many partitions on, `prepare` places a topic in steps, so that the event loop is not blocked."""
 
 
 class ProducerBlock(Struct, frozen=True):
@@ -151,8 +157,10 @@ class Catalogue:
         self.shared_settings = SharedSettings()
         self.definitions = Definitions(self._topics)
         """Virtual hosts, exchanges, bindings, users and permissions."""
-        self._plans: dict[int, list[list[Topic]]] = {}  # by log index
-        self._placed: dict[tuple[int, int], list[Assignment]] = {}  # by log index and feature level
+        self._plans: dict[int, list[list[Topic]]] = {}
+        """From `prepare`: the topics that a command changes, grouped by equal settings, by its log index."""
+        self._placed: dict[tuple[int, int], list[Assignment]] = {}
+        """From `prepare`: the assignments of a command's new partitions, by (log index, feature level)."""
         self.accounts = Accounts(self.definitions.users, self.definitions.hosts.find)
         self.subscriptions = Subscriptions(self._topics)
         self.keys = Keys(self._topics)
@@ -176,7 +184,8 @@ class Catalogue:
         return sorted(self._topics.restore_markers)
 
     def count_paused_expiry(self) -> int:
-        return sum(not each.is_loading for each in self.topics() if each.restore)
+        """Count the topics and queues that have been restored, and whose expiry has not resumed yet."""
+        return sum(1 for topic in self.topics() if topic.restore and not topic.is_loading)
 
     def check_create(self, command: CreateTopic) -> None:
         """Raise the error with which `command` would fail, without applying it."""
@@ -233,7 +242,13 @@ class Catalogue:
         assignment = self._assignments.get(group)
         if topic is None or assignment is None:
             return None
-        voters = [node for each in assignment.target if each.votes and (node := self._members.get(each.node))]
+        voters = []
+        for replica in assignment.target:
+            if not replica.votes:
+                continue
+            node = self._members.get(replica.node)
+            if node is not None:
+                voters.append(node)
         home = self._members.get(self.home_of(group))
         return LeaderGoals(voters, topic.settings.leader_rack, home, assignment.preferred)
 
@@ -253,12 +268,12 @@ class Catalogue:
         return is_client_local(declared, self._topics.policies.overlay(name, declared))
 
     def existing_topic(self, command: CreateTopic) -> Topic | None:
-        """Return the topic that `command` would find as it declares it, and so leave unchanged."""
+        """Return the topic if it already exists with the settings that `command` declares, and otherwise None."""
         try:
-            found = self._topics.check_create(command)
+            checked = self._topics.check_create(command)
         except PlaitError:
             return None
-        return found if isinstance(found, Topic) else None
+        return checked if isinstance(checked, Topic) else None
 
     def host_of(self, node_id: int) -> int:
         """Return the id of a node's host. An unknown node counts as a host of its own."""
@@ -315,8 +330,8 @@ class Catalogue:
         assignment = self._assignments.get(group)
         if assignment is None:
             return self.group_is_deleted(group)
-        there = any(each.replica == replica for each in (*assignment.target, *assignment.leaving))
-        return group != METADATA_GROUP and replica < assignment.next_replica and not there
+        is_member = any(member.replica == replica for member in (*assignment.target, *assignment.leaving))
+        return group != METADATA_GROUP and replica < assignment.next_replica and not is_member
 
     def is_removable(self, node: Node) -> bool:
         """Return whether a node is leaving and has no replicas. A host's first shard is the last to go."""
@@ -325,7 +340,9 @@ class Catalogue:
 
     def check_dispensable(self, shard: Node) -> None:
         """Raise AlreadyExists if a shard whose data directory is gone had data that no other node has."""
-        for _, assignment in self._assignments.items() if shard.incarnation else ():
+        if not shard.incarnation:  # it has never started
+            return
+        for _, assignment in self._assignments.items():
             replica = assignment.replica_on(shard.node_id)
             if replica is not None and replica.votes and len(assignment.voters) == 1:
                 raise AlreadyExists(
@@ -346,7 +363,10 @@ class Catalogue:
     # Commands
 
     def prepare(self, index: int, payload: Buffer) -> Steps[None] | None:
-        """See `Prepare` in replication/machine/interface.py."""
+        """Return steps that compute a slow command's result ahead of `apply_command`, or None for a quick one.
+
+        See `Prepare` in replication/machine/interface.py.
+        """
         try:
             command = decode_command(payload)
         except CommandUnknown:  # `apply_command` reports it
@@ -363,15 +383,16 @@ class Catalogue:
             if isinstance(command, ResizeTopic):
                 topic, settings = self._topics.check_resize(command)
                 existing = topic.groups
-            elif isinstance(wanted := self._topics.check_create(command), Topic):
-                return
             else:
+                wanted = self._topics.check_create(command)
+                if isinstance(wanted, Topic):  # it exists already
+                    return
                 _, settings = wanted
         except PlaitError:  # `apply_command` refuses it too
             return
         applied_index = self.applied_index
         assignments = yield from self._place(existing, settings, command)
-        if self.applied_index == applied_index:  # or else a snapshot or a peer's copy came first
+        if self.applied_index == applied_index:  # otherwise a snapshot has replaced the state meanwhile
             self._placed = {(index, self.features_used): assignments}
 
     def _topics_changed_by(self, command: AffectsSettings | ChangeClusterSettings) -> Iterator[list[Topic]]:
@@ -392,7 +413,7 @@ class Catalogue:
         for alike in steps:
             planned.append(alike)
             yield
-            if self.applied_index != applied_index:  # a snapshot or a peer's copy came first
+            if self.applied_index != applied_index:  # a snapshot has replaced the state meanwhile
                 return
         self._plans = {index: planned}
 
@@ -554,7 +575,7 @@ class Catalogue:
         existing = self._members.find(node.node_id)
         if node == existing:
             return existing
-        others = [each for each in self.hosts() if each.state == "active" and each.node_id != node.node_id]
+        others = [host for host in self.hosts() if host.state == "active" and host.node_id != node.node_id]
         if node.state != "active" and not others:
             raise Unavailable(
                 f"node {node.node_id} is the last active node; nothing was changed: add a node to take "
@@ -589,7 +610,8 @@ class Catalogue:
         wanted = self._topics.check_create(command)
         if isinstance(wanted, Topic):
             return wanted
-        quotas, owner = self.definitions.quotas, command.owner if isinstance(command, CreateOwnedTopic) else ""
+        quotas = self.definitions.quotas
+        owner = command.owner if isinstance(command, CreateOwnedTopic) else ""
         host = self.definitions.hosts.of_namespace(quotas.namespace_of(command.name).name)
         if host is not None and host.state == "closed":
             raise InUse(f"virtual host {host.vhost!r} is being deleted; {command.name} was not created")
@@ -601,27 +623,36 @@ class Catalogue:
         return self._add(kind, command.name, settings, created_ms, command)
 
     def _restore_topic(self, command: RestoreTopic) -> Topic:
-        if (topic := self._topics.check_restore(command)) is None:
+        """Create a topic that a backup is loaded into, or update it if the same restore has created it."""
+        topic = self._topics.check_restore(command)
+        if topic is None:
             topic = self._create(command)
-        elif (settings := settings_from(topic.kind, command.settings)) != topic.declared:
-            self._topics.check_resize(ResizeTopic(topic.name, settings.partitions, 0, 0))
-            self._bump_version(command.log_time_ms)
-            topic = self._topics.update(
-                topic,
-                settings,
-                self._new_groups(topic.groups, settings, command),
-            )
-        if topic.restore != (restore := Restore(command.source, command.deadline_ms)):
+        else:
+            settings = settings_from(topic.kind, command.settings)
+            if settings != topic.declared:
+                self._topics.check_resize(ResizeTopic(topic.name, settings.partitions, replicas=0, log_time_ms=0))
+                self._bump_version(command.log_time_ms)
+                added_groups = self._new_groups(topic.groups, settings, command)
+                topic = self._topics.update(topic, settings, added_groups)
+        restore = Restore(command.source, command.deadline_ms)
+        if topic.restore != restore:
             self._bump_version(command.log_time_ms)
             topic = self._topics.mark(topic, restore)
         return topic
 
     def _finish_restore(self, command: FinishRestore) -> None:
-        for topic in filter(None, map(self._topics.get, command.names)):
-            if topic.restore is not None and topic.is_loading != command.resumes_expiry:
+        """Take restored topics through one of two steps: first they finish loading, then their expiry resumes."""
+        for name in command.names:
+            topic = self._topics.get(name)
+            if topic is None or topic.restore is None:
+                continue
+            if topic.is_loading and not command.resumes_expiry:
                 self._bump_version(command.log_time_ms)
-                self._topics.mark(topic, None if command.resumes_expiry else topic.restore._replace(source=""))
-                if command.resumes_expiry and topic.restore.deadline_ms:
+                self._topics.mark(topic, topic.restore._replace(source=""))
+            elif not topic.is_loading and command.resumes_expiry:
+                self._bump_version(command.log_time_ms)
+                self._topics.mark(topic, None)
+                if topic.restore.deadline_ms:
                     self.keys.deadlines.setdefault(topic.name, topic.restore.deadline_ms)
 
     def _change_mirrors(self, command: ChangeMirrors) -> None:
@@ -645,7 +676,9 @@ class Catalogue:
         needed = feature_to_apply(command)
         check_features(needed, self.features_supported)
         topic, settings = self._topics.check_resize(command)
-        released = bool(command.replicas) and self._assignments.release(topic.groups)
+        released = False
+        if command.replicas:  # a new replication factor ends an administrator's manual placement
+            released = self._assignments.release(topic.groups)
         if settings == topic.declared and not released:
             return topic
         self._bump_version(command.log_time_ms)
@@ -679,7 +712,10 @@ class Catalogue:
         return groups
 
     def _place(self, existing: Sequence[int], settings: Settings, command: _AddsGroups) -> Steps[list[Assignment]]:
-        """Changes nothing. Unstarted nodes, and those that the command avoids, count as down."""
+        """Choose nodes for the partitions that a topic lacks, without changing the catalogue.
+
+        Nodes that have never started, and those that the command avoids, count as down.
+        """
         avoid = [] if isinstance(command, Bootstrap) else command.avoid
         groups = self._topics.next_groups(settings.partitions - len(existing))
         active = [node for node in self.nodes() if node.state == "active"] or self.hosts()
@@ -687,10 +723,11 @@ class Catalogue:
         for node in active:
             loads[node.node_id].down = not node.incarnation or node.node_id in avoid
         hosts = [node for node in active if not node.shard]
+        assignments = [self._assignments.get(group) for group in existing]
         new = NewGroups(
             groups=groups,
-            first_group=(existing or groups)[0],
-            existing=list(filter(None, map(self._assignments.get, existing))),
+            first_group=existing[0] if existing else groups[0],
+            existing=[assignment for assignment in assignments if assignment is not None],
             nodes=active,
             loads=loads,
             replicas=self.replication_factor(settings, len(hosts)),
@@ -703,7 +740,10 @@ class Catalogue:
 
     def _set_homes(self, command: SetHomes) -> None:
         check_features(feature_to_apply(command), self.features)
-        changed = [group for group, host in command.homes if self._assignments.set_home(group, host)]
+        changed = False
+        for group, host in command.homes:
+            if self._assignments.set_home(group, host):
+                changed = True
         if changed:
             self._bump_version(command.log_time_ms)
 
@@ -731,9 +771,10 @@ class Catalogue:
             self.accounts.next_epoch = self.version + 1 if self.features_used >= LEVEL_8 else 0
             changed = self.accounts.apply(command)
         elif isinstance(command, CreateVirtualHost | PutVirtualHost | DeleteVirtualHost):
-            before = {each.namespace for each in self.definitions.hosts.all()}
+            before = {host.namespace for host in self.definitions.hosts.all()}
             changed = self.definitions.apply(command, self.features_used)
-            for namespace in before ^ {each.namespace for each in self.definitions.hosts.all()}:
+            after = {host.namespace for host in self.definitions.hosts.all()}
+            for namespace in before.symmetric_difference(after):
                 self.keys.follow_namespace(namespace, is_registered=namespace not in before)
         else:
             changed = self.definitions.apply(command, self.features_used)
@@ -753,15 +794,20 @@ class Catalogue:
         self.features_used = max(self.features_used, needed)
 
     def _rewind_time(self, command: RewindTime) -> None:
+        """Move the log time back after a clock was ahead, with the deadlines that were derived from it."""
         check_features(feature_to_apply(command), self.features)
-        shift, deadlines = TimeShift.rewind(self.log_time_ms, command.log_time_ms), self.keys.deadlines
+        shift = TimeShift.rewind(self.log_time_ms, command.log_time_ms)
+        deadlines = self.keys.deadlines
         deadlines.update({name: shift.of_key_deadline(deadline_ms) for name, deadline_ms in deadlines.items()})
         for name, old in self.accounts.old_passwords.items():
-            if old.until_ms - old.kept_ms > shift.since_ms:  # it was set by the wrong time
+            rotated_ms = old.until_ms - old.kept_ms
+            if rotated_ms > shift.since_ms:  # the clock was ahead at the rotation
                 self.accounts.old_passwords[name] = old._replace(until_ms=old.until_ms + shift.by_ms)
-        self.log_time_ms = shift.of(self._bump_version(0))
+        self.version += 1
+        self.log_time_ms = shift.of(self.log_time_ms)
 
     def _move_strings(self, command: MoveStrings) -> Topic:
+        """Create the internal topic for Redis strings or, once they are copied there, drop them from here."""
         check_features(feature_to_apply(command), self.features)
         topic = self._topics.get(STRINGS_TOPIC)
         if topic is None:
@@ -777,7 +823,9 @@ class Catalogue:
     def _reassign(self, command: Reassign) -> Topic | None:
         assignment = self._assignment_at_epoch(command.group, command.epoch)
         places = [Placement(node, bool(votes)) for node, votes in command.places]
-        if not any(votes for _, votes in places) or len({node for node, _ in places}) < len(places):
+        has_voter = any(place.votes for place in places)
+        repeats_node = len({place.node for place in places}) < len(places)
+        if not has_voter or repeats_node:
             raise BadRequest(f"group {command.group} needs a voter and distinct nodes; nothing was changed")
         hosts = {self._members.find(node).host_id for node, _ in places}
         if command.group != METADATA_GROUP and len(hosts) < len(places):
@@ -810,8 +858,11 @@ class Catalogue:
         return assignment
 
     def _topic_of(self, group: int) -> Topic | None:
-        topic = self._topics.partition_of(group)
-        return topic[0] if topic is not None else None
+        partition = self._topics.partition_of(group)
+        if partition is None:
+            return None
+        topic, _ = partition
+        return topic
 
     # Ids and time
 
@@ -828,6 +879,7 @@ class Catalogue:
         return ProducerBlock(first, self._next_producer - 1)
 
     def _bump_version(self, log_time_ms: int) -> int:
+        """Count a change, advance the log time, and return that time."""
         self.version += 1
         self.log_time_ms = max(self.log_time_ms, log_time_ms)
         return self.log_time_ms
@@ -855,8 +907,8 @@ class Catalogue:
 
     def snapshot(self) -> bytes:
         """Encode the catalogue. Equal states give equal bytes."""
+        format_version = FIRST_SNAPSHOT_FORMAT
         parts = [
-            FIRST_SNAPSHOT_FORMAT,
             self.cluster_id,
             self.version,
             self.applied_index,
@@ -867,7 +919,7 @@ class Catalogue:
             self._assignments.encoded(),
         ]
         if self.features_used > FIRST_FEATURE:
-            parts[0] = SNAPSHOT_FORMAT
+            format_version = SNAPSHOT_FORMAT
             parts += [self.features_used, self.shared_settings.to_snapshot(), self.definitions.to_snapshot()]
         sections: dict[str, object] = {}
         if self.subscriptions:
@@ -886,9 +938,9 @@ class Catalogue:
         sections |= self.archives.to_sections()
         sections |= self.mirrors.to_sections()
         if sections:
-            parts[0] = SECTIONS_SNAPSHOT_FORMAT
+            format_version = SECTIONS_SNAPSHOT_FORMAT
             parts.append(sections)
-        return cbor2.dumps(parts, canonical=True)
+        return cbor2.dumps([format_version, *parts], canonical=True)
 
     def restore(self, state: bytes, min_index: int = 0) -> bool:
         """Replace the state with a snapshot, or return False if it ends before the log index `min_index`.
@@ -899,7 +951,7 @@ class Catalogue:
 
     @staticmethod
     def stage(state: bytes) -> Steps[StagedSnapshot]:
-        """Do most of the work of `restore`, for `install`."""
+        """Load a snapshot into new tables, in steps. `install` then puts them in use."""
         parts = decode_snapshot(state)
         yield
         staged = Catalogue()
@@ -909,7 +961,8 @@ class Catalogue:
         next_topic_id, next_group, _ = parts.counters
         yield from staged._topics.load(next_topic_id, next_group, parts.topics)
         yield from staged._assignments.load(parts.assignments)
-        yield from staged.definitions.exchanges.load(*parts.definitions[1])
+        _, exchanges, _ = parts.definitions
+        yield from staged.definitions.exchanges.load(*exchanges)
         yield from staged.subscriptions.load(parts.sections.get("subscriptions", []))
         return StagedSnapshot(
             parts, staged._topics, staged._assignments, staged.definitions.exchanges, staged.subscriptions

@@ -1,6 +1,9 @@
 """Which queues and topics `plait mirror` copies, and how far it is.
 
 A name has one mirror at a time. Its direction changes only after it is finished, so messages cannot loop.
+
+A *run* is one execution of `plait mirror`. It claims each name that it copies, and its reports are its heartbeats.
+A *route* is the direction, protocol and URL of the copying. A name is in the stage "following" while it is copied.
 """
 
 from __future__ import annotations
@@ -31,7 +34,7 @@ _CHANGES: msgpack.Decoder[Change] = msgpack.Decoder(Change)
 
 
 class Mirrors(Struct):
-    """Only the catalogue modifies it."""
+    """The table of mirrored names. Only the catalogue modifies it."""
 
     names: dict[str, Mirrored] = {}
     heartbeats: dict[str, Heartbeat] = {}
@@ -39,7 +42,8 @@ class Mirrors(Struct):
 
     def apply(self, encoded: bytes, topics: Topics, next_version: int, now_ms: int) -> bool:
         """Return whether the catalogue gets a new version. Raises InUse or NotFound, and then changes nothing."""
-        match change := _CHANGES.decode(encoded):
+        change = _CHANGES.decode(encoded)
+        match change:
             case Claim():
                 if topics.get(change.name) is None:
                     raise NotFound(f"{change.name} was deleted in Plait")
@@ -48,21 +52,22 @@ class Mirrors(Struct):
                 self._report(change, now_ms)
                 return False
             case RequestFinish():
-                for each in self._following(change.names):
-                    self.names[each.name] = replace(each, request=change.request, refusal="")
+                for mirrored in self._following(change.names):
+                    self.names[mirrored.name] = replace(mirrored, request=change.request, refusal="")
             case RefuseFinish():
-                for each in self._following(change.names):
-                    if each.request is not None and each.request.id == change.request_id:
-                        self.names[each.name] = replace(each, refusal=change.reason)
+                for mirrored in self._following(change.names):
+                    if mirrored.request is not None and mirrored.request.id == change.request_id:
+                        self.names[mirrored.name] = replace(mirrored, refusal=change.reason)
             case Advance():
                 self._advance(change)
         return True
 
     def _following(self, names: Iterable[str]) -> list[Mirrored]:
-        found = (self.names[name] for name in names if name in self.names)
-        return [each for each in found if each.stage == "following"]
+        known = (self.names[name] for name in names if name in self.names)
+        return [mirrored for mirrored in known if mirrored.stage == "following"]
 
     def _claim(self, claim: Claim, epoch: int, now_ms: int) -> None:
+        """Give a name to a run. With `claim.replaces`, the run takes over from that earlier run."""
         old = self.names.get(claim.name)
         if old is not None and old.run == claim.run:
             self.check_run(claim.name, claim.run)
@@ -74,12 +79,15 @@ class Mirrors(Struct):
             new = Mirrored(claim.name, claim.route, claim.run, epoch, claim.identity)
         self.names[claim.name] = new
         if claim.run not in self.heartbeats:
-            runs = {each.run for each in self.names.values()}
+            runs = {mirrored.run for mirrored in self.names.values()}
             self.heartbeats = {run: beat for run, beat in self.heartbeats.items() if run in runs}
             self.heartbeats[claim.run] = Heartbeat(now_ms)
 
     def check_route(self, claim: Claim) -> None:
-        """The URL may differ, because a broker can have several addresses."""
+        """Raise InUse if a name's unfinished mirror has another direction or protocol, or is being finished.
+
+        The URL may differ, because a broker can have several addresses.
+        """
         old = self.names.get(claim.name)
         if old is None or old.stage == "finished":
             return
@@ -92,18 +100,18 @@ class Mirrors(Struct):
 
     def check_run(self, name: str, run: str) -> Mirrored:
         """Raise InUse unless `run` may copy the name."""
-        found = self.names.get(name)
-        if found is None or found.run != run or found.stage != "following":
+        mirrored = self.names.get(name)
+        if mirrored is None or mirrored.run != run or mirrored.stage != "following":
             raise InUse(f"{name} was finished, deleted or taken over by another mirror")
-        return found
+        return mirrored
 
     def _report(self, report: Report, now_ms: int) -> None:
         if report.run in self.heartbeats:
             self.heartbeats[report.run] = Heartbeat(now_ms, report.problem, report.is_connected)
         for progress in report.changed:
-            found = self.names.get(progress.name)
-            if found is not None and found.run == report.run and found.stage == "following":
-                self.names[found.name] = replace(found, lag=progress.lag, problem=progress.problem)
+            mirrored = self.names.get(progress.name)
+            if mirrored is not None and mirrored.run == report.run and mirrored.stage == "following":
+                self.names[mirrored.name] = replace(mirrored, lag=progress.lag, problem=progress.problem)
 
     def _advance(self, change: Advance) -> None:
         for name, epoch in change.epochs.items():
@@ -121,19 +129,19 @@ class Mirrors(Struct):
 
     def describe(self, now_ms: int) -> list[MirrorStatus]:
         by_route: dict[Route, list[Mirrored]] = defaultdict(list)
-        for each in self.names.values():
-            if each.stage != "finished":
-                by_route[each.route].append(each)
+        for mirrored in self.names.values():
+            if mirrored.stage != "finished":
+                by_route[mirrored.route].append(mirrored)
         return [self._describe(route, names, now_ms) for route, names in by_route.items()]
 
     def _describe(self, route: Route, names: list[Mirrored], now_ms: int) -> MirrorStatus:
-        beats = [self.heartbeats[run] for run in sorted({each.run for each in names})]
+        beats = [self.heartbeats[run] for run in sorted({mirrored.run for mirrored in names})]
         age_ms = max(0, now_ms - min(beat.time_ms for beat in beats))
-        problems = [f"{each.name}: {each.problem}" for each in names if each.problem]
+        problems = [f"{mirrored.name}: {mirrored.problem}" for mirrored in names if mirrored.problem]
         if age_ms > SILENT_MS:
             problems.append("the mirror is not running")
         problems += [beat.problem for beat in beats if beat.problem]
-        lag = sum(each.lag or 0 for each in names)
+        lag = sum(mirrored.lag or 0 for mirrored in names)
         return MirrorStatus(route.direction, route.url, len(names), lag, age_ms, problems[0] if problems else "")
 
     def to_sections(self) -> dict[str, bytes]:

@@ -1,6 +1,9 @@
 """Which items each owner of a definitions file has applied (gateways/definitions/pruning.py).
 
-An item is stored as a hash of its place in the file, which keeps the table small.
+A file for `plait apply` can name an owner, such as a team. Pruning then deletes the queues, users and other items
+that this owner applied earlier and no longer lists.
+
+An item is stored as a hash of its path of keys in the file, which keeps the table small.
 """
 
 from __future__ import annotations
@@ -15,7 +18,7 @@ from plait.wire.errors import BadRequest, LimitReached
 
 OWNERS_MAX = 1_000
 ITEMS_MAX = 500_000
-"""Of all owners together."""
+"""Maximum items of all owners together."""
 OWNER_CHARACTERS_MAX = 100
 ID_BYTES = 8
 PASSWORD_FILES = "(password files)"
@@ -37,11 +40,11 @@ def check_owner(owner: object) -> str:
 
 
 class Owners:
-    """Only the catalogue modifies it."""
+    """The table of owned items. Only the catalogue modifies it."""
 
     def __init__(self) -> None:
         self.items: dict[str, bytes] = {}
-        """The joined ids, by owner."""
+        """By owner: the ids of its items, of ID_BYTES each, concatenated."""
 
     def all(self) -> Iterator[tuple[str, bytes]]:
         """Yield each owner with each of its ids."""
@@ -50,11 +53,12 @@ class Owners:
                 yield owner, ids[start : start + ID_BYTES]
 
     def set(self, command: SetOwnedItems) -> bool:
-        """Return whether the state changed. Raises BadRequest or LimitReached."""
+        """Replace an owner's items. Return whether the state changed. Raises BadRequest or LimitReached."""
         items = self.items | {check_owner(command.owner): command.items}
         if not command.items:
             del items[command.owner]
-        if len(items) > OWNERS_MAX or sum(map(len, items.values())) > ITEMS_MAX * ID_BYTES:
+        total_bytes = sum(len(ids) for ids in items.values())
+        if len(items) > OWNERS_MAX or total_bytes > ITEMS_MAX * ID_BYTES:
             raise LimitReached(
                 f"a cluster has at most {OWNERS_MAX:,} owners, with {ITEMS_MAX:,} items in all; prune some first",
                 reason="owners",

@@ -1,6 +1,10 @@
-"""The catalogue's table of the deadlines of topics, and of strings until they move to their own Raft group.
+"""The catalogue's table of Redis keys: when streams (topics) expire, and the strings of older clusters.
 
-Strings share their names with topics and queues. Creating a topic or queue replaces a string of the same name.
+From feature level 7 on, the strings move to a Raft group of their own. Strings share their names with topics and
+queues. Creating a topic or queue replaces a string of the same name.
+
+A request is identified by (node, incarnation, number). Recent outcomes are kept, so that a retry is applied only
+once. A command with a `topic_id` is for that topic, and one without is for strings.
 """
 
 from __future__ import annotations
@@ -40,7 +44,7 @@ class Keys:
         self.restore(b"")
 
     def __bool__(self) -> bool:
-        return bool(self._outcomes or self.deadlines)  # the latest outcome is always kept
+        return bool(self._outcomes or self.deadlines)  # if there are strings, there is at least one outcome
 
     def is_expired(self, name: str, now_ms: int) -> bool:
         return self.deadlines.get(name, inf) <= now_ms
@@ -54,7 +58,8 @@ class Keys:
 
     def change(self, command: ChangeKeys, now_ms: int) -> bool:
         """Apply a command and return whether it is new. Raises PlaitError without changing anything."""
-        node, *position = request = tuple(command.request)
+        request = tuple(command.request)
+        node, *position = request  # [incarnation, number] orders one node's requests
         if request in self._outcomes:
             return False
         if position <= self._forgotten.get(node, []):
@@ -141,13 +146,18 @@ class Keys:
         return new_deadline(command.deadline, command.deadline_ms, self._deadline(name, now_ms), now_ms)
 
     def _matches(self, command: ChangeKeys, name: str, deadline: float, now_ms: int) -> bool:
-        value, current = self._value(name, now_ms), self._deadline(name, now_ms)
-        exists = not self.is_expired(name, now_ms) if command.topic_id else value is not None
+        value = self._value(name, now_ms)
+        current = self._deadline(name, now_ms)
+        if command.topic_id:
+            exists = not self.is_expired(name, now_ms)
+        else:
+            exists = value is not None
         holds = conditions_hold(command.conditions, exists, value == command.token, current, deadline)
         return (exists or command.action == "set") and holds
 
     def _set_deadline(self, name: str, deadline: float) -> None:
-        if (deadline_ms := stored_deadline(deadline)) is None:
+        deadline_ms = stored_deadline(deadline)
+        if deadline_ms is None:
             self.deadlines.pop(name, None)
         else:
             self.deadlines[name] = deadline_ms
@@ -171,11 +181,13 @@ class Keys:
         self.strings: dict[str, bytes] = strings
         self.deadlines: dict[str, int] = deadlines
         """When strings and topics expire, in milliseconds since the epoch."""
-        self._outcomes = OrderedDict((tuple(row[:3]), KeyOutcome(*row[3:])) for row in outcomes)
+        self._outcomes: OrderedDict[tuple[int, ...], KeyOutcome] = OrderedDict()
+        for node, incarnation, number, matched, previous in outcomes:
+            self._outcomes[node, incarnation, number] = KeyOutcome(matched, previous)
         self._forgotten: dict[int, list[int]] = forgotten
         """By node, the highest [incarnation, number] whose outcome was dropped."""
-        self._strings_bytes = sum(map(_size_bytes, strings, strings.values()))
-        self._outcomes_bytes = sum(_size_bytes("", each.previous) for each in self._outcomes.values())
+        self._strings_bytes = sum(_size_bytes(name, value) for name, value in strings.items())
+        self._outcomes_bytes = sum(_size_bytes("", outcome.previous) for outcome in self._outcomes.values())
 
 
 def check_value(value: bytes) -> None:

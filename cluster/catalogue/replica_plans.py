@@ -36,6 +36,7 @@ class ReplicaPlans:
         """The hosts that are down, or have a shard that is."""
         self._size = self.cluster.size
         self._deferred: dict[tuple[tuple[Replica, ...], int | None], bool] = {}
+        """Caches `is_deferred`, by (target replicas, replication factor)."""
         self._spreads: dict[int, TopicSpread] = {}  # by topic id
         if survey is not None:
             self.cluster.balance = replace(self.cluster.balance, survey=survey)
@@ -45,23 +46,28 @@ class ReplicaPlans:
         if group == METADATA_GROUP:
             placements = rebalance.plan_metadata_reassignment(assignment, self.cluster)
             return None if placements is None else Move(placements, Reason.FACTOR)
-        found = self._catalogue.partition_of(group)
-        if found is None or self.cluster.is_healthy(pinned_node(found[0].settings)) or self._stays(assignment):
+        topic_partition = self._catalogue.partition_of(group)
+        if topic_partition is None:
             return None
-        topic, partition = found
+        topic, partition = topic_partition
+        is_pinned = self.cluster.is_healthy(pinned_node(topic.settings))  # an exclusive queue on its owner's node
+        if is_pinned or self._stays(assignment):
+            return None
         if self._catalogue.features >= LEVEL_9:  # an older controller would undo these moves
             self.cluster.balance = replace(self.cluster.balance, group=group, topic=self._spread_of(topic))
         return rebalance.plan_move(assignment, self._factor(group), self.cluster, topic.groups[0], partition)
 
     def _spread_of(self, topic: Topic) -> TopicSpread:
         if topic.topic_id not in self._spreads:
-            assignments = list(filter(None, map(self._catalogue.assignments.get, topic.groups)))
+            looked_up = [self._catalogue.assignments.get(group) for group in topic.groups]
+            assignments = [assignment for assignment in looked_up if assignment is not None]
             self._spreads[topic.topic_id] = TopicSpread(self._catalogue.hosts_by_node(), assignments)
         return self._spreads[topic.topic_id]
 
     def requested_placement(self, assignment: Assignment, nodes: Sequence[int]) -> list[Placement]:
         """Return the placement on the nodes that an administrator named. Raises BadRequest."""
-        cluster, host_of = self.cluster, self._catalogue.host_of
+        cluster = self.cluster
+        host_of = self._catalogue.host_of
         hosts = set(map(host_of, nodes))
         if not 0 < len(nodes) <= REPLICAS_MAX or len(hosts) < len(nodes):
             raise BadRequest(f"name 1 to {REPLICAS_MAX} nodes on distinct hosts, not {list(nodes)!r:.100}")
@@ -70,6 +76,7 @@ class ReplicaPlans:
                 raise BadRequest(
                     f"node {node} is unknown, dead or draining; choose from {sorted(cluster.healthy)}"
                 )
+        # Two named nodes get a third, preferably one that already has a replica.
         others = [cluster.loads[node] for node in sorted(cluster.healthy) if host_of(node) not in hosts]
         held = [load for load in others if load.node in assignment.nodes]
         free = [load for load in others if load.node in cluster.up]
@@ -94,30 +101,39 @@ class ReplicaPlans:
         if self._stays(assignment):
             return False
         cluster = self.cluster
-        if found := self._catalogue.partition_of(group):
-            assignment, cluster = cluster.for_partition(assignment, found[0].groups[0], found[1])
-        key = assignment.target, self._factor(group)
+        if topic_partition := self._catalogue.partition_of(group):
+            topic, partition = topic_partition
+            assignment, cluster = cluster.for_partition(assignment, topic.groups[0], partition)
+        factor = self._factor(group)
+        key = assignment.target, factor
         if key not in self._deferred:
-            self._deferred[key] = rebalance.is_deferred(assignment, key[1], cluster)
+            self._deferred[key] = rebalance.is_deferred(assignment, factor, cluster)
         return self._deferred[key]
 
     def _stays(self, assignment: Assignment) -> bool:
         """Return whether an administrator placed a group, and it needs no repair."""
-        is_whole = bool(assignment.requested) and len(assignment.voters) == self._requested_factor(
-            assignment.requested
-        )
+        if not assignment.requested:
+            return False
+        is_whole = len(assignment.voters) == self._requested_factor(assignment.requested)
         return is_whole and all(map(self.cluster.is_healthy, assignment.nodes))
 
     def _requested_factor(self, replicas: int) -> int:
-        """Two replicas get a third, as in `Catalogue.replication_factor`."""
+        """Return the replication factor for a manual placement.
+
+        Two becomes three, because a Raft group of two cannot survive the loss of a node.
+        """
         return 3 if replicas == 2 and self._size >= 3 else replicas
 
     def _factor(self, group: int) -> int | None:
+        """Return a group's replication factor, or None for the cluster's default."""
         assignment = self._catalogue.assignment(group)
         if assignment is not None and assignment.requested:
             return self._requested_factor(assignment.requested)
-        found = self._catalogue.partition_of(group)
-        return self._catalogue.replication_factor(found[0].settings, self._size) if found is not None else None
+        topic_partition = self._catalogue.partition_of(group)
+        if topic_partition is None:
+            return None
+        topic, _ = topic_partition
+        return self._catalogue.replication_factor(topic.settings, self._size)
 
 
 def describe_down(nodes: Sequence[int]) -> str:

@@ -53,7 +53,10 @@ class StagedSnapshot(Struct, frozen=True):
     subscriptions: Subscriptions
 
     def free(self) -> Steps[None]:
-        """Free the tables, one index per step."""
+        """Delete the tables' attributes one per step.
+
+        Freeing all their large dictionaries at once would block the event loop.
+        """
         for table in (self.topics, self.assignments, self.exchanges, self.subscriptions):
             while vars(table):
                 vars(table).popitem()

@@ -65,7 +65,7 @@ class Subscription(Struct, frozen=True):
     """The catalogue version that last changed the settings, or 0 if none has."""
 
     def to_snapshot(self) -> list[Any]:
-        return [
+        row = [
             self.subscription_id,
             self.topic_id,
             self.name,
@@ -74,14 +74,18 @@ class Subscription(Struct, frozen=True):
             self.created_ms,
             list(self.consumers),
             self.registrations,
-            *([self.settings_version] if self.settings_version else ()),  # as older nodes expect
         ]
+        if self.settings_version:  # older nodes do not know this field
+            row.append(self.settings_version)
+        return row
 
 
 def subscription_from(row: Sequence[Any]) -> Subscription:
-    number, topic_id, name, settings, partitions, created_ms, consumers, *numbers = row
+    subscription_id, topic_id, name, settings, partitions, created_ms, consumers, *later_fields = row
     given = subscription_settings_from(settings)
-    return Subscription(number, topic_id, name, given, partitions, created_ms, tuple(consumers), *numbers)
+    return Subscription(
+        subscription_id, topic_id, name, given, partitions, created_ms, tuple(consumers), *later_fields
+    )
 
 
 class Subscriptions:
@@ -111,13 +115,13 @@ class Subscriptions:
 
     def dead_letter_sources(self, name: str) -> list[Subscription]:
         """Return the subscriptions whose dead-letter queue is `name`, in creation order."""
-        return [self._by_id[number] for number in self._dead_letters.sources(name)]
+        return [self._by_id[subscription_id] for subscription_id in self._dead_letters.sources(name)]
 
     def unused(self, is_live: IsLive) -> Iterator[Subscription]:
         """Yield the ephemeral subscriptions that have no live consumer."""
-        for each in self._ephemeral.values():
-            if not any(map(is_live, each.consumers)):
-                yield each
+        for subscription in self._ephemeral.values():
+            if not any(map(is_live, subscription.consumers)):
+                yield subscription
 
     def apply(self, command: SubscriptionCommand, version: int, is_live: IsLive, has_level_7: bool) -> int:
         """Apply a command and return the affected topic's id, or 0 if nothing changed.
@@ -137,19 +141,18 @@ class Subscriptions:
                 return self._unregister_consumer(command, is_live)
             case ExpireSubscription(subscription_id, registrations):
                 subscription = self._by_id.get(subscription_id)
-                if (
-                    subscription is None
-                    or subscription.registrations != registrations
-                    or any(map(is_live, subscription.consumers))
-                ):
+                if subscription is None:
+                    return 0
+                has_new_consumer = subscription.registrations != registrations
+                if has_new_consumer or any(map(is_live, subscription.consumers)):
                     return 0
                 return self._remove(subscription)
 
     def topic_deleted(self, topic_id: int) -> None:
-        for each in self._by_topic.pop(topic_id, {}).values():
-            del self._by_id[each.subscription_id]
-            self._ephemeral.pop(each.subscription_id, None)
-            self._dead_letters.remove(each.subscription_id)
+        for subscription in self._by_topic.pop(topic_id, {}).values():
+            del self._by_id[subscription.subscription_id]
+            self._ephemeral.pop(subscription.subscription_id, None)
+            self._dead_letters.remove(subscription.subscription_id)
 
     def _subscribe(self, command: Subscribe, version: int, has_level_7: bool) -> int:
         topic = self._topic(command.topic)
@@ -185,7 +188,7 @@ class Subscriptions:
             raise NotFound("the subscription no longer exists; nothing was attached: create it again")
         if command.consumer in subscription.consumers:
             return 0
-        present = [each for each in subscription.consumers if is_live(each)]
+        present = [consumer for consumer in subscription.consumers if is_live(consumer)]
         if len(present) >= EPHEMERAL_CONSUMERS_MAX:
             raise LimitReached(
                 f"subscription {subscription.name} has {EPHEMERAL_CONSUMERS_MAX:,} consumers; "
@@ -202,7 +205,7 @@ class Subscriptions:
         subscription = self._by_id.get(command.subscription_id)
         if subscription is None or command.consumer not in subscription.consumers:
             return 0
-        remaining = tuple(each for each in subscription.consumers if each != command.consumer)
+        remaining = tuple(consumer for consumer in subscription.consumers if consumer != command.consumer)
         if command.cancelled and not any(map(is_live, remaining)):
             return self._remove(subscription)
         return self._store(replace(subscription, consumers=remaining))
@@ -240,9 +243,10 @@ class Subscriptions:
         return subscription.topic_id
 
     def to_snapshot(self) -> list[list[Any]]:
-        return [each.to_snapshot() for each in self._by_id.values()]
+        return [subscription.to_snapshot() for subscription in self._by_id.values()]
 
     def swap(self, other: Subscriptions) -> None:
+        """Exchange the contents with another table's. Each keeps its reference to its topics."""
         swap_contents(self, other, "_topics")
 
     def load(self, rows: Sequence[Sequence[Any]]) -> Steps[None]:

@@ -1,6 +1,11 @@
 """The catalogue's table of topics and queues, with one Raft group per partition.
 
 Topic ids and group ids are never reused, so a recreated topic is distinct from the deleted one.
+
+A topic has *declared* settings, which a client gave it. Policies and cluster defaults form an *overlay* on those,
+which gives the settings in effect. A change of policies can affect every topic, so it is *planned* in steps before
+it is applied, and only once for each set of topics that are *alike*: with equal declarations and the same matching
+policies.
 """
 
 from __future__ import annotations
@@ -57,7 +62,7 @@ class Restore(NamedTuple):
 
 
 class _Declaration(Struct, frozen=True, gc=False):
-    """Settings that topics share. The number is not replicated."""
+    """Declared settings that several topics share. `number` is a cheap key for them, on this node only."""
 
     number: int
     settings: Settings
@@ -132,10 +137,10 @@ class Topics:
 
     def partition_of(self, group: int) -> tuple[Topic, int] | None:
         """Return the topic and partition number of a Raft group."""
-        found = self._by_group.get(group)
-        if found is None:
+        location = self._by_group.get(group)
+        if location is None:
             return None
-        topic_id, partition = found
+        topic_id, partition = location
         return self._topics[topic_id], partition
 
     def all(self, kind: Kind | None = None) -> Iterator[Topic]:
@@ -159,7 +164,10 @@ class Topics:
     def check_create(self, command: CreateTopic) -> Topic | tuple[Kind, Settings]:
         """Return the topic if it exists and has the settings named, or else the kind and settings to create."""
         kind = check_kind(command.kind)
-        (check_topic_name if kind == "topic" else check_queue_name)(command.name)
+        if kind == "topic":
+            check_topic_name(command.name)
+        else:
+            check_queue_name(command.name)
         settings = settings_from(kind, command.settings)
         _check_dead_letter(command.name, settings)
         existing = self._by_name.get(command.name)
@@ -176,8 +184,15 @@ class Topics:
 
     def check_restore(self, command: RestoreTopic) -> Topic | None:
         """Return the topic that an earlier command has created from the same source, if any."""
-        markers, existing = len(self.restore_markers), self._by_name.get(command.name)
-        if not {"single": markers == 0, "standby": markers == 1}.get(command.scope, markers > 0):
+        existing = self._by_name.get(command.name)
+        unfinished_restores = len(self.restore_markers)
+        if command.scope == "single":  # one topic, into a cluster that is in use
+            is_expected = unfinished_restores == 0
+        elif command.scope == "standby":
+            is_expected = unfinished_restores == 1
+        else:
+            is_expected = unfinished_restores > 0
+        if not is_expected:
             raise InUse(f"another command has begun or finished a restore; {command.name} was not restored")
         if existing is not None and existing.restore and existing.restore.source == command.source:
             return existing
@@ -243,20 +258,22 @@ class Topics:
         return groups
 
     def add(self, kind: Kind, name: str, settings: Settings, groups: Sequence[int], created_ms: int) -> Topic:
-        declaration = self._declarations[self._next_topic_id] = self._shared(settings)
+        declaration = self._shared(settings)
+        self._declarations[self._next_topic_id] = declaration
         topic = Topic(self._next_topic_id, kind, name, declaration.settings, tuple(groups), created_ms)
         self._next_topic_id += 1
         return self._store(self._with_policies(topic))
 
     def update(self, topic: Topic, settings: Settings, groups: Sequence[int]) -> Topic:
         """Replace a topic's declared settings, and add one partition for each Raft group id in `groups`."""
-        declaration = self._declarations[topic.topic_id] = self._shared(settings)
+        declaration = self._shared(settings)
+        self._declarations[topic.topic_id] = declaration
         changed = replace(topic, settings=declaration.settings, groups=(*topic.groups, *groups), overlay=None)
         return self._store(self._with_policies(changed))
 
     def _shared(self, settings: Settings) -> _Declaration:
         """Return one object for equal declarations, so that policies are applied to them only once."""
-        key = repr(settings)  # in which 1 and True differ
+        key = repr(settings)  # unlike ==, this tells 1 from True
         if key not in self._recent_declarations:
             if len(self._recent_declarations) >= RECENT_DECLARATIONS_MAX:
                 self._recent_declarations.clear()
@@ -268,7 +285,7 @@ class Topics:
         return self._store(replace(topic, restore=restore))
 
     def inherit(self, cluster_settings: Mapping[str, int | None]) -> None:
-        """Apply the defaults for Kafka topics among the cluster settings that have been set."""
+        """Apply the cluster's `kafka_*` settings, which are defaults for the topics of Kafka clients."""
         defaults = defaults_among(cluster_settings)
         if defaults != self._kafka_defaults:
             self._kafka_defaults = defaults
@@ -277,8 +294,9 @@ class Topics:
     def apply_policies(self, changed: PatternSet | None = None) -> None:
         """Derive the settings in effect again, for all topics or those that the `changed` patterns may match."""
         planned = self.planned if self.planned is not None else self.plan_policies(self.policies, changed)
-        for alike in filter(None, planned):
-            self._replace_alike(alike)
+        for alike in planned:
+            if alike:
+                self._replace_alike(alike)
 
     def plan_policies(self, policies: Policies, changed: PatternSet | None) -> Iterator[list[Topic]]:
         """Yield the topics that `policies` would change, in groups with equal settings. Groups may be empty."""
@@ -296,13 +314,15 @@ class Topics:
         for start in range(0, len(all_names), PLAN_STEP_TOPICS):
             step = all_names[start : start + PLAN_STEP_TOPICS]
             names = step if changed is None else changed.candidates(step)
+            # The prefix test is for speed: it saves a call for nearly every name.
             ordinary = [name for name in names if not (name.startswith(_EXEMPT_PREFIXES) and _is_exempt(name))]
             for matched_alike in policies.alike(ordinary):
                 for topics in self._by_declaration(matched_alike):
                     yield self._plan_alike(topics, policies, defaults)
-            yield []
+            yield []  # lets the caller pause, even if no name of this step matched
 
     def _by_declaration(self, names: list[str]) -> Iterable[list[Topic]]:
+        """Group topics by their declaration and their present dead-letter queue."""
         groups: defaultdict[tuple[int, str | None], list[Topic]] = defaultdict(list)
         for name in names:
             topic = self._by_name[name]
@@ -310,7 +330,10 @@ class Topics:
         return groups.values()
 
     def _plan_alike(self, topics: list[Topic], policies: Policies, defaults: Defaults) -> list[Topic]:
-        """The topics have the same declaration, dead-letter queue and matching patterns."""
+        """Return the topics with their new settings, or [] if those stay the same.
+
+        The topics have the same declaration, dead-letter queue and matching patterns.
+        """
         new = _with_overlay(topics[0], policies, defaults)
         if all(topic.overlay is new.overlay for topic in topics):
             return []
@@ -322,7 +345,8 @@ class Topics:
             self._dead_letters.move([topic.topic_id for topic in topics], new.settings.dead_letter)
         connection = _connection_of(new)
         for topic in topics:
-            self._topics[topic.topic_id] = self._by_name[topic.name] = topic
+            self._topics[topic.topic_id] = topic
+            self._by_name[topic.name] = topic
             if connection:
                 self.exclusive[connection][topic.topic_id] = topic
 
@@ -334,21 +358,22 @@ class Topics:
         del self._topics[topic.topic_id], self._by_name[topic.name], self._encoded[topic.topic_id]
         del self._declarations[topic.topic_id]
         self._dead_letters.remove(topic.topic_id)
-        if name := _connection_of(topic):
-            del self.exclusive[name][topic.topic_id]
-            if not self.exclusive[name]:
-                del self.exclusive[name]
+        if connection := _connection_of(topic):
+            del self.exclusive[connection][topic.topic_id]
+            if not self.exclusive[connection]:
+                del self.exclusive[connection]
         for group in topic.groups:
             del self._by_group[group]
 
     def _store(self, topic: Topic, encoded: bytes = b"") -> Topic:
+        """Add or replace a topic in every index. `encoded` is its snapshot row, if the caller has it."""
         self._topics[topic.topic_id] = topic
         self._by_name[topic.name] = topic
         if topic.kind == "topic" and is_restore_marker(topic.name):
             self.restore_markers.add(topic.name)
         self._dead_letters.put(topic.topic_id, topic.settings.dead_letter)
-        if name := _connection_of(topic):
-            self.exclusive.setdefault(name, {})[topic.topic_id] = topic
+        if connection := _connection_of(topic):
+            self.exclusive.setdefault(connection, {})[topic.topic_id] = topic
         for partition, group in enumerate(topic.groups):
             self._by_group[group] = (topic.topic_id, partition)
         self._encoded[topic.topic_id] = encoded or _encode(topic)
@@ -366,25 +391,32 @@ class Topics:
         return list(self._encoded.values())
 
     def swap(self, other: Topics) -> None:
+        """Exchange the contents with another table's. Each keeps its virtual hosts and policies."""
         swap_contents(self, other, "hosts", "policies")
 
     def load(self, next_topic_id: int, next_group: int, encoded: Sequence[bytes]) -> Steps[None]:
         """Fill an empty table from the results of `counters` and `encoded`, and apply the policies."""
-        self._next_topic_id, self._next_group = next_topic_id, next_group
+        self._next_topic_id = next_topic_id
+        self._next_group = next_group
         previous = None
-        for each in encoded:
-            topic_id, kind, name, stored, groups, created_ms, *restore = cbor2.loads(each)
+        for row in encoded:
+            topic_id, kind, name, stored, groups, created_ms, *restore = cbor2.loads(row)
+            # Validation is slow, so a row with the previous row's settings reuses the result. Attributes cannot
+            # be compared that way, because 1 == True.
             if (kind, stored) != previous or "attributes" in stored:
-                previous, declaration = (kind, stored), self._shared(settings_from(kind, stored))
-                is_current = settings_to_store(declaration.settings) == stored  # or an older version wrote it
+                previous = (kind, stored)
+                declaration = self._shared(settings_from(kind, stored))
+                is_current_format = settings_to_store(declaration.settings) == stored
             self._declarations[topic_id] = declaration
             topic = Topic(topic_id, kind, name, declaration.settings, tuple(groups), created_ms)
-            topic = replace(topic, restore=Restore(*restore)) if restore else topic
-            self._store(self._with_policies(topic), each if is_current else b"")
+            if restore:
+                topic = replace(topic, restore=Restore(*restore))
+            self._store(self._with_policies(topic), row if is_current_format else b"")
             yield
 
 
 def _with_overlay(topic: Topic, policies: Policies, defaults: Defaults) -> Topic:
+    """Return the topic with policies and defaults applied. If nothing changes, it is the same object."""
     old = topic.overlay
     declared = topic.declared
     new = with_defaults(declared, policies.overlay(topic.name, declared), defaults)
@@ -426,12 +458,14 @@ def _check_dead_letter(name: str, settings: Settings) -> None:
 def _check_declaration(existing: Topic, kind: Kind, settings: Settings, named: Collection[str]) -> None:
     """Raise AlreadyExists if the kind, the owning connection or a named setting differs.
 
-    Neither outcome changes the catalogue, so nodes that compare all settings reach the same state.
+    Older nodes compare all settings. They still reach the same state, since neither outcome changes anything.
     """
     if existing.kind != kind:
         raise AlreadyExists(f"{existing.name} is a {existing.kind}; no {kind} of that name was created")
-    current, requested = settings_to_mapping(existing.declared), settings_to_mapping(settings)
-    keys = [key for key in current if (key in named or key == "exclusive") and current[key] != requested[key]]
+    current = settings_to_mapping(existing.declared)
+    requested = settings_to_mapping(settings)
+    compared = [key for key in current if key in named or key == "exclusive"]
+    keys = [key for key in compared if current[key] != requested[key]]
     if keys:
         differences = ", ".join(f"{key} is {current[key]!r}, not {requested[key]!r}" for key in keys)
         fixes = "; ".join(dict.fromkeys(_fix(kind, key) for key in keys))

@@ -85,6 +85,9 @@ class Member(Struct):
     """The partitions the member owns, each with the generation in which it was granted."""
     kafka: KafkaProfile | None = None
 
+    def has_owned_since(self, partition: TopicPartition, generation: int) -> bool:
+        return partition in self.held and self.held[partition] <= generation
+
 
 class Group(Struct):
     """A consumer group: its members and which member owns each partition."""
@@ -116,6 +119,15 @@ class Group(Struct):
         for table in (self.targets, self.owners):
             table.update({partition: name for partition, member in table.items() if member == previous})
 
+    def assignees(self, partitions: Iterable[TopicPartition]) -> dict[TopicPartition, str]:
+        """Return the `assignee` of each of the partitions that has one."""
+        assignees = {}
+        for partition in partitions:
+            owner = self.assignee(partition)
+            if owner is not None:
+                assignees[partition] = owner
+        return assignees
+
     def assignee(self, partition: TopicPartition) -> str | None:
         """Return a partition's owner, or None if the partition is unowned or being revoked."""
         owner = self.owners.get(partition)
@@ -130,7 +142,7 @@ class GroupMembership:
     """All groups of one coordinator partition. A group without members is not kept."""
 
     limits = LIMITS
-    """Those of the command that is being applied."""
+    """The size limits in force for the command that is being applied."""
 
     def __init__(self) -> None:
         # Iterate in sorted order when changing several groups, so that replicas assign the same generations.
@@ -160,7 +172,8 @@ class GroupMembership:
         self.before_change(command.group)
         group = self._groups.get(command.group)
         if group is None:
-            group = self._groups[command.group] = Group()
+            group = Group()
+            self._groups[command.group] = group
         if replaces not in ("", command.member):
             self.leave(LeaveGroup(command.group, command.member, False, command.log_time_ms))
             group.rename(replaces, command.member)
@@ -168,13 +181,17 @@ class GroupMembership:
         member = group.members.get(command.member)
         self._advance_time(command.log_time_ms)
         if member is None:
-            member = group.members[command.member] = Member("", (), 0, self.log_time_ms, 0)
+            member = Member(client="", topics=(), session_ms=0, joined_ms=self.log_time_ms, generation=0)
+            group.members[command.member] = member
             self._members += 1
-        member.client, member.topics, member.session_ms = command.client, topics, command.session_ms
+        member.client = command.client
+        member.topics = topics
+        member.session_ms = command.session_ms
         self._profiles_bytes += _size_bytes(kafka) - _size_bytes(member.kafka)
         member.kafka = kafka
         sizes = {topic: max(count, group.partitions.get(topic, 0)) for topic, count in command.topics}
-        affected = self._rebalance(command.group, group, sizes, set() if member.generation else {command.member})
+        newcomers = [] if member.generation else [command.member]
+        affected = self._rebalance(command.group, group, sizes, also=newcomers)
         return self._assigned(group, command.member), affected
 
     def leave(self, command: LeaveGroup) -> ChangedMembers:
@@ -225,15 +242,16 @@ class GroupMembership:
         """Remove a deleted topic from all groups."""
         affected: ChangedMembers = []
         for name, group in sorted(self._groups.items()):
-            gone = [partition for partition in group.owners if partition[0] == topic_id]
+            gone = [(topic, number) for topic, number in group.owners if topic == topic_id]
             if topic_id not in group.partitions and not gone:
                 continue
             self.before_change(name)
             for member in group.members.values():
                 member.topics = tuple(topic for topic in member.topics if topic != topic_id)
-            assigned = {owner for partition in gone if (owner := group.assignee(partition)) is not None}
+            assigned = set(group.assignees(gone).values())
             for partition in gone:
-                del group.members[group.owners.pop(partition)].held[partition]
+                owner = group.owners.pop(partition)
+                del group.members[owner].held[partition]
             affected += self._rebalance(name, group, {}, assigned)
         return affected
 
@@ -245,11 +263,11 @@ class GroupMembership:
         member = group.members.get(command.member) if group is not None else None
         if member is None:
             raise unknown_member_error(command.group, command.member)
-        lost = [
-            partition
-            for partition in partitions
-            if member.held.get((topic_id, partition), command.generation + 1) > command.generation
-        ]
+        lost = []
+        for partition in partitions:
+            granted_in = member.held.get((topic_id, partition))
+            if granted_in is None or granted_in > command.generation:
+                lost.append(partition)
         if lost:
             raise StaleGeneration(
                 f"{command.member} of group {command.group} does not hold the partitions {lost[:10]} "
@@ -265,14 +283,16 @@ class GroupMembership:
         also commit topics that the group does not read, such as a recreated one: a deletion starts a generation,
         and a closing librdkafka sends no heartbeat to learn it, but retries for a whole session timeout.
         """
-        found = self._groups.get(group)
-        state = found.members.get(member) if found is not None else None
-        if found is None or state is None:
+        group_state = self._groups.get(group)
+        state = group_state.members.get(member) if group_state is not None else None
+        if group_state is None or state is None:
             raise unknown_member_error(group, member)
-        is_owner = epoch < state.generation and all(
-            state.held.get(each, epoch + 1) <= epoch or each[0] not in found.partitions for each in partitions
-        )
-        if epoch != state.generation and not is_owner:
+        if epoch == state.generation:
+            return
+        subscribed = ((topic, number) for topic, number in partitions if topic in group_state.partitions)
+        if epoch > state.generation or not all(
+            state.has_owned_since(partition, epoch) for partition in subscribed
+        ):
             raise StaleGeneration(
                 f"{member} of group {group} has epoch {state.generation}, not {epoch}; nothing was done: try "
                 "again after the next heartbeat",
@@ -290,10 +310,10 @@ class GroupMembership:
 
     def assigned(self, group: str, member: str) -> MemberAssignment:
         """Return a member's current assignment. Raises StaleGeneration for an unknown member."""
-        found = self._groups.get(group)
-        if found is None or member not in found.members:
+        group_state = self._groups.get(group)
+        if group_state is None or member not in group_state.members:
             raise unknown_member_error(group, member)
-        return self._assigned(found, member)
+        return self._assigned(group_state, member)
 
     def revoked(self, name: str, member: str) -> list[TopicPartition]:
         """Return the partitions that a member still owns but must release."""
@@ -302,8 +322,8 @@ class GroupMembership:
 
     def owes_acknowledgement(self, group: str, member: str) -> bool:
         """Return whether a member still owns a revoked partition."""
-        found = self._groups.get(group)
-        return found is not None and member in found.members and bool(self.revoked(group, member))
+        group_state = self._groups.get(group)
+        return group_state is not None and member in group_state.members and bool(self.revoked(group, member))
 
     def group(self, name: str) -> Group | None:
         """Return a consumer group, or None if it has no members."""
@@ -323,29 +343,30 @@ class GroupMembership:
 
     def topics(self) -> dict[int, int]:
         """Map each subscribed topic to the lowest partition count recorded by any group."""
-        found: dict[int, int] = {}
+        counts: dict[int, int] = {}
         for group in self._groups.values():
             for topic, count in group.partitions.items():
-                found[topic] = min(count, found.get(topic, count))
-        return found
+                counts[topic] = min(count, counts.get(topic, count))
+        return counts
 
     # Internals
 
     def _check_join(self, command: JoinGroup, kafka: KafkaProfile | None, replaces: str) -> None:
         group = self._groups.get(command.group, Group())
         previous = group.members.get(replaces)
-        new = previous is None
+        new_members = 1 if previous is None else 0
+        new_groups = 0 if command.group in self._groups else 1
         pairs = sum(len(member.topics) for member in group.members.values() if member is not previous)
         added_bytes = _size_bytes(kafka) - _size_bytes(previous.kafka if previous is not None else None)
-        known = sum(group.partitions.values())
-        added = sum(max(0, count - group.partitions.get(topic, 0)) for topic, count in command.topics)
+        known_partitions = sum(group.partitions.values())
+        added_partitions = sum(max(0, count - group.partitions.get(topic, 0)) for topic, count in command.topics)
         limits = self.limits
         members_max = limits.group_members if kafka else limits.native_group_members
         topics_max = KAFKA_MEMBER_TOPICS_MAX if kafka else MEMBER_TOPICS_MAX
         for total, limit, what, reason in (
-            (len(self._groups) + (command.group not in self._groups), limits.groups, "groups", "groups"),
-            (len(group.members) + new, members_max, "members per group", "group_members"),
-            (self._members + new, limits.members, "members per coordinator", "group_members"),
+            (len(self._groups) + new_groups, limits.groups, "groups", "groups"),
+            (len(group.members) + new_members, members_max, "members per group", "group_members"),
+            (self._members + new_members, limits.members, "members per coordinator", "group_members"),
             (len(command.topics), topics_max, "topics per member", "group_topics"),
             (
                 pairs + len(command.topics),
@@ -354,8 +375,18 @@ class GroupMembership:
                 "group_topics",
             ),
             (self._profiles_bytes + added_bytes, limits.profiles_bytes, "bytes of subscriptions", "group_bytes"),
-            (known + added, limits.group_partitions, "partitions per group", "group_partitions"),
-            (self._partitions + added, limits.partitions, "partitions per coordinator", "group_partitions"),
+            (
+                known_partitions + added_partitions,
+                limits.group_partitions,
+                "partitions per group",
+                "group_partitions",
+            ),
+            (
+                self._partitions + added_partitions,
+                limits.partitions,
+                "partitions per coordinator",
+                "group_partitions",
+            ),
         ):
             if total > limit:
                 raise LimitReached(
@@ -368,9 +399,9 @@ class GroupMembership:
         self.log_time_ms = max(self.log_time_ms, log_time_ms)
 
     def _assigned(self, group: Group, member: str) -> MemberAssignment:
-        found = group.members[member]
-        assigned = sorted(partition for partition in found.held if group.targets.get(partition) == member)
-        return MemberAssignment(found.generation, tuple(assigned))
+        state = group.members[member]
+        assigned = sorted(partition for partition in state.held if group.targets.get(partition) == member)
+        return MemberAssignment(state.generation, tuple(assigned))
 
     def _rebalance(
         self, name: str, group: Group, sizes: dict[int, int], also: Iterable[str] = ()
@@ -381,22 +412,18 @@ class GroupMembership:
         known = group.partitions | sizes
         group.partitions = {topic: known[topic] for topic in subscribed}
         self._partitions += sum(group.partitions.values())
-        assigned = {
-            partition: owner for partition in group.owners if (owner := group.assignee(partition)) is not None
-        }
-        members = {member: found.topics for member, found in group.members.items()}
+        before = group.assignees(group.owners)
+        members = {member: state.topics for member, state in group.members.items()}
         if group.assignor == RANGE:
             order = sorted(members, key=lambda member: (_stable_id(member, group.members[member]), member))
             group.targets = assign_ranges({member: members[member] for member in order}, group.partitions)
         else:
             group.targets = assign(members, group.partitions, group.targets, group.owners)
         group.target_counts = Counter(group.targets.values())
-        changed = {owner for partition, owner in assigned.items() if group.assignee(partition) != owner}
-        changed |= {
-            owner
-            for partition in group.owners
-            if (owner := group.assignee(partition)) is not None and assigned.get(partition) != owner
-        }
+        after = group.assignees(group.owners)
+        losing = {owner for partition, owner in before.items() if after.get(partition) != owner}
+        regaining = {owner for partition, owner in after.items() if before.get(partition) != owner}
+        changed = losing | regaining
         changed.update(also)
         return self._grant(name, group, changed & group.members.keys(), group.targets)
 
@@ -413,7 +440,8 @@ class GroupMembership:
             return []
         self._generation += 1
         for topic_partition in free:
-            recipient = group.owners[topic_partition] = group.targets[topic_partition]
+            recipient = group.targets[topic_partition]
+            group.owners[topic_partition] = recipient
             group.members[recipient].held[topic_partition] = self._generation
             changed.add(recipient)
         for member in changed:
@@ -424,7 +452,8 @@ class GroupMembership:
 
     def snapshot(self) -> Steps[bytes]:
         """Encode all groups as they are now, in steps. Equal states give equal bytes."""
-        head = [SNAPSHOT_FORMAT if self._profiles_bytes else 1, self._generation, self.log_time_ms]
+        has_kafka_members = self._profiles_bytes != 0
+        head = [SNAPSHOT_FORMAT if has_kafka_members else 1, self._generation, self.log_time_ms]
         return _snapshot(head, list(self._groups), self._views.begin(partial(_row, self._groups)))
 
     def restore(self, state: bytes) -> Steps[None]:
@@ -433,16 +462,18 @@ class GroupMembership:
         if format_version > SNAPSHOT_FORMAT:
             raise NewerVersion(f"consumer groups of format {format_version}; this version reads {SNAPSHOT_FORMAT}")
         self._generation, self.log_time_ms, groups = rest
-        self._groups, self._profiles_bytes = {}, 0
+        self._groups = {}
+        self._profiles_bytes = 0
         for name, partitions, members, targets in groups:
-            group = self._groups[name] = Group(partitions=dict(partitions))
+            group = Group(partitions=dict(partitions))
+            self._groups[name] = group
             for member, client, topics, session_ms, joined_ms, generation, held, *kafka in members:
-                found = Member(client, tuple(topics), session_ms, joined_ms, generation, _decode_triples(held))
-                found.kafka = msgspec.convert(kafka[0], KafkaProfile) if kafka else None
-                self._profiles_bytes += _size_bytes(found.kafka)
-                group.members[member] = found
-                group.owners |= dict.fromkeys(found.held, member)
-            names = [row[0] for row in members]
+                restored = Member(client, tuple(topics), session_ms, joined_ms, generation, _decode_triples(held))
+                restored.kafka = msgspec.convert(kafka[0], KafkaProfile) if kafka else None
+                self._profiles_bytes += _size_bytes(restored.kafka)
+                group.members[member] = restored
+                group.owners |= dict.fromkeys(restored.held, member)
+            names = list(group.members)
             group.targets = {partition: names[number] for partition, number in _decode_triples(targets).items()}
             group.target_counts = Counter(group.targets.values())
             yield
@@ -459,33 +490,35 @@ def _snapshot(head: list[int], names: list[str], view: TableView[str]) -> Steps[
         encoder.encode(field_)
     encoder.encode_length(_CBOR_ARRAY, len(names))
     parts = [stream.getvalue()]
-    for row in view.rows((yield from sorted_in_steps(names))):
+    sorted_names = yield from sorted_in_steps(names)
+    for row in view.rows(sorted_names):
         parts.append(row)
         yield
     return b"".join(parts)
 
 
 def _row(groups: dict[str, Group], name: str) -> bytes:
+    """Encode one group for a snapshot. Its targets refer to members by their position in the row."""
     group = groups.get(name)
     if group is None:
         return b""
     numbers = {member: number for number, member in enumerate(sorted(group.members))}
-    members = [
-        [
-            member,
-            found.client,
-            found.topics,
-            found.session_ms,
-            found.joined_ms,
-            found.generation,
-            [number for partition in sorted(found.held) for number in (*partition, found.held[partition])],
-            *([msgspec.to_builtins(found.kafka)] if found.kafka is not None else []),
+    members = []
+    for member_id, member in sorted(group.members.items()):
+        held = _encode_triples(member.held)
+        row = [
+            member_id,
+            member.client,
+            member.topics,
+            member.session_ms,
+            member.joined_ms,
+            member.generation,
+            held,
         ]
-        for member, found in sorted(group.members.items())
-    ]
-    targets = [
-        number for partition in sorted(group.targets) for number in (*partition, numbers[group.targets[partition]])
-    ]
+        if member.kafka is not None:
+            row.append(msgspec.to_builtins(member.kafka))
+        members.append(row)
+    targets = _encode_triples({partition: numbers[member_id] for partition, member_id in group.targets.items()})
     return cbor2.dumps([name, sorted(group.partitions.items()), members, targets])
 
 
@@ -503,7 +536,17 @@ def _size_bytes(kafka: KafkaProfile | None) -> int:
 
 def _stable_id(name: str, member: Member) -> str:
     """Return the instance id of a static member, which keeps its place in the range order after a restart."""
-    return (member.kafka and member.kafka.instance_id) or name
+    if member.kafka is not None and member.kafka.instance_id:
+        return member.kafka.instance_id
+    return name
+
+
+def _encode_triples(numbers: dict[TopicPartition, int]) -> list[int]:
+    """Return a flat list of sorted (topic, partition, number) triples."""
+    flat: list[int] = []
+    for topic, partition in sorted(numbers):
+        flat += (topic, partition, numbers[topic, partition])
+    return flat
 
 
 def _decode_triples(flat: list[int]) -> dict[TopicPartition, int]:

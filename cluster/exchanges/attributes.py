@@ -34,10 +34,12 @@ class RoutingAttributes:
         return [values[attribute] for values in self._values.values() if attribute in values]
 
     def merged(self, owner: Owner, changes: Mapping[str, str | None], scale: int = 1) -> dict[str, str]:
-        """Return the attributes after `changes`, in which None removes one. Raises LimitReached."""
-        values = {
-            name: value for name, value in sorted({**self.get(owner), **changes}.items()) if value is not None
-        }
+        """Return the attributes after `changes`, in which None removes one. Raises LimitReached.
+
+        `scale` multiplies the cluster's limit, which depends on the feature level.
+        """
+        combined = {**self.get(owner), **changes}
+        values = {name: value for name, value in sorted(combined.items()) if value is not None}
         size_bytes = len(_encode(owner, values))
         if size_bytes > OWNER_BYTES_MAX:
             raise LimitReached(
@@ -46,7 +48,8 @@ class RoutingAttributes:
                 reason="exchange_attributes",
             )
         limit = scale * TOTAL_BYTES_MAX
-        if values and self._total_bytes - len(self._encoded.get(owner, b"")) + size_bytes > limit:
+        others_bytes = self._total_bytes - len(self._encoded.get(owner, b""))
+        if values and others_bytes + size_bytes > limit:
             raise LimitReached(
                 f"a cluster has at most {limit:,} bytes of exchange and binding attributes; nothing was "
                 "changed: delete some first",
@@ -58,7 +61,8 @@ class RoutingAttributes:
         self.drop(owner)
         if values:
             self._values[owner] = values
-            self._encoded[owner] = encoded = _encode(owner, values)
+            encoded = _encode(owner, values)
+            self._encoded[owner] = encoded
             self._total_bytes += len(encoded)
 
     def drop(self, owner: Owner) -> None:

@@ -18,7 +18,10 @@ BINDINGS_MAX = 50_000
 
 
 class Bindings:
-    """All bindings of the cluster, in creation order."""
+    """All bindings of the cluster, in creation order.
+
+    A binding's key is `Binding.key()`, and its source is (virtual host, exchange).
+    """
 
     def __init__(self) -> None:
         self._by_key: dict[bytes, Binding] = {}
@@ -33,7 +36,7 @@ class Bindings:
         return iter(self._by_key.values())
 
     def all(self, host: str) -> list[Binding]:
-        return [each for each in self._by_key.values() if each.host == host]
+        return [binding for binding in self._by_key.values() if binding.host == host]
 
     def from_exchange(self, host: str, exchange: str) -> list[Binding]:
         return list(self._by_source.get((host, exchange), {}).values())
@@ -47,8 +50,10 @@ class Bindings:
         matcher = self._matchers.get(source)
         if matcher is None:
             matcher = MATCHERS[matching]()
-            for key, binding in self._by_source.get(source, {}).items():
+            bindings = self._by_source.get(source, {})
+            for key, binding in bindings.items():
                 matcher.add(key, binding)
+            if bindings:  # nothing would ever remove the matcher of an exchange without bindings
                 self._matchers[source] = matcher
         return matcher
 
@@ -67,11 +72,15 @@ class Bindings:
         return binding.key() in self._by_key
 
     def add(self, binding: Binding, scale: int = 1) -> bool:
-        """Add a binding and return whether it is new. Raises LimitReached without changing the state."""
+        """Add a binding and return whether it is new. Raises LimitReached without changing the state.
+
+        `scale` multiplies the cluster's limit, which depends on the feature level.
+        """
         key = binding.key()
         if key in self._by_key:
             return False
-        if len(self._by_key) >= (limit := scale * BINDINGS_MAX):
+        limit = scale * BINDINGS_MAX
+        if len(self._by_key) >= limit:
             raise LimitReached(
                 f"{binding.to} {binding.destination!r} was not bound: a cluster has at most {limit:,} "
                 "bindings; delete some first",
@@ -99,7 +108,7 @@ class Bindings:
             if not remaining:
                 del self._by_source[source]
             if len(remaining) < len(keys):
-                self._matchers.pop(source, None)  # indexing the rest again is less work
+                self._matchers.pop(source, None)  # most are gone, so it is quicker to build a new matcher
             elif matcher := self._matchers.get(source):
                 for key in keys:
                     matcher.remove(key, bindings[key])
@@ -107,7 +116,7 @@ class Bindings:
         return by_source.keys()
 
     def sources(self, host: str) -> list[str]:
-        return [exchange for each, exchange in self._by_source if each == host]
+        return [exchange for source_host, exchange in self._by_source if source_host == host]
 
     def remove_source(self, host: str, exchange: str) -> Iterable[Binding]:
         """Remove and return all bindings of an exchange."""
@@ -117,6 +126,7 @@ class Bindings:
         return removed.values()
 
     def _forget(self, removed: dict[bytes, Binding]) -> None:
+        """Remove bindings from the indexes by key and by destination."""
         for key, binding in removed.items():
             destination = binding.destination_key
             to_destination = self._by_destination[destination]
@@ -136,6 +146,6 @@ class Bindings:
             self._store(key, binding)
             source = binding.host, binding.source
             if source not in self._matchers:
-                self.matcher(*source, matching_of(*source))
+                self.matcher(*source, matching_of(*source))  # built now, so that no publish has to
 
         return for_each(encoded, load_row)

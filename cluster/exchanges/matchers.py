@@ -17,7 +17,7 @@ MATCHES = ("all", "any", "all-with-x", "any-with-x")
 
 
 class Matcher(Protocol):
-    """`key` is the result of `Binding.key`."""
+    """Finds the bindings that match a message. `key` is the result of `Binding.key`."""
 
     def add(self, key: bytes, binding: Binding) -> None: ...
 
@@ -79,10 +79,12 @@ class TopicMatcher:
         node.bindings[key] = binding
 
     def remove(self, key: bytes, binding: Binding) -> None:
-        words, path = _words(binding.routing_key), [self._root]
+        words = _words(binding.routing_key)
+        path = [self._root]
         for word in words:
             path.append(path[-1].children[word])
         del path[-1].bindings[key]
+        # Prune the trie nodes that are now empty, from the leaf upwards.
         while words and not (path[-1].bindings or path[-1].children):
             path.pop()
             del path[-1].children[words.pop()]
@@ -91,7 +93,8 @@ class TopicMatcher:
         active: dict[_TrieNode, None] = {}
         _activate(active, self._root)
         for word in _words(routing_key):
-            previous, active = active, {}
+            previous = active
+            active = {}
             for node in previous:
                 if node.repeats:
                     _activate(active, node)
@@ -116,6 +119,7 @@ class HeadersMatcher:
 
     def __init__(self) -> None:
         self._rules: dict[bytes, tuple[Binding, bool, list[tuple[str, bytes | None]]]] = {}
+        """By key: the binding, whether all its headers must match, and their expected (name, value)."""
 
     def add(self, key: bytes, binding: Binding) -> None:
         self._rules[key] = binding, needs_all_headers(binding), expected_headers(binding)
@@ -125,8 +129,9 @@ class HeadersMatcher:
 
     def match(self, routing_key: str, headers: HeaderValues) -> Iterable[Binding]:
         for binding, needs_all, expected in self._rules.values():
-            found = (name in headers and value in (None, headers[name]) for name, value in expected)
-            if all(found) if needs_all else any(found):
+            results = (name in headers and (value is None or value == headers[name]) for name, value in expected)
+            is_match = all(results) if needs_all else any(results)
+            if is_match:
                 yield binding
 
 
@@ -135,6 +140,7 @@ def needs_all_headers(binding: Binding) -> bool:
 
 
 def expected_headers(binding: Binding) -> list[tuple[str, bytes | None]]:
+    """Return the (name, value) pairs to compare. Names that begin with "x-" count only in a "-with-x" mode."""
     with_x = str(binding.arguments.get(MATCH)).endswith("-with-x")
     return [
         (name, _header_value(value))

@@ -87,22 +87,23 @@ class Exchanges:
     def get(self, host: str, name: str) -> Exchange | None:
         """Look up an exchange. The virtual host must exist."""
         if name in PREDECLARED:
-            found = Exchange(host, name, PREDECLARED[name], internal=name == "amq.rabbitmq.trace")
-        elif (declared := self._declared.get((host, name))) is not None:
-            found = declared
+            exchange = Exchange(host, name, PREDECLARED[name], internal=name == "amq.rabbitmq.trace")
         else:
-            return None
+            declared = self._declared.get((host, name))
+            if declared is None:
+                return None
+            exchange = declared
         alternate = self.policy_of(host, name).get(ALTERNATE_EXCHANGE)
-        return replace(found, policy_alternate=alternate) if alternate else found
+        return replace(exchange, policy_alternate=alternate) if alternate else exchange
 
     def find(self, host: str, name: str) -> Exchange:
-        found = self.get(host, name)
-        if found is None:
+        exchange = self.get(host, name)
+        if exchange is None:
             raise NotFound(
                 f"there is no exchange {name!r:.300} in virtual host {host!r}; nothing was done: declare it first",
                 exchange=name,
             )
-        return found
+        return exchange
 
     def declared(self) -> list[Exchange]:
         """Return the exchanges of all virtual hosts, except the built-in ones."""
@@ -110,9 +111,9 @@ class Exchanges:
 
     def all(self, host: str) -> list[Exchange]:
         """Return the exchanges of an existing virtual host, sorted by name."""
-        own = [each for each in self._declared.values() if each.host == host]
-        known = [found for name in PREDECLARED if (found := self.get(host, name)) is not None]
-        return sorted([*known, *own], key=lambda each: each.name)
+        declared = [exchange for exchange in self._declared.values() if exchange.host == host]
+        built_in = [self.find(host, name) for name in PREDECLARED]
+        return sorted([*built_in, *declared], key=lambda exchange: exchange.name)
 
     # Commands. Each validates before modifying the state, and returns whether the state changed.
 
@@ -121,16 +122,17 @@ class Exchanges:
         requested = _exchange_from(command)
         if requested.name == DEFAULT_EXCHANGE:
             raise NameInvalid("the default exchange cannot be declared")
-        found = self.get(requested.host, requested.name)
-        if found is not None:
-            _check_same(found, requested)
+        existing = self.get(requested.host, requested.name)
+        if existing is not None:
+            _check_same(existing, requested)
             return False
         if requested.name.startswith(RESERVED_PREFIX):
             raise NameInvalid(
                 f"exchange {requested.name!r}: names that begin with {RESERVED_PREFIX!r} are reserved; "
                 "choose another name"
             )
-        if len(self._declared) >= (limit := self.scale * EXCHANGES_MAX):
+        limit = self.scale * EXCHANGES_MAX
+        if len(self._declared) >= limit:
             raise LimitReached(
                 f"exchange {requested.name!r} was not declared: a cluster has at most {limit:,}; "
                 "delete some first",
@@ -141,12 +143,12 @@ class Exchanges:
 
     def delete(self, command: DeleteExchange) -> bool:
         """Delete an exchange and its bindings. Raises NotFound, NameInvalid or InUse."""
-        found = self.find(command.host, command.name)
-        if found.name in PREDECLARED:
-            raise NameInvalid(f"exchange {found.name!r} is built in and cannot be deleted")
-        if command.if_unused and self.bindings.has_source(found.host, found.name):
-            raise InUse(f"exchange {found.name!r} has bindings; it was not deleted")
-        self._remove_cascading([found])
+        exchange = self.find(command.host, command.name)
+        if exchange.name in PREDECLARED:
+            raise NameInvalid(f"exchange {exchange.name!r} is built in and cannot be deleted")
+        if command.if_unused and self.bindings.has_source(exchange.host, exchange.name):
+            raise InUse(f"exchange {exchange.name!r} has bindings; it was not deleted")
+        self._remove_cascading([exchange])
         return True
 
     def bind(self, command: Bind) -> bool:
@@ -165,7 +167,8 @@ class Exchanges:
         if source.matching == CONSISTENT_HASH:
             check_weight(command.routing_key)
         is_new = self.bindings.add(_binding(command), self.scale)
-        self.bindings.matcher(source.host, source.name, source.matching)  # or a publish would index all at once
+        # Build the matcher now. Otherwise the first publish would have to index all the bindings at once.
+        self.bindings.matcher(source.host, source.name, source.matching)
         return is_new
 
     def unbind(self, command: Unbind) -> bool:
@@ -181,15 +184,31 @@ class Exchanges:
         return True
 
     def configure_fanout(self, command: ConfigureFanout) -> bool:
-        """The caller checks that the queue of a new binding exists.
+        """Create a fanout exchange or its binding (an SNS topic or subscription), or change its attributes.
+
+        The caller checks that the queue of a new binding exists.
 
         Raises NotFound, NameInvalid, AlreadyExists, BadRequest or LimitReached.
         """
-        host, name, queue = owner = command.host, command.exchange, command.queue
+        host = command.host
+        name = command.exchange
+        queue = command.queue
+        owner = (host, name, queue)
         values = self.attributes.merged(owner, command.attributes, self.scale)
         binding = Binding(host, name, "queue", queue, "")
         if command.create and not queue:
-            changed = self.declare(DeclareExchange(host, name, "fanout", True, False, False, {}, 0))
+            changed = self.declare(
+                DeclareExchange(
+                    host,
+                    name,
+                    "fanout",
+                    durable=True,
+                    auto_delete=False,
+                    internal=False,
+                    arguments={},
+                    log_time_ms=0,
+                )
+            )
         elif self.find(host, name).type != "fanout" or name in PREDECLARED:
             raise BadRequest(f"exchange {name!r} is not a declared fanout exchange; nothing was changed")
         elif command.create:
@@ -205,15 +224,17 @@ class Exchanges:
     def drop_queue(self, name: str) -> None:
         """Remove the bindings to a deleted queue or topic, except SNS subscriptions: those with attributes."""
         bindings = self.bindings.keyed_to(name)
-        for key in [key for key, each in bindings.items() if each.is_plain]:
-            if self.attributes.get((bindings[key].host, bindings[key].source, name)):
+        plain = {key: binding for key, binding in bindings.items() if binding.is_plain}
+        for key, binding in plain.items():
+            if self.attributes.get((binding.host, binding.source, name)):
                 del bindings[key]
         self._remove_cascading(self._remove_bindings(bindings))
 
     def drop_host(self, host: str) -> None:
         """Remove the exchanges and bindings of a deleted virtual host."""
-        for each in [each for each in self._declared.values() if each.host == host]:
-            self._remove_exchange(each)
+        for exchange in self.declared():
+            if exchange.host == host:
+                self._remove_exchange(exchange)
         for name in self.bindings.sources(host):  # the built-in exchanges
             self._remove_source(host, name)
 
@@ -224,7 +245,9 @@ class Exchanges:
         ends = [command.source, command.destination] if command.to == "exchange" else [command.source]
         if DEFAULT_EXCHANGE in ends:
             raise NameInvalid("the bindings of the default exchange cannot be changed")
-        source, *_ = [self.find(command.host, name) for name in ends]
+        source = self.find(command.host, command.source)
+        if command.to == "exchange":
+            self.find(command.host, command.destination)
         return source
 
     def _store(self, exchange: Exchange) -> None:
@@ -246,12 +269,19 @@ class Exchanges:
                 self.attributes.drop((host, exchange, binding.destination))
 
     def _remove_bindings(self, bindings: dict[bytes, Binding]) -> list[Exchange]:
-        """Return the auto-delete exchanges that have lost their last binding, which the caller must remove."""
+        """Remove bindings, given by their keys.
+
+        Return the auto-delete exchanges that have lost their last binding, which the caller must remove.
+        """
         for binding in bindings.values():
             if binding.is_plain:
                 self.attributes.drop((binding.host, binding.source, binding.destination))
-        unused = [source for source in self.bindings.remove(bindings) if not self.bindings.has_source(*source)]
-        return [each for each in map(self._declared.get, unused) if each is not None and each.auto_delete]
+        unused = []
+        for host, name in self.bindings.remove(bindings):
+            exchange = self._declared.get((host, name))
+            if exchange is not None and exchange.auto_delete and not self.bindings.has_source(host, name):
+                unused.append(exchange)
+        return unused
 
     def _remove_cascading(self, waiting: list[Exchange]) -> None:
         """Remove exchanges, the bindings to them, and any auto-delete exchange that loses its last binding."""
@@ -263,9 +293,12 @@ class Exchanges:
     def to_snapshot(self) -> list[list[bytes]]:
         """Return [exchanges, bindings], then attributes if there are any, with each item encoded as CBOR."""
         parts = [list(self._encoded.values()), self.bindings.encoded()]
-        return [*parts, attributes] if (attributes := self.attributes.encoded()) else parts
+        if attributes := self.attributes.encoded():
+            parts.append(attributes)
+        return parts
 
     def swap(self, other: Exchanges) -> None:
+        """Exchange the contents with another table's. Each keeps its `policy_of`."""
         swap_contents(self, other, "policy_of")
 
     def load(
@@ -311,13 +344,14 @@ def _exchange_from(command: DeclareExchange) -> Exchange:
     )
 
 
-def _check_same(found: Exchange, requested: Exchange) -> None:
+def _check_same(existing: Exchange, requested: Exchange) -> None:
     fields = ("type", "durable", "auto_delete", "internal", "declared_alternate", "matching")
     for name in fields:
-        current, received = getattr(found, name), getattr(requested, name)
+        current = getattr(existing, name)
+        received = getattr(requested, name)
         if current != received:
             raise AlreadyExists(
-                f"exchange {found.name!r} in virtual host {found.host!r} exists with other settings: "
+                f"exchange {existing.name!r} in virtual host {existing.host!r} exists with other settings: "
                 f"{name.removeprefix('declared_')} is {current!r}, not {received!r}; nothing was changed",
                 field=name,
                 current=current,

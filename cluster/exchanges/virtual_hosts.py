@@ -31,17 +31,19 @@ class VirtualHost(Struct, frozen=True, forbid_unknown_fields=True):
     namespace: str
     """The prefix of the host's queue names, without the dot. Empty for the default virtual host."""
     given_name: str = ""
-    """Empty for a host that was created as a namespace. That has two spellings: `name`, and `name` after "/"."""
+    """The name for AMQP clients. If it is empty, they reach the namespace `shop` as "shop" or as "/shop"."""
     description: str = ""
     tags: list[str] = []
     default_queue_type: Literal["classic", "quorum", "stream"] = "classic"
     protected_from_deletion: bool = False
     tracing: bool = False
-    """Only stored."""
+    """RabbitMQ's API can set and read this, but it has no effect."""
     unlimited: dict[str, int] = {}
-    """The limits that were given as negative numbers. The others are the namespace's quotas."""
+    """RabbitMQ's limits that were set to a negative number, by name. Real limits are stored as quotas."""
     state: Literal["open", "closed", "deleted"] = "open"
-    """A closed host is being deleted. A deleted one stays registered for the escaped keys that depend on it."""
+    """A closed host is being deleted. A deleted one keeps its namespace registered, because queues of the default
+    host whose names begin with that namespace are stored under escaped names, which must keep their meaning.
+    """
 
     @property
     def vhost(self) -> str:
@@ -49,12 +51,12 @@ class VirtualHost(Struct, frozen=True, forbid_unknown_fields=True):
         return self.given_name or self.name
 
     def fields(self) -> dict[str, Any]:
-        """Return the fields from level 8 that differ from their defaults."""
+        """Return the fields that differ from their defaults. Storing any needs feature level 8."""
         plain = VirtualHost(self.name, self.namespace)
         return {name: value for name, value in asdict(self).items() if value != getattr(plain, name)}
 
     def changed(self, fields: Mapping[str, Any]) -> VirtualHost:
-        """Raises NameInvalid or SettingInvalid."""
+        """Return a validated copy with `fields` applied. Raises NameInvalid or SettingInvalid."""
         try:
             host = convert(
                 {**self.fields(), **fields, "name": self.name, "namespace": self.namespace}, VirtualHost
@@ -65,7 +67,9 @@ class VirtualHost(Struct, frozen=True, forbid_unknown_fields=True):
             raise NameInvalid(f"the name of a virtual host has 1 to {VHOST_BYTES_MAX:,} bytes")
         if len(",".join([host.description, *host.tags])) > FIELDS_CHARACTERS_MAX:
             raise SettingInvalid(f"a description and tags have at most {FIELDS_CHARACTERS_MAX:,} characters")
-        return replace(host, given_name=f"\0{host.name}") if host.state == "deleted" else host
+        if host.state == "deleted":  # a placeholder frees its name for a new host
+            return replace(host, given_name=f"\0{host.name}")
+        return host
 
 
 class VirtualHosts:
@@ -89,8 +93,13 @@ class VirtualHosts:
 
     def named(self, vhost: str) -> VirtualHost | None:
         """Look up a host by the name that AMQP clients use."""
-        other = self._by_namespace.get(vhost[1:]) if vhost.startswith("/") else None
-        return self._by_vhost.get(vhost) or (None if other is None or other.given_name else other)
+        if vhost in self._by_vhost:
+            return self._by_vhost[vhost]
+        if vhost.startswith("/"):
+            host = self._by_namespace.get(vhost.removeprefix("/"))
+            if host is not None and not host.given_name:
+                return host
+        return None
 
     def name_of(self, namespace: str) -> str:
         """Return the virtual host of a namespace's exchanges. An unregistered namespace has exchanges too."""
@@ -124,16 +133,21 @@ class VirtualHosts:
         return True
 
     def put(self, command: PutVirtualHost) -> VirtualHost | None:
-        """Return the host if it changed. Raises like `create`, and NotFound or SettingInvalid."""
-        existing, namespace = self.named(command.vhost), command.namespace
+        """Create or change a host.
+
+        Return the host if it changed. Raises like `create`, and NotFound or SettingInvalid.
+        """
+        existing = self.named(command.vhost)
+        namespace = command.namespace
         if existing is None and not namespace:
             raise NotFound(f"there is no virtual host {command.vhost!r:.300}; nothing was changed")
         if existing is not None and namespace not in ("", existing.namespace):
             raise AlreadyExists(f"virtual host {existing.vhost!r} has the namespace {existing.namespace!r}")
-        host = (existing or VirtualHost(namespace, namespace, command.vhost)).changed(command.fields)
         if existing is None:
+            host = VirtualHost(namespace, namespace, command.vhost).changed(command.fields)
             self._add(host)
         else:
+            host = existing.changed(command.fields)
             self._by_vhost.pop(existing.vhost, None)
             self._store(host)
         return None if host == existing else host
@@ -141,7 +155,8 @@ class VirtualHosts:
     def _add(self, host: VirtualHost) -> None:
         if not check_namespace(host.namespace):
             raise NameInvalid(f"virtual host {host.vhost} needs a namespace; only {ROOT} has none")
-        if (other := self._by_namespace.get(host.namespace)) is not None:
+        other = self._by_namespace.get(host.namespace)
+        if other is not None:
             if other.state != "deleted":
                 raise AlreadyExists(
                     f"namespace {host.namespace} belongs to virtual host {other.vhost}; {host.vhost} "
@@ -157,7 +172,8 @@ class VirtualHosts:
         self._store(host)
 
     def _store(self, host: VirtualHost) -> None:
-        self._hosts[host.name] = self._by_namespace[host.namespace] = host
+        self._hosts[host.name] = host
+        self._by_namespace[host.namespace] = host
         if host.state != "deleted":
             self._by_vhost[host.vhost] = host
 
@@ -169,16 +185,25 @@ class VirtualHosts:
         return host
 
     def remove(self, name: str) -> None:
-        host = self._by_namespace.pop(self._hosts.pop(name).namespace)
+        namespace = self._hosts.pop(name).namespace
+        host = self._by_namespace.pop(namespace)
         self._by_vhost.pop(host.vhost, None)
 
     def to_snapshot(self) -> list[list[Any]]:
         """Return plain values. Fields, and the default virtual host, are left out until they are changed."""
-        rows: list[list[Any]] = [[host.name, host.namespace, host.fields()] for host in self._hosts.values()]
-        return [row if row[2] else row[:2] for row in rows if row[1] or row[2]]
+        rows: list[list[Any]] = []
+        for host in self._hosts.values():
+            if fields := host.fields():
+                rows.append([host.name, host.namespace, fields])
+            elif host.namespace:
+                rows.append([host.name, host.namespace])
+        return rows
 
     def restore(self, hosts: Sequence[Sequence[Any]]) -> None:
-        self._hosts, self._by_namespace, self._by_vhost = {}, {}, {}
+        self._hosts = {}
+        self._by_namespace = {}
+        self._by_vhost = {}
         self._store(VirtualHost(ROOT, ""))
-        for name, namespace, *fields in hosts:
-            self._store(VirtualHost(name, namespace, **dict(*fields)))
+        for name, namespace, *optional in hosts:
+            fields = optional[0] if optional else {}
+            self._store(VirtualHost(name, namespace, **fields))

@@ -18,6 +18,7 @@ class EnableAuthentication(SecretCommand, frozen=True):
 
     password_hash: str
     decoy_key: bytes
+    """The secret for the made-up salts of unknown users, which hide whether a user exists."""
     reset: bool
     log_time_ms: int
 
@@ -145,12 +146,15 @@ class SetCredential(SecretCommand, frozen=True):
 
 @command(CATALOGUE, 400, since=8)
 class PutAccountKeepingLogins(PutAccount, frozen=True):
-    """As on RabbitMQ, a new password leaves open connections alone."""
+    """Like PutAccount, but a new password leaves the user's connections open, as on RabbitMQ."""
 
 
 @command(CATALOGUE, 401, since=8)
 class RotatePassword(SecretCommand, frozen=True):
-    """Set a password, and keep the old one valid for a time. Both have one salt, since a challenge has one."""
+    """Set a password, and keep the old one valid for a time.
+
+    Both hashes must have the same salt, because a SCRAM challenge can tell the client only one.
+    """
 
     name: str
     password_hash: str
@@ -160,14 +164,18 @@ class RotatePassword(SecretCommand, frozen=True):
 
 @command(CATALOGUE, 402, since=8)
 class EndLogins(Struct, frozen=True):
+    """Close all of a user's connections."""
+
     name: str
     log_time_ms: int
 
 
 @command(CATALOGUE, 403, since=8)
 class PutIssuer(Struct, frozen=True):
+    """Add or replace an identity provider whose tokens the cluster trusts."""
+
     fields: dict[str, Any]
-    """Those of an `Issuer`."""
+    """The fields of an `Issuer`."""
     log_time_ms: int
 
 

@@ -1,4 +1,8 @@
-"""Catalogue commands for nodes, topics and placement, and the union of all catalogue commands."""
+"""Catalogue commands for nodes, topics and placement, and the union of all catalogue commands.
+
+`@command` takes the number under which a command is logged, and in `since` the feature level that it needs. A
+*host* is a server, which runs one node or several as its *shards*.
+"""
 
 from __future__ import annotations
 
@@ -67,6 +71,7 @@ class SetShards(Struct, frozen=True):
     shards: int
     log_time_ms: int
     shared_native: str = ""
+    """The client address that the shards share."""
 
 
 @command(CATALOGUE, 2)
@@ -139,7 +144,10 @@ class CreateOwnedTopic(CreateTopic, frozen=True):
 
 @command(CATALOGUE, 430, since=9)
 class CreateLocalTopic(CreateOwnedTopic, frozen=True):
-    """Create a topic or queue that is spread over the hosts, or with `home`, led where it was declared."""
+    """Create a topic or queue whose partitions are spread evenly over the hosts.
+
+    With `home`, the host of the declaring client, that host gets a replica of each partition and leads it.
+    """
 
     home: int = 0
 
@@ -155,7 +163,10 @@ class SetHomes(Struct, frozen=True):
 
 @command(CATALOGUE, 410, since=8)
 class RestoreTopic(CreateOwnedTopic, frozen=True):
-    """See `PutTopic` in plait/backup_protocol/operations.py."""
+    """Create a topic or queue that a backup is loaded into.
+
+    See `PutTopic` in plait/backup_protocol/operations.py.
+    """
 
     source: str = ""
     deadline_ms: int = 0
@@ -173,7 +184,10 @@ class FinishRestore(Struct, frozen=True):
 
 @command(CATALOGUE, 412, since=8)
 class RecordArchive(Struct, frozen=True):
-    """See `ReportArchive` in plait/backup_protocol/operations.py."""
+    """Record the progress or the error of an archiver or a standby.
+
+    See `ReportArchive` in plait/backup_protocol/operations.py.
+    """
 
     url: str
     role: str
@@ -186,7 +200,10 @@ class RecordArchive(Struct, frozen=True):
 
 @command(CATALOGUE, 413, since=9)
 class RecordClaim(Struct, frozen=True):
-    """See `ClaimCheckpoint` in plait/backup_protocol/operations.py."""
+    """Reserve an archive's next checkpoint, before it is written.
+
+    See `ClaimCheckpoint` in plait/backup_protocol/operations.py.
+    """
 
     claim: bytes
     """A `Claim` in MessagePack."""
@@ -195,7 +212,10 @@ class RecordClaim(Struct, frozen=True):
 
 @command(CATALOGUE, 414, since=9)
 class RecordCheckpoint(Struct, frozen=True):
-    """See `ConfirmCheckpoint` in plait/backup_protocol/operations.py."""
+    """Record that a claimed checkpoint has been written.
+
+    See `ConfirmCheckpoint` in plait/backup_protocol/operations.py.
+    """
 
     archive_id: str
     checkpoint_id: str

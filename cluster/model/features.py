@@ -22,22 +22,42 @@ FEATURES = 9
    and batches over 16 MiB decompressed.
 7: the original brokers' rules for queue length, priorities, compaction and publish order; shards; policies;
    RabbitMQ's password hashes and consistent-hash exchanges; share groups and group configs.
-8: Kafka's transaction protocol 2, numbered attempts to begin a transaction, exact priorities for old AMQP
-   messages, fenced dead-letter targets, sealing before automatic deletion, AMQP's TTL of 0, leadership offers,
-   producers that outlast a jump of the time, virtual hosts with any name, native settings and any lookaround in
-   policies, tags in their given order, logins that outlast a password, two spellings of a password, token
-   issuers, and Kafka ACLs that deny, or are for `User:*`, any operation or a new principal. Also cuts,
-   archives, tiering and apply.
-9: archives' histories, joined spans of tiers, the origins of imports, redrives that keep delays and TTLs,
-   pairs of password hashes, an issuer's `audience_claim`, `expand_claim` and `kubernetes`, permissions that
-   change together, the owners of files, fair queues, delayed retry, strict priorities, the order of equally
-   idle Redis entries, deleting a group's staged offsets, slow hosts, the silence limit, partitions' homes,
-   `leader_rack`, pipelined stream appends, Kafka's follower reads, reads of the local catalogue,
-   transactions that open with their first batch, quiet links, placement by topic and by load, and mirrors.
+8: - Kafka: transaction protocol 2, and ACLs that deny, or are for `User:*`, any operation or a new principal.
+   - Producers: numbered attempts to begin a transaction, and deduplication across a jump of the clock.
+   - Queues: exact priorities for old AMQP messages, AMQP's TTL of 0, dead letters that stay with one target,
+     moving all dead letters before an automatic deletion, and server-named queues whose names have their node.
+   - Definitions: virtual hosts with any name and with settings; native settings, imported keys and any
+     lookaround in policies; setting several policies at once; message counts in dry runs; `plait apply` and
+     `plait export`.
+   - Users: token issuers, password rotation, disconnecting a user, connections that survive a password change,
+     password hashes both with and without SASLprep, and tags and permission expressions kept as they were given.
+   - Backups: consistent backups (cuts), archives, restores and tiered storage.
+   - Cluster: handing over leaderships around a broken peer link, and more partition figures in the overview.
+9: - Kafka: reads from followers, committed leader epochs, transactions that open with their first batch, and
+     deleting a group's offsets in open transactions.
+   - Redis: pipelined stream appends, the order of equally idle pending entries, and sending Pub/Sub messages
+     only to nodes with subscribers.
+   - Queues: fair queues, delayed retry, strict priorities, and redrives that keep delays and TTLs.
+   - Definitions: changing several users' permissions at once, and the owners of definitions files.
+   - Users: a SCRAM-SHA-512 hash for each new password, and an issuer's `audience_claim`, `expand_claim` and
+     `kubernetes`.
+   - Backups: one history per archive, merging and deleting tiered objects, recording where restored data came
+     from, and `plait mirror`.
+   - Placement: by topic and by load, the reasons for moves, leaders near their clients, `leader_rack`, and moving
+     leaders off slow hosts.
+   - Cluster: `silence_ms`, heartbeats per host, the disk budget (`background_delay_ms`), reads of the local
+     catalogue, and immediate elections in new partitions.
 """
 FIRST_FEATURE = 0
 """The level that every version supports."""
-LEVEL_2, LEVEL_3, LEVEL_4, LEVEL_5, LEVEL_6, LEVEL_7, LEVEL_8, LEVEL_9 = range(2, FEATURES + 1)
+LEVEL_2 = 2
+LEVEL_3 = 3
+LEVEL_4 = 4
+LEVEL_5 = 5
+LEVEL_6 = 6
+LEVEL_7 = 7
+LEVEL_8 = 8
+LEVEL_9 = 9
 
 
 _DESCRIPTIONS = {

@@ -34,18 +34,22 @@ class SegmentRules(Struct, frozen=True):
 
 
 def created_by_kafka(attributes: Attributes) -> bool:
-    """Version 0.1 did not store CREATED, so there any Kafka config counts."""
-    return bool(attributes.get(CREATED, any(name.startswith(ATTRIBUTE_PREFIX) for name in attributes)))
+    """Return whether a Kafka client created the topic."""
+    if CREATED in attributes:
+        return bool(attributes[CREATED])
+    # Version 0.1 did not store CREATED, so for its topics any Kafka config counts.
+    return any(name.startswith(ATTRIBUTE_PREFIX) for name in attributes)
 
 
 def segment_rules(attributes: Attributes, is_compacted: bool) -> SegmentRules | None:
-    """Return None unless a topic's records are removed by Kafka's rules."""
-    if not (
-        created_by_kafka(attributes) or any(ATTRIBUTE_PREFIX + name in attributes for name in SEGMENT_CONFIGS)
-    ):
+    """Return a topic's rules, or None if its retention and compaction do not follow Kafka's segments."""
+    has_segment_config = any(ATTRIBUTE_PREFIX + name in attributes for name in SEGMENT_CONFIGS)
+    if not (created_by_kafka(attributes) or has_segment_config):
         return None
     segment_ms = whole_config(attributes, "segment.ms") or SEGMENT_MS_DEFAULT
     max_lag_ms = whole_config(attributes, "max.compaction.lag.ms") if is_compacted else None
+    if max_lag_ms:
+        segment_ms = min(segment_ms, max_lag_ms)
     size_bytes = whole_config(attributes, "internal.segment.bytes") or whole_config(attributes, "segment.bytes")
     ahead_ms = whole_config(attributes, "message.timestamp.after.max.ms")
     try:
@@ -53,7 +57,7 @@ def segment_rules(attributes: Attributes, is_compacted: bool) -> SegmentRules | 
     except (KeyError, ValueError):
         dirty_ratio = DIRTY_RATIO_DEFAULT
     return SegmentRules(
-        min(segment_ms, max_lag_ms or segment_ms),
+        segment_ms,
         size_bytes or SEGMENT_BYTES_DEFAULT,
         dirty_ratio,
         max_lag_ms,
@@ -62,13 +66,15 @@ def segment_rules(attributes: Attributes, is_compacted: bool) -> SegmentRules | 
 
 
 def timestamp_limit_ms(attributes: Attributes, side: str) -> int | None:
+    """Return how far a timestamp may be "before" or "after" the broker's clock, or None for no limit."""
     limit_ms = whole_config(attributes, f"message.timestamp.{side}.max.ms")
     return None if limit_ms == UNLIMITED else limit_ms
 
 
 def whole_config(attributes: Attributes, name: str) -> int | None:
-    """Return a config, or None if it is missing or invalid: native clients can store any attribute."""
-    if (value := attributes.get(ATTRIBUTE_PREFIX + name)) is None:
+    """Return an integer config, or None if it is missing or invalid: native clients can store any attribute."""
+    value = attributes.get(ATTRIBUTE_PREFIX + name)
+    if value is None:
         return None
     try:
         return min(int(value), UNLIMITED) if int(value) >= 0 else None

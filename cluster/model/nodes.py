@@ -67,7 +67,9 @@ class Node(Struct, frozen=True):
     def to_row(self) -> list[Any]:
         """Return the field values, without those of shards if they are unused, so that older nodes can read it."""
         row = list(astuple(self))
-        return row if self.shard or self.shards > 1 else row[:-4]
+        if self.shard or self.shards > 1:
+            return row
+        return row[:-4]  # without host, shard, shards and shared_native
 
 
 class Nodes:
@@ -90,10 +92,10 @@ class Nodes:
 
     def of_host(self, host: int) -> list[Node]:
         """Return a host's shards in the order in which they joined."""
-        return [self._nodes[node] for node, on in self.hosts_by_node().items() if on == host]
+        return [self._nodes[node] for node, node_host in self.hosts_by_node().items() if node_host == host]
 
     def hosts_by_node(self) -> Mapping[int, int]:
-        """The result is sorted by node, and never changes."""
+        """Return each node's host, sorted by node. The mapping is never modified, so callers may keep it."""
         if self._hosts is None:
             self._hosts = {node.node_id: node.host_id for node in self.all()}
         return self._hosts
@@ -124,9 +126,16 @@ class Nodes:
         if command.disk < 1:
             raise BadRequest(f"a joining node needs a positive disk id, not {command.disk}; it was not added")
         self._check_room(is_host=not isinstance(command, AddShard))
-        addresses = command.native, command.peer
         node = Node(
-            self._next, command.name, 0, log_time_ms, *addresses, command.rack, command.disk, command.features
+            self._next,
+            command.name,
+            incarnation=0,
+            registered_ms=log_time_ms,
+            native=command.native,
+            peer=command.peer,
+            rack=command.rack,
+            disk=command.disk,
+            features=command.features,
         )
         if not isinstance(command, AddShard):
             return self.put(node)
@@ -138,7 +147,8 @@ class Nodes:
         return self._nodes[node.node_id]
 
     def _check_room(self, *, is_host: bool) -> None:
-        if is_host and sum(not node.shard for node in self._nodes.values()) >= HOSTS_MAX:
+        hosts = sum(1 for node in self._nodes.values() if not node.shard)
+        if is_host and hosts >= HOSTS_MAX:
             raise LimitReached(
                 f"the cluster already has the maximum of {HOSTS_MAX:,} nodes; remove one first", reason="nodes"
             )
@@ -160,7 +170,7 @@ class Nodes:
         if existing is None:
             self._check_room(is_host=True)
         incarnation = existing.incarnation if existing else 0
-        if existing is not None and 0 < command.start == incarnation:
+        if existing is not None and command.start > 0 and command.start == incarnation:
             return existing
         if 0 < command.start < incarnation:
             raise AlreadyExists(
@@ -253,7 +263,7 @@ class Nodes:
 
     def restore(self, next_id: int, nodes: Sequence[Sequence[Any]], removed: Sequence[int]) -> None:
         self._next = next_id
-        self._nodes = {node[0]: Node(*node) for node in nodes}
+        self._nodes = {node_id: Node(node_id, *fields) for node_id, *fields in nodes}
         self._removed = dict.fromkeys(removed)
         self._hosts = None
 

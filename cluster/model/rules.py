@@ -1,6 +1,9 @@
 """The behaviour that follows from a gateway's declaration of a queue or topic.
 
 A gateway stores the declaration in the setting `attributes`. The broker reads only `settings.rules`.
+
+A gateway is the server of one protocol, such as AMQP. A priority *level* is the rank by which a queue delivers a
+message, the highest first.
 """
 
 from __future__ import annotations
@@ -55,11 +58,11 @@ class Rules(Struct, frozen=True, kw_only=True):
     by_redis: bool = False
     """Allows FLUSHALL to delete a stream, SET to replace it, and XADD to use up its IDs."""
     declared_in: str | None = None
-    """The namespace in which an AMQP client declared it, if its key does not tell."""
+    """The namespace in which an AMQP client declared it, if its stored name does not show that."""
     is_classic: bool = False
     is_quorum: bool = False
     max_length: int | None = None
-    """This and the next three are AMQP's arguments, as policies left them. Unlike settings, they can be 0."""
+    """This and the next three are AMQP's `x-` arguments, after policies. Unlike the settings, they can be 0."""
     max_length_bytes: int | None = None
     message_ttl_ms: int | None = None
     consumer_timeout_ms: int | None = None
@@ -80,15 +83,18 @@ class Rules(Struct, frozen=True, kw_only=True):
     timestamp_ahead_ms: int | None = None
 
     def priority_level(self, amqp_priority: int, max_priority: int) -> int:
-        """Return a message's level in a queue. The setting `max_priority` is 9 if `x-max-priority` is higher."""
+        """Return a message's level in a queue with the setting `max_priority`."""
         if self.is_quorum:
             return min(QUORUM_HIGH_PRIORITY, max_priority) if amqp_priority >= QUORUM_HIGH_PRIORITY else 0
-        return min(amqp_priority, self.highest_priority if max_priority == PRIORITY_MAX else max_priority)
+        if max_priority == PRIORITY_MAX:  # the setting stops here, but `x-max-priority` may be higher
+            return min(amqp_priority, self.highest_priority)
+        return min(amqp_priority, max_priority)
 
     def scaled_priority_level(self, amqp_priority: int, max_priority: int) -> int:
         """Like `priority_level`, for a cluster with nodes that know only ten levels."""
         highest = self.highest_priority
-        return min(min(amqp_priority, highest) * PRIORITY_MAX // highest, max_priority)
+        scaled = min(amqp_priority, highest) * PRIORITY_MAX // highest
+        return min(scaled, max_priority)
 
 
 NO_RULES = Rules()
@@ -99,10 +105,16 @@ def strict_level(priority: int) -> int:
 
 
 def queue_rules(attributes: Attributes, strict_priorities: bool = False) -> Rules:
-    common, overflow = _common(attributes), _argument(attributes, "x-overflow")
-    queue_type, strategy = _argument(attributes, "x-queue-type"), common["by_amqp"] and "at-most-once"
-    if queue_type == "quorum" and overflow == "reject-publish":
+    common = _common(attributes)
+    overflow = _argument(attributes, "x-overflow")
+    queue_type = _argument(attributes, "x-queue-type")
+    if queue_type == "quorum" and overflow == "reject-publish":  # only then does RabbitMQ offer a choice
         strategy = _argument(attributes, "x-dead-letter-strategy")
+    elif common["by_amqp"]:
+        strategy = "at-most-once"
+    else:
+        strategy = None
+    declared_priority = _number(attributes, "x-max-priority") or 0
     return Rules(
         **common,
         is_classic=queue_type == "classic",
@@ -110,7 +122,7 @@ def queue_rules(attributes: Attributes, strict_priorities: bool = False) -> Rule
         max_length=_number(attributes, "x-max-length"),
         max_length_bytes=_number(attributes, "x-max-length-bytes"),
         message_ttl_ms=_number(attributes, "x-message-ttl"),
-        highest_priority=min(max(_number(attributes, "x-max-priority") or 0, PRIORITY_MAX), AMQP_PRIORITY_MAX),
+        highest_priority=min(max(declared_priority, PRIORITY_MAX), AMQP_PRIORITY_MAX),
         has_strict_priorities=strict_priorities and queue_type == "quorum",
         delayed_retry=NO_DELAYED_RETRY if queue_type == "classic" else _delayed_retry(attributes),
         dead_letters_rejected=overflow == "reject-publish-dlx" and queue_type != "quorum",
@@ -130,7 +142,10 @@ def topic_rules(attributes: Attributes, is_compacted: bool, keeps_timestamps: bo
 
 
 def _delayed_retry(attributes: Attributes) -> DelayedRetry:
-    """As in RabbitMQ, these arguments are not validated or compared, and invalid ones turn the delay off."""
+    """Read the `x-delayed-retry-*` arguments. If a policy sets a delay too, the lower one applies.
+
+    As in RabbitMQ, these arguments are not validated or compared, and invalid ones turn the delay off.
+    """
     given = given_arguments(attributes) if OTHER_ARGUMENTS in attributes else {}
     retry_type = _argument(attributes, "x-delayed-retry-type") or given.get("x-delayed-retry-type")
     if retry_type not in RETRY_TYPES:
@@ -138,7 +153,7 @@ def _delayed_retry(attributes: Attributes) -> DelayedRetry:
 
     def lowest_ms(name: str) -> int:
         values = (_argument(attributes, name), given.get(name))
-        valid = [min(each, DURATION_MS_MAX) for each in values if type(each) is int and each > 0]
+        valid = [min(value, DURATION_MS_MAX) for value in values if type(value) is int and value > 0]
         return min(valid, default=0)
 
     min_ms = lowest_ms("x-delayed-retry-min")
@@ -159,10 +174,11 @@ def _common(attributes: Attributes) -> dict[str, Any]:
 
 
 def _argument(attributes: Attributes, name: str) -> object:
+    """Return an AMQP argument as a policy has set it, or else as the client declared it."""
     return attributes.get(POLICY_PREFIX + name, attributes.get(ATTRIBUTE_PREFIX + name))
 
 
 def _number(attributes: Attributes, name: str) -> int | None:
-    """Native clients can store any attribute, so an invalid one counts as missing."""
+    """Return a numeric argument. Native clients can store any attribute, so an invalid one counts as missing."""
     value = _argument(attributes, name)
     return value if type(value) is int and value >= 0 else None

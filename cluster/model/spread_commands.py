@@ -1,7 +1,8 @@
-"""The forms of the topic commands whose partitions are placed by cluster/placement/spread.py.
+"""Variants of the topic commands that spread new partitions evenly (cluster/placement/spread.py).
 
-They are commands of their own, and do not follow from the feature level. An older version that is started by
-mistake then stops at them. It would otherwise place the partitions elsewhere, and could store that in a snapshot.
+Each replica of the catalogue computes a placement itself. If the feature level alone chose the algorithm, an older
+version that is started by mistake would place the partitions elsewhere, and could store that in a snapshot. These
+commands have new numbers, so such a version stops at them instead.
 """
 
 from __future__ import annotations

@@ -21,7 +21,9 @@ Start = str | int
 _CREATION_ONLY = ("start", "start_ms")
 """Settings that apply only when the subscription is created."""
 CHANGEABLE = ("max_deliveries", "dead_letter", "isolation", "max_leased", "paused", "fair_by")
-ISOLATION_LEVELS = READ_UNCOMMITTED, READ_COMMITTED = "read_uncommitted", "read_committed"
+READ_UNCOMMITTED = "read_uncommitted"
+READ_COMMITTED = "read_committed"
+ISOLATION_LEVELS = (READ_UNCOMMITTED, READ_COMMITTED)
 
 
 def _start(name: str, value: Any) -> Any:
@@ -76,7 +78,7 @@ class SubscriptionSettings:
     """Where a message names its tenant: "key" or "header:NAME". Tenants then take turns."""
 
 
-_CHECKS: dict[str, Check] = {each.name: each.metadata["check"] for each in fields(SubscriptionSettings)}
+_CHECKS: dict[str, Check] = {setting.name: setting.metadata["check"] for setting in fields(SubscriptionSettings)}
 
 
 def subscription_settings_from(given: Mapping[str, Any]) -> SubscriptionSettings:
@@ -94,8 +96,11 @@ def subscription_settings_from(given: Mapping[str, Any]) -> SubscriptionSettings
 
 def non_default_settings(settings: SubscriptionSettings) -> dict[str, Any]:
     """Return the non-default settings in the form that `subscription_settings_from` accepts."""
-    values = {each.name: getattr(settings, each.name) for each in fields(settings)}
-    given = {each.name: values[each.name] for each in fields(settings) if values[each.name] != each.default}
+    given = {}
+    for setting in fields(settings):
+        value = getattr(settings, setting.name)
+        if value != setting.default:
+            given[setting.name] = value
     if settings.filter is not None:
         given["filter"] = settings.filter.plain()
     return given
@@ -118,7 +123,8 @@ def check_same(name: str, existing: SubscriptionSettings, given: Mapping[str, An
     """Raise AlreadyExists if a given setting, other than the start position, differs from the existing one."""
     requested = subscription_settings_from(given)
     for key in given:
-        current, other = getattr(existing, key), getattr(requested, key)
+        current = getattr(existing, key)
+        other = getattr(requested, key)
         if key not in _CREATION_ONLY and current != other:
             fix = "change it with `plait subscription set`" if key in CHANGEABLE else "choose another name"
             raise AlreadyExists(

@@ -12,13 +12,18 @@ STEP_ROWS = 64
 
 
 def swap_contents(table: T, other: T, *links: str) -> None:
-    """Swap the attributes of two tables, except their `links` to other tables. References to them stay valid."""
-    own, others = vars(table), vars(other)
+    """Swap the attributes of two tables in place, so that code which holds `table` sees the new contents.
+
+    `links` names the attributes that refer to other tables. They are not swapped.
+    """
+    own = vars(table)
+    others = vars(other)
     for name in own.keys() - links:
         own[name], others[name] = others[name], own[name]
 
 
 def for_each(rows: Iterable[T], load: Callable[[T], object]) -> Steps[None]:
+    """Call `load` for each row, and yield every STEP_ROWS rows so that the event loop is not blocked."""
     for number, row in enumerate(rows, 1):
         load(row)
         if number % STEP_ROWS == 0:

@@ -1,4 +1,8 @@
-"""How stored times change when the log time is corrected. See docs/decisions/0017-clock-errors.md."""
+"""How stored times change when the log time is corrected. See docs/decisions/0017-clock-errors.md.
+
+The log time is the highest timestamp in a Raft log. A clock that was ahead leaves it in the future, together with
+the deadlines that were derived from it.
+"""
 
 from __future__ import annotations
 
@@ -16,10 +20,14 @@ class TimeShift(NamedTuple):
 
     @classmethod
     def rewind(cls, log_time_ms: int, to_ms: int) -> TimeShift:
-        """Past events then happened at `to_ms` or earlier, and deadlines stay as far ahead as they were."""
+        """Return the shift that moves the log time back to `to_ms`.
+
+        Past events then happened at `to_ms` or earlier, and deadlines stay as far ahead as they were.
+        """
         return cls(to_ms, min(0, to_ms - log_time_ms))
 
     def of(self, time_ms: int) -> int:
+        """Return a time after the shift."""
         return time_ms if time_ms < self.since_ms else max(self.since_ms, time_ms + self.by_ms)
 
     @property
@@ -42,6 +50,11 @@ class TimeShift(NamedTuple):
         return shifted
 
     def of_key_deadline(self, deadline_ms: int) -> int:
-        """A key does not record when its deadline was set, so a distant one may be right, and stays."""
-        is_near = abs(deadline_ms + self.by_ms - self.since_ms) <= KEY_WINDOW_MS
+        """Return a Redis key's deadline after a rewind.
+
+        A key does not record when its deadline was set. One near the wrong log time was probably derived from it,
+        and moves. A distant one may be right, and stays.
+        """
+        wrong_log_time_ms = self.since_ms - self.by_ms
+        is_near = abs(deadline_ms - wrong_log_time_ms) <= KEY_WINDOW_MS
         return self.of(deadline_ms) if is_near else deadline_ms

@@ -133,11 +133,12 @@ def _connection(name: str, value: Any) -> Any:
 def _attributes(name: str, value: Any) -> Any:
     if value is None:
         return None
-    if type(value) is not dict or not all(map(_is_attribute, value, value.values())):
+    if type(value) is not dict or not all(_is_attribute(key, item) for key, item in value.items()):
         raise SettingInvalid(
             f"setting {name} must map names to text, 64-bit whole numbers, true or false, not {value!r:.100}"
         )
-    if (size_bytes := len(json.dumps(value))) > ATTRIBUTES_BYTES_MAX:
+    size_bytes = len(json.dumps(value))
+    if size_bytes > ATTRIBUTES_BYTES_MAX:
         raise SettingInvalid(f"setting {name} has {size_bytes:,} bytes; at most {ATTRIBUTES_BYTES_MAX:,} fit")
     return dict(sorted(value.items())) or None
 
@@ -180,7 +181,11 @@ def _optional_short_text(name: str, value: Any) -> Any:
 
 
 def _setting(default: Any, check: Check, since: int = FIRST_FEATURE, *, policy: str | None = "own") -> Any:
-    """`policy` says whether the "own" or the "lower" value applies if a policy sets it too. None: it cannot."""
+    """Declare a setting that needs the feature level `since`.
+
+    `policy` says which value applies if both the client and a policy set it: the client's "own", or the "lower" of
+    the two. With None, policies cannot set it.
+    """
     return field(default=default, metadata={"check": check, "since": since, "policy": policy})
 
 
@@ -239,11 +244,17 @@ class TopicSettings(_WithRules):
     leader_rack: str | None = _setting(None, check_rack, LEVEL_9)
     """The rack that leads the partitions, while it has a healthy replica."""
     attributes: Attributes | None = _setting(None, _attributes, LEVEL_6, policy=None)  # noqa: RUF009
-    """The declaration, as a gateway records it. `rules` has what follows from it."""
+    """What a client of another protocol declared, such as AMQP arguments. `rules` is derived from it."""
 
     def __post_init__(self) -> None:
-        given, modes = self.attributes, (self.cleanup != "delete", self.timestamps == "create")
-        object.__setattr__(self, "rules", topic_rules(given, *modes) if given else NO_RULES)
+        rules = NO_RULES
+        if self.attributes:
+            rules = topic_rules(
+                self.attributes,
+                is_compacted=self.cleanup != "delete",
+                keeps_timestamps=self.timestamps == "create",
+            )
+        object.__setattr__(self, "rules", rules)  # the class is frozen
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -317,7 +328,7 @@ class QueueSettings(_WithRules):
     leader_rack: str | None = _setting(None, check_rack, LEVEL_9)
     """The rack that leads the partitions, while it has a healthy replica."""
     attributes: Attributes | None = _setting(None, _attributes, LEVEL_6, policy=None)  # noqa: RUF009
-    """The declaration, as a gateway records it. `rules` has what follows from it."""
+    """What a client of another protocol declared, such as AMQP arguments. `rules` is derived from it."""
 
     def __post_init__(self) -> None:
         rules = queue_rules(self.attributes, self.strict_priorities) if self.attributes else NO_RULES
@@ -344,20 +355,28 @@ def stamps_append_time(settings: Settings) -> bool:
 
 
 def local_retention(settings: Settings) -> tuple[int | None, int | None] | None:
-    """Return a tiered topic's limits in milliseconds and bytes. A policy that compacts it suspends them."""
+    """Return how much of a tiered topic stays on the nodes, as (milliseconds, bytes).
+
+    Returns None if the topic is not tiered, or while a policy makes it a compacted topic.
+    """
     if not isinstance(settings, TopicSettings) or settings.cleanup != "delete":
         return None
-    return limits if any(limits := (settings.local_retention_ms, settings.local_retention_bytes)) else None
+    limits = (settings.local_retention_ms, settings.local_retention_bytes)
+    return limits if any(limits) else None
 
 
 def check_tiering(new: Settings, has_archive: bool, old: Settings | None = None) -> None:
-    """Raises SettingInvalid. A topic that is restored into a cluster without an archive keeps its limits."""
+    """Raise SettingInvalid if `new` has a local retention that cannot work.
+
+    A topic that already has one may keep it without an archive, as after a restore into another cluster.
+    """
     if isinstance(new, TopicSettings) and (new.local_retention_ms or new.local_retention_bytes):
         if new.cleanup != "delete":
             raise SettingInvalid(
                 "a compacted topic cannot have a local retention: archived records are never rewritten"
             )
-        if not (has_archive or (old and local_retention(old))):
+        was_tiered = old is not None and local_retention(old) is not None
+        if not has_archive and not was_tiered:
             raise SettingInvalid(
                 "a local retention needs an archive for the older records; start every node with --archive"
             )
@@ -392,12 +411,12 @@ def check_kind(kind: str) -> Kind:
 
 def known_settings(kind: Kind) -> list[str]:
     """Return the setting names of a topic or queue in declaration order."""
-    return [each.name for each in fields(_CLASSES[kind])]
+    return [setting.name for setting in fields(_CLASSES[kind])]
 
 
 @cache
 def _fields(settings: type) -> dict[Any, Field[Any]]:
-    return {each.name: each for each in fields(settings)}
+    return {setting.name: setting for setting in fields(settings)}
 
 
 def settings_from(kind: str, mapping: Mapping[str, Any], record_limit_bytes: int = RECORD_BYTES_MAX) -> Settings:
@@ -445,21 +464,24 @@ def settings_changed(
 
 def settings_to_mapping(settings: Settings) -> dict[str, Any]:
     """Return all settings in the form that `settings_from` accepts."""
-    return {each.name: getattr(settings, each.name) for each in fields(settings)}
+    return {setting.name: getattr(settings, setting.name) for setting in fields(settings)}
 
 
 def settings_to_store(settings: Settings) -> dict[str, Any]:
     """Return the settings to persist, omitting newer ones left at their defaults so older nodes can read them."""
-    return {
-        each.name: value
-        for each in fields(settings)
-        if (value := getattr(settings, each.name)) != each.default or not each.metadata["since"]
-    }
+    stored = {}
+    for setting in fields(settings):
+        value = getattr(settings, setting.name)
+        if value != setting.default or setting.metadata["since"] == FIRST_FEATURE:
+            stored[setting.name] = value
+    return stored
 
 
 def without_newest_defaults(mapping: Mapping[str, Any]) -> dict[str, Any]:
     """Leave out the settings of LEVEL_9 that have their defaults, so that LEVEL_8 is enough."""
-    defaults = {each.name: each.default for each in fields(QueueSettings) if each.metadata["since"] == LEVEL_9}
+    defaults = {
+        setting.name: setting.default for setting in fields(QueueSettings) if setting.metadata["since"] == LEVEL_9
+    }
     return {name: value for name, value in mapping.items() if name not in defaults or value != defaults[name]}
 
 
@@ -518,7 +540,8 @@ def _unknown(kind: Kind, name: object) -> str:
     if name in known_settings(other):
         reason = ", which deletes each message when it is acknowledged" if name.startswith("local_") else ""
         return f"setting {name} applies to a {other}, not to a {kind}{reason}"
-    with_unit = [each for each in known_settings(kind) if each == f"{name.removesuffix('_s')}_ms"]
+    in_milliseconds = name.removesuffix("_s") + "_ms"
+    with_unit = [in_milliseconds] if in_milliseconds in known_settings(kind) else []
     suggestions = with_unit or get_close_matches(name, known_settings(kind), n=1, cutoff=0.5)
     hint = (
         f"did you mean {suggestions[0]}?"

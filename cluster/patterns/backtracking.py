@@ -1,7 +1,10 @@
 """Matches backreferences, conditions and atomic groups by backtracking, in counted steps.
 
-Each part yields the states in which it can end, in the order in which the `regex` library would try them.
-A lookbehind runs from right to left.
+Each part of the pattern (structure.py) yields the states in which it can end, in the order in which the `regex`
+library would try them. To backtrack is to ask an earlier part for its next state. Sequences and repetitions keep
+those iterators on a stack, since recursion would be too deep for a long name.
+
+A lookbehind runs from right to left, with `forward` false.
 """
 
 from __future__ import annotations
@@ -13,15 +16,16 @@ from typing import NamedTuple
 
 import regex
 
-from cluster.patterns.structure import Part, Structure
+from cluster.patterns.structure import LOOKAROUNDS, Part, Structure
 
 STEPS_MAX = 10_000
 
 
 class _State(NamedTuple):
     at: int
+    """The position in the name."""
     captured: dict[int, str]
-    """By group number. States share it, so it is never modified."""
+    """The text of each group, by its number. States share it, so it is never modified."""
 
 
 class Backtracking:
@@ -31,9 +35,10 @@ class Backtracking:
         self._steps = 0
 
     def matches(self, whole: bool) -> bool:
-        """Raises TimeoutError after STEPS_MAX steps."""
-        for start in range(1 if whole else len(self._name) + 1):
-            for end in self._ends(self._structure.root, _State(start, {}), True):
+        """Search the name, or match the `whole` name. Raises TimeoutError after STEPS_MAX steps."""
+        last_start = 0 if whole else len(self._name)
+        for start in range(last_start + 1):
+            for end in self._ends(self._structure.root, _State(start, {}), forward=True):
                 if not whole or end.at == len(self._name):
                     return True
         return False
@@ -41,16 +46,16 @@ class Backtracking:
     def _ends(self, part: Part, start: _State, forward: bool) -> Iterator[_State]:
         self._count_step()
         if part.kind == "atom":
-            return (
-                self._backreference(part, start, forward) if part.reference else self._atom(part, start, forward)
-            )
+            if part.reference:
+                return self._backreference(part, start, forward)
+            return self._atom(part, start, forward)
         if part.kind == "sequence":
             return self._sequence(part, start, forward)
-        if part.text.endswith(("=", "!")):
+        if part.text in LOOKAROUNDS:
             return self._lookaround(part, start)
         ends = self._repeat(part, start, forward) if part.kind == "repeat" else self._choice(part, start, forward)
         is_atomic = part.mode == "+" or part.text == "(?>"
-        return islice(ends, 1) if is_atomic else ends
+        return islice(ends, 1) if is_atomic else ends  # an atomic part keeps its first match
 
     def _count_step(self) -> None:
         self._steps += 1
@@ -59,11 +64,14 @@ class Backtracking:
 
     def _atom(self, atom: Part, start: _State, forward: bool) -> Iterator[_State]:
         if forward:
-            found = _compile(atom.text).match(self._name, start.at, concurrent=False)
+            match = _compile(atom.text).match(self._name, start.at, concurrent=False)
+            if match:
+                yield _State(match.end(), start.captured)
         else:
-            found = _compile(f"(?<=({atom.text}))").match(self._name, start.at, concurrent=False)
-        if found:
-            yield _State(found.end() if forward else found.start(1), start.captured)
+            # A group inside a lookbehind shows where the atom begins.
+            match = _compile(f"(?<=({atom.text}))").match(self._name, start.at, concurrent=False)
+            if match:
+                yield _State(match.start(1), start.captured)
 
     def _backreference(self, atom: Part, start: _State, forward: bool) -> Iterator[_State]:
         wanted = self._referred_text(atom, start)
@@ -75,7 +83,7 @@ class Backtracking:
 
     def _sequence(self, sequence: Part, start: _State, forward: bool) -> Iterator[_State]:
         parts = sequence.parts if forward else sequence.parts[::-1]
-        untried = [iter([start])]  # the states after no part, after one part, and so on
+        untried = [iter([start])]  # untried[n] yields the remaining states after the first n parts
         while untried:
             state = next(untried[-1], None)
             matched = len(untried) - 1
@@ -89,9 +97,14 @@ class Backtracking:
 
     def _choice(self, choice: Part, start: _State, forward: bool) -> Iterator[_State]:
         branches = choice.parts
-        if choice.reference:
-            is_met = self._referred_text(choice, start) is not None
-            branches = branches[:1] if is_met else branches[1:] or [Part("sequence")]
+        if choice.reference:  # a condition: (?(group)yes|no)
+            yes_branch, *no_branches = choice.parts
+            if self._referred_text(choice, start) is not None:
+                branches = [yes_branch]
+            elif no_branches:
+                branches = no_branches
+            else:
+                branches = [Part("sequence")]  # matches the empty text
         for branch in branches:
             for end in self._ends(branch, start, forward):
                 if choice.captures:
@@ -100,30 +113,37 @@ class Backtracking:
                     yield end
 
     def _lookaround(self, choice: Part, start: _State) -> Iterator[_State]:
-        end = next(self._choice(choice, start, forward="<" not in choice.text), None)
-        if choice.text.endswith("!"):
+        is_lookahead = "<" not in choice.text
+        is_negative = "!" in choice.text
+        end = next(self._choice(choice, start, forward=is_lookahead), None)
+        if is_negative:
             if end is None:
                 yield start
         elif end is not None:
             yield _State(start.at, end.captured)
 
     def _repeat(self, repeat: Part, start: _State, forward: bool) -> Iterator[_State]:
-        """A lazy repetition yields a state before it tries another round from there, and a greedy one after."""
+        """Yield the states after each allowed number of rounds, by a depth-first search.
+
+        A lazy repetition yields a state before it tries another round from there, and a greedy one after.
+        """
         is_lazy = repeat.mode == "?"
-        path: list[_State] = []  # the state after no round, after one round, and so on
-        untried = [iter([start])]  # the alternatives to each of those, and the candidates for the next
+        path: list[_State] = []  # path[n] is the state after n rounds that is being explored
+        untried = [iter([start])]  # untried[n] yields the remaining states after n rounds
         while True:
             state = next(untried[-1], None)
             rounds = len(path)
-            if state is None:
+            if state is None:  # this round has no further way to match, so go back by one
                 if not path:
                     return
                 untried.pop()
                 exhausted = path.pop()
                 if not is_lazy and len(path) >= repeat.low:
                     yield exhausted
-            elif rounds == repeat.high or (rounds > repeat.low and state.at == path[-1].at):
-                yield state  # a round that took no character is the last
+            elif rounds == repeat.high:
+                yield state
+            elif rounds > repeat.low and state.at == path[-1].at:
+                yield state  # an optional round that took no character is the last, or they would never end
             else:
                 if is_lazy and rounds >= repeat.low:
                     yield state
@@ -131,6 +151,7 @@ class Backtracking:
                 untried.append(self._ends(repeat.parts[0], state, forward))
 
     def _referred_text(self, part: Part, state: _State) -> str | None:
+        """Return the text of the group that a part refers to, or None if that group has not matched."""
         return state.captured.get(self._structure.groups.get(part.reference, 0))
 
     def _between(self, one: int, other: int) -> str:
@@ -141,7 +162,9 @@ def _is_same_text(one: str, other: str, flags: str) -> bool:
     """Compare texts of one length, with the library's rules for ignoring case."""
     if "i" not in flags:
         return one == other
-    return _compile(rf"(?s)(.*)\0(?{flags}:\1)").fullmatch(f"{one}\0{other}", concurrent=False) is not None
+    # Join the texts with a NUL, and let the library match the second as a backreference to the first.
+    same_text_twice = _compile(rf"(?s)(.*)\0(?{flags}:\1)")
+    return same_text_twice.fullmatch(f"{one}\0{other}", concurrent=False) is not None
 
 
 @lru_cache(maxsize=4_096)

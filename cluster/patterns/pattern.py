@@ -1,4 +1,9 @@
-"""The regular expressions of permissions, policies, searches and Kafka's subscriptions."""
+"""The regular expressions of permissions, policies, searches and Kafka's subscriptions.
+
+The `regex` library backtracks, which can take exponential time. A `Pattern` therefore computes the longest name
+that is safe for the library, and matches longer ones with matchers that count their steps. structure.py explains
+atoms and the other parts of a pattern.
+"""
 
 from __future__ import annotations
 
@@ -18,6 +23,7 @@ TIMEOUT_S = 0.002
 COMPILED_MAX = 4_096
 
 _LITERAL = re.compile(r"\\[^A-Za-z0-9]|[^.^$]")
+"""An atom that stands for its own last character: escaped punctuation, or one character other than . ^ $."""
 
 
 class Pattern:
@@ -26,41 +32,63 @@ class Pattern:
     def __init__(self, text: str, *, whole: bool = False, is_python: bool = False) -> None:
         import regex  # only clusters that use patterns need it
 
-        text.encode()
-        self.structure = structure = Structure(text, is_python)
-        if (size := structure.root.size) > SIZE_MAX:
+        text.encode()  # raises a ValueError for lone surrogates
+        self.structure = Structure(text, is_python)
+        size = self.structure.root.size
+        if size > SIZE_MAX:
             raise ValueError("it is too complex; use fewer or smaller repetitions")
         try:
-            compiled = regex.compile(structure.text, cache_pattern=False)
+            compiled = regex.compile(self.structure.text, cache_pattern=False)
         except (regex.error, OverflowError) as error:
             raise ValueError(getattr(error, "msg", error)) from None
-        self._whole, self._run = whole, compiled.fullmatch if whole else compiled.search
-        self._safe_length = length = QUALIFIED_NAME_BYTES_MAX
-        while length >= 0 and size * sum(self._ways(each, length + 1) for each in structure.root.parts) > WORK_MAX:
-            self._safe_length = length = length * 2 // 3 - 1
+        self._whole = whole
+        self._run = compiled.fullmatch if whole else compiled.search
+        self._safe_length = self._find_safe_length(size)
+
+    def _find_safe_length(self, size: int) -> int:
+        """Return a length up to which no name costs the library more than WORK_MAX, or -1 if there is none."""
+        length = QUALIFIED_NAME_BYTES_MAX
+        while length >= 0:
+            ways = sum(self._ways(branch, length + 1) for branch in self.structure.root.parts)
+            if size * ways <= WORK_MAX:
+                break
+            length = length * 2 // 3 - 1  # try about a third less
+        return length
 
     def _ways(self, branch: Part, positions: int) -> float:
-        """A search begins at every position unless it is anchored, and never returns from a final `.*`."""
-        if self._whole or not (parts := branch.parts):
+        """Return an upper bound on the ways in which the library can try one top-level branch on a name."""
+        parts = branch.parts
+        if self._whole or not parts:
             return branch.ways(positions)
-        is_open = not parts[-1].low and parts[-1].parts[0].kind == "atom"
-        starts = 1 if parts[0].text == "^" else positions
-        return starts * Part("sequence", "", parts[:-1] if is_open else parts).ways(positions)
+        is_anchored = parts[0].text == "^"
+        starts = 1 if is_anchored else positions
+        last = parts[-1]
+        if last.kind == "repeat" and last.low == 0 and last.parts[0].kind == "atom":
+            parts = parts[:-1]  # an ending such as `.*` always matches, so a search never backtracks into it
+        return starts * Part("sequence", parts=parts).ways(positions)
 
     @property
     def is_deterministic(self) -> bool:
-        """Whether no name's result depends on the clock."""
+        """Whether every name is matched without the library's timeout, so that all replicas agree."""
         return self._safe_length == QUALIFIED_NAME_BYTES_MAX or not self.structure.needs_backtracking
 
     @property
     def required_text(self) -> str:
         """Text that every match contains. Looking for it is much faster than a search."""
-        first, *others = self.structure.root.parts
-        texts = (each.text if each.kind == "atom" and not others else "" for each in first.parts)
-        return max("".join(each[-1] if _LITERAL.fullmatch(each) else "\0" for each in texts).split("\0"), key=len)
+        first_branch, *other_branches = self.structure.root.parts
+        if other_branches:
+            return ""
+        runs = [""]  # of consecutive literal characters
+        for part in first_branch.parts:
+            is_literal = part.kind == "atom" and _LITERAL.fullmatch(part.text)
+            if is_literal and not part.text.endswith("\0"):
+                runs[-1] += part.text[-1]
+            else:
+                runs.append("")
+        return max(runs, key=len)
 
     def matches(self, name: str) -> bool | None:
-        """Return None if that takes too much work."""
+        """Return whether the name matches, or None if finding out takes too much work."""
         if len(name) <= self._safe_length:
             return self._run(name, concurrent=False) is not None
         from cluster.patterns.backtracking import Backtracking
@@ -69,7 +97,7 @@ class Pattern:
         try:
             if not self.structure.needs_backtracking:
                 return Positions(name).matches(self.structure.root, self._whole)
-            with suppress(TimeoutError):  # which may only mean that the machine is busy
+            with suppress(TimeoutError):  # the machine may just be busy, so counted steps decide then
                 return self._run(name, concurrent=False, timeout=TIMEOUT_S) is not None
             return Backtracking(self.structure, name).matches(self._whole)
         except TimeoutError:

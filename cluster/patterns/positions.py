@@ -1,89 +1,157 @@
 """Matches a pattern at all positions of a name at once, where backtracking could take too long.
 
-A set of positions is an integer with one bit for each. The work is counted, so every replica gets the same result.
+A set of positions is an integer, in which bit i stands for the position before character i. Each part of the
+pattern (structure.py) turns the set where it may start into the set where it can end. For example, in "aba" the
+atom `a` occurs at 0b101. From the starts 0b011, it ends at (0b011 & 0b101) << 1, which is position 1.
+
+With `forward` false, a part is matched from right to left, so it turns its ends into its starts.
+
+The work is counted in steps, so every replica gets the same result.
 """
 
 from __future__ import annotations
 
 import math
+import operator
 from functools import lru_cache
+from typing import NamedTuple
 
 import regex
 
-from cluster.patterns.structure import Part
+from cluster.patterns.structure import LOOKAROUNDS, Part
 
 STEPS_MAX = 20_000
+_START_OF_NAME = 1 << 0
+
+
+class _Occurrences(NamedTuple):
+    positions: int
+    """Where an atom or a lookaround matches."""
+    width: int
+    """The characters that it takes: 1, or 0 for an assertion."""
 
 
 class Positions:
+    """Matches one name."""
+
     def __init__(self, name: str) -> None:
-        self._name, self._steps = name, 0
-        self._all = (2 << len(name)) - 1
-        self._known: dict[Part | str, tuple[int, int]] = {}
+        self._name = name
+        self._steps = 0
+        self._end_of_name = 1 << len(name)
+        self._all = _positions_between(0, len(name) + 1)
+        self._known: dict[Part | str, _Occurrences] = {}  # by lookaround, or by an atom's text
 
     def matches(self, root: Part, whole: bool) -> bool:
-        """Raises TimeoutError after STEPS_MAX steps."""
-        return bool(self._after(root, 1, True) >> len(self._name) if whole else self._after(root, self._all, True))
+        """Search the name, or match the `whole` name. Raises TimeoutError after STEPS_MAX steps."""
+        if whole:
+            return bool(self._after(root, _START_OF_NAME, forward=True) & self._end_of_name)
+        return bool(self._after(root, self._all, forward=True))
 
     def _after(self, part: Part, starts: int, forward: bool) -> int:
         """Return where `part` can end if it begins at one of `starts`."""
         self._steps += 1
         if self._steps > STEPS_MAX:
             raise TimeoutError
-        if part.kind == "atom" or part.text.endswith(("=", "!")):
-            where, width = self._occurrences(part)
-            return (starts & where) << width if forward else (starts >> width) & where
+        if part.kind == "atom" or part.text in LOOKAROUNDS:
+            positions, width = self._occurrences(part)
+            if forward:
+                return (starts & positions) << width
+            return (starts >> width) & positions
         if part.kind == "choice":
             return self._after_any(part, starts, forward)
-        for each in (part.parts if forward else part.parts[::-1]) * part.low:
-            if not (starts := self._after(each, starts, forward)):
+        if part.kind == "repeat":
+            return self._after_repeat(part, starts, forward)
+        elements = part.parts if forward else reversed(part.parts)
+        reached = starts
+        for element in elements:
+            reached = self._after(element, reached, forward)
+            if not reached:
+                break
+        return reached
+
+    def _after_repeat(self, repeat: Part, starts: int, forward: bool) -> int:
+        """Match the required rounds, and then optional ones for as long as they reach new positions."""
+        body = repeat.parts[0]
+        reached = starts
+        for _ in range(repeat.low):
+            reached = self._after(body, reached, forward)
+            if not reached:
                 return 0
-        if part.high == math.inf and self._width(part.parts[0]) == 1:
-            return self._after_run(part.parts[0], starts, forward)
-        new, count = starts, part.low
-        while new and count < part.high:
-            new, count = self._after(part.parts[0], new, forward) & ~starts, count + 1
-            starts |= new
-        return starts
+        if repeat.high == math.inf and self._width(body) == 1:
+            return self._after_run(body, reached, forward)
+        newly_reached = reached
+        rounds = repeat.low
+        while newly_reached and rounds < repeat.high:
+            newly_reached = self._after(body, newly_reached, forward) & ~reached
+            reached |= newly_reached
+            rounds += 1
+        return reached
 
     def _after_run(self, part: Part, starts: int, forward: bool) -> int:
-        """Repeat a part that takes one character. Each round doubles the length of the runs that it crosses."""
-        ends, length = self._after(part, self._all, forward), 1
-        while ends:
-            starts |= ends & (starts << length if forward else starts >> length)
-            ends, length = ends & (ends << length if forward else ends >> length), 2 * length
-        return starts
+        """Return where any number of repetitions of a one-character part can end.
+
+        For speed, it advances by 1, 2, 4 and so on characters, whose sums give every distance.
+        """
+        advance = operator.lshift if forward else operator.rshift
+        reached = starts
+        length = 1
+        run_ends = self._after(part, self._all, forward)  # where `length` matching characters in a row end
+        while run_ends:
+            reached |= run_ends & advance(reached, length)
+            run_ends &= advance(run_ends, length)  # two adjacent runs make one of twice the length
+            length *= 2
+        return reached
 
     def _width(self, part: Part) -> float:
-        """Return how many characters a part takes in this name, or NaN if that varies."""
+        """Return how many characters a part takes in this name. If that varies, return NaN, which sums keep."""
         self._steps += 1
-        if part.kind == "atom" or part.text.endswith(("=", "!")):
-            return self._occurrences(part)[1]
-        widths = [self._width(each) for each in part.parts]
+        if part.kind == "atom" or part.text in LOOKAROUNDS:
+            return self._occurrences(part).width
+        widths = [self._width(inner) for inner in part.parts]
         if part.kind == "choice":
-            return widths[0] if len({*widths}) == 1 else math.nan
-        return sum(widths) * part.low if part.low == part.high else math.nan
+            return widths[0] if len(set(widths)) == 1 else math.nan
+        if part.kind == "sequence":
+            return sum(widths)
+        return widths[0] * part.low if part.low == part.high else math.nan
 
     def _after_any(self, choice: Part, starts: int, forward: bool) -> int:
         ends = 0
-        for each in choice.parts:
-            ends |= self._after(each, starts, forward)
+        for branch in choice.parts:
+            ends |= self._after(branch, starts, forward)
         return ends
 
-    def _occurrences(self, part: Part) -> tuple[int, int]:
-        """Return where an atom or a lookaround matches, and how many characters it takes."""
+    def _occurrences(self, part: Part) -> _Occurrences:
         key = part.text if part.kind == "atom" else part
         if key not in self._known:
-            if part.kind == "atom":
-                where = width = 0
-                for found in _runs_of(part.text).finditer(self._name, concurrent=False):
-                    start, end = found.span()
-                    where, width = where | ((1 << end) - (1 << start) or 1 << start), int(end > start)
-                self._known[key] = where, width
-            else:
-                where = self._after_any(part, self._all, "<" in part.text)
-                self._known[key] = self._all & ~where if "!" in part.text else where, 0
+            self._known[key] = self._find_atom(part) if part.kind == "atom" else self._find_lookaround(part)
         return self._known[key]
+
+    def _find_atom(self, atom: Part) -> _Occurrences:
+        positions = 0
+        width = 0
+        for run in _runs_of(atom.text).finditer(self._name, concurrent=False):
+            start, end = run.span()
+            if end > start:
+                positions |= _positions_between(start, end)
+                width = 1
+            else:  # an assertion, such as ^
+                positions |= 1 << start
+                width = 0
+        return _Occurrences(positions, width)
+
+    def _find_lookaround(self, lookaround: Part) -> _Occurrences:
+        # A lookbehind holds where its contents can end, and a lookahead where they can start.
+        is_lookbehind = "<" in lookaround.text
+        is_negative = "!" in lookaround.text
+        positions = self._after_any(lookaround, self._all, forward=is_lookbehind)
+        if is_negative:
+            positions = self._all & ~positions
+        return _Occurrences(positions, width=0)
+
+
+def _positions_between(start: int, end: int) -> int:
+    """Return the set of the positions from `start` up to, but not including, `end`."""
+    return (1 << end) - (1 << start)
 
 
 @lru_cache(maxsize=4_096)

@@ -36,7 +36,7 @@ class Replica(NamedTuple):
 
 
 class Origin(NamedTuple):
-    """What a cancellation restores."""
+    """The assignment before an administrator's move, to which a cancellation returns."""
 
     placements: tuple[Placement, ...]
     requested: int
@@ -66,43 +66,43 @@ class Assignment(Struct, frozen=True, gc=False):
     @property
     def voters(self) -> dict[int, int]:
         """The node id of each voting replica in `target`, by replica id."""
-        return {each.replica: each.node for each in self.target if each.votes}
+        return {member.replica: member.node for member in self.target if member.votes}
 
     @property
     def learners(self) -> dict[int, int]:
         """The node id of each non-voting replica in `target`, by replica id."""
-        return {each.replica: each.node for each in self.target if not each.votes}
+        return {member.replica: member.node for member in self.target if not member.votes}
 
     @property
     def preferred(self) -> int:
         """The node id of the preferred leader."""
-        return next((each.node for each in self.target if each.votes), 0)
+        return next((member.node for member in self.target if member.votes), 0)
 
     @property
     def placements(self) -> tuple[Placement, ...]:
         """The nodes that should host a replica, each with whether that replica votes."""
-        return tuple(Placement(each.node, each.votes) for each in self.target)
+        return tuple(Placement(member.node, member.votes) for member in self.target)
 
     @property
     def nodes(self) -> list[int]:
         """The ids of the nodes that should host a replica."""
-        return [each.node for each in self.target]
+        return [member.node for member in self.target]
 
     def has_majority_without(self, nodes: Collection[int]) -> bool:
         return has_majority(self.target, lambda node: node not in nodes)
 
     def replica_on(self, node: int) -> Replica | None:
         """Return the group's replica on a node, falling back to one that is being removed, or None."""
-        found = [each for each in (*self.leaving, *self.target) if each.node == node]
-        return found[-1] if found else None
+        on_node = [member for member in (*self.leaving, *self.target) if member.node == node]
+        return on_node[-1] if on_node else None
 
     def is_initial(self, replica: int) -> bool:
         """Return whether a replica was created with the group, rather than added by a reassignment."""
-        return any(each.replica == replica for each in self.initial)
+        return any(member.replica == replica for member in self.initial)
 
     def initial_replica_on(self, node: int) -> int:
         """Return the id of the initial replica on a node, or 0 if there was none."""
-        return next((each.replica for each in self.initial if each.node == node), 0)
+        return next((member.replica for member in self.initial if member.node == node), 0)
 
     def reassigned(
         self,
@@ -117,16 +117,19 @@ class Assignment(Struct, frozen=True, gc=False):
         Nodes keep their replicas, including leaving ones, unless listed in `renew`. With `numbered`, a new
         replica's id is its node id, as in the metadata group.
         """
-        current = {each.node: each for each in (*self.leaving, *self.target) if each.node not in renew}
+        current = {member.node: member for member in (*self.leaving, *self.target) if member.node not in renew}
         number = self.next_replica
         target: list[Replica] = []
         for node, votes in placements:
             existing = current.get(node)
-            new_id = node if numbered else number
-            target.append(Replica(existing.replica if existing is not None else new_id, node, votes))
-            number += existing is None
-        kept = {each.replica for each in target}
-        leaving = [each for each in (*self.leaving, *self.target) if each.replica not in kept]
+            if existing is not None:
+                replica_id = existing.replica
+            else:
+                replica_id = node if numbered else number
+                number += 1
+            target.append(Replica(replica_id, node, votes))
+        kept = {member.replica for member in target}
+        leaving = [member for member in (*self.leaving, *self.target) if member.replica not in kept]
         return replace(
             self,
             target=tuple(target),
@@ -162,4 +165,7 @@ def initial_metadata_assignment(nodes: Mapping[int, bool]) -> Assignment:
 
 
 def has_majority(placements: Iterable[Placement | Replica], is_up: Callable[[int], bool]) -> bool:
-    return sum(1 if is_up(each.node) else -1 for each in placements if each.votes) > 0
+    """Return whether more than half of the voters are up."""
+    voters = [member.node for member in placements if member.votes]
+    voters_up = [node for node in voters if is_up(node)]
+    return 2 * len(voters_up) > len(voters)

@@ -16,7 +16,7 @@ from cluster.placement.placer import NodeLoad
 from replication.machine.interface import Steps
 
 SHARED_MAX = 1_024
-"""Most groups have one of a few placements, so this many share their objects and their encoding."""
+"""Size of the caches below. Most groups have one of a few placements, and share its objects and its encoding."""
 
 
 class Assignments:
@@ -48,10 +48,15 @@ class Assignments:
         return self._held.get(node, 0)
 
     def node_loads(self, nodes: Sequence[Node]) -> list[NodeLoad]:
-        replicas, preferred, held = self._replicas, self._preferred, self._held
         return [
-            NodeLoad(node, rack, replicas.get(node, 0), preferred.get(node, 0), held.get(node, 0))
-            for node, rack in [(each.node_id, each.rack) for each in nodes]
+            NodeLoad(
+                node.node_id,
+                node.rack,
+                replicas=self._replicas.get(node.node_id, 0),
+                preferred=self._preferred.get(node.node_id, 0),
+                held=self._held.get(node.node_id, 0),
+            )
+            for node in nodes
         ]
 
     def put(self, group: int, assignment: Assignment) -> None:
@@ -72,7 +77,10 @@ class Assignments:
         return bool(placed)
 
     def set_home(self, group: int, host: int) -> bool:
-        """Return whether that changed anything. A group that an administrator placed has no home."""
+        """Set the host near a group's clients, and return whether it changed.
+
+        A group that an administrator placed gets none.
+        """
         assignment = self._by_group.get(group)
         if assignment is None or assignment.requested or assignment.home == host:
             return False
@@ -85,13 +93,14 @@ class Assignments:
         self._unsettled.pop(group, None)
 
     def _count(self, group: int, delta: int) -> None:
+        """Add a group's present assignment to the totals per node (`delta` 1), or subtract it (-1)."""
         assignment = self._by_group.get(group)
         if assignment is None:
             return
         target = assignment.nodes
         for node in target:
             self._replicas[node] = self._replicas.get(node, 0) + delta
-        held = {*target, *(each.node for each in assignment.leaving)} if assignment.leaving else target
+        held = {*target, *(replica.node for replica in assignment.leaving)} if assignment.leaving else target
         for node in held:
             self._held[node] = self._held.get(node, 0) + delta
         if group:  # the metadata group has no preferred leader
@@ -108,14 +117,18 @@ class Assignments:
 
 
 def _encode(group: int, assignment: Assignment) -> bytes:
-    row = _encode_for_group_0(assignment)  # one byte for the array's length, and one for the group
-    return row[:1] + cbor2.dumps(group) + row[2:]
+    """Encode the CBOR array [group, *fields]. For speed, the group is spliced into a cached row."""
+    row = _encode_for_group_0(assignment)
+    array_header = row[:1]
+    fields = row[2:]  # after the one byte that encodes group 0
+    return array_header + cbor2.dumps(group) + fields
 
 
 @lru_cache(maxsize=SHARED_MAX)
 def _encode_for_group_0(assignment: Assignment) -> bytes:
-    lists = (assignment.initial, assignment.target, assignment.leaving)
-    row: list[Any] = [0, *([list(replica) for replica in each] for each in lists)]
+    row: list[Any] = [0]
+    for replicas in (assignment.initial, assignment.target, assignment.leaving):
+        row.append([list(replica) for replica in replicas])
     row += [assignment.next_replica, assignment.epoch, assignment.settled]
     needs_level_9 = assignment.home or assignment.reason
     if assignment.requested or needs_level_9:  # only from feature level 7 on
@@ -126,12 +139,31 @@ def _encode_for_group_0(assignment: Assignment) -> bytes:
 
 
 def _decode(encoded: bytes) -> tuple[int, Assignment]:
-    group, *row = cbor2.loads(encoded)
-    initial, target, leaving = (_replicas(tuple(map(tuple, each))) for each in row[:3])
-    next_replica, epoch, settled = row[3:6]
-    requested, stored = row[6:8] or (0, None)
-    origin = Origin(tuple(Placement(*each) for each in stored[0]), stored[1]) if stored else None
-    return group, Assignment(initial, target, leaving, next_replica, epoch, settled, requested, origin, *row[8:])
+    group, initial, target, leaving, next_replica, epoch, settled, *newer_fields = cbor2.loads(encoded)
+    requested = 0
+    origin = None
+    home_and_reason: list[Any] = []
+    if newer_fields:
+        requested, stored_origin, *home_and_reason = newer_fields
+        if stored_origin:
+            placements, requested_before = stored_origin
+            origin = Origin(tuple(Placement(node, votes) for node, votes in placements), requested_before)
+    return group, Assignment(
+        _decode_replicas(initial),
+        _decode_replicas(target),
+        _decode_replicas(leaving),
+        next_replica,
+        epoch,
+        settled,
+        requested,
+        origin,
+        *home_and_reason,
+    )
+
+
+def _decode_replicas(rows: list[Any]) -> tuple[Replica, ...]:
+    hashable_rows = tuple(map(tuple, rows))
+    return _replicas(hashable_rows)
 
 
 @lru_cache(maxsize=SHARED_MAX)

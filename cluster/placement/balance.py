@@ -8,6 +8,8 @@ The goals are in order. A move must serve one, and harm none that comes before i
 4. The nodes have equally many replicas and leaderships.
 
 Each move therefore improves the cluster in this order, so moves come to an end.
+
+A move goes from a *donor* node to a *recipient*. A host is a server, and its shards are the nodes that it runs.
 """
 
 from __future__ import annotations
@@ -24,6 +26,11 @@ from cluster.placement.reasons import Reason
 from cluster.placement.spread import TopicCounts
 from cluster.placement.usage import Survey
 
+_LOAD_GOAL = 1
+_TOPIC_ON_NODES_GOAL = 2
+_TOPIC_ON_HOSTS_GOAL = 3
+_TOTALS_GOAL = 4
+
 COUNT_GAP = 2
 """Minimum difference between two counts that justifies a move."""
 TOPIC_REPLICAS_GAP = 3
@@ -33,20 +40,26 @@ COUNT_GAP_PERCENT = 5
 
 
 class Gain(NamedTuple):
-    """Sorts with the best first."""
+    """What a move achieves. The best sorts first: the earliest goal, and then the widest gap."""
 
     goal: int
     negated_gap: float
+    """The recipient's count or load minus the donor's."""
     reason: Reason
 
 
 class TopicSpread:
+    """Where one topic's replicas and preferred leaders are."""
+
     def __init__(self, host_of: Mapping[int, int], assignments: Sequence[Assignment]) -> None:
-        self.replicas = TopicCounts(host_of, [each.node for one in assignments for each in one.target])
-        self.leaders = TopicCounts(host_of, [one.target[0].node for one in assignments])
+        replica_nodes = []
+        for assignment in assignments:
+            replica_nodes += assignment.nodes
+        self.replicas = TopicCounts(host_of, replica_nodes)
+        self.leaders = TopicCounts(host_of, [assignment.target[0].node for assignment in assignments])
 
     def move(self, before: Sequence[int], after: Sequence[int]) -> None:
-        """Both list a partition's nodes, with the preferred leader first."""
+        """Count a partition as moved. Both arguments list its nodes, with the preferred leader first."""
         for nodes, count in ((before, -1), (after, 1)):
             self.leaders.add(nodes[0], count)
             for node in nodes:
@@ -58,31 +71,38 @@ class Balance(Struct, frozen=True):
 
     nodes: Mapping[int, Node]
     survey: Survey
+    """The measured use of disks and cores."""
     group: int = 0
     topic: TopicSpread | None = None
+    """None below feature level 9, which ignores goals 2 and 3."""
 
     def of_replica_move(self, donor: NodeLoad, recipient: NodeLoad) -> Gain | None:
+        """Return the gain of moving the partition's replica, or None if it should stay."""
         disks = self.survey.disks
         source = self.nodes[donor.node].host_id
         target = self.nodes[recipient.node].host_id
         if disks.relieves(self.group, source, target):
-            return Gain(1, disks.level_with(self.group, target) - disks.level(source), Reason.DISK)
+            return Gain(_LOAD_GOAL, disks.level_with(self.group, target) - disks.level(source), Reason.DISK)
         gain = self._of_totals(donor.replicas, recipient.replicas)
         if self.topic is not None:
             gain = self._with_topic(gain, self.topic.replicas, donor.node, recipient.node, TOPIC_REPLICAS_GAP)
         return gain if gain is not None and disks.allows(self.group, target) else None
 
     def of_leader_move(self, donor: NodeLoad, recipient: NodeLoad) -> Gain | None:
+        """Return the gain of changing the partition's preferred leader, or None if it should stay."""
         cores = self.survey.cores
         if cores.relieves(self.group, donor.node, recipient.node):
-            return Gain(1, cores.level(recipient.node) - cores.level(donor.node), Reason.TRAFFIC)
+            return Gain(_LOAD_GOAL, cores.level(recipient.node) - cores.level(donor.node), Reason.TRAFFIC)
         gain = self._of_totals(donor.preferred, recipient.preferred)
         if self.topic is not None:
             gain = self._with_topic(gain, self.topic.leaders, donor.node, recipient.node, COUNT_GAP)
         return gain if gain is not None and cores.allows(self.group, recipient.node) else None
 
     def rank_as_leader(self, node: int) -> tuple[bool, int]:
-        """For a partition that has lost its preferred leader."""
+        """Return a sort key for choosing a new preferred leader.
+
+        Nodes with spare CPU come first, and then those that lead the fewest of the topic's partitions.
+        """
         topic_leaders = self.topic.leaders.on_node(node) if self.topic is not None else 0
         return not self.survey.cores.has_room(self.group, node), topic_leaders
 
@@ -95,20 +115,26 @@ class Balance(Struct, frozen=True):
                 self.topic.replicas.copy_to([load])
 
     def lot(self, node: int) -> int:
+        """Return a pseudo-random number that breaks ties between nodes."""
         return draw_lot(self.group, node) if self.topic is not None else 0
 
     def _of_totals(self, on_donor: int, on_recipient: int) -> Gain | None:
         gap = COUNT_GAP
         if self.topic is not None:
             gap += on_donor * COUNT_GAP_PERCENT // 100
-        return _of_counts(4, on_donor, on_recipient, gap, Reason.COUNTS)
+        return _of_counts(_TOTALS_GOAL, on_donor, on_recipient, gap, Reason.COUNTS)
 
     def _with_topic(
         self, otherwise: Gain | None, counts: TopicCounts, donor: int, recipient: int, gap: int
     ) -> Gain | None:
-        compared = [(2, counts.on_node(donor), counts.on_node(recipient))]
-        if self.nodes[donor].shards == self.nodes[recipient].shards > 1:
-            compared.append((3, counts.on_host(donor), counts.on_host(recipient)))
+        """Judge a move by goals 2 and 3.
+
+        Return None if it harms one, its gain if it serves one, and `otherwise` if it does neither.
+        """
+        compared = [(_TOPIC_ON_NODES_GOAL, counts.on_node(donor), counts.on_node(recipient))]
+        shards = self.nodes[donor].shards
+        if shards > 1 and shards == self.nodes[recipient].shards:
+            compared.append((_TOPIC_ON_HOSTS_GOAL, counts.on_host(donor), counts.on_host(recipient)))
         for goal, on_donor, on_recipient in compared:
             if on_donor <= on_recipient:
                 return None

@@ -30,23 +30,31 @@ class LeaderGoals(Struct, frozen=True):
 
 def choose_leader(goals: LeaderGoals, is_healthy: Callable[[int], bool], current: int = 0) -> int:
     """Return the node that should lead. `current` leads now, and stays if no voter is better."""
-    left = [each for each in goals.voters if is_healthy(each.node_id)]
-    if not left:
+    candidates = [voter for voter in goals.voters if is_healthy(voter.node_id)]
+    if not candidates:
         return current
     if goals.pinned_rack is not None:
-        left = [each for each in left if each.rack == goals.pinned_rack] or left
-    if goals.home is not None:
-        left = [each for each in left if each.host_id == goals.home.host_id] or left
-        left = [each for each in left if each.rack and each.rack == goals.home.rack] or left
-    nodes = [each.node_id for each in left]
+        candidates = _prefer(candidates, lambda voter: voter.rack == goals.pinned_rack)
+    home = goals.home
+    if home is not None:
+        candidates = _prefer(candidates, lambda voter: voter.host_id == home.host_id)
+        if home.rack:
+            candidates = _prefer(candidates, lambda voter: voter.rack == home.rack)
+    assert candidates, "a goal left the partition without a leader"
+    nodes = [voter.node_id for voter in candidates]
     if goals.preferred in nodes:
         return goals.preferred
     return current if current in nodes else nodes[0]
 
 
+def _prefer(candidates: list[Node], meets_goal: Callable[[Node], bool]) -> list[Node]:
+    """Return the candidates that meet a goal, or all of them if none does."""
+    return [voter for voter in candidates if meets_goal(voter)] or candidates
+
+
 def unknown_rack_warnings(rack: object, hosts: Sequence[Node]) -> list[str]:
     """Warn of a `leader_rack` that no host has. It is not refused, because a restore or a new rack needs it."""
-    racks = sorted({each.rack for each in hosts if each.rack})
+    racks = sorted({host.rack for host in hosts if host.rack})
     if rack is None or str(rack) in racks:
         return []
     return [f"leader_rack has no effect: no host is in rack {rack!r}; the racks are {racks}"]

@@ -19,10 +19,13 @@ from replication.machine.interface import Steps
 
 
 class NewGroups(Struct, frozen=True):
+    """A request to place one Raft group for each new partition of a topic."""
+
     groups: Sequence[int]
     first_group: int
-    """That of the topic's first partition."""
+    """The Raft group of the topic's first partition."""
     existing: Sequence[Assignment]
+    """The assignments of the partitions that the topic already has."""
     nodes: Sequence[Node]
     loads: dict[int, NodeLoad]
     replicas: int | None
@@ -30,10 +33,13 @@ class NewGroups(Struct, frozen=True):
     pinned: int
     """The node that must have the only replica, or 0."""
     home: int
+    """The host of the declaring client, which should get a voter of each group, or 0."""
     is_spread: bool
+    """Whether to spread this topic evenly (spread.py). Older commands only even out the nodes' totals."""
 
 
 def place_new_groups(new: NewGroups) -> Steps[list[Assignment]]:
+    """Return an assignment for each new group. It yields between steps, so the event loop is not blocked."""
     if not new.groups:
         return []
     candidates = _candidates(new)
@@ -42,14 +48,18 @@ def place_new_groups(new: NewGroups) -> Steps[list[Assignment]]:
     voters, learners = replica_counts(new.replicas, choices, new.default_replicas)
     has_choice = choices > voters + learners
     if new.is_spread and has_choice:
-        for node in set[int]().union(*set(candidates.values())):
-            new.loads[node].lot = draw_lot(new.groups[0], node)
+        all_candidates: set[int] = set()
+        for nodes in set(candidates.values()):
+            all_candidates.update(nodes)
+        for node in all_candidates:
+            new.loads[node].lot = draw_lot(new.groups[0], node)  # breaks ties between equally loaded nodes
     is_partitioned = len(new.existing) + len(new.groups) > 1
-    if new.is_spread and not new.home and (has_choice or is_partitioned):
+    can_be_uneven = has_choice or is_partitioned
+    if new.is_spread and not new.home and can_be_uneven:
         placed = yield from spread_topic(candidates, new.loads, host_of, new.existing, voters, learners)
     else:
         placed = yield from _place_in_turn(new, candidates, host_of)
-    shared: dict[tuple[Placement, ...], Assignment] = {}
+    shared: dict[tuple[Placement, ...], Assignment] = {}  # equal placements share one object, to save memory
     assignments = []
     for placements in map(tuple, placed.values()):
         if placements not in shared:
@@ -73,10 +83,11 @@ def _candidates(new: NewGroups) -> dict[int, tuple[int, ...]]:
 def _place_in_turn(
     new: NewGroups, candidates: dict[int, tuple[int, ...]], host_of: dict[int, int]
 ) -> Steps[dict[int, list[Placement]]]:
+    """Place one group after another, each on the nodes that have the least load by then."""
     placed = {}
     for group, nodes in candidates.items():
         choices = [new.loads[node] for node in nodes]
-        at_home = [each for each in choices if host_of[each.node] == new.home and not each.down]
+        at_home = [load for load in choices if host_of[load.node] == new.home and not load.down]
         placed[group] = place(new.replicas, choices, new.default_replicas, at_home[0] if at_home else None)
         yield
     return placed

@@ -46,7 +46,10 @@ class NodeLoad(Struct):
 
 
 def draw_lot(group: int, node: int) -> int:
-    """Replicas of the catalogue must agree on this, so it can never change."""
+    """Return a pseudo-random number that breaks ties between nodes.
+
+    Replicas of the catalogue must agree on this, so it can never change.
+    """
     return int.from_bytes(blake2b(b"%d %d" % (group, node), digest_size=4).digest())
 
 
@@ -64,11 +67,14 @@ def replica_counts(replicas: int | None, nodes: int, default: int = REPLICAS_DEF
     count = max(1, min(target, nodes))
     if count == target and replicas is not None:
         return count, 0
-    return (count, 0) if count % 2 else (count - 1, 1)
+    if count % 2 == 0:
+        return count - 1, 1
+    return count, 0
 
 
 def metadata_voters(nodes: int) -> int:
-    return replica_counts(METADATA_VOTERS_MAX, nodes)[0]
+    voters, _ = replica_counts(METADATA_VOTERS_MAX, nodes)
+    return voters
 
 
 def place(
@@ -82,7 +88,7 @@ def place(
     if voter is None:
         chosen = pick(voters + learners, loads, ())
     else:
-        others = [each for each in loads if each is not voter]
+        others = [load for load in loads if load is not voter]
         chosen = [voter, *pick(voters + learners - 1, others, [voter])]
     leader = pick_leader(chosen[:voters])
     chosen.remove(leader)
@@ -90,7 +96,7 @@ def place(
     leader.preferred += 1
     for load in chosen:
         load.replicas += 1
-    return [Placement(load.node, number < voters) for number, load in enumerate(chosen)]
+    return [Placement(load.node, votes=number < voters) for number, load in enumerate(chosen)]
 
 
 def pick(count: int, loads: Iterable[NodeLoad], existing: Iterable[NodeLoad]) -> list[NodeLoad]:
@@ -107,7 +113,7 @@ def pick(count: int, loads: Iterable[NodeLoad], existing: Iterable[NodeLoad]) ->
 
 def _spread(count: int, ranked: list[NodeLoad], rack_counts: dict[str, int]) -> list[NodeLoad]:
     """Take nodes in order from racks without a replica, then from racks with one, and so on."""
-    # By the number of replicas that a node's rack has before it.
+    # rounds[n] has the nodes whose rack would already hold n replicas when they are taken.
     rounds: defaultdict[int, list[NodeLoad]] = defaultdict(list)
     for load in ranked:
         in_rack = rack_counts.get(load.rack, 0) if load.rack else 0
@@ -115,4 +121,7 @@ def _spread(count: int, ranked: list[NodeLoad], rack_counts: dict[str, int]) -> 
         rounds[in_rack].append(load)
         if in_rack == 0 and len(rounds[0]) == count:
             return rounds[0]
-    return [load for in_rack in sorted(rounds)[:count] for load in rounds[in_rack]][:count]
+    in_order = []
+    for in_rack in sorted(rounds)[:count]:
+        in_order += rounds[in_rack]
+    return in_order[:count]

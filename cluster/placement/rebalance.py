@@ -2,6 +2,11 @@
 
 The controller plans one group at a time. Each plan updates the node loads immediately, so that consecutive plans
 do not all choose the same node. A plan that would leave a group weaker because a node is down is deferred.
+
+The rule is that a move never loses a live majority. Nor does it reduce the live voters or the live copies below
+the number that the group should have.
+
+A host is a server, and its shards are the nodes that it runs. The metadata group replicates the catalogue.
 """
 
 from __future__ import annotations
@@ -21,6 +26,8 @@ from cluster.placement.reasons import Reason
 from cluster.placement.shards import Hosts
 from cluster.placement.usage import no_survey
 
+_RACKS_GOAL = 0
+"""Spreading over racks comes before all the goals of balance.py."""
 RACK_SAFE_VOTERS = 3
 """The fewest voters that can survive the loss of a rack."""
 
@@ -51,13 +58,13 @@ class ClusterLoad:
         """Healthy, reachable nodes, which may receive new replicas."""
         self.absent = {node.node_id for node in nodes if node.state == "active"} - self.up
         """Active nodes that are down, and could take replicas if they returned."""
-        self.size = sum(node.state != "leaving" and not node.shard for node in nodes)
+        self.size = sum(1 for node in nodes if node.state != "leaving" and not node.shard)
         """Number of hosts, excluding those being removed from the cluster."""
         self.further_shards = {node.node_id: node.host for node in nodes if node.shard}
         """The host of each node that is not its host's first shard."""
         self._hosts = Hosts(nodes, self.up)
         self.balance = Balance({node.node_id: node for node in nodes}, no_survey())
-        """The caller replaces it for each partition."""
+        """Judges the moves of the partition that is being planned. The caller replaces it for each partition."""
 
     def for_partition(
         self, assignment: Assignment, first_group: int, partition: int
@@ -71,7 +78,10 @@ class ClusterLoad:
         narrowed.eligible = self.eligible.intersection(chosen.values())
         narrowed.absent = self.absent.intersection(chosen.values())
         moves = {host: node for host, node in chosen.items() if node in self.up}
-        target = (each._replace(node=moves.get(hosts.host_of(each.node), each.node)) for each in assignment.target)
+        target = []
+        for replica in assignment.target:
+            host = hosts.host_of(replica.node)
+            target.append(replica._replace(node=moves.get(host, replica.node)))
         return replace(assignment, target=tuple(target)), narrowed
 
     def replica_counts(self, replicas: int | None, nodes: int) -> tuple[int, int]:
@@ -87,7 +97,7 @@ class ClusterLoad:
 
     def has_majority(self, placements: Sequence[Placement]) -> bool:
         """Return whether most of the voters are up."""
-        return has_majority(placements, self.up.__contains__)
+        return has_majority(placements, lambda node: node in self.up)
 
     def candidates(self, existing: Collection[int]) -> list[NodeLoad]:
         """Return the nodes that can receive a replica, other than the `existing` ones."""
@@ -98,6 +108,7 @@ def plan_move(
     assignment: Assignment, replicas: int | None, cluster: ClusterLoad, first_group: int = 0, partition: int = 0
 ) -> Move | None:
     """Return a better placement for a group, or None to leave it. `replicas` is None for the default factor."""
+    # First move each replica to the right shard of its host, and then look for better hosts.
     on_shards, cluster = cluster.for_partition(assignment, first_group, partition)
     _update_loads(assignment, on_shards.placements, cluster)
     move, is_safe = _best_placement(on_shards, replicas, cluster)
@@ -116,11 +127,13 @@ def plan_metadata_reassignment(assignment: Assignment, cluster: ClusterLoad) -> 
 
 def is_deferred(assignment: Assignment, replicas: int | None, cluster: ClusterLoad) -> bool:
     """Return whether a change of the group's replicas waits for a node that is down."""
-    return not _best_placement(assignment, replicas, cluster)[1]
+    _, is_safe = _best_placement(assignment, replicas, cluster)
+    return not is_safe
 
 
 def is_metadata_deferred(assignment: Assignment, cluster: ClusterLoad) -> bool:
-    return not _best_metadata_placement(assignment, cluster)[1]
+    _, is_safe = _best_metadata_placement(assignment, cluster)
+    return not is_safe
 
 
 def is_obsolete(assignment: Assignment, placements: Sequence[Placement], cluster: ClusterLoad) -> bool:
@@ -132,7 +145,8 @@ def is_obsolete(assignment: Assignment, placements: Sequence[Placement], cluster
         return True
     voting = {node for node, votes in placements if votes}
     return any(
-        each.votes and not cluster.is_healthy(each.node) and each.node not in voting for each in assignment.target
+        replica.votes and not cluster.is_healthy(replica.node) and replica.node not in voting
+        for replica in assignment.target
     )
 
 
@@ -140,40 +154,67 @@ def _best_placement(assignment: Assignment, replicas: int | None, cluster: Clust
     """Return the best placement on the nodes available now, and whether the group may move to it."""
     count = sum(cluster.replica_counts(replicas, cluster.size))
     current = assignment.nodes
+    chosen = _choose_nodes(assignment, count, cluster)
+    if not chosen:
+        return Move(list(assignment.placements), Reason.REPAIR), not cluster.absent
+    default_reason = Reason.FACTOR if all(map(cluster.is_healthy, current)) else Reason.REPAIR
+    reason: Reason | None = default_reason
+    if set(chosen) == set(current):  # nothing has to move, so the balance may be improved
+        chosen, reason = _best_swap(chosen, cluster)
+    voters, _ = cluster.replica_counts(replicas, len(chosen))
+    placements, leader_reason = _ordered(assignment, chosen, voters, cluster)
+    if reason is None:
+        reason = leader_reason or default_reason
+    return Move(placements, reason), _is_safe(assignment, placements, replicas, cluster)
+
+
+def _choose_nodes(assignment: Assignment, count: int, cluster: ClusterLoad) -> list[int]:
+    """Return up to `count` nodes: the group's healthy ones, then new ones, then its dead or draining ones."""
+    current = assignment.nodes
     chosen = _kept(assignment, count, cluster)
     if len(chosen) < count:
         candidates = cluster.candidates(current)
         cluster.balance.prepare_candidates(candidates)
-        chosen += [load.node for load in pick(count - len(chosen), candidates, _loads(cluster, chosen))]
-    spare = [node for node in current if not cluster.is_healthy(node) and cluster.may_keep(node)]
-    chosen += sorted(spare, key=lambda node: node not in cluster.up)[: count - len(chosen)]
-    if not chosen:
-        return Move(list(assignment.placements), Reason.REPAIR), not cluster.absent
-    needed = Reason.FACTOR if all(map(cluster.is_healthy, current)) else Reason.REPAIR
-    reason: Reason | None = needed
-    if set(chosen) == set(current):
-        chosen, reason = _best_swap(chosen, cluster)
-    voting = cluster.replica_counts(replicas, len(chosen))[0]
-    placements, leader_reason = _ordered(assignment, chosen, voting, cluster)
-    move = Move(placements, reason or leader_reason or needed)
-    voters, learners = cluster.replica_counts(replicas, len(cluster.absent.union(chosen)))
-    copies = min(voters + learners, len(cluster.up.intersection(current)))
-    keeps_copies = len(cluster.up.intersection(chosen)) >= copies
-    return move, keeps_copies and _keeps_votes(assignment, placements, voters, cluster)
+        added = pick(count - len(chosen), candidates, _loads(cluster, chosen))
+        chosen += [load.node for load in added]
+    unhealthy = [node for node in current if not cluster.is_healthy(node) and cluster.may_keep(node)]
+    unhealthy.sort(key=lambda node: node not in cluster.up)  # those that are up come first
+    missing = count - len(chosen)
+    return chosen + unhealthy[:missing]
+
+
+def _is_safe(
+    assignment: Assignment, placements: Sequence[Placement], replicas: int | None, cluster: ClusterLoad
+) -> bool:
+    """Return whether a move keeps the module's rule."""
+    chosen = {placement.node for placement in placements}
+    # What the group should have also counts on the nodes that are down, since they may return.
+    voters, learners = cluster.replica_counts(replicas, len(cluster.absent | chosen))
+    live_before = len(cluster.up.intersection(assignment.nodes))
+    live_after = len(cluster.up & chosen)
+    keeps_copies = live_after >= min(voters + learners, live_before)
+    return keeps_copies and _keeps_votes(assignment, placements, voters, cluster)
 
 
 def _best_metadata_placement(assignment: Assignment, cluster: ClusterLoad) -> tuple[list[Placement], bool]:
+    """Like `_best_placement`, for the metadata group.
+
+    Every node has a replica, so this mainly chooses the voters.
+    """
     nodes = [node for node in assignment.nodes if cluster.may_keep(node) or _needs_catalogue(node, cluster)]
     nodes += sorted(cluster.eligible - set(assignment.nodes))  # nodes reactivated after they began leaving
-    voted = set(assignment.voters.values())
-    firsts = [node for node in nodes if node not in cluster.further_shards]  # one vote per host
-    candidates = [node for node in firsts if node in cluster.eligible or node in voted]
+    current_voters = set(assignment.voters.values())
+    first_shards = [node for node in nodes if node not in cluster.further_shards]  # one vote per host
+    candidates = [node for node in first_shards if node in cluster.eligible or node in current_voters]
     if not candidates:
         return list(assignment.placements), not cluster.absent
-    wanted = len(_metadata_voters(cluster.absent.intersection(firsts).union(candidates), voted, cluster, ()))
-    # A voter that restarts keeps its vote, unless the group would be too weak with it.
-    for down in ((), set(candidates) - cluster.up):
-        voting = _metadata_voters(candidates, voted, cluster, down)
+    candidates_if_all_up = cluster.absent.intersection(first_shards).union(candidates)
+    wanted = len(_metadata_voters(candidates_if_all_up, current_voters, cluster, avoid=()))
+    # A voter that is down may only be restarting, so first try to let it keep its vote. If the group would
+    # then be too weak, try again without such voters.
+    down = set(candidates) - cluster.up
+    for avoid in ((), down):
+        voting = _metadata_voters(candidates, current_voters, cluster, avoid)
         placements = [Placement(node, node in voting) for node in nodes]
         if _keeps_votes(assignment, placements, wanted, cluster):
             return placements, True
@@ -186,17 +227,16 @@ def _keeps_votes(
     """Return whether a move keeps a live majority, and as many live voters as the group has or should have."""
     if cluster.has_majority(assignment.placements) and not cluster.has_majority(placements):
         return False
-    before, after = (
-        sum(votes and node in cluster.up for node, votes in each) for each in (assignment.placements, placements)
-    )
+    before = sum(1 for node, votes in assignment.placements if votes and node in cluster.up)
+    after = sum(1 for node, votes in placements if votes and node in cluster.up)
     return after >= min(wanted, before)
 
 
 def _metadata_voters(
-    candidates: Collection[int], voted: Collection[int], cluster: ClusterLoad, avoid: Collection[int]
+    candidates: Collection[int], current_voters: Collection[int], cluster: ClusterLoad, avoid: Collection[int]
 ) -> list[int]:
-    """Choose the catalogue's voters. Three are better than five if only three survive the loss of any rack."""
-    voters = _choose_voters(metadata_voters(len(candidates)), candidates, voted, cluster, avoid)
+    """Choose the catalogue's voters. Take three if they survive the loss of any rack and five would not."""
+    voters = _choose_voters(metadata_voters(len(candidates)), candidates, current_voters, cluster, avoid)
     fewer = voters[:RACK_SAFE_VOTERS]
     return fewer if _survives_rack_loss(fewer, cluster) and not _survives_rack_loss(voters, cluster) else voters
 
@@ -207,33 +247,56 @@ def _survives_rack_loss(voters: Sequence[int], cluster: ClusterLoad) -> bool:
 
 
 def _choose_voters(
-    count: int, nodes: Collection[int], voted: Collection[int], cluster: ClusterLoad, avoid: Collection[int]
+    count: int,
+    nodes: Collection[int],
+    current_voters: Collection[int],
+    cluster: ClusterLoad,
+    avoid: Collection[int],
 ) -> list[int]:
-    """Prefer nodes outside `avoid`, then healthy nodes, then distinct racks, then current voters."""
+    """Choose nodes outside `avoid` first, then healthy nodes, then distinct racks, then current voters."""
     racks = {load.node: load.rack for load in _loads(cluster, nodes)}
     taken: Counter[str] = Counter()
 
     def rank(node: int) -> tuple[bool, bool, int, bool, bool, int]:
-        shared = taken[racks[node]] if racks.get(node) else 0
-        return node in avoid, not cluster.is_healthy(node), shared, node not in voted, node not in cluster.up, node
+        voters_in_rack = taken[racks[node]] if racks.get(node) else 0
+        return (  # the lowest wins, and False sorts before True
+            node in avoid,
+            not cluster.is_healthy(node),
+            voters_in_rack,
+            node not in current_voters,
+            node not in cluster.up,
+            node,
+        )
 
     chosen: list[int] = []
     for _ in range(min(count, len(nodes))):
-        chosen.append(min((node for node in nodes if node not in chosen), key=rank))
-        taken[racks.get(chosen[-1], "")] += 1
+        best = min((node for node in nodes if node not in chosen), key=rank)
+        chosen.append(best)
+        taken[racks.get(best, "")] += 1
     return chosen
 
 
 def _needs_catalogue(node: int, cluster: ClusterLoad) -> bool:
     """Return whether a leaving node needs its catalogue replica, for its partitions or its host's shards."""
-    return node in cluster.further_shards.values() or (node in cluster.loads and cluster.loads[node].held > 1)
+    has_further_shards = node in cluster.further_shards.values()
+    has_partitions = node in cluster.loads and cluster.loads[node].held > 1  # one replica is the catalogue's
+    return has_further_shards or has_partitions
 
 
 def _kept(assignment: Assignment, count: int, cluster: ClusterLoad) -> list[int]:
-    """Return up to `count` healthy nodes that should keep their replicas."""
-    healthy = [each for each in assignment.target if cluster.is_healthy(each.node)]
-    healthy.sort(key=lambda each: (each.node not in cluster.up, not each.votes, cluster.loads[each.node].replicas))
-    return [each.node for each in healthy[:count]]
+    """Return up to `count` healthy nodes that should keep their replicas.
+
+    It prefers nodes that are up, then voters, and then the nodes with the fewest replicas.
+    """
+    healthy = [replica for replica in assignment.target if cluster.is_healthy(replica.node)]
+    healthy.sort(
+        key=lambda replica: (
+            replica.node not in cluster.up,
+            not replica.votes,
+            cluster.loads[replica.node].replicas,
+        )
+    )
+    return [replica.node for replica in healthy[:count]]
 
 
 def _loads(cluster: ClusterLoad, nodes: Iterable[int]) -> list[NodeLoad]:
@@ -241,12 +304,14 @@ def _loads(cluster: ClusterLoad, nodes: Iterable[int]) -> list[NodeLoad]:
 
 
 class _Swap(NamedTuple):
-    """Sorts with the best first."""
+    """A possible move of one replica from a donor node to a recipient. The best sorts first."""
 
     added_overlap: int
+    """The change in the number of replicas that share a rack."""
     gain: Gain
     recipient_leaderships: int
     lot: int
+    """A pseudo-random tie-breaker."""
     recipient: int
     donor_position: int
 
@@ -259,12 +324,13 @@ def _best_swap(chosen: list[int], cluster: ClusterLoad) -> tuple[list[int], Reas
         if not cluster.is_healthy(node):
             continue
         donor = cluster.loads[node]
-        rack_counts = Counter(load.rack for load in _loads(cluster, (other for other in chosen if other != node)))
+        others = [other for other in chosen if other != node]
+        rack_counts = Counter(load.rack for load in _loads(cluster, others))
         for load in free:
             overlap = _rack_overlap_delta(load, donor, rack_counts)
             gain = None
             if overlap < 0:
-                gain = Gain(0, load.replicas - donor.replicas, Reason.RACKS)
+                gain = Gain(_RACKS_GOAL, load.replicas - donor.replicas, Reason.RACKS)
             elif overlap == 0:
                 gain = cluster.balance.of_replica_move(donor, load)
             if gain is not None:
@@ -289,20 +355,27 @@ def _ordered(
 ) -> tuple[list[Placement], Reason | None]:
     """Choose the voters and the leader preference order, keeping the current ones where possible."""
     order = {node: number for number, node in enumerate(assignment.nodes)}
-    voted = {each.node for each in assignment.target if each.votes}
+    current_voters = {replica.node for replica in assignment.target if replica.votes}
+    # Healthy nodes come first, then current voters. Otherwise the order stays, with new nodes last.
     ranked = sorted(
         chosen,
-        key=lambda node: (not cluster.is_healthy(node), node not in voted, order.get(node, len(order)), node),
+        key=lambda node: (
+            not cluster.is_healthy(node),
+            node not in current_voters,
+            order.get(node, len(order)),
+            node,
+        ),
     )
     if voters < len(chosen):
-        voting = _choose_voters(voters, chosen, voted, cluster, set(chosen) - cluster.up)
-        ranked.sort(key=lambda node: node not in voting)
+        voting = _choose_voters(voters, chosen, current_voters, cluster, set(chosen) - cluster.up)
+        ranked.sort(key=lambda node: node not in voting)  # voters first
     first, reason = _leader(assignment, ranked[:voters], cluster)
     ranked.remove(first)
     return [Placement(node, number < voters) for number, node in enumerate([first, *ranked])], reason
 
 
 def _leader(assignment: Assignment, voters: Sequence[int], cluster: ClusterLoad) -> tuple[int, Reason | None]:
+    """Choose the preferred leader. Also return the reason, if it changes only to improve the balance."""
     balance = cluster.balance
     candidates = [node for node in voters if cluster.is_healthy(node)] or list(voters)
     current = assignment.preferred
@@ -329,6 +402,7 @@ def _preferred(cluster: ClusterLoad, node: int) -> int:
 
 
 def _update_loads(assignment: Assignment, placements: Sequence[Placement], cluster: ClusterLoad) -> None:
+    """Count a group as moved from `assignment` to `placements`."""
     before = assignment.nodes
     after = [place.node for place in placements]
     if before == after:

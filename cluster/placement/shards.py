@@ -1,5 +1,7 @@
 """Chooses the shard that stores a Raft group on each host.
 
+A host is a server, and its shards are the nodes that it runs.
+
 Placement then sees one node per host, so it never puts two replicas on a host. The choice ignores load. Hosts with
 equally many shards therefore agree, and each shard replicates with few peers, which keeps its batches full.
 """
@@ -22,7 +24,10 @@ def shard_number(first_group: int, partition: int, shards: int) -> int:
     A topic's partitions take the shards in turn, and so do consecutive queues. Each round of queues starts at
     another shard, or queues that alternate with their dead-letter queues would use only every second one.
     """
-    start = (first_group // shards * _GOLDEN_RATIO % 2**32 * shards) >> 32
+    round_number = first_group // shards
+    # Fibonacci hashing: scramble the round to a fraction of 2**32, and scale that to a shard.
+    fraction = (round_number * _GOLDEN_RATIO) % 2**32
+    start = fraction * shards // 2**32
     return (start + first_group + partition) % shards
 
 
@@ -31,8 +36,8 @@ class Hosts:
 
     def __init__(self, nodes: Iterable[Node], up: Collection[int]) -> None:
         self._host_of: dict[int, int] = {}
-        self._staying: dict[int, list[Node]] = {}
-        self._usable: dict[int, list[Node]] = {}
+        self._staying: dict[int, list[Node]] = {}  # by host: its nodes that are not leaving
+        self._usable: dict[int, list[Node]] = {}  # by host: those of them that are up and not declared dead
         self._by_number: dict[tuple[int, int], list[Node]] = {}  # the usable ones, by host and shard
         for node in nodes:
             self._host_of[node.node_id] = node.host_id
@@ -48,39 +53,46 @@ class Hosts:
 
     def choose_new(self, first_group: int, partitions: range) -> Iterator[tuple[int, ...]]:
         """Yield the nodes that `choose` returns for each new partition, at a fraction of its cost."""
+        # Each host's choices repeat after a few partitions, so only one period is computed.
         by_host = [cycle(self._period(host, first_group, partitions)) for host in self._staying]
-        return islice(zip(*by_host, strict=True), len(partitions))
+        by_partition = zip(*by_host, strict=True)  # each item has the next node of every host
+        return islice(by_partition, len(partitions))
 
     def host_of(self, node: int) -> int:
         return self._host_of.get(node, node)
 
     def _choose(self, first_group: int, partition: int, current: set[int]) -> Iterator[tuple[int, int]]:
         for host, staying in self._staying.items():
-            choices = self._choices(host, shard_number(first_group, partition, staying[0].shards), current)
-            yield host, choices[shard_number(first_group, partition, len(choices))].node_id
+            wanted_shard = shard_number(first_group, partition, staying[0].shards)
+            choices = self._choices(host, wanted_shard, current)
+            chosen = choices[shard_number(first_group, partition, len(choices))]
+            yield host, chosen.node_id
 
     def _period(self, host: int, first_group: int, partitions: range) -> list[int]:
-        """Return a host's nodes for the first of `partitions`, up to where they repeat."""
+        """Return the host's node for each partition in order, until that sequence begins to repeat."""
         shards = self._staying[host][0].shards
-        in_turn = [
-            self._choices(host, shard_number(first_group, each, shards), ()) for each in partitions[:shards]
-        ]
-        length = lcm(shards, *map(len, in_turn))
-        return [
-            choices[shard_number(first_group, partition, len(choices))].node_id
-            for partition, choices in zip(partitions[:length], cycle(in_turn))
-        ]
+        choices_in_turn = []
+        for partition in partitions[:shards]:
+            wanted_shard = shard_number(first_group, partition, shards)
+            choices_in_turn.append(self._choices(host, wanted_shard, current=()))
+        # Partitions cycle through the shards, and also through each shard's choices.
+        period = lcm(shards, *[len(choices) for choices in choices_in_turn])
+        nodes = []
+        for partition, choices in zip(partitions[:period], cycle(choices_in_turn)):
+            chosen = choices[shard_number(first_group, partition, len(choices))]
+            nodes.append(chosen.node_id)
+        return nodes
 
     def _choices(self, host: int, number: int, current: Collection[int]) -> list[Node]:
+        """Return the host's shard with this number if it is usable, and otherwise the best substitutes."""
         if (host, number) in self._by_number:
             return self._by_number[host, number]
         staying = self._staying[host]
         usable = self._usable.get(host, [])
         held = [node for node in staying if node.node_id in current]
-        return (
-            [node for node in held if not node.dead]  # a shard that restarts keeps its replicas
-            or usable
-            or held
-            or [node for node in staying if node.shard == number]
-            or staying
-        )
+        held_and_alive = [node for node in held if not node.dead]  # a shard that restarts keeps its replicas
+        numbered = [node for node in staying if node.shard == number]
+        for substitutes in (held_and_alive, usable, held, numbered):
+            if substitutes:
+                return substitutes
+        return staying

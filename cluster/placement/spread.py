@@ -1,4 +1,7 @@
-"""Spreads each topic over the hosts and their shards, whatever else they hold."""
+"""Spreads each topic over the hosts and their shards, whatever else they hold.
+
+A host is a server, and its shards are the nodes that it runs.
+"""
 
 from __future__ import annotations
 
@@ -32,6 +35,7 @@ class TopicCounts:
         self._on_host[self._host_of.get(node, node)] += count
 
     def copy_to(self, loads: Iterable[NodeLoad]) -> None:
+        """Write the counts into `loads`, by which `pick` and `pick_leader` rank the nodes."""
         for load in loads:
             load.topic_on_node = self.on_node(load.node)
             load.topic_on_host = self.on_host(load.node)
@@ -53,7 +57,7 @@ def spread_topic(
     by_candidates: dict[tuple[int, ...], list[int]] = {}
     for group, nodes in candidates.items():
         by_candidates.setdefault(nodes, []).append(group)
-    counts = TopicCounts(host_of, [each.preferred for each in existing])
+    counts = TopicCounts(host_of, [assignment.preferred for assignment in existing])
     placed: dict[int, list[Placement]] = {group: [] for group in candidates}
 
     def add_replica(group: int, load: NodeLoad) -> None:
@@ -62,8 +66,9 @@ def spread_topic(
         counts.add(load.node)
         counts.copy_to([load])
         if len(candidates[group]) > voters + learners:
-            load.lot = draw_lot(group, load.node)
+            load.lot = draw_lot(group, load.node)  # a new tie-breaker gives the node other partners next time
 
+    # Place the leaders. So far, `counts` has only leaders.
     for nodes, groups in by_candidates.items():
         choices = [loads[node] for node in nodes]
         counts.copy_to(choices)
@@ -72,15 +77,19 @@ def spread_topic(
             leader.preferred += 1
             add_replica(group, leader)
             yield
+
+    # Place the followers. From here on, `counts` has all replicas.
     for assignment in existing:
         for follower in assignment.nodes[1:]:
             counts.add(follower)
     for nodes, groups in by_candidates.items():
         choices = [loads[node] for node in nodes]
         counts.copy_to(choices)
-        for group in sorted(groups, key=lambda group: draw_lot(group, 0)):  # not in step with the leaders
+        # In the leaders' order, each leader would get the same followers again and again.
+        shuffled = sorted(groups, key=lambda group: draw_lot(group, 0))
+        for group in shuffled:
             leader = loads[placed[group][0].node]
-            others = [each for each in choices if each is not leader]
+            others = [load for load in choices if load is not leader]
             for load in pick(voters + learners - 1, others, [leader]):
                 add_replica(group, load)
             yield

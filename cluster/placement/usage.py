@@ -1,5 +1,8 @@
 """How full each host's disk is and how busy each node's core, and which moves would even them out.
 
+A *place* is a host's disk or a node's core, and a *survey* is one measurement of all places. A move takes a
+partition from a *donor* place to a *recipient*.
+
 A place is *overloaded* once it has been more than a margin above the mean for several surveys in a row. It then
 gives up partitions until it is within half that margin, its *limit*. Two rules keep partitions from moving back
 and forth:
@@ -20,8 +23,9 @@ SURVEYS_IN_A_ROW = 3
 
 
 class Margin(Struct, frozen=True):
+    """How far above the mean level a place may be: `percent` of the mean, kept between `least` and `most`."""
+
     percent: int
-    """Of the mean level."""
     least: float
     most: float
 
@@ -47,9 +51,10 @@ class Usage:
         self._limit = self._mean + self._margin / 2
         self._about_mean = self._mean + margin.least / 2
         self._surveys_above: dict[int, int] = {}
+        """By place: in how many surveys in a row its level was too high."""
 
     def count_survey(self, previous: Usage | None, places: Collection[int]) -> None:
-        """Only these `places` can be overloaded."""
+        """Continue the `previous` survey's counts of high levels. Only these `places` can be overloaded."""
         before = previous._surveys_above if previous is not None else {}
         for place in places:
             surveys = before.get(place, 0)
@@ -58,7 +63,7 @@ class Usage:
                 self._surveys_above[place] = surveys + 1
 
     def level(self, place: int, added: float = 0) -> float:
-        """A place that has not reported counts as average."""
+        """Return a place's level with `added` more in use. A place that has not reported counts as average."""
         if place not in self._capacities:
             return self._mean
         return (self._used[place] + added) / self._capacities[place]
@@ -73,16 +78,19 @@ class Usage:
         return self.level(place, self.amounts.get(group, 0))
 
     def has_room(self, group: int, place: int) -> bool:
+        """Return whether a place could take a group without getting noticeably above the mean."""
         if group not in self.amounts:  # it weighs nothing yet
             return self.level(place) <= self._limit
         return place in self._capacities and self.level_with(group, place) <= self._about_mean
 
     def relieves(self, group: int, donor: int, recipient: int) -> bool:
+        """Return whether the donor is overloaded, and the move leaves the recipient clearly below its level."""
         if group not in self.amounts or recipient not in self._capacities or not self.is_overloaded(donor):
             return False
         return self.level_with(group, recipient) <= self.level(donor) - self._margin / 2
 
     def allows(self, group: int, recipient: int) -> bool:
+        """Like `has_room`, but a refusal is noted in `has_refused`."""
         if self.has_room(group, recipient):
             return True
         self.has_refused = True
@@ -104,7 +112,7 @@ class Survey(Struct, frozen=True):
     def count_as_moved(
         self, group: int, before: list[int], after: list[int], host_of: Callable[[int], int]
     ) -> None:
-        """Both lists have the group's nodes, with the preferred leader first."""
+        """Move a group's load. Both lists have the group's nodes, with the preferred leader first."""
         self.disks.move(group, set(map(host_of, before)), set(map(host_of, after)))
         self.cores.move(group, before[:1], after[:1])
 

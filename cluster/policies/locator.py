@@ -11,7 +11,10 @@ _KEYS = ("queue-leader-locator", "queue-master-locator")
 
 
 def is_client_local(declared: Settings, overlay: Overlay | None) -> bool:
-    """A policy wins over an argument. The other locators all mean `balanced`."""
+    """Return whether a queue should be led on the node of the client that declares it, which is the default.
+
+    A policy wins over a queue argument. Every locator other than `client-local` is treated as `balanced`.
+    """
     policy = overlay.policies.definition if overlay is not None else {}
     arguments = given_arguments(declared.attributes)
     for key in _KEYS:

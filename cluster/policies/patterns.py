@@ -13,15 +13,31 @@ from plait.wire.errors import SettingInvalid
 PATTERN_CHARACTERS_MAX = 1_000
 SIZE_MAX = 5_000
 
-_BODY = r"(?:\\.|[^()\\]|\([^?()][^()]*\))*\)"
+_BODY = r"""
+    (?: \\.                    # an escape
+      | [^()\\]                # an ordinary character
+      | \( [^?()] [^()]* \)    # a plain group, without groups inside
+    )* \)
+"""
+"""The contents of a lookaround, and its closing parenthesis."""
 _LEVEL_7_LOOKAROUND = re.compile(
-    rf"^\^\((\?:)?\(\?!{_BODY}\.\)[*+]\$$|^(\(\?i\))?\^([\w.:-]|\\\W)*(\(\?[=!]{_BODY})+|(\(\?<[=!]{_BODY})+\$$"
+    rf"""
+    # A whole pattern that excludes some text, such as ^((?!tmp).)*$
+      ^ \^ \( (\?:)? \(\?! {_BODY} \. \) [*+] \$ $
+    # Lookaheads at the start, after an optional literal prefix, such as ^(?!amq) or (?i)^app-(?=x)
+    | ^ (\(\?i\))? \^ ([\w.:-] | \\\W)* ( \(\?[=!] {_BODY} )+
+    # Lookbehinds at the end, such as (?<!dlq)$
+    | ( \(\?<[=!] {_BODY} )+ \$ $
+    """,
+    re.VERBOSE,
 )
+"""Finds, in a pattern's text, the three uses of lookaround that feature level 7 supports."""
 _BEYOND_RE2 = re.compile(r"\\[hmuMNUZ]|\(\?\w*[#aux]")
+"""Finds the escapes, comments and flags that RE2 lacks."""
 
 
 def check_pattern(pattern: str) -> Pattern:
-    """Raises SettingInvalid."""
+    """Compile a policy's pattern. Raises SettingInvalid if it is invalid or too complex."""
     if len(pattern) > PATTERN_CHARACTERS_MAX:
         raise SettingInvalid(f"a policy's pattern has at most {PATTERN_CHARACTERS_MAX:,} characters")
     try:
@@ -38,39 +54,49 @@ class PatternSet:
 
     def __init__(self, patterns: Sequence[str]) -> None:
         self._by_text: dict[str, list[tuple[int, Pattern]]] = {}
+        """Each (index, pattern), by a text that all its matches contain. Names without that text skip it."""
         for index, pattern in enumerate(patterns):
             with suppress(ValueError):
-                if (compiled := compile_pattern(pattern)).is_deterministic:
+                compiled = compile_pattern(pattern)
+                if compiled.is_deterministic:
                     self._by_text.setdefault(compiled.required_text, []).append((index, compiled))
 
     def matching(self, name: str) -> frozenset[int]:
         """Return the indexes of the patterns that are found in `name`."""
-        possible = filter(name.__contains__, self._by_text)
-        return frozenset(index for text in possible for index, each in self._by_text[text] if each.matches(name))
+        indexes = []
+        for text in self._by_text:
+            if text in name:
+                for index, pattern in self._by_text[text]:
+                    if pattern.matches(name):
+                        indexes.append(index)
+        return frozenset(indexes)
 
     def matching_each(self, names: Sequence[str]) -> list[tuple[int, ...]]:
         """Like `matching` for each name, but several times faster."""
-        found: list[tuple[int, ...]] = [()] * len(names)
+        indexes: list[tuple[int, ...]] = [()] * len(names)
         for text, patterns in self._by_text.items():
-            possible = [at for at, name in enumerate(names) if text in name]
+            possible = [position for position, name in enumerate(names) if text in name]
             for index, pattern in patterns:
-                own = (index,)  # shared by the names that only this pattern matches
-                for at in possible:
-                    if pattern.matches(names[at]):
-                        found[at] += own
-        return found
+                only_this = (index,)  # shared by the names that only this pattern matches
+                for position in possible:
+                    if pattern.matches(names[position]):
+                        indexes[position] += only_this
+        return indexes
 
     def candidates(self, keys: Iterable[str]) -> Iterable[str]:
-        """Leave out keys of which no part can match."""
-        if "" in self._by_text:
+        """Quickly narrow down queues' full names to those that contain the required text of some pattern."""
+        if "" in self._by_text:  # a pattern requires no text
             return keys
         required = re.compile("|".join(map(re.escape, self._by_text)))
         return filter(required.search, keys)
 
 
 def is_known_at_level_7(pattern: str) -> bool:
-    """Return whether nodes with only RE2's syntax and lookaround at the ends of a name give the same results."""
+    """Return whether nodes of feature level 7 match a pattern as this version does.
+
+    They know only RE2's syntax, and lookaround at the ends of a name.
+    """
     with suppress(ValueError):
-        structure = Structure(_LEVEL_7_LOOKAROUND.sub("", pattern), False)
+        structure = Structure(_LEVEL_7_LOOKAROUND.sub("", pattern), is_python=False)
         return not (structure.has_lookaround or structure.needs_backtracking or _BEYOND_RE2.search(pattern))
     return False

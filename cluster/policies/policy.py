@@ -1,4 +1,7 @@
-"""A policy, the keys of its definition, and how a policy and an operator policy combine."""
+"""A policy, the keys of its definition, and how a policy and an operator policy combine.
+
+A definition can have RabbitMQ's keys, such as `max-length`, and Plait's *native* settings, such as `retention_ms`.
+"""
 
 from __future__ import annotations
 
@@ -32,6 +35,8 @@ APPLY_TO: dict[str, tuple[Target, ...]] = {
 
 
 class _Values(Struct, frozen=True):
+    """The valid values of a key. `has` tests one."""
+
     description: str
     has: Callable[[Any], bool]
     schema: dict[str, Any]
@@ -70,16 +75,19 @@ class _Key(Struct, frozen=True):
     queue_types: tuple[Target, ...]
     """As in RabbitMQ, a policy with the key does not match a queue of another type."""
     for_operators: bool = False
+    """Whether an operator policy may have the key."""
 
 
 KEYS = {
-    "message-ttl": _Key(_integers(0, "milliseconds"), _QUEUES, True),
-    "expires": _Key(_integers(1, "milliseconds"), _QUEUES, True),
-    "max-length": _Key(_integers(0), _QUEUES, True),
-    "max-length-bytes": _Key(_integers(0, "bytes"), _ALL, True),
-    "overflow": _Key(_one_of("drop-head", "reject-publish", "reject-publish-dlx", *OVERFLOWS), _QUEUES, True),
+    "message-ttl": _Key(_integers(0, "milliseconds"), _QUEUES, for_operators=True),
+    "expires": _Key(_integers(1, "milliseconds"), _QUEUES, for_operators=True),
+    "max-length": _Key(_integers(0), _QUEUES, for_operators=True),
+    "max-length-bytes": _Key(_integers(0, "bytes"), _ALL, for_operators=True),
+    "overflow": _Key(
+        _one_of("drop-head", "reject-publish", "reject-publish-dlx", *OVERFLOWS), _QUEUES, for_operators=True
+    ),
     "delivery-limit": _Key(
-        _Values("a whole number", _integers(-(2**63)).has, {"type": "integer"}), ("quorum",), True
+        _Values("a whole number", _integers(-(2**63)).has, {"type": "integer"}), ("quorum",), for_operators=True
     ),
     "dead-letter-exchange": _Key(_NAMES, _QUEUES),
     "dead-letter-routing-key": _Key(_NAMES, _QUEUES),
@@ -88,19 +96,19 @@ KEYS = {
     "max-age": _Key(_AGES, ("stream",)),
     "alternate-exchange": _Key(_NAMES, _ALL),
     "queue-leader-locator": _Key(_LOCATORS, _ALL),
-    "queue-master-locator": _Key(_LOCATORS, ("classic",), True),
+    "queue-master-locator": _Key(_LOCATORS, ("classic",), for_operators=True),
 }
 RETRY_KEYS = {
-    "delayed-retry-type": _Key(_one_of("disabled", *RETRY_TYPES), ("quorum",), True),
-    "delayed-retry-min": _Key(_integers(1, "milliseconds"), ("quorum",), True),
-    "delayed-retry-max": _Key(_integers(1, "milliseconds"), ("quorum",), True),
+    "delayed-retry-type": _Key(_one_of("disabled", *RETRY_TYPES), ("quorum",), for_operators=True),
+    "delayed-retry-min": _Key(_integers(1, "milliseconds"), ("quorum",), for_operators=True),
+    "delayed-retry-max": _Key(_integers(1, "milliseconds"), ("quorum",), for_operators=True),
 }
 IGNORED_KEYS = {
     "queue-mode": _Key(_one_of("default", "lazy"), ("classic",)),
-    "queue-version": _Key(_one_of(1, 2), _ALL, True),
-    "target-group-size": _Key(_integers(1), ("quorum",), True),
-    "max-in-memory-length": _Key(_integers(0), ("quorum",), True),
-    "max-in-memory-bytes": _Key(_integers(0), ("quorum",), True),
+    "queue-version": _Key(_one_of(1, 2), _ALL, for_operators=True),
+    "target-group-size": _Key(_integers(1), ("quorum",), for_operators=True),
+    "max-in-memory-length": _Key(_integers(0), ("quorum",), for_operators=True),
+    "max-in-memory-bytes": _Key(_integers(0), ("quorum",), for_operators=True),
     "initial-cluster-size": _Key(_integers(0), ("stream",)),
     "stream-max-segment-size-bytes": _Key(_integers(0), ("stream",)),
     "stream-filter-size-bytes": _Key(_integers(16), _ALL),
@@ -109,26 +117,39 @@ IGNORED_KEYS = {
 _ANY = _Values("any value", lambda value: True, {})
 _MIRRORING = ("mode", "params", "sync-mode", "sync-batch-size", "promote-on-shutdown", "promote-on-failure")
 _PLUGINS = ("federation-upstream", "federation-upstream-set", "federation-upstream-pattern", "shards-per-node")
-IMPORTED_KEYS = {f"ha-{name}": _Key(_ANY, ("classic",), True) for name in _MIRRORING}
+IMPORTED_KEYS = {f"ha-{name}": _Key(_ANY, ("classic",), for_operators=True) for name in _MIRRORING}
 """Keys of RabbitMQ 3 and of plugins, which only an import accepts. They only restrict what a policy matches."""
 IMPORTED_KEYS |= {name: _Key(_ANY, _ALL) for name in (*_PLUGINS, "routing-key")}
 
-_OF_QUEUES, _OF_TOPICS = (
-    {each.name: each for each in fields(kind) if each.metadata["policy"]}
-    for kind in (QueueSettings, TopicSettings)
-)
+_OF_QUEUES = {setting.name: setting for setting in fields(QueueSettings) if setting.metadata["policy"]}
+_OF_TOPICS = {setting.name: setting for setting in fields(TopicSettings) if setting.metadata["policy"]}
 NATIVE = _OF_TOPICS | _OF_QUEUES
 """The declarations of the settings that a policy can carry under their own names."""
+
+
+def _native_key(name: str) -> _Key:
+    """Describe a native setting as a key. Its own validator checks the value, and operators may set limits."""
+    queue_types: tuple[Target, ...] = ()
+    if name in _OF_QUEUES:
+        queue_types += _QUEUES
+    if name in _OF_TOPICS:
+        queue_types += ("stream",)
+    is_limit = NATIVE[name].metadata["policy"] == "lower"
+    return _Key(_ANY, queue_types, for_operators=is_limit)
+
+
 KEYS |= RETRY_KEYS | IGNORED_KEYS | IMPORTED_KEYS
-for _name, _field in NATIVE.items():
-    _types = _QUEUES if _name not in _OF_TOPICS else _ALL if _name in _OF_QUEUES else _ALL[2:]
-    KEYS.setdefault(_name, _Key(_ANY, _types, _field.metadata["policy"] == "lower"))
+KEYS |= {name: _native_key(name) for name in NATIVE if name not in KEYS}
 
 
 def native_settings(definition: dict[str, Any]) -> dict[str, Any]:
-    """Return the part that names native settings. `overflow` is one if it has a native value."""
-    found = {name: value for name, value in definition.items() if name in NATIVE}
-    return {name: value for name, value in found.items() if name != "overflow" or value in OVERFLOWS}
+    """Return the native settings in a definition."""
+    native = {name: value for name, value in definition.items() if name in NATIVE}
+    if (
+        "overflow" in native and native["overflow"] not in OVERFLOWS
+    ):  # RabbitMQ has this key too, with other values
+        del native["overflow"]
+    return native
 
 
 class Policy(Struct, frozen=True):
@@ -142,8 +163,11 @@ class Policy(Struct, frozen=True):
 
     @property
     def targets(self) -> set[Target]:
-        found = set(APPLY_TO[self.apply_to])
-        return found.intersection(*((*KEYS[key].queue_types, "exchange") for key in self.definition))
+        """What the policy can apply to: `apply_to`, without the queue types that lack one of its keys."""
+        targets = set(APPLY_TO[self.apply_to])
+        for key in self.definition:
+            targets &= {*KEYS[key].queue_types, "exchange"}
+        return targets
 
 
 class AppliedPolicies(Struct, frozen=True):
@@ -163,18 +187,19 @@ NO_POLICIES = AppliedPolicies()
 
 
 def combine(policy: Policy | None, operator: Policy | None) -> AppliedPolicies:
-    """Of two numbers the stricter one applies. Otherwise the operator policy wins."""
+    """Merge a policy and an operator policy.
+
+    Of two numbers the stricter one applies. Otherwise the operator policy wins.
+    """
     if operator is None:
         return NO_POLICIES if policy is None else AppliedPolicies(policy.name, None, policy.definition)
     own = policy.definition if policy else {}
-    imposed = {
-        key: value
-        for key, value in operator.definition.items()
-        if key not in own
-        or not isinstance(value, int | None)
-        or key in IMPORTED_KEYS
-        or _stricter(key, value, own[key]) == value
-    }
+    imposed = {}
+    for key, value in operator.definition.items():
+        is_limit = isinstance(value, int | None) and key not in IMPORTED_KEYS
+        own_is_stricter = is_limit and key in own and _stricter(key, value, own[key]) != value
+        if not own_is_stricter:
+            imposed[key] = value
     return AppliedPolicies(policy.name if policy else None, operator.name, own | imposed, tuple(imposed))
 
 
@@ -184,10 +209,17 @@ def _stricter(key: str, first: Any, second: Any) -> Any:
 
 def lower(first: Any, second: Any) -> Any:
     """Return the stricter of two limits. None or a negative one means unlimited."""
-    return min(first, second, key=lambda limit: (limit is None or limit < 0, limit or 0))
+    return min(first, second, key=_limit_order)
+
+
+def _limit_order(limit: Any) -> tuple[bool, int]:
+    """Return a sort key that puts real limits first, in ascending order."""
+    is_unlimited = limit is None or limit < 0
+    return is_unlimited, limit or 0
 
 
 def feature_of_policy(policy: Policy) -> int:
+    """Return the feature level that the cluster needs to store a policy."""
     native = native_settings(policy.definition)
     if RETRY_KEYS.keys() & policy.definition or any(NATIVE[name].metadata["since"] == LEVEL_9 for name in native):
         return LEVEL_9
@@ -196,7 +228,7 @@ def feature_of_policy(policy: Policy) -> int:
 
 
 def check_policy(policy: Policy) -> None:
-    """Raises NameInvalid, BadRequest or SettingInvalid."""
+    """Validate a new policy. Raises NameInvalid, BadRequest or SettingInvalid."""
     check_fields(policy)
     check_pattern(policy.pattern)
 
@@ -214,12 +246,13 @@ def check_fields(policy: Policy) -> None:
     known = [name for name, key in KEYS.items() if key.for_operators or not policy.operator]
     for name, value in policy.definition.items():
         if name not in known:
-            known = [each for each in known if each not in IMPORTED_KEYS]
+            known = [key_name for key_name in known if key_name not in IMPORTED_KEYS]
             close = get_close_matches(name, known, n=1, cutoff=0.8)
             hint = f"did you mean {close[0]}?" if close else f"use {', '.join(known)}"
             kind = "operator policy" if policy.operator else "policy"
             raise SettingInvalid(f"{name!r} is not a recognised {kind} setting; {hint}")
-        if not (values := KEYS[name].values).has(value):
+        values = KEYS[name].values
+        if not values.has(value):
             raise SettingInvalid(f"policy setting {name} must be {values.description}, not {value!r:.60}")
     for name, value in native_settings(policy.definition).items():
         NATIVE[name].metadata["check"](name, value)
@@ -227,7 +260,9 @@ def check_fields(policy: Policy) -> None:
 
 
 def _check_delayed_retry(definition: dict[str, Any]) -> None:
-    retry_type, min_ms, max_ms = (definition.get(name) for name in RETRY_KEYS)
+    retry_type = definition.get("delayed-retry-type")
+    min_ms = definition.get("delayed-retry-min")
+    max_ms = definition.get("delayed-retry-max")
     if retry_type in RETRY_TYPES and min_ms is None:
         raise SettingInvalid(f"policy setting delayed-retry-type is {retry_type}: set delayed-retry-min too")
     if min_ms is not None and max_ms is not None and max_ms < min_ms:

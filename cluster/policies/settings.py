@@ -2,11 +2,13 @@
 
 Every valid definition gives consistent settings for every queue: a value is clamped to the setting's range, and a
 key that needs another one is skipped without it.
+
+A policy can have Plait's *native* settings, such as `retention_ms`, and RabbitMQ's keys, such as `max-length`.
 """
 
 from __future__ import annotations
 
-from dataclasses import MISSING, replace
+from dataclasses import replace
 from typing import Any
 
 from msgspec import Struct
@@ -34,21 +36,33 @@ _LIMITS = {
     "max-length": ("max_backlog_records", QUANTITY_MAX),
     "max-length-bytes": ("max_backlog_bytes", QUANTITY_MAX),
 }
+"""For each of RabbitMQ's keys that sets a limit: the setting, and its highest value."""
 _KEEPING = (
-    *(setting for setting, _ in _LIMITS.values()),
-    *("retention_ms", "retention_bytes", "max_age_ms", "max_deliveries", "tombstone_ms", "compact_lag_ms"),
+    "message_ttl_ms",
+    "expires_ms",
+    "max_backlog_records",
+    "max_backlog_bytes",
+    "retention_ms",
+    "retention_bytes",
+    "max_age_ms",
+    "max_deliveries",
+    "tombstone_ms",
+    "compact_lag_ms",
 )
+"""The limits that keep fewer messages when they are lowered."""
 _REMOVING = ("overflow", "cleanup", "auto_delete")
+"""The settings that can remove messages, unless their value is in _HARMLESS."""
+_HARMLESS = ("refuse", "block", False)
 
 
 class Overlay(Struct, frozen=True):
-    """What policies make of a declaration. It is derived, so snapshots and backups do not contain it."""
+    """The result of applying policies to declared settings. Snapshots and backups do not contain it."""
 
     declared: Settings
     effective: Settings
     policies: AppliedPolicies
     sources: dict[str, str]
-    """The policy behind each setting that one determines."""
+    """For each setting that a policy determines, which policy that is."""
 
 
 def target_of(settings: Settings) -> Target:
@@ -59,7 +73,10 @@ def target_of(settings: Settings) -> Target:
 
 
 def overlay(declared: Settings, policies: AppliedPolicies, dead_letter: str | None = None) -> Overlay:
-    """Apply the native settings, and then RabbitMQ's keys. `dead_letter` is the key of the policy's target."""
+    """Apply the policies' native settings, and then RabbitMQ's keys.
+
+    `dead_letter` is the full name, with its namespace, of the dead-letter queue that the policy names.
+    """
     native = _native_values(declared, policies, dead_letter)
     base = replace(declared, **native) if native else declared
     merge = _Merge(base, policies)
@@ -81,39 +98,58 @@ def overlay(declared: Settings, policies: AppliedPolicies, dead_letter: str | No
 
 
 def _native_values(declared: Settings, policies: AppliedPolicies, dead_letter: str | None) -> dict[str, Any]:
+    """Return the native settings in which the policy wins: those left at their default, and lower limits."""
     values = {}
     for name, value in native_settings(policies.definition).items():
-        own, field = getattr(declared, name, MISSING), NATIVE[name]
-        is_lower = field.metadata["policy"] == "lower" and own is not MISSING and lower(value, own) == value
+        if not hasattr(declared, name):
+            continue
+        own = getattr(declared, name)
+        field = NATIVE[name]
+        is_lower = field.metadata["policy"] == "lower" and lower(value, own) == value
         if own == field.default or is_lower:
             values[name] = dead_letter if name == "dead_letter" else value
     if "leader_rack" in values:
-        values["leader_rack"] = check_rack("leader_rack", values["leader_rack"])
+        values["leader_rack"] = check_rack("leader_rack", values["leader_rack"])  # turns a number into text
     if not values or not isinstance(declared, QueueSettings):
         return values
+    return _without_dead_letter_conflicts(values, declared, policies)
+
+
+def _without_dead_letter_conflicts(
+    values: dict[str, Any], declared: QueueSettings, policies: AppliedPolicies
+) -> dict[str, Any]:
+    """Drop the values that would give a queue two dead-letter targets, or that need a target which it lacks."""
     if declared.dead_letter_exchange is not None:
         values.pop("dead_letter", None)
-    if has_queue := declared.dead_letter or values.get("dead_letter"):
+    has_queue = declared.dead_letter or values.get("dead_letter")
+    if has_queue:
         values.pop("dead_letter_exchange", None)
-    is_routed = values.get("dead_letter_exchange", declared.dead_letter_exchange) is not None
-    if has_queue or not (is_routed or "dead-letter-exchange" in policies.definition):
         values.pop("dead_letter_routing_key", None)
-        if not has_queue:
-            return {name: value for name, value in values.items() if value != "dead-letter"}
-    return values
+        return values
+    exchange = values.get("dead_letter_exchange", declared.dead_letter_exchange)
+    if exchange is not None or "dead-letter-exchange" in policies.definition:
+        return values
+    # There is no target, so `overflow` and `expired` cannot be "dead-letter".
+    values.pop("dead_letter_routing_key", None)
+    return {name: value for name, value in values.items() if value != "dead-letter"}
 
 
 def may_discard(old: Settings, new: Settings) -> bool:
     """Return whether a change of settings can remove messages that would otherwise stay."""
-    pairs = {name: (getattr(old, name, None), getattr(new, name, None)) for name in (*_KEEPING, *_REMOVING)}
-    return (
-        any(lower(*pairs[name]) != pairs[name][0] for name in _KEEPING)
-        or any(pairs[name][1] not in (pairs[name][0], "refuse", "block", False) for name in _REMOVING)
-        or has_dead_letter_target(old) > has_dead_letter_target(new)
-    )
+    for name in _KEEPING:
+        old_limit = getattr(old, name, None)
+        if lower(old_limit, getattr(new, name, None)) != old_limit:
+            return True
+    for name in _REMOVING:
+        new_value = getattr(new, name, None)
+        if new_value != getattr(old, name, None) and new_value not in _HARMLESS:
+            return True
+    return has_dead_letter_target(old) and not has_dead_letter_target(new)
 
 
 class _Merge:
+    """Translates RabbitMQ's policy keys into changes of settings, which it collects in `values`."""
+
     def __init__(self, declared: Settings, policies: AppliedPolicies) -> None:
         self.values: dict[str, Any] = {}
         self.sources: dict[str, str] = {}
@@ -122,28 +158,35 @@ class _Merge:
         self._declared = declared
         self._policies = policies
         self._given = policies.definition
+        """The policies' keys."""
         self._own = declared_arguments({"attributes": declared.attributes})
+        """The `x-` arguments with which an AMQP client declared the queue."""
         self._is_amqp = declared.rules.by_amqp
         self._is_quorum = declared.rules.is_quorum
 
     def retention(self) -> None:
-        """On a stream, the policy wins even over a lower argument."""
+        """Apply the limits of a topic. On a stream, the policy wins even over a lower argument."""
         if "max-age" in self._given:
             self._set("retention_ms", interval_ms(self._given["max-age"]), "max-age")
-        if (size_bytes := self._given.get("max-length-bytes")) is not None:
+        size_bytes = self._given.get("max-length-bytes")
+        if size_bytes is not None:
             self._set("retention_bytes", min(max(1, size_bytes), QUANTITY_MAX), "max-length-bytes")
 
     def limits(self) -> None:
+        """Apply each of a queue's limits, unless it has declared a lower one."""
         for key, (setting, highest) in _LIMITS.items():
             if key in self._given:
-                value, current = min(max(1, self._given[key]), highest), getattr(self._declared, setting)
+                value = min(max(1, self._given[key]), highest)
+                current = getattr(self._declared, setting)
                 if current is None or value <= current:
                     self._set(setting, value, key)
                 if self._is_amqp:
                     self.record_number(key)
 
     def dead_letters(self, declared: QueueSettings) -> None:
-        exchange, routing_key, strategy = (f"dead-letter-{end}" for end in ("exchange", "routing-key", "strategy"))
+        exchange = "dead-letter-exchange"
+        routing_key = "dead-letter-routing-key"
+        strategy = "dead-letter-strategy"
         if exchange in self._given and not has_dead_letter_target(declared):
             self._set("dead_letter_exchange", self._given[exchange], exchange)
             self._set("expired", "dead-letter", exchange)
@@ -156,14 +199,22 @@ class _Merge:
             self._record(strategy, "at-least-once")
 
     def delivery_limit(self, declared: QueueSettings) -> None:
-        limit, current = self._given.get("delivery-limit"), declared.max_deliveries
+        """Apply `delivery-limit`.
+
+        It counts redeliveries, so `max_deliveries` is one higher. A negative limit means none.
+        """
+        limit = self._given.get("delivery-limit")
+        current = declared.max_deliveries
         has_default = self._is_quorum and "x-delivery-limit" not in self._own
         is_default = has_default and current in (None, DELIVERY_LIMIT_DEFAULT + 1)
-        if limit is not None:
-            if is_default or current is None or 0 <= limit < current:
-                self._set("max_deliveries", limit + 1 if 0 <= limit < DELIVERIES_MAX else None, "delivery-limit")
-        elif is_default and "dead_letter_exchange" in self.values:
-            self._set("max_deliveries", DELIVERY_LIMIT_DEFAULT + 1, "dead-letter-exchange")
+        if limit is None:
+            if is_default and "dead_letter_exchange" in self.values:  # with a target, RabbitMQ's default applies
+                self._set("max_deliveries", DELIVERY_LIMIT_DEFAULT + 1, "dead-letter-exchange")
+            return
+        is_stricter = current is None or 0 <= limit < current
+        if is_default or is_stricter:
+            max_deliveries = limit + 1 if 0 <= limit < DELIVERIES_MAX else None
+            self._set("max_deliveries", max_deliveries, "delivery-limit")
 
     def delayed_retry(self) -> None:
         for key in RETRY_KEYS:
@@ -171,37 +222,51 @@ class _Merge:
                 self._record(key, self._given[key])
 
     def overflow(self, declared: QueueSettings) -> None:
-        is_default = declared.overflow == "refuse" and "x-overflow" not in self._own
-        if self._is_amqp and declared.overflow != "block":
-            is_default = "x-overflow" not in self._own
+        """Apply RabbitMQ's overflow mode. On a quorum queue, the policy wins even over a declared mode."""
+        if "x-overflow" in self._own:
+            is_default = False
+        elif self._is_amqp:
+            is_default = declared.overflow != "block"
+        else:
+            is_default = declared.overflow == "refuse"
         lengths = [key for key in ("max-length", "max-length-bytes") if key in self._given]
-        if self._given.get("overflow") not in (None, *OVERFLOWS) and (is_default or self._is_quorum):
-            key, mode = "overflow", self._given["overflow"]
+        given_mode = self._given.get("overflow")
+        is_rabbitmq_mode = given_mode is not None and given_mode not in OVERFLOWS
+        if is_rabbitmq_mode and (is_default or self._is_quorum):
+            key = "overflow"
+            mode = self._given["overflow"]
             if self._is_amqp:
                 self._record(key, mode)
-        elif self._is_amqp and is_default and lengths:
-            key, mode = lengths[0], "drop-head"
+        elif self._is_amqp and is_default and lengths:  # a length limit brings RabbitMQ's default mode
+            key = lengths[0]
+            mode = "drop-head"
         else:
             return
         evicts = mode == "drop-head" or (self._is_quorum and mode == "reject-publish-dlx")
         # Without a limit of its own, the cluster's default limit must refuse messages instead of dropping them.
-        if evicts and (lengths or declared.max_backlog_records or declared.max_backlog_bytes):
+        has_limit = bool(lengths or declared.max_backlog_records or declared.max_backlog_bytes)
+        if evicts and has_limit:
             has_target = self._is_routed() or declared.dead_letter is not None
             self._set("overflow", "dead-letter" if has_target else "drop-oldest", key)
         else:
             self._set("overflow", "refuse", key)
 
     def record_number(self, key: str) -> None:
-        if (value := self._given.get(key)) is not None:
+        """Store the lower of the policy's value and the declared argument, if the policy has the key."""
+        value = self._given.get(key)
+        if value is not None:
             own = self._own.get(f"x-{key}")
             self._record(key, lower(value, own) if type(own) is int else value)
 
     def _record(self, key: str, value: str | int) -> None:
+        """Store a key as the `x-` argument in effect, which cluster/model/rules.py reads."""
         self.arguments[f"{POLICY_PREFIX}x-{key}"] = value
 
     def _is_routed(self) -> bool:
+        """Return whether the queue has a dead-letter exchange, declared or from the policy."""
         own = getattr(self._declared, "dead_letter_exchange", None)
         return self.values.get("dead_letter_exchange", own) is not None
 
     def _set(self, setting: str, value: object, key: str) -> None:
-        self.values[setting], self.sources[setting] = value, self._policies.source(key)
+        self.values[setting] = value
+        self.sources[setting] = self._policies.source(key)

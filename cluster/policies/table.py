@@ -1,11 +1,15 @@
-"""The catalogue's policies, and the choice of those that apply to a name."""
+"""The catalogue's policies, and the choice of those that apply to a name.
+
+A queue's *key* is its full name in the catalogue, such as `shop.orders`. Patterns match its *name* within its
+virtual host, `orders`. In the default host, a name that looks like another host's key gets the prefix ESCAPE. An
+*overlay* is the result of applying policies to declared settings.
+"""
 
 from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
-from itertools import starmap
 from typing import Any
 
 from msgspec.structs import astuple
@@ -28,18 +32,30 @@ CACHED_MAX = 1_024
 
 
 def ranked(policies: list[Policy]) -> list[Policy]:
-    return sorted(policies, key=lambda each: (-each.priority, each.name))
+    return sorted(policies, key=lambda policy: (-policy.priority, policy.name))
 
 
 def choose_among(matching: list[Policy], target: Target) -> AppliedPolicies:
     """Combine the first policy and the first operator policy that suit `target`. `matching` is ranked."""
-    best = {each.operator: each for each in reversed(matching) if target in each.targets}
-    return combine(best.get(False), best.get(True))
+    suitable = [policy for policy in matching if target in policy.targets]
+    ordinary = next((policy for policy in suitable if not policy.operator), None)
+    operator = next((policy for policy in suitable if policy.operator), None)
+    return combine(ordinary, operator)
 
 
 def _policies_of(command: PutPolicy | PutPolicies) -> list[Policy]:
-    rows = command.policies if isinstance(command, PutPolicies) else [astuple(command)[1:-1]]
-    return list(starmap(Policy, rows))
+    if isinstance(command, PutPolicies):
+        return [Policy(*row) for row in command.policies]
+    return [
+        Policy(
+            command.name,
+            command.pattern,
+            command.apply_to,
+            command.priority,
+            dict(command.definition),
+            command.operator,
+        )
+    ]
 
 
 class _Chooser:
@@ -47,22 +63,30 @@ class _Chooser:
 
     def __init__(self, policies: list[Policy]) -> None:
         self._policies = ranked(policies)
-        self._patterns = PatternSet([each.pattern for each in self._policies])
+        self._patterns = PatternSet([policy.pattern for policy in self._policies])
         self._choices: dict[tuple[frozenset[int], Target], AppliedPolicies] = {}
+        """By (indexes of the matching policies, type of queue or exchange)."""
         self._overlays: dict[tuple[str | None, ...], Overlay] = {}
+        """By (policy, operator policy, dead-letter queue, declared attributes)."""
 
     def choose(self, name: str, target: Target) -> AppliedPolicies:
-        key = self._patterns.matching(name), target
-        if (found := self._choices.get(key)) is None:
+        indexes = self._patterns.matching(name)
+        key = indexes, target
+        chosen = self._choices.get(key)
+        if chosen is None:
             if len(self._choices) >= CACHED_MAX:
                 self._choices.clear()
-            matching = [self._policies[at] for at in sorted(key[0])]
-            found = self._choices[key] = choose_among(matching, target)
-        return found
+            matching = [self._policies[index] for index in sorted(indexes)]
+            chosen = choose_among(matching, target)
+            self._choices[key] = chosen
+        return chosen
 
     def alike(self, keys: list[str], names: list[str]) -> Iterable[list[str]]:
-        """Group keys by the patterns that match their names. A dead-letter target has a group of its own."""
-        targets = {each.definition.get("dead_letter") for each in self._policies}
+        """Group keys by the patterns that match their names.
+
+        A policy's dead-letter queue gets a group of its own, because that setting does not apply to it.
+        """
+        targets = {policy.definition.get("dead_letter") for policy in self._policies}
         groups: defaultdict[object, list[str]] = defaultdict(list)
         for key, name, matching in zip(keys, names, self._patterns.matching_each(names), strict=True):
             groups[name if name in targets else matching].append(key)
@@ -73,27 +97,28 @@ class _Chooser:
         if chosen is NO_POLICIES:
             return None
         target = chosen.definition.get("dead_letter")
-        target = key_of(target) if target and target != name else None
-        key = (
-            chosen.policy,
-            chosen.operator_policy,
-            target,
-            repr(declared.attributes),
-        )  # in which 1 and True differ
-        found = self._overlays.get(key)
-        if found is None or (found.declared is not declared and found.declared != declared):
+        target = key_of(target) if target and target != name else None  # no queue gets its own dead letters
+        attributes = repr(declared.attributes)  # unlike ==, this tells 1 from True
+        key = (chosen.policy, chosen.operator_policy, target, attributes)
+        cached = self._overlays.get(key)
+        # The identity test is for speed: most queues share one object for their declaration.
+        if cached is None or (cached.declared is not declared and cached.declared != declared):
             if len(self._overlays) >= CACHED_MAX:
                 self._overlays.clear()
-            found = self._overlays[key] = overlay(declared, chosen, target)
-        return found
+            cached = overlay(declared, chosen, target)
+            self._overlays[key] = cached
+        return cached
 
 
 class Policies:
-    """Only the catalogue modifies them. Of equal priorities, the policy whose name sorts first applies."""
+    """The policies of all virtual hosts.
+
+    Only the catalogue modifies them. Of equal priorities, the policy whose name sorts first applies.
+    """
 
     def __init__(self, hosts: VirtualHosts) -> None:
         self._hosts = hosts
-        self._by_host: dict[str, dict[tuple[bool, str], Policy]] = {}
+        self._by_host: dict[str, dict[tuple[bool, str], Policy]] = {}  # by host, then (is operator, name)
         self._choosers: dict[str, _Chooser] = {}
 
     def __len__(self) -> int:
@@ -119,7 +144,7 @@ class Policies:
         return self._chooser(host).overlay(name, declared, partial(self._key, host))
 
     def alike(self, keys: Iterable[str]) -> Iterator[list[str]]:
-        """Group the keys for which `overlay` makes the same of any declaration."""
+        """Group keys so that, within a group, equal declarations get the same overlay."""
         host_keys: defaultdict[str, list[str]] = defaultdict(list)
         host_names: defaultdict[str, list[str]] = defaultdict(list)
         for key in keys:
@@ -136,10 +161,11 @@ class Policies:
         """Return the present and the future patterns of the policies that a command names."""
         new = [] if isinstance(command, DeletePolicy) else _policies_of(command)
         named = [command] if isinstance(command, DeletePolicy) else new
-        old = [self.get(command.host, each.name, each.operator) for each in named]
-        return [each.pattern for each in (*old, *new) if each is not None]
+        old = [self.get(command.host, policy.name, policy.operator) for policy in named]
+        return [policy.pattern for policy in (*old, *new) if policy is not None]
 
     def _key(self, host: str, name: str) -> str:
+        """Return the key of a name in a virtual host. This is the inverse of `owner`."""
         if host != ROOT:
             return f"{self._hosts.namespace_of(host)}.{name}"
         return name if self.owner(name) == (ROOT, name) else ESCAPE + name
@@ -147,7 +173,7 @@ class Policies:
     def copy(self) -> Policies:
         """Return a table on which a change can be tried."""
         copied = Policies(self._hosts)
-        copied._by_host = {host: dict(each) for host, each in self._by_host.items()}
+        copied._by_host = {host: dict(policies) for host, policies in self._by_host.items()}
         copied._choosers = dict(self._choosers)
         return copied
 
@@ -157,16 +183,22 @@ class Policies:
         host = self._hosts.of_namespace(namespace) if namespace and dot else None
         if host is None:
             return ROOT, key
-        return (ROOT, key.removeprefix(ESCAPE)) if key.startswith(ESCAPE) else (host.name, name)
+        if key.startswith(ESCAPE):
+            return ROOT, key.removeprefix(ESCAPE)
+        return host.name, name
 
     def put(self, command: PutPolicy | PutPolicies) -> bool:
         """Return whether the state changed. Raises NameInvalid, BadRequest, SettingInvalid or LimitReached."""
         host = command.host
-        changed = [each for each in _policies_of(command) if each != self.get(host, each.name, each.operator)]
+        changed = [
+            policy for policy in _policies_of(command) if policy != self.get(host, policy.name, policy.operator)
+        ]
         for policy in changed:
             check_fields(policy)
-        new = [each.name for each in changed if self.get(host, each.name, each.operator) is None]
-        if len(new) > min(HOST_POLICIES_MAX - len(self._by_host.get(host, ())), POLICIES_MAX - len(self)):
+        new = [policy.name for policy in changed if self.get(host, policy.name, policy.operator) is None]
+        room_in_host = HOST_POLICIES_MAX - len(self._by_host.get(host, ()))
+        room_in_cluster = POLICIES_MAX - len(self)
+        if len(new) > min(room_in_host, room_in_cluster):
             raise LimitReached(
                 f"policy {new[-1]!r} was not created: a namespace has at most {HOST_POLICIES_MAX:,} and a cluster "
                 f"{POLICIES_MAX:,}; delete some first",
@@ -177,7 +209,7 @@ class Policies:
         return bool(changed)
 
     def delete(self, command: DeletePolicy) -> bool:
-        """Raises NotFound."""
+        """Delete a policy. Raises NotFound."""
         host = command.host
         if self.get(host, command.name, command.operator) is None:
             raise NotFound(f"there is no policy {command.name!r:.300}; nothing was deleted")
@@ -192,10 +224,11 @@ class Policies:
         self._choosers.pop(host, None)
 
     def to_snapshot(self) -> list[list[Any]]:
-        return [[host, *astuple(each)] for host in sorted(self._by_host) for each in self.all(host)]
+        return [[host, *astuple(policy)] for host in sorted(self._by_host) for policy in self.all(host)]
 
     def restore(self, rows: Sequence[Sequence[Any]]) -> None:
-        self._by_host, self._choosers = {}, {}
+        self._by_host = {}
+        self._choosers = {}
         for host, *fields in rows:
             self._store(host, Policy(*fields))
 

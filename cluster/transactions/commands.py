@@ -1,7 +1,8 @@
 """Transaction commands in a coordinator partition's log.
 
-An `epoch` field holds a serial (serials.py), except in the commands that come straight from a Kafka producer's
-requests: numbers 175 to 177 and 179.
+An `epoch` field usually holds a serial, which combines the producer's epoch with the number of its transaction
+(serials.py). It is the bare epoch in the commands that come straight from a Kafka producer's requests:
+InitProducer, ExtendTransaction, CompleteTransaction and StageGroupOffsets.
 """
 
 from __future__ import annotations
@@ -137,7 +138,7 @@ class CompleteTransaction(Struct, frozen=True):
     committed: bool
     log_time_ms: int
     next_id: int = -1
-    """In protocol 2, the producer id for the next transaction, which differs only after the highest epoch.
+    """With KIP-890, the producer id for the next transaction, which differs only after the highest epoch.
     Encoded only if set; needs level 8.
     """
 

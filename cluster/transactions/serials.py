@@ -11,16 +11,18 @@ cannot affect a later transaction. Only clients' requests and batches carry the 
 from __future__ import annotations
 
 EPOCH_BITS = 16
+_EPOCH_MASK = (1 << EPOCH_BITS) - 1
 
 
 def serial_of(epoch: int, number: int) -> int:
-    return number << EPOCH_BITS | epoch
+    return (number << EPOCH_BITS) | epoch
 
 
 def epoch_of(serial: int) -> int:
-    return serial & (1 << EPOCH_BITS) - 1
+    return serial & _EPOCH_MASK
 
 
 def fences_epoch(serial: int, epoch: int) -> bool:
     """Return whether `serial` belongs to a Kafka producer that has replaced the one with `epoch`."""
-    return serial >> EPOCH_BITS > 0 and epoch_of(serial) > epoch
+    number = serial >> EPOCH_BITS  # 0 for a native producer
+    return number > 0 and epoch_of(serial) > epoch

@@ -129,7 +129,7 @@ class Transaction(Struct):
     successor: ProducerEpoch | None = None
     """The id and epoch for the next transaction, after an end in protocol 2. Markers still need the old ones."""
     attempt: int = 0
-    """Of the request that began a native transaction (see BeginAttempt), or 0."""
+    """The `BeginAttempt.attempt` of the request that began a native transaction, or 0."""
 
     @property
     def current(self) -> ProducerEpoch:
@@ -169,7 +169,7 @@ class TransactionTable:
     """The transactions of one coordinator partition, by transactional id."""
 
     limits = LIMITS
-    """Those of the command that is being applied."""
+    """The size limits in force for the command that is being applied."""
 
     def __init__(self) -> None:
         self._by_name: OrderedDict[str, Transaction] = OrderedDict()  # longest idle first
@@ -192,13 +192,15 @@ class TransactionTable:
 
     def ongoing_with(self, name: str, producer: ProducerEpoch, group: int) -> Transaction | None:
         """Return a Kafka producer's ongoing transaction if it includes a Raft group. Raises ProducerFenced."""
-        found = self._by_name.get(name)
-        if found is None or found.current.producer_id != producer.producer_id:
+        transaction = self._by_name.get(name)
+        if transaction is None or transaction.current.producer_id != producer.producer_id:
             return None
-        if producer.epoch < found.current.epoch:
-            raise _fenced_error(name, found, producer.epoch)
-        is_included = found.current == producer and found.state == ONGOING and group in found.groups
-        return found if is_included else None
+        if producer.epoch < transaction.current.epoch:
+            raise _fenced_error(name, transaction, producer.epoch)
+        is_included = (
+            transaction.current == producer and transaction.state == ONGOING and group in transaction.groups
+        )
+        return transaction if is_included else None
 
     def apply(self, command: TableCommand) -> ProducerEpoch | Decision | None:
         """Apply a command and return its result. Raises PlaitError if the command is rejected."""
@@ -237,15 +239,16 @@ class TransactionTable:
 
     def _begin(self, command: BeginTransaction) -> ProducerEpoch | None:
         """Begin a transaction, aborting any ongoing one. Return None until the previous transaction has ended."""
-        now_ms, name = self.log_time_ms, command.name
+        now_ms = self.log_time_ms
+        name = command.name
         previous = self._by_name.get(name)
         attempt = command.attempt if isinstance(command, BeginAttempt) else 0
-        if (
-            previous
-            and 0 < attempt < previous.attempt
-            and attempt >> ATTEMPT_BITS == previous.attempt >> ATTEMPT_BITS
-        ):
-            raise ProducerFenced(f"this client has begun a newer transaction {name}; nothing was done", why=FENCED)
+        if previous is not None and 0 < attempt < previous.attempt:
+            is_same_client = (attempt >> ATTEMPT_BITS) == (previous.attempt >> ATTEMPT_BITS)
+            if is_same_client:
+                raise ProducerFenced(
+                    f"this client has begun a newer transaction {name}; nothing was done", why=FENCED
+                )
         if previous is None:
             self._expire_idle()
             created = Transaction(command.producer_id, 0, command.timeout_ms, now_ms, now_ms)
@@ -257,13 +260,17 @@ class TransactionTable:
         elif previous.is_decided:
             return None
         else:
-            producer_id, epoch = previous.producer_id, previous.epoch + 1
-            # A bare epoch would be below a Kafka producer's serials.
-            if epoch > EPOCH_MAX or previous.number or replaces(command.producer_id, producer_id):
-                producer_id, epoch = command.producer_id, 0
+            producer_id = previous.producer_id
+            epoch = previous.epoch + 1
+            # After a Kafka producer, the id must change too: a native serial would be lower than its serials.
+            was_kafka = previous.number > 0
+            if epoch > EPOCH_MAX or was_kafka or replaces(command.producer_id, producer_id):
+                producer_id = command.producer_id
+                epoch = 0
             created = Transaction(producer_id, epoch, command.timeout_ms, now_ms, now_ms)
             created.outcomes = _outcomes_after(previous)
-        created.user, created.attempt = command.user, attempt
+        created.user = command.user
+        created.attempt = attempt
         self._by_name[name] = created
         self._by_name.move_to_end(name)
         return ProducerEpoch(created.producer_id, created.epoch)
@@ -271,8 +278,12 @@ class TransactionTable:
     def _join(self, command: JoinTransaction) -> None:
         transaction = self._by_name.get(command.name)
         if transaction is None or not _same_epoch(transaction, command) or transaction.state != ONGOING:
-            reason = FENCED if transaction is not None and not _same_epoch(transaction, command) else ""
-            reason = reason or (transaction.reason if transaction is not None else "") or "it has ended"
+            if transaction is None:
+                reason = "it has ended"
+            elif not _same_epoch(transaction, command):
+                reason = FENCED
+            else:
+                reason = transaction.reason or "it has ended"
             kind = ProducerFenced if reason == FENCED else TransactionAborted
             raise kind(
                 f"transaction {command.name} is over ({reason}); nothing was done: begin a new one", why=reason
@@ -282,19 +293,17 @@ class TransactionTable:
 
     def _end(self, command: EndTransaction) -> Decision:
         transaction = self._by_name.get(command.name)
-        if (
-            transaction is not None
-            and transaction.number
-            and transaction.current.producer_id == command.producer_id
-        ):
-            return self._abort_kafka(transaction, command)
-        if transaction is not None and _same_epoch(transaction, command):
-            if transaction.state == ONGOING:
-                self._decide(transaction, COMMITTING if command.committed else ABORTING, command.reason)
-            return transaction.decision
-        for outcome in transaction.outcomes if transaction is not None else ():
-            if (outcome.producer_id, outcome.epoch) == (command.producer_id, command.epoch):
-                return Decision(outcome.committed, outcome.reason, True)
+        if transaction is not None:
+            is_kafka = transaction.number > 0
+            if is_kafka and transaction.current.producer_id == command.producer_id:
+                return self._abort_kafka(transaction, command)
+            if _same_epoch(transaction, command):
+                if transaction.state == ONGOING:
+                    self._decide(transaction, COMMITTING if command.committed else ABORTING, command.reason)
+                return transaction.decision
+            for outcome in transaction.outcomes:
+                if (outcome.producer_id, outcome.epoch) == (command.producer_id, command.epoch):
+                    return Decision(outcome.committed, outcome.reason, finished=True)
         raise OutcomeUnknown(
             f"the outcome of transaction {command.name} is no longer known: it expired, or too many "
             "later transactions used the same id; nothing was changed",
@@ -310,33 +319,45 @@ class TransactionTable:
 
     def _init(self, command: InitProducer) -> ProducerEpoch | None:
         """Return a new epoch, aborting any ongoing transaction. Return None until that transaction has ended."""
-        now_ms, name = self.log_time_ms, command.name
+        now_ms = self.log_time_ms
+        name = command.name
         held = ProducerEpoch(command.held_id, command.held_epoch) if command.held_id >= 0 else None
         known = self._by_name.get(name)
-        given, number = ProducerEpoch(command.producer_id, 0), 1
+        given = ProducerEpoch(command.producer_id, 0)
+        number = 1
         if known is None:
             self._expire_idle()
         else:
             if held not in (None, known.previous, known.current):
                 raise _fenced_error(name, known, command.held_epoch)
-            is_raised = held is not None and held == known.previous  # by an abort, or by a first attempt
+            # An abort, or an earlier attempt of this request, may already have raised the producer's epoch.
+            is_raised = held is not None and held == known.previous
             if known.state == ONGOING:
                 self._fence(known, FENCED, held)
             if not known.has_ended:
                 return None
             producer_id, epoch = known.current
-            epoch = epoch if is_raised else epoch + 1
-            if known.number and epoch <= EPOCH_MAX and not replaces(command.producer_id, producer_id):
-                given, number = ProducerEpoch(producer_id, epoch), known.number + 1
-        self._by_name[name] = created = Transaction(*given, command.timeout_ms, now_ms, now_ms, IDLE)
-        created.user, created.number, created.previous = command.user, number, held
+            if not is_raised:
+                epoch += 1
+            was_kafka = known.number > 0
+            if was_kafka and epoch <= EPOCH_MAX and not replaces(command.producer_id, producer_id):
+                given = ProducerEpoch(producer_id, epoch)
+                number = known.number + 1
+        created = Transaction(*given, command.timeout_ms, now_ms, now_ms, IDLE)
+        self._by_name[name] = created
+        created.user = command.user
+        created.number = number
+        created.previous = held
         if known is not None:
             created.outcomes = known.outcomes if known.number else _outcomes_after(known)
         self._ended.pop(name, None)  # `_reindex` adds it again as the least idle
         return given
 
     def _extend(self, command: ExtendTransaction) -> ProducerEpoch | None:
-        """Return the producer id and the transaction's serial, or None until the previous one has ended."""
+        """Add participants to a Kafka producer's transaction.
+
+        Return the producer id and the transaction's serial, or None until the previous one has ended.
+        """
         transaction = self._of_producer(command)
         if transaction.is_decided:
             return None
@@ -348,15 +369,21 @@ class TransactionTable:
 
     def _begin_next(self, transaction: Transaction) -> None:
         transaction.producer_id, transaction.epoch = transaction.current
-        transaction.state, transaction.reason, transaction.began_ms = ONGOING, "", self.log_time_ms
-        transaction.previous = transaction.successor = None
+        transaction.state = ONGOING
+        transaction.reason = ""
+        transaction.began_ms = self.log_time_ms
+        transaction.previous = None
+        transaction.successor = None
         transaction.number += 1
 
     def _complete(self, command: CompleteTransaction) -> Decision:
+        """Commit or abort a Kafka producer's transaction in protocol 1, which keeps its epoch."""
         known = self._by_name.get(command.name)
         held = (command.producer_id, command.epoch)
-        if known is not None and not command.committed and known.previous == held and not known.successor:
-            return known.decision  # the broker has aborted it; the producer may now ask for the raised epoch
+        if known is not None and not command.committed:
+            is_aborted_by_broker = known.previous == held and not known.successor
+            if is_aborted_by_broker:  # the producer may now ask for the raised epoch
+                return known.decision
         transaction = self._of_producer(command)
         if transaction.state == ONGOING:
             self._decide(transaction, COMMITTING if command.committed else ABORTING, "")
@@ -365,8 +392,13 @@ class TransactionTable:
         return transaction.decision
 
     def _complete_epoch(self, command: CompleteTransaction) -> Decision:
-        """End a transaction in protocol 2. The previous epoch marks a retry, or an abort after a timeout."""
-        transaction, held = self._by_name.get(command.name), ProducerEpoch(command.producer_id, command.epoch)
+        """Commit or abort a transaction in protocol 2, which gives the producer its next epoch.
+
+        A request with the previous epoch is a retry, or follows an abort by timeout. It gets the existing decision
+        if it asks for the same.
+        """
+        transaction = self._by_name.get(command.name)
+        held = ProducerEpoch(command.producer_id, command.epoch)
         if transaction is None or transaction.previous != held or transaction.state == IDLE:
             transaction = self._of_producer(command)
             if transaction.is_decided:
@@ -374,11 +406,14 @@ class TransactionTable:
             if transaction.has_ended:
                 if command.committed:
                     raise _state_error(command, transaction)
-                self._begin_next(transaction)  # the producer cannot know whether a write is still on its way
+                # Abort an empty transaction, so that the new epoch rejects a write that is still on its way.
+                self._begin_next(transaction)
             self._decide(transaction, COMMITTING if command.committed else ABORTING, "")
             transaction.previous = held
         elif transaction.decision.committed != command.committed:
-            if transaction.epoch > command.epoch:  # Kafka Streams recovers from this error, but not from the other
+            if (
+                transaction.epoch > command.epoch
+            ):  # Kafka Streams recovers from fencing, but not from a state error
                 raise _fenced_error(command.name, transaction, command.epoch)
             raise _state_error(command, transaction)
         if transaction.successor is None:
@@ -387,7 +422,10 @@ class TransactionTable:
         return transaction.decision
 
     def _abort_kafka(self, transaction: Transaction, command: EndTransaction) -> Decision:
-        """Abort on a timeout, which names the serial, or for an operator, who knows only the epoch."""
+        """Abort a Kafka producer's transaction after a timeout, or for an operator.
+
+        `command.epoch` is the serial for a timeout, and the bare epoch for an operator.
+        """
         if command.committed:
             raise BadRequest(f"{command.name} belongs to a Kafka producer, and only that producer can commit it")
         if transaction.state == ONGOING:
@@ -421,7 +459,8 @@ class TransactionTable:
             transaction.previous = previous
 
     def _decide(self, transaction: Transaction, state: int, reason: str) -> None:
-        transaction.state, transaction.last_ms = state, self.log_time_ms
+        transaction.state = state
+        transaction.last_ms = self.log_time_ms
         transaction.reason = "" if state == COMMITTING else reason
         if not transaction.groups:  # no participants to notify
             transaction.state = COMMITTED if state == COMMITTING else ABORTED
@@ -475,24 +514,27 @@ class TransactionTable:
         table = cls()
         table.log_time_ms, rows = rest
         for number, (name, *fields) in enumerate(unpack_rows(rows)):
-            table._by_name[name] = transaction = _from_row(*fields)
-            (table._ended if transaction.has_ended else table.active)[name] = None
+            transaction = _from_row(*fields)
+            table._by_name[name] = transaction
+            if transaction.has_ended:
+                table._ended[name] = None
+            else:
+                table.active[name] = None
             if number % STEP_ITEMS == 0:
                 yield
         return table
 
 
 def _snapshot(log_time_ms: int, names: list[str], view: TableView[str]) -> Steps[bytes]:
-    return cbor2.dumps([SNAPSHOT_FORMAT, log_time_ms, (yield from pack_rows(view.rows(names)))])
+    rows = yield from pack_rows(view.rows(names))
+    return cbor2.dumps([SNAPSHOT_FORMAT, log_time_ms, rows])
 
 
 def _row(transactions: Mapping[str, Transaction], name: str) -> list[Any] | None:
     transaction = transactions.get(name)
     if transaction is None:
         return None
-    level_8 = {"attempt": transaction.attempt, "successor": list(transaction.successor or ())}
-    named = {key: value for key, value in level_8.items() if value}
-    return [
+    row: list[Any] = [
         name,
         transaction.producer_id,
         transaction.epoch,
@@ -503,26 +545,40 @@ def _row(transactions: Mapping[str, Transaction], name: str) -> list[Any] | None
         transaction.reason,
         sorted(transaction.groups),
         [list(outcome) for outcome in transaction.outcomes],
-        *([transaction.user] if transaction.user or transaction.number else []),  # only from feature level 6
-        *([transaction.number, *(transaction.previous or ())] if transaction.number else []),
-        *([named] if named else []),
     ]
+    # Newer fields are stored only when they are in use, so that older nodes can read the row.
+    if transaction.user or transaction.number:  # from feature level 6 on
+        row.append(transaction.user)
+    if transaction.number:
+        row.append(transaction.number)
+        if transaction.previous:
+            row.extend(transaction.previous)
+    named: dict[str, Any] = {}  # from feature level 8 on
+    if transaction.attempt:
+        named["attempt"] = transaction.attempt
+    if transaction.successor:
+        named["successor"] = list(transaction.successor)
+    if named:
+        row.append(named)
+    return row
 
 
 def _from_row(*fields: Any) -> Transaction:
-    named: dict[str, Any] = {}
-    if isinstance(fields[-1], dict):  # the fields from feature level 8 on
-        named, fields = fields[-1], fields[:-1]
-    *plain, groups, outcomes = fields[:9]
-    transaction = Transaction(*plain[:5])
-    transaction.user = fields[9] if fields[9:] else ""
-    transaction.number = fields[10] if fields[10:] else 0
-    transaction.previous = ProducerEpoch(*fields[11:13]) if fields[11:] else None
-    transaction.attempt = named.get("attempt", 0)
-    transaction.successor = ProducerEpoch(*named["successor"]) if "successor" in named else None
-    transaction.state, transaction.reason = plain[5:]
-    transaction.groups = set(groups)
+    """Decode the fields that `_row` stores after the name."""
+    producer_id, epoch, timeout_ms, began_ms, last_ms, state, reason, groups, outcomes, *optional = fields
+    transaction = Transaction(producer_id, epoch, timeout_ms, began_ms, last_ms, state, reason, set(groups))
     transaction.outcomes = [Outcome(*outcome) for outcome in outcomes]
+    if optional and isinstance(optional[-1], dict):
+        named = optional.pop()
+        transaction.attempt = named.get("attempt", 0)
+        if "successor" in named:
+            transaction.successor = ProducerEpoch(*named["successor"])
+    if optional:
+        transaction.user = optional.pop(0)
+    if optional:
+        transaction.number = optional.pop(0)
+    if optional:
+        transaction.previous = ProducerEpoch(*optional)
     return transaction
 
 
