@@ -9,13 +9,16 @@ from replication.machine.interface import Range
 
 
 class Observer(Protocol):
-    def before_apply(self, group: int) -> None: ...
+    """A running backup, which is told before the state of a Raft group changes."""
+
+    def before_apply(self, group: int) -> None:
+        """Called before the group applies more entries."""
 
     def before_install(self, group: int) -> None:
-        """A snapshot replaces the group's state, and the entries of its log."""
+        """Called before a snapshot replaces the group's state and the entries of its log."""
 
     def with_pinned(self, group: object, live: Sequence[Range]) -> Sequence[Range]:
-        """Add the offsets that saved states of a `Group` refer to."""
+        """Return the message offsets that a `Group` must keep: `live`, and those that the backup still needs."""
 
 
 class ApplyGate:
@@ -24,12 +27,14 @@ class ApplyGate:
     def __init__(self) -> None:
         self.observer: Observer | None = None
         self.closed_by: set[str] = set()
+        """Who keeps the gate closed. It is open while this is empty."""
         self.waiting: dict[Callable[[], None], None] = {}
         """Called when the gate opens."""
 
     def open(self, holder: str) -> None:
         self.closed_by.discard(holder)
         if not self.closed_by:
-            waiting, self.waiting = self.waiting, {}
+            waiting = self.waiting
+            self.waiting = {}
             for resume in waiting:
                 resume()

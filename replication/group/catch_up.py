@@ -2,6 +2,10 @@
 
 A follower writes these entries to its write-ahead log, ahead of the new entries of its other groups. The time to
 its acknowledgement therefore shows how much the catch-up delays them.
+
+The disk budget is the delay that background work may add to a write (storage/throttle.py). To stay within it,
+entries are sent in small *steps*. If the follower does not gain on the leader that way, its *boost* rises. A boost
+up to BOOSTED_STEPS allows that many steps in flight, and a higher one also makes each step larger.
 """
 
 from __future__ import annotations
@@ -30,16 +34,17 @@ Send = Callable[[list[Entry]], None]
 
 
 class _Gain(Struct):
-    """The ends of a follower's log and the leader's at one time, and the factor for the steps since then."""
+    """A sample, taken about once a second, of whether a follower gains on the leader."""
 
     at_ns: int
     match: int
+    """The end of the follower's log. `last_index` is the end of the leader's."""
     last_index: int
     least_lag: int
     """The fewest entries that the follower has lacked since it got the largest steps."""
     boost: int = 1
     stalled_s: int = 0
-    """Seconds since then."""
+    """Seconds at the highest boost in which the lag has not fallen below `least_lag`."""
 
 
 class _Step(Struct, eq=False):
@@ -65,17 +70,21 @@ class CatchUp:
 
     async def load(self, replica: int, first_index: int, send: Send) -> None:
         """Read entries from `first_index` and `send` them, or an empty list if they cannot be read."""
-        core, throttle = self._core, self._throttle
+        core = self._core
+        throttle = self._throttle
         progress = core.progress.get(replica)
         is_new = replica in core.throttled
         max_bytes = core.settings.append_bytes
         if is_new:
             max_bytes = throttle.rate.chunk_bytes(max_bytes)
         step_bytes = self._step_bytes(progress) if progress is not None else None
-        entries = await self._read(first_index, min(max_bytes, step_bytes or max_bytes))
+        if step_bytes:
+            max_bytes = min(max_bytes, step_bytes)
+        entries = await self._read(first_index, max_bytes)
         if is_new and not await throttle.acquire((self._group, replica), payload_bytes_of(entries)):
             return  # a duplicate request is already waiting
-        if entries and step_bytes and progress is not None and self._may_wait(progress):
+        is_paced = bool(entries and step_bytes)
+        if is_paced and progress is not None and self._may_wait(progress):
             await self._send_in_turn(progress, entries, send)
         else:
             send(entries)
@@ -89,6 +98,7 @@ class CatchUp:
                 step.waiting.cancel()
 
     def _may_wait(self, progress: Progress) -> bool:
+        """Return whether the follower's entries may be delayed: it is replicating, and no commit waits for it."""
         is_current = self._core.progress.get(progress.replica) is progress
         return is_current and progress.mode is ReplicationMode.REPLICATE and not is_needed(self._core, progress)
 
@@ -97,17 +107,18 @@ class CatchUp:
         if not (progress.is_far_behind and self._reads.is_paced) or is_needed(self._core, progress):
             return None
         if progress.mode is ReplicationMode.PROBE:
-            return 1  # a slow follower gets the same probe again and again
+            return 1  # only one entry, because a probe is resent until a slow follower answers
         size_bytes = min(self._throttle.window(progress.node).size_bytes, self._reads.read_bytes)
         return size_bytes * max(self._gain(progress).boost // BOOSTED_STEPS, 1)
 
     def _gain(self, progress: Progress) -> _Gain:
+        """Return the follower's current sample. If that is a second old, take a new one and adjust the boost."""
         last_index = self._log.last_index
         now = _Gain(self._throttle.clock.monotonic_ns(), progress.match, last_index, last_index - progress.match)
         before = self._gains.setdefault(progress.replica, now)
         if now.at_ns - before.at_ns < NS_PER_S:
             return before
-        if before.at_ns >= progress.behind_since_ns:
+        if before.at_ns >= progress.behind_since_ns:  # otherwise that sample is from an earlier catch-up
             copied = now.match - before.match
             appended = now.last_index - before.last_index
             now.boost = next_boost(before.boost, copied, appended)
@@ -127,16 +138,19 @@ class CatchUp:
         return entries
 
     async def _send_in_turn(self, progress: Progress, entries: list[Entry], send: Send) -> None:
+        """Send entries when the follower's disk has room for a step, or as soon as they may no longer wait."""
         step = _Step(progress, entries[-1].index)
         gain = self._gain(progress)
         is_sent = False
-        # A snapshot would remove the entries that the follower is made to wait for.
-        pins = 0 if self._throttle.is_low_on_space() or gain.stalled_s >= STALLED_S_MAX else 1
+        # Pin the log, or a snapshot would remove the entries that the follower is made to wait for.
+        may_pin = not self._throttle.is_low_on_space() and gain.stalled_s < STALLED_S_MAX
+        pins = 1 if may_pin else 0
         self._log.pins += pins
         self.steps.append(step)
         try:
             with step.waiting:
-                async with self._throttle.window(progress.node).turn(payload_bytes_of(entries) // gain.boost):
+                charged_bytes = payload_bytes_of(entries) // gain.boost  # so that more fit into the window
+                async with self._throttle.window(progress.node).turn(charged_bytes):
                     is_sent = True
                     send(entries)
                     with trio.move_on_after(self._core.settings.resend_ms / 1e3):

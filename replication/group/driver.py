@@ -192,7 +192,8 @@ class Group(Actor):
             eager=eager,
         )
         self._transport.update_members(self.core.membership)
-        self._log.defers &= self._is_alone()
+        if not self._is_alone():
+            self._log.defers = False  # other replicas rely on this one's syncs
         known = self.membership if memberships else initial
         if self._log.damage is not None and known is not None and list(known.members()) == [self.replica]:
             self.lost = True
@@ -234,8 +235,10 @@ class Group(Actor):
         return self._transport.node(self.core.leader) if self.core is not None else 0
 
     async def wait_for_leader(self) -> None:
-        """Wait until a leader is known, or this replica is fenced or stopped, or hears from no leader at all."""
-        while not (self.leader_node or self._is_inactive() or (self._links and self._links.has_withdrawn)):
+        """Wait until a leader is known, or this replica is fenced or stopped, or the node's disk hangs."""
+        while not self.leader_node and not self._is_inactive():
+            if self._links is not None and self._links.has_withdrawn:
+                return
             await self._pending.leader().wait()
 
     @property
@@ -342,8 +345,11 @@ class Group(Actor):
 
     def expedite_election(self) -> None:
         """Record that a client waits for a leader. If none is known, this group campaigns before idle ones."""
-        core, transport = self.core, self._transport
-        if core is not None and (not core.leader or transport.awaiting_slot) and not transport.urgent:
+        core = self.core
+        transport = self._transport
+        if core is None or transport.urgent:
+            return
+        if not core.leader or transport.awaiting_slot:
             transport.urgent = True
             self.post(_TICK, always=True)
 
@@ -366,8 +372,12 @@ class Group(Actor):
             return None
         if self.applied_index == 0 or self.applied_index < self._log.snapshot_index:
             return None  # nothing applied yet, or the log has just installed a newer snapshot
-        membership = next((found for index, found in reversed(core.memberships) if index <= core.commit), None)
-        if membership is None or (state := self._machine.snapshot()) is None:
+        committed = [membership for index, membership in core.memberships if index <= core.commit]
+        if not committed:
+            return None
+        membership = committed[-1]
+        state = self._machine.snapshot()
+        if state is None:
             return None
         return Checkpoint(
             self.applied_index,
@@ -377,7 +387,8 @@ class Group(Actor):
         )
 
     def _live_entries(self) -> Sequence[Range]:
-        live, observer = self._machine.live_entries(), self._gate.observer
+        live = self._machine.live_entries()
+        observer = self._gate.observer
         return live if observer is None else observer.with_pinned(self, live)
 
     def release(self) -> None:
@@ -418,7 +429,7 @@ class Group(Actor):
     def node_down(self, node_id: int) -> None:
         if self.core is None or self._transport.has_used(node_id):
             self.post((self._on_node_down, node_id))
-        else:  # as for most nodes of a large cluster; it matters only if a replica moves there
+        else:  # the group has no replica there, so it only notes this in case one moves there
             self.core.down[node_id] = None
 
     def node_up(self, node_id: int) -> None:
@@ -472,19 +483,23 @@ class Group(Actor):
         has_tick = False
         for message in messages:
             if type(message) is Append:
-                # A slow disk must not fill the memory. The leader sends dropped entries again.
                 is_behind = message.commit > core.stable_index and not self._transport.essential
                 if is_behind and message.commit > message.previous_index + len(message.entries):
-                    self._throttle.on_catch_up(now_ns)
-                if not (is_behind and self._throttle.is_backlogged()):
+                    self._throttle.on_catch_up(now_ns)  # even this append leaves committed entries missing
+                # A slow disk must not fill the memory. The leader sends dropped entries again.
+                must_drop = is_behind and self._throttle.is_backlogged()
+                if not must_drop:
                     core.step(now_ns, message)
                 continue
             self._apply_deferred = False
             if message is _TICK:
                 has_tick = True
             elif isinstance(message, tuple):
-                message[0](core, now_ns, *message[1:])
-            elif message is not _POLL and not (self._retired and isinstance(message, TimeoutNow)):
+                method, *arguments = message  # a call that was deferred to the mailbox
+                method(core, now_ns, *arguments)
+            elif self._retired and isinstance(message, TimeoutNow):
+                pass  # a node that is shutting down must not take over the leadership
+            elif message is not _POLL:
                 core.step(now_ns, message)
         if has_tick:  # last, so that a message that has already arrived prevents a timeout
             self._tick(core, now_ns)
@@ -619,13 +634,14 @@ class Group(Actor):
         if self._gate.closed_by:
             self._gate.waiting[self._post_tick] = None
             return False
-        return core.commit > self.applied_index and not (
-            self._apply_deferred or self._catching_up or self._needs_snapshot or self.failure
-        )
+        is_postponed = self._apply_deferred or self._catching_up
+        is_broken = self._needs_snapshot or self.failure
+        return core.commit > self.applied_index and not is_postponed and not is_broken
 
     def _apply_committed(self, core: RaftCore) -> None:
         """Apply a batch of committed entries, or start reading them from disk."""
         entries = self._raft_log.take_unapplied(self.applied_index + 1, core.commit, APPLY_ENTRIES)
+        # An entry that needs slow preparation is left to the `_catch_up` task, which can yield meanwhile.
         if self.prepare_entry is not None and any(map(self.prepare_entry, entries)):
             self._raft_log.put_back(entries)
             entries = []
@@ -651,6 +667,7 @@ class Group(Actor):
             self._gate.observer.before_apply(self.group)
 
         def until_deadline() -> Iterator[Entry]:
+            """Yield the state machine's entries, and leave in `reached` the last entry that was passed."""
             nonlocal reached
             for reached in entries:
                 if reached.kind not in _RAFT_KINDS:
@@ -664,9 +681,11 @@ class Group(Actor):
             _logger.error("entry cannot be applied", group=self.group, exc_info=error)
             self.fence(f"entry {reached.index} cannot be applied: {failure_reason(error)}")
             return ()
-        self.applied_index, self._applied_term = reached.index, reached.term
+        self.applied_index = reached.index
+        self._applied_term = reached.term
         self.core.applied(self.host.clock.monotonic_ns(), self.applied_index)
-        return entries[reached.index - entries[0].index + 1 :]
+        applied_count = reached.index - entries[0].index + 1
+        return entries[applied_count:]
 
     def _set_alarm(self) -> None:
         assert self.core is not None, "the group is not open"
@@ -693,7 +712,8 @@ class Group(Actor):
         except StorageDamaged:
             if self._links is None:
                 raise
-            snapshot, self._needs_snapshot = None, True  # the leader will send its snapshot
+            snapshot = None
+            self._needs_snapshot = True  # the leader will send its snapshot
         if snapshot is not None:
             index, self._applied_term, state = snapshot
             membership, restore = await self._decode_snapshot(state)
@@ -722,10 +742,12 @@ class Group(Actor):
         )
 
     def _hurry_if_needed(self, core: RaftCore, offer: SnapshotOffer) -> None:
+        """Exempt a follower's snapshot transfer from the disk budget, if commits or other groups wait for it."""
         progress = core.progress.get(offer.target)
         if self._snapshots is None or progress is None or self._throttle.delay_ms() is None:
             return
-        is_late = self._transport.essential and offer.sequence - progress.paused_sequence > ESSENTIAL_OFFERS
+        offers = offer.sequence - progress.paused_sequence
+        is_late = self._transport.essential and offers > ESSENTIAL_OFFERS
         if is_late or is_needed(core, progress):
             self._snapshots.hurry(progress.node)
 
@@ -744,6 +766,7 @@ class Group(Actor):
                     slice_ = entries[at : at + count]
                     if self.prepare_entry is not None and slice_[0].index == self.applied_index + 1:
                         await time_slice.finish(self.prepare_entry(slice_[0]))
+                    # During an await, a snapshot may have been installed, or the replica stopped or paused.
                     if slice_[0].index != self.applied_index + 1 or self._is_inactive() or self._gate.closed_by:
                         break
                     self._apply(slice_)
@@ -776,7 +799,8 @@ class Group(Actor):
     async def _prepare(self, index: int, state: bytes) -> RestoreCallback:
         """Decode a fetched snapshot and return the callback to run when the log installs it."""
         try:
-            return partial(self._on_installed, index, *await self._decode_snapshot(state))
+            membership, restore = await self._decode_snapshot(state)
+            return partial(self._on_installed, index, membership, restore)
         except Exception as error:  # fence only this replica; the node keeps running
             _logger.error("snapshot cannot be taken in", group=self.group, exc_info=error)
             self.fence(f"the snapshot at {index} cannot be read: {failure_reason(error)}")
@@ -790,7 +814,8 @@ class Group(Actor):
             return
         if index > self.applied_index or self._needs_snapshot:
             restore()
-            self.applied_index, self._applied_term = index, self._log.snapshot_term
+            self.applied_index = index
+            self._applied_term = self._log.snapshot_term
             self._needs_snapshot = False
             self._raft_log.clear_unapplied()
         self._call_core(RaftCore.installed, index, membership)
@@ -836,7 +861,8 @@ class Group(Actor):
         Returns if no other replica can serve it. Failing at once would make a consumer attach here again and
         again, using up deliveries.
         """
-        core, clock = self.core, self.host.clock
+        core = self.core
+        clock = self.host.clock
         if core is None or self._is_alone():
             return
         deadline_ns = clock.monotonic_ns() + 2 * self._settings.election_ms * 1_000_000
@@ -853,13 +879,12 @@ class Group(Actor):
 
 def _has_healthy_follower(core: RaftCore) -> bool:
     """Whether a voter can take over. One that needs a snapshot cannot get it from a damaged leader."""
-    return any(
-        progress.replica in core.membership.voters
-        and progress.mode in (ReplicationMode.PROBE, ReplicationMode.REPLICATE)
-        and not progress.damaged
-        and progress.node not in core.down
-        for progress in core.progress.values()
-    )
+    for progress in core.progress.values():
+        is_healthy = not progress.damaged and progress.node not in core.down
+        follows_log = progress.mode in (ReplicationMode.PROBE, ReplicationMode.REPLICATE)
+        if progress.replica in core.membership.voters and is_healthy and follows_log:
+            return True
+    return False
 
 
 def _write_failure(error: Exception) -> str:

@@ -1,4 +1,8 @@
-"""Routes one replica's Raft messages to nodes, reports when it is idle and paces its elections and wake-ups."""
+"""Routes one replica's Raft messages to nodes, reports when it is idle and paces its elections and wake-ups.
+
+A node has thousands of Raft groups. It limits how many hold an election at once, and how many idle (quiesced) ones
+wake at once. A group needs a *slot* for either, and queues if none is free.
+"""
 
 from __future__ import annotations
 
@@ -87,7 +91,7 @@ class GroupTransport:
         self._nodes: dict[int, int] = {}  # node id by replica id
         self._quiesced = False  # as last reported to the links
         self._campaigning = False  # holds or awaits a campaign slot
-        self._due_ns: int | None = None  # the election timeout for which it does
+        self._due_ns: int | None = None  # the election deadline at which it asked for that slot
         self._waking = False  # holds a wake-up slot
         self._wake_for: tuple[int, ...] = ()  # see `request_wake`
 
@@ -123,7 +127,8 @@ class GroupTransport:
         if self.attempts and core.leader:
             self.attempts = 0
         if self._campaigning and (failed or not self._needs_slot(core)):
-            self._campaigning = self.awaiting_slot = False
+            self._campaigning = False
+            self.awaiting_slot = False
             links.end_campaign(self._group)
         if core.asleep is self._quiesced:
             return
@@ -143,10 +148,12 @@ class GroupTransport:
             links.on_quiesced(self._group, core.term, self.node(core.leader), ())
 
     def _needs_slot(self, core: RaftCore) -> bool:
-        """A replica leaves the queue when its timer restarts, and frees its slot when no more votes can arrive."""
-        return may_campaign(core) and (
-            core.election_ns == self._due_ns if self.awaiting_slot else awaits_votes(core)
-        )
+        """Return whether the replica still needs the campaign slot that it holds or awaits."""
+        if not may_campaign(core):
+            return False
+        if self.awaiting_slot:
+            return core.election_ns == self._due_ns  # otherwise its timer has restarted meanwhile
+        return awaits_votes(core)
 
     def leader_is_slow(self, core: RaftCore) -> bool:
         """Return whether a follower's leader seems silent only because all messages from its node are late."""
@@ -156,18 +163,23 @@ class GroupTransport:
 
     def may_campaign(self, core: RaftCore) -> bool:
         """Return False if the replica has to wait because too many elections are running on this node."""
-        if self._links is not None and not self.essential and core.role is Role.FOLLOWER and may_campaign(core):
-            self._campaigning, self._due_ns = True, core.election_ns
+        is_limited = not self.essential and core.role is Role.FOLLOWER
+        if self._links is not None and is_limited and may_campaign(core):
+            self._campaigning = True
+            self._due_ns = core.election_ns
             self.awaiting_slot = not self._links.may_campaign(self._group, self._slot_granted, self.urgent)
             if not self.awaiting_slot:
-                self.attempts, self.urgent = self.attempts + 1, False
+                self.attempts += 1
+                self.urgent = False
         return not self.awaiting_slot
 
     def backoff_ns(self, core: RaftCore) -> int:
         """Return the time to add to the election timeout after repeated failures, unless a client waits."""
         if self.urgent or core.leader:
             return 0
-        return ((1 << min(self.attempts - 1, BACKOFF_DOUBLINGS_MAX)) - 1) * core.settings.election_ms * NS_PER_MS
+        doublings = min(self.attempts - 1, BACKOFF_DOUBLINGS_MAX)
+        timeout_ns = core.settings.election_ms * NS_PER_MS
+        return (timeout_ns << doublings) - timeout_ns
 
     def request_wake(self, node: int) -> None:
         """Queue for a wake-up, because `node` has returned or, with 0, because a peer thinks the group active."""
@@ -176,7 +188,7 @@ class GroupTransport:
 
     def cancel_wake(self, node: int) -> None:
         if node in self._wake_for:
-            self._wake_for = tuple(each for each in self._wake_for if each != node)
+            self._wake_for = tuple(other for other in self._wake_for if other != node)
             if not self._wake_for:
                 self._end_wake()
 
@@ -190,7 +202,8 @@ class GroupTransport:
             self._waking = True
         else:
             return ()
-        due, self._wake_for = self._wake_for, ()
+        due = self._wake_for
+        self._wake_for = ()
         return due
 
     def _end_wake(self) -> None:

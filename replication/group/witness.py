@@ -14,20 +14,31 @@ from replication.raft.quorum import has_quorum
 
 
 class Witness(NamedTuple):
+    """A follower's statement that it was in `term` after a read began."""
+
     replica: int
     term: int
 
 
 def witness_of(follower: Group | None) -> Witness | None:
-    """Call this only after the client's read has arrived."""
-    if follower is None or follower.failure or follower.stopped or not follower.leader_node:
+    """Return what a follower sends along with a read, or None if it follows no leader.
+
+    Call this only after the client's read has arrived.
+    """
+    if follower is None:
+        return None
+    if follower.failure or follower.stopped or not follower.leader_node:
         return None
     return Witness(follower.replica, follower.term)
 
 
 def is_confirmed_by(leader: Group | None, *witnesses: Witness) -> bool:
     """Return whether `leader` has applied everything that was committed when the first witness was taken."""
-    if leader is None or not leader.ready or leader.apply_lag or not leader.members_committed:
+    if leader is None or not leader.ready:
         return False
-    agreeing = {leader.replica, *(each.replica for each in witnesses if each.term == leader.term)}
-    return has_quorum(leader.membership.voter_sets(), agreeing.__contains__)
+    if leader.apply_lag or not leader.members_committed:
+        return False
+    agreeing = {witness.replica for witness in witnesses if witness.term == leader.term}
+    agreeing.add(leader.replica)
+    agrees = agreeing.__contains__  # unlike a lambda, this costs no Python call per voter and read
+    return has_quorum(leader.membership.voter_sets(), agrees)

@@ -125,7 +125,9 @@ def gather_steps(values: Iterable[Any]) -> Steps[list[Any]]:
     """Return the values as a list, running any generator among them and using its return value instead."""
     result: list[Any] = []
     for value in values:
-        result.append((yield from value) if isinstance(value, Generator) else value)
+        if isinstance(value, Generator):
+            value = yield from value
+        result.append(value)
     return result
 
 

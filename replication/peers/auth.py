@@ -33,7 +33,7 @@ NONCE = "nonce"
 PROOF = "proof"
 """Name of the handshake field that holds the HMAC of the messages so far."""
 NEXT_PROOF = "next_proof"
-"""The same for a dialer's second key. PROOF covers it."""
+"""Name of the field with the HMAC under the new key, during a rotation. It is part of what PROOF signs."""
 SECRET = "secret"
 """Refusal code for a wrong, missing or unexpected cluster secret."""
 DIALER = "dialler"
@@ -57,6 +57,7 @@ class ClusterKey:
         assert secret, "the cluster secret must not be empty"
         self._key = _derive_key(secret)
         self.accepted: list[ClusterKey] = [ClusterKey(previous), self] if previous else [self]
+        """The keys that this node accepts. During a rotation, the previous one comes first."""
 
     def proof(self, role: str, transcript: bytes) -> bytes:
         return hmac.digest(self._key, b"%b\0%b" % (role.encode(), transcript), "sha256")
@@ -88,12 +89,15 @@ class Authenticator:
         """Return the message with an HMAC added. The accepting node signs only after authenticating its peer."""
         if not self._keys or (self._role == ACCEPTOR and not self._peer_verified):
             return message
-        extras = dict(message[-1])
+        *fields, given_extras = message
+        extras = dict(given_extras)
         if not self._nonce_sent:
-            self._nonce_sent, extras[NONCE] = True, self._nonce
-        for name, key in reversed(list(zip((PROOF, NEXT_PROOF), self._keys, strict=False))):
-            extras[name] = key.proof(self._role, self._transcript + encode_plain([*message[:-1], extras]))
-        signed = [*message[:-1], extras]
+            self._nonce_sent = True
+            extras[NONCE] = self._nonce
+        if len(self._keys) > 1:  # added first, so that PROOF signs it too
+            extras[NEXT_PROOF] = self._keys[1].proof(self._role, self._transcript_with(fields, extras))
+        extras[PROOF] = self._keys[0].proof(self._role, self._transcript_with(fields, extras))
+        signed = [*fields, extras]
         self._transcript += encode_plain(signed)
         return signed
 
@@ -107,19 +111,26 @@ class Authenticator:
         """Verify a received message and return the result instead of raising."""
         return not self._verification_error(message)
 
+    def _transcript_with(self, fields: list[Any], extras: dict[str, Any]) -> bytes:
+        """Return what a proof signs: all earlier messages, and then this one."""
+        return self._transcript + encode_plain([*fields, extras])
+
     def _verification_error(self, message: list[Any]) -> str:
+        """Return why a message is refused, or "" if it is authentic. Later messages use the key that matched."""
         extras = message[-1] if message and type(message[-1]) is dict else {}
         if not self._keys:
             return f"you have a cluster secret, and I have none: {_FIX_HINT}" if PROOF in extras else ""
         if PROOF not in extras:
             return f"I have a cluster secret, and you showed none: {_FIX_HINT}"
-        unsigned, other = dict(extras), DIALER if self._role == ACCEPTOR else ACCEPTOR
-        for name in (PROOF, NEXT_PROOF):
+        unsigned = dict(extras)
+        peer_role = DIALER if self._role == ACCEPTOR else ACCEPTOR
+        for name in (PROOF, NEXT_PROOF):  # removed in the reverse of the order in which `sign` adds them
             proof = unsigned.pop(name, None)
             for key in self._keys:
-                if key.verify(other, self._transcript + encode_plain([*message[:-1], unsigned]), proof):
+                if key.verify(peer_role, self._transcript_with(message[:-1], unsigned), proof):
                     self._transcript += encode_plain(message)
-                    self._keys, self._peer_verified = [key], True
+                    self._keys = [key]
+                    self._peer_verified = True
                     return ""
         return f"your cluster secret differs from mine: {_FIX_HINT}"
 

@@ -55,13 +55,14 @@ ReceivedResponse = tuple[list[Any], memoryview]
 Serve = Callable[[str, list[Any], memoryview], Promise[Response]]
 
 _SHAPES: dict[int, tuple[type, ...]] = {
-    REQUEST: (int, int, str, bytes, int, int),
-    MORE_REQUEST: (int, int, int),
-    RESPONSE: (int, int, bytes, int, int),
-    MORE_RESPONSE: (int, int, int),
-    FAILED: (int, int, str, str, dict),
+    REQUEST: (int, int, str, bytes, int, int),  # channel, header, payload size, chunk size
+    MORE_REQUEST: (int, int, int),  # chunk size
+    RESPONSE: (int, int, bytes, int, int),  # header, payload size, chunk size
+    MORE_RESPONSE: (int, int, int),  # chunk size
+    FAILED: (int, int, str, str, dict),  # the error's code, message and details
     CANCEL: (int, int),
 }
+"""The types of each item's fields. All items begin with their kind and the request id."""
 
 
 class _Outgoing:
@@ -70,11 +71,13 @@ class _Outgoing:
     __slots__ = ("first", "left_bytes", "more", "number", "parts", "total_bytes")
 
     def __init__(self, first: list[Any], more: int, payload: Sequence[Buffer]) -> None:
+        """`first` is the first item without its sizes, and `more` is the kind of the items that follow."""
         self.first: list[Any] | None = first  # None once sent
         self.more = more
-        self.number: int = first[1]
+        self.number: int = first[1]  # the request id, or 0 once it is cancelled
         self.parts = deque(memoryview(part).cast("B") for part in payload if len(part))
-        self.total_bytes = self.left_bytes = sum(map(len, self.parts))
+        self.total_bytes = sum(map(len, self.parts))
+        self.left_bytes = self.total_bytes
 
     def next_chunk(self, size_bytes: int, parts: list[Buffer]) -> list[Any]:
         """Append the next chunk's bytes to `parts` and return the frame fields that describe it."""
@@ -93,14 +96,16 @@ class _Outgoing:
     def cancel(self) -> None:
         """Discard the unsent chunks and mark the payload to be skipped in the queue."""
         self.parts.clear()
-        self.number = self.left_bytes = 0
+        self.number = 0
+        self.left_bytes = 0
 
     def _first_item(self, chunk_bytes: int) -> list[Any]:
         assert self.first is not None
-        fields = (
-            [*self.first, self.total_bytes, chunk_bytes] if self.first[0] in (REQUEST, RESPONSE) else self.first
-        )
+        fields = self.first
         self.first = None
+        kind = fields[0]
+        if kind in (REQUEST, RESPONSE):
+            return [*fields, self.total_bytes, chunk_bytes]
         return fields
 
 
@@ -205,14 +210,19 @@ class Channels:
 
     def next_deadline_ns(self) -> int | None:
         """Return when to call `expire` next, or None if no request is pending."""
-        while self._deadlines and self._deadlines[0][1] not in self._pending:
+        while self._deadlines:
+            deadline_ns, request_id = self._deadlines[0]
+            if request_id in self._pending:
+                return deadline_ns
             heapq.heappop(self._deadlines)
-        return self._deadlines[0][0] if self._deadlines else None
+        return None
 
     def expire(self, now_ns: int) -> None:
         """Fail and cancel the requests whose deadline has passed."""
-        while (deadline_ns := self.next_deadline_ns()) is not None and deadline_ns <= now_ns:
-            request_id = self._deadlines[0][1]
+        while self.next_deadline_ns() is not None:
+            deadline_ns, request_id = self._deadlines[0]
+            if deadline_ns > now_ns:
+                break
             started = self._pending[request_id].outgoing.first is None
             self._fail(request_id, "no response arrived in time")
             if started:
@@ -227,7 +237,8 @@ class Channels:
         self._partial_requests.clear()
         self._serving.clear()
         self._served_bytes = 0
-        handling, self._handling = self._handling, {}
+        handling = self._handling
+        self._handling = {}
         for response in handling.values():
             response.abandon()
         for request_id in list(self._pending):
@@ -268,7 +279,8 @@ class Channels:
         """Return the items and raw bytes of the next frame, or None if nothing is queued."""
         fields: list[Any] = []
         parts: list[Buffer] = []
-        left_bytes, left_heads = self._settings.bulk_frame_bytes, FRAME_HEADS_BYTES
+        left_bytes = self._settings.bulk_frame_bytes
+        left_heads = FRAME_HEADS_BYTES
         while self._small and left_bytes > 0 and left_heads > 0:
             left_bytes, left_heads = self._add_chunk(self._small.popleft(), fields, parts, left_bytes, left_heads)
         left_bytes = max(left_bytes, 1)  # always send at least one chunk of a large payload
@@ -282,7 +294,8 @@ class Channels:
     def _add_chunk(
         self, outgoing: _Outgoing, fields: list[Any], parts: list[Buffer], left_bytes: int, left_heads: int
     ) -> tuple[int, int]:
-        if not outgoing.number:  # withdrawn
+        """Add one chunk to a frame. Return the room that is left in it for payloads and for headers."""
+        if not outgoing.number:  # cancelled
             return left_bytes, left_heads
         before = outgoing.left_bytes
         item = outgoing.next_chunk(self._settings.chunk_bytes, parts)
@@ -293,7 +306,10 @@ class Channels:
         return left_bytes - (before - outgoing.left_bytes), left_heads - head_bytes - ITEM_BYTES
 
     def _queue(self, outgoing: _Outgoing) -> None:
-        (self._large if outgoing.left_bytes > self._settings.chunk_bytes else self._small).append(outgoing)
+        if outgoing.left_bytes > self._settings.chunk_bytes:
+            self._large.append(outgoing)
+        else:
+            self._small.append(outgoing)
 
     def _check_size(self, size_bytes: int) -> None:
         limit = self._settings.payload_bytes_max
@@ -313,7 +329,9 @@ class Channels:
             raise _malformed("chunk sizes that do not add up to the frame size")
 
     def _receive_item(self, item: Any, raw: memoryview, offset: int) -> int:
-        shape = _SHAPES.get(item[0]) if type(item) is list and item and type(item[0]) is int else None
+        """Handle one item, whose chunk begins at `offset` in `raw`. Return where the next chunk begins."""
+        has_kind = type(item) is list and item and type(item[0]) is int
+        shape = _SHAPES.get(item[0]) if has_kind else None
         if shape is None or tuple(map(type, item)) != shape:
             raise _malformed("an item that this version does not know")
         if any(type(field) is int and not 0 <= field <= NUMBER_MAX for field in item):
@@ -324,9 +342,11 @@ class Channels:
             return offset
         if kind == FAILED:
             if request_id in self._pending:
-                self._end(request_id).reject(from_wire(*item[2:]))
+                _, _, code, message, details = item
+                self._end(request_id).reject(from_wire(code, message, details))
             return offset
-        end = offset + int(item[-1])
+        chunk_bytes: int = item[-1]
+        end = offset + chunk_bytes
         if end > len(raw):
             raise _malformed("a chunk that is larger than its frame")
         self._receive_chunk(kind, request_id, item, raw[offset:end])
@@ -335,19 +355,21 @@ class Channels:
     def _on_cancel(self, request_id: int) -> None:
         """Cancel an incoming request. A response that is already queued is still sent."""
         response = self._handling.pop(request_id, None)
-        if response is not None or self._partial_requests.pop(request_id, None) is not None:
-            self._served_bytes -= self._serving.pop(request_id)
         if response is not None:
+            self._served_bytes -= self._serving.pop(request_id)
             response.abandon()
+        elif request_id in self._partial_requests:
+            del self._partial_requests[request_id]
+            self._served_bytes -= self._serving.pop(request_id)
 
     def _receive_chunk(self, kind: int, request_id: int, item: list[Any], chunk: memoryview) -> None:
         table = self._partial_requests if kind in (REQUEST, MORE_REQUEST) else self._partial_responses
         if kind == REQUEST:
             self._start_request(request_id, item)
         elif kind == RESPONSE and request_id in self._pending:
-            self._partial_responses[request_id] = _Incoming(
-                "", _decode_head(item[2]), self._checked_total(item[3])
-            )
+            _, _, encoded_head, total_bytes, _ = item
+            head = _decode_head(encoded_head)
+            self._partial_responses[request_id] = _Incoming("", head, self._checked_total(total_bytes))
         incoming = table.get(request_id)
         if incoming is not None and incoming.total_bytes > LARGE_INPUT_BYTES:
             self._on_large_input()
@@ -360,13 +382,14 @@ class Channels:
             self._dispatch(request_id, incoming)
 
     def _start_request(self, request_id: int, item: list[Any]) -> None:
-        channel, head, total_bytes = item[2], _decode_head(item[3]), self._checked_total(item[4])
+        _, _, channel, encoded_head, declared_bytes, _ = item
+        head = _decode_head(encoded_head)
+        total_bytes = self._checked_total(declared_bytes)
         if request_id in self._serving or not 0 < len(channel) <= CHANNEL_LENGTH_MAX:
             raise _malformed("a duplicate request id or an invalid channel name")
         busy_bytes = self._served_bytes + total_bytes
-        if len(self._serving) >= self._settings.requests_max or (
-            self._serving and busy_bytes > self._settings.request_bytes
-        ):
+        full = len(self._serving) >= self._settings.requests_max
+        if full or (self._serving and busy_bytes > self._settings.request_bytes):
             self._send_error(request_id, _overloaded("this node has too many peer requests in progress"))
             return
         self._serving[request_id] = total_bytes

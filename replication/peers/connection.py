@@ -2,6 +2,8 @@
 
 The owning link makes all decisions. Frames are pulled from it at the end of a turn, which batches the messages
 queued in that turn. The writer task takes over while the socket is full.
+
+A turn is one pass over the node's pending work (runtime/turn.py).
 """
 
 from __future__ import annotations
@@ -127,11 +129,18 @@ class Connection:
         """Send frames while the socket takes them at once, up to SEND_BYTES. Leave the rest to the writer task."""
         budget = SEND_BYTES
         try:
-            while self._handler is not None and (frame := self._handler.next_frame(self)) is not None:
+            while self._handler is not None:
+                frame = self._handler.next_frame(self)
+                if frame is None:
+                    break
                 budget -= len(frame)
                 self.bytes_sent += len(frame)
-                if budget < 0 or not self._stream.send_nowait(frame):
-                    self._unsent = frame if budget < 0 else b""
+                if budget < 0:
+                    self._unsent = frame
+                    self._wake.set()
+                    return
+                if not self._stream.send_nowait(frame):
+                    self._unsent = b""  # the stream has kept the rest of the frame
                     self._wake.set()
                     return
         except Exception as error:  # a bug on one connection must not crash the node
@@ -143,8 +152,11 @@ class Connection:
     async def _write(self) -> None:
         while True:
             if self._unsent is not None:
-                view, self._unsent = memoryview(self._unsent), None
-                for start in range(0, len(view) or 1, SEND_BYTES):
+                view = memoryview(self._unsent)
+                self._unsent = None
+                if not view:
+                    await self._send(view)  # an empty write sends what the stream has kept
+                for start in range(0, len(view), SEND_BYTES):
                     await self._send(view[start : start + SEND_BYTES])
             self._wake = trio.Event()
             self._send_now()
@@ -208,7 +220,7 @@ def was_refused(error: BaseException | None) -> bool:
     If the host name has several addresses, all of them must have refused.
     """
     if isinstance(error, ExceptionGroup):
-        return all(was_refused(one) for one in error.exceptions)
+        return all(was_refused(inner) for inner in error.exceptions)
     if isinstance(error, ConnectionRefusedError):
         return True
     return isinstance(error, OSError) and was_refused(error.__cause__)

@@ -103,11 +103,12 @@ class Dialer:
 
     def start(self, address: tuple[str, int]) -> None:
         """Set the address to dial and reset the backoff."""
-        first, self._address = self._address is None, address
+        is_first_address = self._address is None
+        self._address = address
         self._failures = 0
         self._backoff_scope.cancel()
         self.wake()
-        if first:
+        if is_first_address:
             self._owner.environment.tasks.spawn(f"peer {self._link.node} {self._kind}", self._run)
 
     def stop(self) -> None:
@@ -147,16 +148,17 @@ class Dialer:
                     await self._dial()
 
     def _needed(self) -> bool:
-        return not self._link.has_connection(self._kind) and not self._owner.awaits_confirm(
-            self._link.node, self._kind
-        )
+        if self._link.has_connection(self._kind):
+            return False
+        return not self._owner.awaits_confirm(self._link.node, self._kind)
 
     async def _back_off(self) -> None:
         settings = self._owner.settings
         doubled_ms = settings.backoff_min_ms << min(self._failures, DOUBLINGS_MAX)
         max_ms = min(doubled_ms, self._owner.backoff_max_ms(self._link.node))
         min_ms = max_ms / 2 if self._failures else 0
-        clock, random = self._owner.environment.clock, self._owner.environment.random
+        clock = self._owner.environment.clock
+        random = self._owner.environment.random
         with trio.CancelScope() as self._backoff_scope:
             await clock.sleep_until(clock.monotonic_ns() + round(random.uniform(min_ms, max_ms) * NS_PER_MS))
 
@@ -203,9 +205,11 @@ class Dialer:
         """Run the handshake and return the active connection, or None if refused or the peer connected first."""
         if not self._needed():  # the peer connected first
             return None
-        owner, node = self._owner, self._link.node
+        owner = self._owner
+        node = self._link.node
         self._hello_in_flight = True
-        reader, auth = HandshakeReader(), owner.authenticator(DIALER)
+        reader = HandshakeReader()
+        auth = owner.authenticator(DIALER)
         try:
             hello = Hello(owner.identity, owner.process, self._kind, node)
             await send_handshake(stream, auth, hello.to_header())
@@ -226,5 +230,6 @@ class Dialer:
             return None
 
     def _connection(self, stream: Stream, reader: HandshakeReader, confirm: bytes) -> Connection:
-        environment, stall_ms = self._owner.environment, self._owner.settings.stall_ms
+        environment = self._owner.environment
+        stall_ms = self._owner.settings.stall_ms
         return Connection(self._kind, stream, reader.reader, environment, stall_ms, confirm)

@@ -47,9 +47,11 @@ class NodeHeartbeat(Struct, frozen=True):
     quiesced: list[int]
     """Summary of the idle Raft groups that the sender leads, as flattened (hash bucket, count, digest) triples."""
     wants_heartbeats: bool = True
-    """A link goes quiet once neither side does."""
+    """Whether the sender wants heartbeats to go on. Once neither side does, they stop, and the link is quiet."""
     doubts: list[int] | None = None
-    """See host_watch.py. None leaves out this field and the one before, which need feature level 9."""
+    """The nodes that the sender finds late or down (host_watch.py). With None, neither this nor
+    `wants_heartbeats` is sent, because both need feature level 9.
+    """
 
     def to_fields(self) -> list[Any]:
         fields = [self.sequence, self.full, self.needs_full, self.wake, self.quiesced]
@@ -60,18 +62,27 @@ def read_heartbeat(fields: Any) -> NodeHeartbeat:
     """Decode a heartbeat from a control frame. Raises BadRequest."""
     match fields:
         case [int(sequence), bool(full), bool(needs_full), [*wake], [*quiesced], *rest]:
-            valid = _numbers([sequence, *wake, *quiesced]) and len(quiesced) % 3 == 0
-            if valid and all(bucket < BUCKETS for bucket in [*wake, *quiesced[::3]]):
+            if _is_valid(sequence, wake, quiesced):
                 match rest:
                     case []:
                         return NodeHeartbeat(sequence, full, needs_full, wake, quiesced)
-                    case [bool(wants_heartbeats), [*doubts]] if set(map(type, doubts)) <= {int}:
-                        return NodeHeartbeat(sequence, full, needs_full, wake, quiesced, wants_heartbeats, doubts)
+                    case [bool(wants_heartbeats), [*doubts]]:
+                        doubt_types = set(map(type, doubts))
+                        if doubt_types.issubset({int}):
+                            return NodeHeartbeat(
+                                sequence, full, needs_full, wake, quiesced, wants_heartbeats, doubts
+                            )
     raise BadRequest("a peer's heartbeat cannot be read; the connection ends")
 
 
-def _numbers(found: list[Any]) -> bool:
-    return all(type(number) is int and 0 <= number <= _MASK for number in found)
+def _is_valid(sequence: int, wake: list[Any], quiesced: list[Any]) -> bool:
+    numbers = [sequence, *wake, *quiesced]
+    if not all(type(number) is int and 0 <= number <= _MASK for number in numbers):
+        return False
+    if len(quiesced) % 3 != 0:
+        return False
+    buckets = wake + quiesced[::3]  # each triple begins with its bucket
+    return all(bucket < BUCKETS for bucket in buckets)
 
 
 class QuiescedGroups:
@@ -121,47 +132,55 @@ class HeartbeatState:
         self._received_sequence = 0  # highest sequence received
         self._needs_full = False  # a heartbeat was missed; skip comparisons until a full one arrives
         self._send_full = True
+        # The next three have a (count, digest) per bucket: as sent, as received, and of the groups followed here.
         self._sent = [(0, 0)] * BUCKETS
         self._theirs = [(0, 0)] * BUCKETS
         self._mine = [(0, 0)] * BUCKETS  # as of the last comparison
         self._differed = [0] * BUCKETS  # consecutive mismatches with neither side changing
-        self._led_changes = self._followed_changes = -1  # as of the last full scan
+        # The two change counters as of the last full scan.
+        self._led_changes = -1
+        self._followed_changes = -1
         self._wake_buckets: list[int] = []
 
     @property
     def is_settled(self) -> bool:
         """Whether the nodes agree about their idle groups, and nothing has changed since they compared them."""
-        if self._send_full or self._needs_full or self._wake_buckets or self._mine != self._theirs:
+        has_open_request = self._send_full or self._needs_full or self._wake_buckets
+        if has_open_request or self._mine != self._theirs:
             return False
         return self._led_changes == self._led.changes and self._followed_changes == self._followed.changes
 
     def next_heartbeat(self, wants_heartbeats: bool = True, doubts: list[int] | None = None) -> NodeHeartbeat:
         self._sequence += 1
-        full, self._send_full = self._send_full, False
+        full = self._send_full
+        self._send_full = False
         if full:
             self._sent = [(0, 0)] * BUCKETS
         quiesced = self._changed_buckets() if full or self._led_changes != self._led.changes else []
-        wake, self._wake_buckets = self._wake_buckets, []
+        wake = self._wake_buckets
+        self._wake_buckets = []
         return NodeHeartbeat(self._sequence, full, self._needs_full, wake, quiesced, wants_heartbeats, doubts)
 
     def _changed_buckets(self) -> list[int]:
         self._led_changes = self._led.changes
         quiesced: list[int] = []
-        for bucket, now in enumerate(zip(self._led.counts, self._led.digests, strict=True)):
-            if now != self._sent[bucket]:
-                self._sent[bucket] = now
-                quiesced += (bucket, *now)
+        for bucket, summary in enumerate(zip(self._led.counts, self._led.digests, strict=True)):
+            if summary != self._sent[bucket]:
+                self._sent[bucket] = summary
+                quiesced += (bucket, *summary)
         return quiesced
 
     def receive(self, heartbeat: NodeHeartbeat) -> list[int]:
         """Process a heartbeat and return the groups to wake. Duplicate and stale heartbeats are ignored."""
         if heartbeat.sequence <= self._received_sequence:
             return []
-        self._needs_full = not heartbeat.full and (
-            self._needs_full or heartbeat.sequence != self._received_sequence + 1
-        )
+        if heartbeat.full:
+            self._needs_full = False
+        elif heartbeat.sequence != self._received_sequence + 1:  # one was missed
+            self._needs_full = True
         self._received_sequence = heartbeat.sequence
-        self._send_full |= heartbeat.needs_full
+        if heartbeat.needs_full:
+            self._send_full = True
         woken = self._led.in_buckets(dict.fromkeys(heartbeat.wake)) if heartbeat.wake else []
         return woken if self._needs_full else woken + self._reconcile(heartbeat)
 
@@ -177,7 +196,8 @@ class HeartbeatState:
         for at in range(0, len(heartbeat.quiesced), 3):
             bucket, count, digest = heartbeat.quiesced[at : at + 3]
             theirs[bucket] = (count, digest)
-        before, self._theirs = self._theirs, theirs
+        before = self._theirs
+        self._theirs = theirs
         mismatched = self._compare(before)
         self._wake_buckets += mismatched
         return self._followed.in_buckets(dict.fromkeys(mismatched)) if mismatched else []

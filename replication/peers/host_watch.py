@@ -1,10 +1,13 @@
 """Decides which idle links need heartbeats, so that liveness costs frames per host and not per pair of shards.
 
+A host is a server, and its shards are the nodes that it runs. A host's id is that of its first shard. To *watch*
+a node is to exchange heartbeats with it, and a link without heartbeats is *quiet*.
+
 Heartbeats always flow between the hosts' first shards, and between a first shard and its host's others. They carry
 *doubts*: the nodes that are late or down. A doubt about a first shard extends to its whole host. Every other idle
 link is quiet, unless there is a doubt about its peer, or about this host's first shard.
 
-A doubt only makes a node listen for itself. No node is marked down on another's word, so a first shard that hangs
+A doubt only makes a node watch the peer. No node is marked down on another's word, so a first shard that hangs
 or exits takes no other shard with it.
 """
 
@@ -29,7 +32,7 @@ class HostWatch:
         self._to_send: dict[int, list[int]] = {}  # a cache, by peer
 
     def set_hosts(self, host_of: Mapping[int, int]) -> None:
-        """Give each node's first shard, once all nodes understand doubts."""
+        """Set each node's host. Call this only once all nodes have the feature level for doubts."""
         if host_of is self._host_of:
             return
         self._host_of = host_of
@@ -37,7 +40,8 @@ class HostWatch:
         for node, host in host_of.items():
             self._shards.setdefault(host, []).append(node)
         self.first_shard = host_of.get(self._node_id, self._node_id)
-        self.is_on = self._node_id in host_of and len(self._shards) < len(host_of)
+        has_sharded_host = len(self._shards) < len(host_of)
+        self.is_on = self._node_id in host_of and has_sharded_host
         self._reported = {node: doubts for node, doubts in self._reported.items() if node in host_of}
         self._update_doubts()
 
@@ -49,14 +53,21 @@ class HostWatch:
         return self._host_of.get(node, node) == node
 
     def always_watches(self, node: int) -> bool:
+        """Return whether the link to a node has heartbeats even when there is no doubt."""
         if not self.is_on or node not in self._host_of or node == self.first_shard:
             return True
-        return self._node_id == self.first_shard and self._host_of[node] in (node, self._node_id)
+        if self._node_id != self.first_shard:
+            return False
+        host = self._host_of[node]
+        is_first_of_its_host = host == node
+        is_on_this_host = host == self._node_id
+        return is_first_of_its_host or is_on_this_host
 
     def must_watch(self, node: int) -> bool:
         if self.always_watches(node):
             return True
-        return not self._doubts.isdisjoint((node, self._host_of[node], self.first_shard))
+        doubts = self._doubts
+        return node in doubts or self._host_of[node] in doubts or self.first_shard in doubts
 
     def set_late(self, node: int, is_late: bool) -> None:
         if is_late == (node in self._late):
@@ -68,7 +79,10 @@ class HostWatch:
         self._update_doubts()
 
     def on_doubts(self, sender: int, doubts: list[int] | None) -> None:
-        """Take in a heartbeat's doubts. A sender that gives None has just started, and vouches for no node."""
+        """Store a heartbeat's doubts. Only those of a first shard that this node always watches count.
+
+        A sender that gives None has just started and cannot report yet, so its whole host is in doubt.
+        """
         if not (self.always_watches(sender) and self.is_first_shard(sender)):
             doubts = []
         if doubts == self._reported.get(sender, []):
@@ -85,6 +99,10 @@ class HostWatch:
         return self._to_send[peer]
 
     def _select_doubts(self, peer: int) -> list[int]:
+        """Return the doubts to send to a peer. Only a first shard sends any.
+
+        It passes all of them on to its own shards, and tells another host which nodes of the two hosts are late.
+        """
         if self._node_id != self.first_shard or not self.always_watches(peer):
             return []
         if not self.is_first_shard(peer):
@@ -106,17 +124,20 @@ class HostWatch:
                 self._watch(affected)
 
     def _meaning_of(self, sender: int, reported: list[int] | None) -> set[int]:
+        """Return the nodes that this node must doubt because of one sender's report."""
         if reported is None:
             return {sender}
         if sender == self.first_shard:
             return set(reported)
         here = set(self.shards_beside(self._node_id))
         doubts = set(reported) - here
-        if here.intersection(reported) - self._late:  # a shard here works, so its link to the sender is broken
+        late_only_for_sender = here.intersection(reported) - self._late
+        if late_only_for_sender:  # such a shard of this host works, so its link to the sender must be broken
             doubts.add(sender)
         return doubts
 
     def _affected_by(self, doubted: int) -> list[int]:
+        """Return the nodes that must be watched because of a doubt about one."""
         if doubted == self.first_shard:
             return list(self._host_of)
         return self.shards_beside(doubted) if self.is_first_shard(doubted) else [doubted]

@@ -92,11 +92,11 @@ class PeerLink(Actor):
         self.node = node
         self.up = False
         self.has_exited = False
-        """Whether the peer's address has refused a connection, or vanished with it, since it was last up."""
+        """Whether the peer's process is known to have ended: its address refuses connections, or is gone."""
         self.address: tuple[str, int] | None = None
         self.connections: dict[str, Connection | None] = dict.fromkeys(KINDS)
         self.bulk_connections = 0
-        """How many there have been. Requests keep their order only within one."""
+        """How many bulk connections were opened so far. Requests keep their order only within one."""
         self._owner = owner
         self._settings = owner.settings
         self._clock = owner.environment.clock
@@ -110,7 +110,7 @@ class PeerLink(Actor):
         self._interrupted_ns = 0  # when the control connection was last replaced
         self._paused_ns = 0
         self._busy_until_ns = 0  # the peer has announced that it may be silent until then
-        self._heartbeats_received_ns = deque([0] * PROMPT_HEARTBEATS, PROMPT_HEARTBEATS)
+        self._heartbeats_received_ns = deque([0] * PROMPT_HEARTBEATS, maxlen=PROMPT_HEARTBEATS)
         self._peer_process: tuple[Incarnation, int] | None = None  # (incarnation, process) that last connected
         self._heartbeat_due_ns = 0
         self._bulk_heartbeat_due_ns = 0
@@ -118,7 +118,8 @@ class PeerLink(Actor):
         self._tick_ns = 0  # when the current alarm is due
         self._unreachable: dict[int, None] = {}
         # Groups that sent appends in the current period and in the previous one.
-        self._recent_senders: tuple[dict[int, None], dict[int, None]] = {}, {}
+        self._current_senders: dict[int, None] = {}
+        self._previous_senders: dict[int, None] = {}
         self._heartbeats_until_rotation = RECENT_SENDER_HEARTBEATS
         self.is_quiet = False
         self._wants_heartbeats = True  # as last told to the peer
@@ -209,8 +210,12 @@ class PeerLink(Actor):
         return now_ns if self._was_paused(now_ns) else self._paused_ns
 
     def _was_paused(self, now_ns: int) -> bool:
+        """Return whether this link's alarm is so overdue that the peer's silence limit may have passed."""
         settings = self._settings
-        return 0 < self._tick_ns <= now_ns - (settings.silence_ms - settings.beat_ms) * NS_PER_MS
+        if self._tick_ns <= 0:  # no alarm was set
+            return False
+        late_ns = now_ns - self._tick_ns
+        return late_ns >= (settings.silence_ms - settings.beat_ms) * NS_PER_MS
 
     def adopt(self, connection: Connection, identity: Identity, process: int) -> None:
         """Replace the control or bulk connection. Raises Refusal for a removed peer or rolled-back disk."""
@@ -224,14 +229,18 @@ class PeerLink(Actor):
         kind = connection.kind
         self._drop(kind)
         self.connections[kind] = connection
-        connection.received_ns = now_ns = self._clock.monotonic_ns()
+        now_ns = self._clock.monotonic_ns()
+        connection.received_ns = now_ns
         self._owner.counters.connections_made += 1
         if kind == CONTROL:
             self._heartbeats = HeartbeatState(*self._quiesced, self._settings.mismatch_beats)
-            self._heartbeat_due_ns = self._interrupted_ns = now_ns
-            self._wants_heartbeats = self._peer_wants_heartbeats = True
+            self._heartbeat_due_ns = now_ns
+            self._interrupted_ns = now_ns
+            self._wants_heartbeats = True
+            self._peer_wants_heartbeats = True
             if not self.up:
-                self.up, self.has_exited = True, False
+                self.up = True
+                self.has_exited = False
                 _logger.info("node is up", node=self.node, life=identity.incarnation.number)
                 self._owner.node_changed(self.node, True)
         else:
@@ -250,7 +259,9 @@ class PeerLink(Actor):
     def bytes_now(self) -> tuple[int, int]:
         """Return the bytes (sent, received) on the open connections."""
         active = [connection for connection in self.connections.values() if connection is not None]
-        return sum(each.bytes_sent for each in active), sum(each.bytes_received for each in active)
+        return sum(connection.bytes_sent for connection in active), sum(
+            connection.bytes_received for connection in active
+        )
 
     def _drop(self, kind: str) -> None:
         """Close the connection of this kind and report that its in-flight messages may be lost."""
@@ -274,18 +285,20 @@ class PeerLink(Actor):
         self.dialers[kind].wake()
 
     def _notify_recent_senders(self) -> None:
-        now, before = self._recent_senders
-        self._recent_senders = {}, {}
-        groups = sorted(before | now)
+        groups = sorted(self._previous_senders | self._current_senders)
+        self._previous_senders = {}
+        self._current_senders = {}
         if groups:
             self._owner.unreachable(self.node, groups)
 
     def mark_down(self, reason: str) -> None:
         """Mark the peer as down, close its connections, drop its queued messages and notify the groups."""
-        was_up, self.up = self.up, False
+        was_up = self.up
+        self.up = False
         self._send_queue.clear()
         self._unreachable.clear()
-        self._recent_senders = {}, {}
+        self._previous_senders = {}
+        self._current_senders = {}
         for kind in KINDS:
             self._drop(kind)
         if was_up:
@@ -301,14 +314,15 @@ class PeerLink(Actor):
         kind = connection.kind
         if self.connections[kind] is not connection:
             return None
-        heartbeat, self._heartbeats_to_send[kind] = self._heartbeats_to_send[kind], False
+        heartbeat = self._heartbeats_to_send[kind]
+        self._heartbeats_to_send[kind] = False
         if kind == CONTROL:
             return self._control_frame(heartbeat)
-        found = self._channels.take()
-        if found is None:
+        contents = self._channels.take()
+        if contents is None:
             return seal(BULK_FRAME, []) if heartbeat else None
         self._owner.counters.frames_sent += 1
-        return seal(BULK_FRAME, *found)
+        return seal(BULK_FRAME, *contents)
 
     def _control_frame(self, heartbeat: bool) -> Buffer | None:
         if not heartbeat and not self._send_queue:
@@ -328,7 +342,7 @@ class PeerLink(Actor):
             except ValueError as error:
                 _logger.error("message cannot be sent", group=group, node=self.node, error=str(error))
             if type(message) is Append:
-                self._recent_senders[0][group] = None
+                self._current_senders[group] = None
         counters = owner.counters
         counters.frames_sent += 1
         counters.messages_sent += len(batch)
@@ -357,6 +371,7 @@ class PeerLink(Actor):
             )
 
     def _on_control_frame(self, fields: list[Any], raw: memoryview) -> None:
+        """Handle a control frame. Its first field is a heartbeat or None, and the others are Raft messages."""
         heartbeat = None if fields[0] is None else read_heartbeat(fields[0])
         batch = decode_messages(fields[1:], raw)
         owner = self._owner
@@ -388,7 +403,7 @@ class PeerLink(Actor):
     # quiet links
 
     def watch(self, for_ms: int = 0) -> None:
-        """Exchange heartbeats, at least until one has arrived after this time."""
+        """Keep exchanging heartbeats, at least until one arrives more than `for_ms` from now."""
         until_ns = self._clock.monotonic_ns() + for_ms * NS_PER_MS
         self._watched_until_ns = max(self._watched_until_ns, until_ns)
         if self.is_quiet:
@@ -412,9 +427,9 @@ class PeerLink(Actor):
         if self._has_sent_messages:
             self._has_sent_messages = False
             self._watched_until_ns = max(self._watched_until_ns, now_ns)
-        has_said_so = not self._wants_heartbeats and not self._heartbeats_to_send[CONTROL]
+        has_declined_heartbeats = not self._wants_heartbeats and not self._heartbeats_to_send[CONTROL]
         self._wants_heartbeats = self._owner.hosts.must_watch(self.node) or self._is_in_use()
-        self.is_quiet = has_said_so and not self._wants_heartbeats and not self._peer_wants_heartbeats
+        self.is_quiet = has_declined_heartbeats and not self._wants_heartbeats and not self._peer_wants_heartbeats
 
     def _is_in_use(self) -> bool:
         if self._called_ns or self.connections[BULK] is None or not self._heartbeats.is_settled:
@@ -429,7 +444,8 @@ class PeerLink(Actor):
     def handle(self, messages: list[Any]) -> None:
         """Report dropped messages and run due timers. Mailbox messages only wake the actor."""
         if self._unreachable:
-            groups, self._unreachable = sorted(self._unreachable), {}
+            groups = sorted(self._unreachable)
+            self._unreachable = {}
             self._owner.unreachable(self.node, groups)
         now_ns = self._clock.monotonic_ns()
         self._discount_local_pause(now_ns)
@@ -445,7 +461,7 @@ class PeerLink(Actor):
         """Extend the peer's heartbeat timeout by the time this process was stalled and not reading."""
         late_ns = now_ns - self._tick_ns if self._tick_ns else 0
         if late_ns > self._settings.silence_ms * NS_PER_MS // 4:
-            self._hung_up_ns = None  # it had no chance to dial
+            self._hung_up_ns = None  # this node could not redial meanwhile, so the address may still exist
             if self._was_paused(now_ns):
                 self._paused_ns = now_ns
             for connection in self.connections.values():
@@ -453,7 +469,8 @@ class PeerLink(Actor):
                     connection.received_ns = min(connection.received_ns + late_ns, now_ns)
 
     def _check_silence(self, now_ns: int) -> None:
-        control, bulk = self.connections[CONTROL], self.connections[BULK]
+        control = self.connections[CONTROL]
+        bulk = self.connections[BULK]
         heard_ns = self._heard_ns if control is None else control.received_ns
         is_busy = control is not None and now_ns < self._busy_until_ns
         if self.up and now_ns - heard_ns >= self._settings.silence_ms * NS_PER_MS and not is_busy:
@@ -463,14 +480,18 @@ class PeerLink(Actor):
             self._drop(BULK)
 
     def _has_vanished(self, now_ns: int) -> bool:
-        """A killed container closes its connections and takes its address along. A partition closes nothing."""
+        """Return whether the peer closed its connections, and its address has not answered since.
+
+        That is how a killed container looks. A network partition closes no connection.
+        """
         if self._hung_up_ns is None or any(self.connections.values()):
             return False
         dialed_ns = now_ns - self._hung_up_ns
         return dialed_ns >= self._settings.silence_ms * NS_PER_MS // 2
 
     def _schedule_heartbeats(self, now_ns: int) -> None:
-        control, bulk = self.connections[CONTROL], self.connections[BULK]
+        control = self.connections[CONTROL]
+        bulk = self.connections[BULK]
         if control is not None and now_ns >= self._heartbeat_due_ns:
             if self._owner.hosts.is_on:
                 self._review_heartbeats(now_ns, control)
@@ -482,7 +503,8 @@ class PeerLink(Actor):
             self._heartbeats_until_rotation -= 1
             if not self._heartbeats_until_rotation:
                 self._heartbeats_until_rotation = RECENT_SENDER_HEARTBEATS
-                self._recent_senders = {}, self._recent_senders[0]
+                self._previous_senders = self._current_senders
+                self._current_senders = {}
         if bulk is not None and now_ns >= self._bulk_heartbeat_due_ns:
             self._bulk_heartbeat_due_ns = _next_aligned_ns(now_ns, self._settings.bulk_beat_ms)
             self._heartbeats_to_send[BULK] = True

@@ -1,11 +1,15 @@
-"""The peer transport: listens for other nodes and routes Raft messages and RPCs over one link per node."""
+"""The peer transport: listens for other nodes and routes Raft messages and RPCs over one link per node.
+
+An *incarnation* identifies one startup of a node. A *host* is a server, and its *shards* are the nodes that it
+runs. The `Host` that `Peers` takes is something else: it runs this node's actors.
+"""
 
 from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import Any
+from typing import Any, NamedTuple
 
 import structlog
 import trio
@@ -60,6 +64,13 @@ Handler = Callable[[int, list[Any], memoryview], Promise[Response]]
 """Request handler: takes (node, header, payload) and returns a promise of (header, payload)."""
 
 
+class _SharedIdleGroups(NamedTuple):
+    """The idle Raft groups that this node shares with one peer."""
+
+    led_here: QuiescedGroups
+    led_there: QuiescedGroups
+
+
 class Peers:
     """Links to the other nodes of the cluster. Sending never blocks; undeliverable messages are dropped."""
 
@@ -111,8 +122,7 @@ class Peers:
         self._next_busy_ns = 0
         self.environment.turn.on_large_input = self.announce_busy
         self._removed: dict[int, None] = {}
-        # node -> (led here, led there)
-        self._quiesced_by_node: dict[int, tuple[QuiescedGroups, QuiescedGroups]] = {}
+        self._quiesced_by_node: dict[int, _SharedIdleGroups] = {}
         self._quiesced_by_group: dict[int, list[QuiescedGroups]] = {}  # group -> the sets that contain it
         self._campaigns = CampaignScheduler(
             host, CampaignLimiter(self.settings.campaigns_max, self.settings.campaign_ms * NS_PER_MS)
@@ -234,16 +244,19 @@ class Peers:
         Its links stay up and carry its clients' requests.
         """
         with self._notifying_groups():
-            (self.withdrawn.add if withdrawn else self.withdrawn.discard)(node)
+            if withdrawn:
+                self.withdrawn.add(node)
+            else:
+                self.withdrawn.discard(node)
 
     @contextmanager
     def _notifying_groups(self) -> Iterator[None]:
         """Report the nodes that the block takes out of replication as down, and those that it takes in as up."""
-        before = {each: self._replicates_with(each) for each in self._links}
+        before = {node: self._replicates_with(node) for node in self._links}
         yield
-        for each, replicated in before.items():
-            if self._replicates_with(each) != replicated:
-                self._events.node_changed(each, not replicated)
+        for node, replicated in before.items():
+            if self._replicates_with(node) != replicated:
+                self._events.node_changed(node, not replicated)
 
     def _replicates_with(self, node: int) -> bool:
         return self.is_up(node) and not self._is_excluded(node)
@@ -259,7 +272,7 @@ class Peers:
         return sorted(set(nodes) - self._up - {self.identity.node_id})
 
     def nodes_connected(self) -> list[int]:
-        """Like `nodes_up`. A killed node loses its connections before it is marked down; a slow one keeps them."""
+        """Return the live peers that can take a request. A killed node leaves these before it is marked down."""
         return [node for node in self.nodes_up() if self._links[node].can_call()]
 
     def link(self, node_id: int) -> PeerLink:
@@ -301,7 +314,8 @@ class Peers:
     def send(self, group_id: int, node_id: int, message: Message) -> None:
         """Queue a Raft message for the group's replica on a node. Delivery is best effort."""
         link = self._links.get(node_id)
-        if link is None or ((self.withdrawn or self._unsaved) and self._is_excluded(node_id)):
+        any_excluded = self.withdrawn or self._unsaved  # saves a call per message
+        if link is None or (any_excluded and self._is_excluded(node_id)):
             self.counters.dropped_down += 1
         else:
             link.send(group_id, message)
@@ -314,9 +328,9 @@ class Peers:
         self.on_woken(group)
         mine = self.identity.node_id
         if leader_node == mine:
-            sets = [self._quiesced_with(node)[0] for node in follower_nodes if node != mine]
+            sets = [self._quiesced_with(node).led_here for node in follower_nodes if node != mine]
         else:
-            sets = [self._quiesced_with(leader_node)[1]]
+            sets = [self._quiesced_with(leader_node).led_there]
         for quiesced in sets:
             quiesced.add(group, term)
             if self.hosts.is_on:
@@ -336,7 +350,8 @@ class Peers:
         The election counts against the limit until `end_campaign` is called or `campaign_ms` has passed.
         """
         granted = self._campaigns.may_start(group, on_granted, urgent)
-        self.counters.campaigns += granted
+        if granted:
+            self.counters.campaigns += 1
         return granted
 
     def end_campaign(self, group: int) -> None:
@@ -379,7 +394,10 @@ class Peers:
         return self.incarnations.get(node, Incarnation(0))
 
     async def persist_incarnation(self, identity: Identity) -> None:
-        """If the disk hangs, connect anyway, but pass no Raft messages until the incarnation is saved."""
+        """Save a peer's new incarnation, waiting for at most half the handshake's timeout.
+
+        If the disk hangs, connect anyway, but pass no Raft messages until the incarnation is saved.
+        """
         node = identity.node_id
         if self.last_incarnation(node) == identity.incarnation:
             return
@@ -413,7 +431,10 @@ class Peers:
         self.incarnations[node] = incarnation
 
     def backoff_max_ms(self, node: int) -> int:
-        """The further shards of a host that is down share the attempts of one."""
+        """Return the longest delay between two attempts to connect to a node.
+
+        While a whole host is down, its shards other than the first are together dialed only as often as one node.
+        """
         shards = self.hosts.shards_beside(node)
         if self.hosts.is_first_shard(node) or not self._up.isdisjoint(shards):
             return self.settings.backoff_max_ms
@@ -443,12 +464,14 @@ class Peers:
         member = self._members.get(group)
         if member is None:
             self.counters.unknown_group += 1
+            # A log of one entry belongs to a new group, which this node may be about to open.
             if isinstance(message, VoteRequest) and message.pre and message.last_index == 1:
                 self._early_votes[group] = node, message
                 if len(self._early_votes) > EARLY_VOTES_KEPT:
                     self._early_votes.popitem(last=False)
             return
-        if (self.withdrawn or self._unsaved) and self._is_excluded(node):
+        any_excluded = self.withdrawn or self._unsaved  # saves a call per message
+        if any_excluded and self._is_excluded(node):
             return
         if self.drops_entries and type(message) is Append and group != CATALOGUE_GROUP:
             return
@@ -508,7 +531,8 @@ class Peers:
                 except trio.ClosedResourceError:
                     return
                 self._accepted += 1
-                scope = self._handshakes[self._accepted] = trio.CancelScope()
+                scope = trio.CancelScope()
+                self._handshakes[self._accepted] = scope
                 if len(self._handshakes) > self.settings.handshakes_max:
                     self._evict_oldest_handshake()
                 self.environment.tasks.spawn("peer knocks", self._serve_connection, stream, self._accepted, scope)
@@ -523,7 +547,8 @@ class Peers:
         try:
             with scope, trio.move_on_after(self.settings.handshake_ms / 1_000) as limit:
                 accepted = await self._handshake(stream)
-            self.counters.handshakes_late += scope.cancelled_caught or limit.cancelled_caught
+            if scope.cancelled_caught or limit.cancelled_caught:
+                self.counters.handshakes_late += 1
         except (trio.BrokenResourceError, trio.ClosedResourceError):
             pass  # the peer disconnected
         finally:
@@ -535,7 +560,8 @@ class Peers:
             await link.run(connection)
 
     async def _handshake(self, stream: Stream) -> tuple[PeerLink, Connection] | None:
-        reader, auth = HandshakeReader(), self.authenticator(ACCEPTOR)
+        reader = HandshakeReader()
+        auth = self.authenticator(ACCEPTOR)
         try:
             # Authenticate before revealing or storing anything.
             hello = await receive_handshake(stream, reader, auth, _read_first)
@@ -578,7 +604,7 @@ class Peers:
         if link is not None:
             link.dialers[hello.kind].resolve_crossed_dial()
         elif self.members_only and not self._may_be_new(node):
-            known = ", ".join(str(each) for each in sorted([*self._links, self.identity.node_id]))
+            known = ", ".join(str(member) for member in sorted([*self._links, self.identity.node_id]))
             raise Refusal("stranger", f"this cluster has the nodes {known}, and you are node {node}")
         return version
 
@@ -588,7 +614,7 @@ class Peers:
         Such a node must be admitted: if it is now the leader, no other node can report the new membership.
         """
         configured = (other for other, link in self._links.items() if link.address is not None)
-        return node > max(self.identity.node_id, *configured, *self._removed, 0)
+        return node > max([self.identity.node_id, *configured, *self._removed])
 
     async def _welcome(
         self, stream: Stream, hello: Hello, version: int, reader: HandshakeReader, auth: Authenticator
@@ -618,7 +644,8 @@ class Peers:
     # bookkeeping
 
     def _new_link(self, node: int) -> PeerLink:
-        link = self._links[node] = PeerLink(self._host, node, self, *self._quiesced_with(node))
+        link = PeerLink(self._host, node, self, *self._quiesced_with(node))
+        self._links[node] = link
         self.hosts.set_late(node, True)
         return link
 
@@ -636,11 +663,10 @@ class Peers:
             raise Refusal("too_many", f"this node has links to {len(self._links)} nodes, which is its limit")
         return self._new_link(node)
 
-    def _quiesced_with(self, node: int) -> tuple[QuiescedGroups, QuiescedGroups]:
-        found = self._quiesced_by_node.get(node)
-        if found is None:
-            found = self._quiesced_by_node[node] = (QuiescedGroups(node), QuiescedGroups(node))
-        return found
+    def _quiesced_with(self, node: int) -> _SharedIdleGroups:
+        if node not in self._quiesced_by_node:
+            self._quiesced_by_node[node] = _SharedIdleGroups(QuiescedGroups(node), QuiescedGroups(node))
+        return self._quiesced_by_node[node]
 
 
 def _read_first(message: list[Any]) -> Hello | Join:

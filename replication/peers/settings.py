@@ -53,7 +53,7 @@ class PeerSettings:
     payload_bytes_max: int = 72 * MEBIBYTE
     """Maximum payload of one request or response. Fits the largest record plus overhead."""
     campaigns_max: int = 16
-    """Maximum Raft groups on this node that may campaign at once. As many more may if clients wait for them."""
+    """Maximum Raft groups on this node that may campaign at once. Twice as many may if clients wait for them."""
     campaign_ms: int = 1_000
     """Time after which an unfinished election stops counting against `campaigns_max`."""
     wakes_max: int = 32

@@ -206,10 +206,11 @@ class RaftCore:
         Numbering for new members starts here, so late responses from a re-added member are recognized as stale.
         """
         self.spare: Progress | None = None
+        """The follower that gets its entries in batches, because commits do not need it (spare.py)."""
         self.spare_due: tuple[int, int] | None = None
-        """By this time, this index must commit without the spare follower (spare.py)."""
+        """(deadline, index). If the index has not committed by then, the spare gets its entries at once."""
         self.readers_until_ns = 0
-        """Until then some follower serves readers."""
+        """Until this time, clients read from some follower."""
         self.first_of_term = 0
         self.heartbeat_due_ns: int | None = None
         self.heartbeat_index = 0
@@ -229,12 +230,15 @@ class RaftCore:
 
     @property
     def membership(self) -> Membership:
-        """The effective membership: the newest in the log, committed or not."""
+        """The effective membership: that of the newest (index, membership) pair, committed or not."""
         return self.memberships[-1][1] if self.memberships else _NO_MEMBERS
 
     @property
     def membership_index(self) -> int:
-        return self.memberships[-1][0] if self.memberships else 0
+        if not self.memberships:
+            return 0
+        index, _ = self.memberships[-1]
+        return index
 
     @property
     def ready(self) -> bool:
@@ -252,7 +256,8 @@ class RaftCore:
         if self.transferring_to and self.heartbeat_due_ns is not None:
             return min(self.heartbeat_due_ns, self.transfer_ns)
         if self.spare_due is not None and self.heartbeat_due_ns is not None:
-            return min(self.heartbeat_due_ns, self.spare_due[0])
+            spare_due_ns, _ = self.spare_due
+            return min(self.heartbeat_due_ns, spare_due_ns)
         return self.heartbeat_due_ns
 
     # ---- inputs
@@ -370,11 +375,18 @@ class RaftCore:
     def _on_persisted(self, now_ns: int, io: int) -> None:
         if self.role is Role.FENCED:
             return
-        while self._pending_writes and self._pending_writes[0][0] <= io:
-            _, last_index, self.durable_term = self._pending_writes.pop(0)
+        while self._pending_writes:
+            write_io, last_index, term = self._pending_writes[0]
+            if write_io > io:
+                break
+            del self._pending_writes[0]
+            self.durable_term = term
             self.stable_index = max(self.stable_index, last_index)
-        while self.held and self.held[0][0] <= io:
-            message = self.held.pop(0)[1]
+        while self.held:
+            awaited_io, message = self.held[0]
+            if awaited_io > io:
+                break
+            del self.held[0]
             if message.term == self.term:  # votes and acknowledgements of older terms are obsolete
                 self._output.messages.append(message)
         if self.role is Role.LEADER:
@@ -465,7 +477,10 @@ class RaftCore:
         if self.role is Role.FENCED:
             return
         self.end_leadership()
-        self.role, self.leader, self.candidate, self.failure = Role.FENCED, 0, "", reason
+        self.role = Role.FENCED
+        self.leader = 0
+        self.candidate = ""
+        self.failure = reason
         self.held.clear()
         self._output.messages.clear()
         self.asleep = False
@@ -474,17 +489,18 @@ class RaftCore:
         """Return and reset the work accumulated for the caller, such as messages to send and the commit index."""
         if self.role is Role.LEADER and (self.dirty or self.reads.queued):
             leader.flush(self)
-        output, self._output = self._output, Output()
+        output = self._output
+        self._output = Output()
         output.commit = self.commit
         previous = self._role_state
-        term, role, ready = self.term, self.role, self.ready
-        if (
-            term != previous.term
-            or role is not previous.role
-            or self.leader != previous.leader
-            or ready != previous.ready
-        ):
-            output.role_state = self._role_state = RoleState(term, role, self.leader, ready, self.failure)
+        term = self.term
+        role = self.role
+        ready = self.ready
+        has_new_leader = term != previous.term or self.leader != previous.leader
+        has_new_role = role is not previous.role or ready != previous.ready
+        if has_new_leader or has_new_role:
+            output.role_state = RoleState(term, role, self.leader, ready, self.failure)
+            self._role_state = output.role_state
         return output
 
     # ---- used by the other modules of this package
@@ -518,29 +534,37 @@ class RaftCore:
         self.io += 1
         self.log.truncate_after(index, self.io)
         self.stable_index = min(self.stable_index, index)
-        for written in self._pending_writes:  # the same indexes may be written again before these are durable
+        # Cap each pending write's last index, since the same indexes may be written again before it is durable.
+        for written in self._pending_writes:  # [io, last index, term]
             written[1] = min(written[1], index)
         self._pending_writes.append([self.io, index, self.durable_term_written()])
         conf_change.truncated(self, index)
 
     def durable_term_written(self) -> int:
         """Return the term that will be durable once the latest write is synced."""
-        return self._pending_writes[-1][2] if self._pending_writes else self.durable_term
+        if not self._pending_writes:
+            return self.durable_term
+        _, _, term = self._pending_writes[-1]
+        return term
 
     def reset_stable(self, index: int) -> None:
         """Adjust the durable index after a snapshot at `index` replaced part or all of the log."""
         self.stable_index = max(index, min(self.stable_index, self.log.last_index))
-        for written in self._pending_writes:
+        for written in self._pending_writes:  # [io, last index, term]
             written[1] = min(written[1], self.log.last_index)
 
     def become_follower(self, now_ns: int, term: int, leader_id: int) -> None:
         assert term >= self.term, "the term must not decrease"
         led = self.role is Role.LEADER
         if term > self.term:
-            self.term, self.vote, self.vote_unsaved = term, 0, True
+            self.term = term
+            self.vote = 0
+            self.vote_unsaved = True
             self.write()
         self.end_leadership()
-        self.role, self.candidate, self.leader = Role.FOLLOWER, "", leader_id
+        self.role = Role.FOLLOWER
+        self.candidate = ""
+        self.leader = leader_id
         self.votes.clear()
         if led or self.election_ns is None:
             elections.reset_timer(self, now_ns)
@@ -551,7 +575,8 @@ class RaftCore:
             return
         self._output.lost_reads += self.reads.drop()
         self.progress.clear()
-        self.spare = self.spare_due = None
+        self.spare = None
+        self.spare_due = None
         self.uncommitted.clear()
         self.uncommitted_bytes = 0
         self.transferring_to = 0
@@ -566,7 +591,10 @@ class RaftCore:
                 f"the commit index must advance within the log, not from {self.commit} to {index}"
             )
         self.commit = index
-        while len(self.memberships) > 1 and self.memberships[1][0] <= index:
+        while len(self.memberships) > 1:  # drop each membership whose successor is committed
+            successor_index, _ = self.memberships[1]
+            if successor_index > index:
+                break
             del self.memberships[0]
 
     def require_leader(self, expected_term: int) -> None:

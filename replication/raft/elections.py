@@ -3,6 +3,8 @@
 After an election timeout, a follower runs a pre-vote, which changes no replica's term or vote (dissertation 9.6).
 If it wins, it becomes a candidate. Vote requests are sent only once the new term and the candidate's own vote are
 durable, because a candidate that forgot them could win the same term twice.
+
+A replica votes at most once per term, and only for a candidate whose log is at least as up to date as its own.
 """
 
 from __future__ import annotations
@@ -42,7 +44,8 @@ def on_election_timeout(core: RaftCore, now_ns: int) -> None:
     if core.candidate == "real" and core.durable_term < core.term:
         core.election_ns = now_ns + core.election_timeout_ns()  # slow disk: a new term would wait just as long
         return
-    former_leader, core.leader = core.leader, 0
+    former_leader = core.leader
+    core.leader = 0
     if may_campaign(core):
         campaign(core, now_ns)
         return
@@ -56,7 +59,8 @@ def postpone(core: RaftCore, now_ns: int, limit_ms: int) -> None:
     """Extend an expired election timeout, unless the leader has been silent for `limit_ms`."""
     if core.election_ns is None or now_ns < core.election_ns:
         return
-    core.heard_ns = min(core.heard_ns + now_ns - core.election_ns, now_ns)  # this node's stall is no silence
+    stalled_ns = now_ns - core.election_ns  # a late timer is this node's fault, and not the leader's silence
+    core.heard_ns = min(core.heard_ns + stalled_ns, now_ns)
     if now_ns - core.heard_ns < limit_ms * NS_PER_MS:
         # Short, in case the node turns out to be down, and random, so that the followers do not split the vote.
         core.election_ns = now_ns + 1 + core.random.randrange(core.settings.election_ms * NS_PER_MS // 2)
@@ -72,14 +76,21 @@ def may_campaign(core: RaftCore) -> bool:
     if core.membership.is_voter(core.replica):
         return True
     uncommitted = core.membership_index > core.commit
-    return uncommitted and len(core.memberships) > 1 and core.memberships[-2][1].is_voter(core.replica)
+    if not uncommitted or len(core.memberships) < 2:
+        return False
+    _, previous_membership = core.memberships[-2]
+    return previous_membership.is_voter(core.replica)
 
 
 def awaits_votes(core: RaftCore) -> bool:
     """Return whether this replica campaigns and a voter on a live node has yet to respond."""
+    if not core.candidate:
+        return False
     nodes = core.membership.members()
-    voters = (voter for voters in core.membership.voter_sets() for voter in voters)
-    return bool(core.candidate) and any(each not in core.votes and nodes[each] not in core.down for each in voters)
+    for voters in core.membership.voter_sets():
+        if any(voter not in core.votes and nodes[voter] not in core.down for voter in voters):
+            return True
+    return False
 
 
 def campaign(core: RaftCore, now_ns: int, *, transfer: bool = False) -> None:
@@ -114,7 +125,8 @@ def on_vote_request(core: RaftCore, now_ns: int, request: VoteRequest) -> None:
     conf_change.resend_removed(core, request)
     granted = _would_vote(core, now_ns, request)
     if request.pre:
-        if granted and core.candidate == "pre" and request.source < core.replica and core.settings.yields:
+        has_lower_rival = core.candidate == "pre" and request.source < core.replica
+        if granted and has_lower_rival and core.settings.yields:
             core.candidate = ""  # both would win their pre-votes and then split the vote
         term = request.term if granted else core.term
         core.send(VoteResponse(core.replica, request.source, term, granted, pre=True))
@@ -183,13 +195,16 @@ def _is_sole_voter(core: RaftCore) -> bool:
 def _become_candidate(core: RaftCore, *, transfer: bool) -> None:
     """Start a new term. The candidate counts its own vote and sends requests only once that vote is durable."""
     core.term += 1
-    core.vote, core.vote_unsaved = core.replica, True
-    core.candidate, core.votes = "real", {}
+    core.vote = core.replica
+    core.vote_unsaved = True
+    core.candidate = "real"
+    core.votes = {}
     core.write()
     _request_votes(core, core.term, pre=False, transfer=transfer)
 
 
 def _request_votes(core: RaftCore, term: int, *, pre: bool, transfer: bool) -> None:
+    # During a membership change there are two sets of voters. A voter in both gets one request.
     targets = {voter: None for voters in core.membership.voter_sets() for voter in voters}
     for voter in targets:
         if voter == core.replica:

@@ -28,7 +28,7 @@ class FollowerStatus:
     index: int
     """Index of the last log entry that the follower has acknowledged."""
     has_backlog: bool = False
-    """Whether older entries have yet to be sent to it. A transfer to it would stop publishes until they are."""
+    """Whether older entries have yet to be sent to it. Making it the leader would stop publishes until then."""
 
 
 def followers(core: RaftCore, now_ns: int) -> list[FollowerStatus]:
@@ -39,11 +39,11 @@ def followers(core: RaftCore, now_ns: int) -> list[FollowerStatus]:
         FollowerStatus(
             progress.replica,
             progress.node,
-            core.membership.is_voter(progress.replica),
-            _caught_up(core, progress, now_ns),
-            max(0, core.commit - progress.match),
-            progress.match,
-            progress.next <= min(core.commit, core.heartbeat_index),
+            voter=core.membership.is_voter(progress.replica),
+            caught_up=_caught_up(core, progress, now_ns),
+            lag_entries=max(0, core.commit - progress.match),
+            index=progress.match,
+            has_backlog=progress.next <= min(core.commit, core.heartbeat_index),
         )
         for _, progress in sorted(core.progress.items())
     ]
@@ -53,7 +53,7 @@ def lagging(core: RaftCore, now_ns: int) -> int:
     """Count the members that are not caught up. Returns 0 if this replica is not the leader."""
     if core.role is not Role.LEADER:
         return 0
-    return sum(not _caught_up(core, progress, now_ns) for progress in core.progress.values())
+    return sum(1 for progress in core.progress.values() if not _caught_up(core, progress, now_ns))
 
 
 def _caught_up(core: RaftCore, progress: Progress, now_ns: int) -> bool:

@@ -2,6 +2,8 @@
 
 The leader writes entries to its own disk and sends them to followers in parallel, within each follower's in-flight
 window. An entry of the current term commits once it is durable on a quorum.
+
+A leadership transfer goes only to a healthy voter, which is told to campaign once it has the leader's whole log.
 """
 
 from __future__ import annotations
@@ -33,7 +35,7 @@ if TYPE_CHECKING:
 THROTTLE_LAG_ENTRIES = 64
 """Catch-up throttling stops when a new replica is fewer than this many entries behind."""
 FAR_BEHIND_BYTES = 128 * 1024
-"""A follower that has missed less gets it at once."""
+"""A follower that lacks fewer bytes gets them at once. Sending more is paced as background work."""
 SILENT_BEATS = 2
 """Heartbeat intervals without a response after which the leader no longer counts on a follower for commits."""
 QUORUM_SLOW_PERIODS = 6
@@ -44,12 +46,15 @@ RESEND_BYTES = 2 << 20
 
 def become_leader(core: RaftCore, now_ns: int) -> None:
     """Become the leader and append the term's initial no-op entry."""
-    core.role, core.candidate, core.leader = Role.LEADER, "", core.replica
+    core.role = Role.LEADER
+    core.candidate = ""
+    core.leader = core.replica
     core.votes.clear()
     core.election_ns = None
     core.idle_heartbeats = 0
     core.heartbeat_due_ns = now_ns + core.settings.beat_ms * NS_PER_MS
-    core.first_of_term = core.heartbeat_index = core.log.last_index + 1
+    core.first_of_term = core.log.last_index + 1
+    core.heartbeat_index = core.first_of_term
     sync_progress(core, now_ns)
     append(core, now_ns, [Entry(core.first_of_term, core.term, KIND_NOOP, core.log.last_offset, 0, b"")])
 
@@ -62,8 +67,11 @@ def sync_progress(core: RaftCore, now_ns: int) -> None:
         core.sequence_floor = max(core.sequence_floor, core.progress.pop(replica).sequence)
     for replica, node in members.items():
         if replica != core.replica and replica not in core.progress:
-            progress = core.progress[replica] = Progress(replica, node, core.log.last_index + 1, now_ns)
-            progress.sequence = progress.confirmed_sequence = progress.paused_sequence = core.sequence_floor
+            progress = Progress(replica, node, core.log.last_index + 1, now_ns)
+            core.progress[replica] = progress
+            progress.sequence = core.sequence_floor
+            progress.confirmed_sequence = core.sequence_floor
+            progress.paused_sequence = core.sequence_floor
             progress.needs_probe = True  # probe a new member even if there are no entries to send
             core.dirty = True
     if core.transferring_to and core.transferring_to not in core.progress:
@@ -88,11 +96,18 @@ def advance_commit(core: RaftCore, now_ns: int) -> None:
     if index <= core.commit or core.log.term_at(index) != core.term:
         return
     core.commit_to(index)
-    core.dirty |= core.settings.pushes_commit or now_ns < core.readers_until_ns
-    if core.spare_due is not None and index >= core.spare_due[1]:
-        core.spare_due, core.dirty = None, True
-    while core.uncommitted and core.uncommitted[0][0] <= index:
-        core.uncommitted_bytes -= core.uncommitted.pop(0)[1]
+    if core.settings.pushes_commit or now_ns < core.readers_until_ns:
+        core.dirty = True
+    if core.spare_due is not None:
+        _, due_index = core.spare_due
+        if index >= due_index:
+            core.spare_due = None
+            core.dirty = True
+    while core.uncommitted:
+        last_index, _ = core.uncommitted[0]
+        if last_index > index:
+            break
+        core.uncommitted_bytes -= core.uncommitted.pop(0)[1]  # the proposal's size
     conf_change.committed(core, now_ns)
 
 
@@ -100,15 +115,18 @@ def tick(core: RaftCore, now_ns: int) -> None:
     """Send heartbeats, retry unanswered messages, and step down if no quorum is active."""
     if core.transferring_to and now_ns >= core.transfer_ns:
         core.transferring_to = 0  # the transfer timed out
-    if core.spare_due is not None and now_ns >= core.spare_due[0]:
-        spare.end(core)
+    if core.spare_due is not None:
+        due_ns, _ = core.spare_due
+        if now_ns >= due_ns:
+            spare.end(core)
     if core.heartbeat_due_ns is None or now_ns < core.heartbeat_due_ns:
         return
     previous_ns = core.heartbeat_due_ns - core.settings.beat_ms * NS_PER_MS
     for progress in core.progress.values():
         progress.silent_beats = 0 if progress.heard_ns >= previous_ns else progress.silent_beats + 1
     core.heartbeat_due_ns = now_ns + core.settings.beat_ms * NS_PER_MS
-    previous_index, core.heartbeat_index = core.heartbeat_index, core.log.last_index
+    previous_index = core.heartbeat_index
+    core.heartbeat_index = core.log.last_index
     spare.on_heartbeat(core, core.heartbeat_index - previous_index)
     if not _quorum_is_active(core, now_ns):
         core.become_follower(now_ns, core.term, 0)
@@ -137,7 +155,8 @@ def expect_readers(core: RaftCore, node: int, until_ns: int) -> None:
     """Keep the follower on a node up to date without delay, because clients read from it."""
     for progress in core.progress.values():
         if progress.node == node:
-            progress.readers_until_ns = core.readers_until_ns = until_ns
+            progress.readers_until_ns = until_ns
+            core.readers_until_ns = until_ns
 
 
 def pause(core: RaftCore, progress: Progress) -> None:
@@ -183,7 +202,8 @@ def loaded(core: RaftCore, now_ns: int, progress: Progress, first_index: int, en
         _append_to(core, now_ns, progress, entries)
     elif wanted and not entries and first_index > core.log.snapshot_index:
         pause(core, progress)  # probably damaged, so do not reread immediately
-        core.output.checkpoint |= core.applied_index >= first_index  # a new snapshot would cover the entry
+        if core.applied_index >= first_index:  # a new snapshot would cover the entry
+            core.output.checkpoint = True
 
 
 def on_append_response(core: RaftCore, now_ns: int, response: AppendResponse) -> None:
@@ -193,7 +213,8 @@ def on_append_response(core: RaftCore, now_ns: int, response: AppendResponse) ->
         return
     _mark_active(core, now_ns, progress)
     core.dirty = True
-    if response.damaged and (not progress.damaged or response.sequence == 0):
+    is_unprompted = response.sequence == 0  # a status report, and not the response to an append
+    if response.damaged and (not progress.damaged or is_unprompted):
         progress.damaged_until = core.commit
     progress.damaged = response.damaged
     if response.success:
@@ -274,6 +295,7 @@ def _on_accepted(core: RaftCore, now_ns: int, progress: Progress, response: Appe
 
 
 def _on_rejected(core: RaftCore, progress: Progress, response: AppendResponse) -> None:
+    """Move back to where the follower's log may match, or detect that it has lost acknowledged entries."""
     if response.index <= progress.match:
         known = response.sequence > progress.confirmed_sequence  # sent after `match` was acknowledged
         if known and not response.damaged:
@@ -335,6 +357,7 @@ def _cached_batch(
 def _send_log(
     core: RaftCore, progress: Progress, batches: dict[int, Sequence[Entry] | None], last_index: int
 ) -> None:
+    """Send a follower what its mode and window allow: appends, a probe or a snapshot offer."""
     settings = core.settings
     now_ns = core.now_ns
     while not progress.loading:
@@ -349,7 +372,7 @@ def _send_log(
             settings.window_messages, settings.window_bytes
         ):
             return
-        batch: Sequence[Entry] | None = ()
+        batch: Sequence[Entry] | None = ()  # an empty batch is a probe; None makes the driver load the entries
         if progress.next <= last_index:
             batch = _cached_batch(core, progress.next, batches) if not _is_throttled(core, progress) else None
             if progress.was_paused and settings.paces_catch_up:
@@ -420,7 +443,8 @@ def _append_to(core: RaftCore, now_ns: int, progress: Progress, entries: Sequenc
         )
     )
     if progress.mode is ReplicationMode.PROBE:
-        progress.probed_ns, progress.probe_bytes = now_ns, payload_bytes_of(entries)
+        progress.probed_ns = now_ns
+        progress.probe_bytes = payload_bytes_of(entries)
     elif entries:
         progress.sent(entries[-1].index, payload_bytes_of(entries), now_ns)
 
@@ -447,12 +471,9 @@ def _appends_replace_heartbeat(core: RaftCore, progress: Progress, previous_inde
     The follower must have acknowledged an entry after `previous_index`, which proves a round trip within this
     heartbeat interval. It must also have been sent the commit index, and no read may wait.
     """
-    return (
-        progress.mode is ReplicationMode.REPLICATE
-        and progress.match > previous_index
-        and progress.sent_commit == core.commit
-        and not core.reads
-    )
+    has_acknowledged = progress.mode is ReplicationMode.REPLICATE and progress.match > previous_index
+    knows_commit = progress.sent_commit == core.commit
+    return has_acknowledged and knows_commit and not core.reads
 
 
 def _send_heartbeat(core: RaftCore, progress: Progress) -> None:
@@ -465,7 +486,8 @@ def _push_commit(core: RaftCore) -> None:
     for progress in core.progress.values():
         if not core.settings.pushes_commit and core.now_ns >= progress.readers_until_ns:
             continue
-        if (commit := min(core.commit, progress.match)) > progress.sent_commit:
+        commit = min(core.commit, progress.match)
+        if commit > progress.sent_commit:
             progress.sent_commit = commit
             _send_heartbeat(core, progress)
 
@@ -487,7 +509,10 @@ def is_active(core: RaftCore, now_ns: int, progress: Progress) -> bool:
 
 
 def _quorum_is_active(core: RaftCore, now_ns: int) -> bool:
-    """CheckQuorum. A follower on a live node counts: stepping down would add to the load that delays it."""
+    """Return whether a quorum still follows this leader (Raft's CheckQuorum).
+
+    A silent follower on a live node counts for a while, since an election would add to the load that delays it.
+    """
     beats_max = QUORUM_SLOW_PERIODS * core.settings.slow_ms // core.settings.beat_ms
 
     def heard(voter: int) -> bool:
@@ -507,14 +532,12 @@ def _maybe_send_timeout_now(core: RaftCore, progress: Progress) -> None:
 
 def _transfer_to_healthy_voter(core: RaftCore, now_ns: int) -> None:
     """Transfer leadership to the most up-to-date healthy voter because local storage is damaged."""
-    eligible = [
-        progress
-        for progress in core.progress.values()
-        if progress.replica in core.membership.voters
-        and progress.mode is ReplicationMode.REPLICATE
-        and not progress.damaged
-        and progress.node not in core.down
-    ]
+    eligible = []
+    for progress in core.progress.values():
+        is_voter = progress.replica in core.membership.voters
+        is_healthy = not progress.damaged and progress.node not in core.down
+        if is_voter and is_healthy and progress.mode is ReplicationMode.REPLICATE:
+            eligible.append(progress)
     if eligible:
         transfer(core, now_ns, max(eligible, key=lambda progress: progress.match).replica)
 

@@ -61,7 +61,7 @@ class Progress:
         self.sequence = 0
         """Sequence number of the last append sent."""
         self.sent_commit = 0
-        """The commit index that was last sent in an append, or pushed."""
+        """The commit index that was last sent in an append, or in a heartbeat sent for that purpose."""
         self.readers_until_ns = 0
         """Until then the follower serves readers, so it gets entries and the commit index at once."""
         self.confirmed_sequence = 0
@@ -142,8 +142,12 @@ class Progress:
     def acknowledged(self, index: int, now_ns: int) -> bool:
         """Record an acknowledgement up to `index` and return whether `match` advanced."""
         window = self.window
-        while window and window[0][0] <= index:
-            self.window_bytes -= window.pop(0)[1]
+        while window:
+            last_index, size_bytes = window[0]
+            if last_index > index:
+                break
+            del window[0]
+            self.window_bytes -= size_bytes
             self.acked_ns = now_ns
         if index <= self.match:
             return False

@@ -56,7 +56,8 @@ def on_request(core: RaftCore, now_ns: int) -> None:
     was_asleep = core.asleep
     mark_active(core, now_ns)
     if was_asleep:
-        core.heartbeat_due_ns, core.idle_heartbeats = now_ns + core.settings.beat_ms * NS_PER_MS, 1
+        core.heartbeat_due_ns = now_ns + core.settings.beat_ms * NS_PER_MS
+        core.idle_heartbeats = 1
 
 
 def wake(core: RaftCore, now_ns: int) -> None:
@@ -97,12 +98,9 @@ def on_quiesce(core: RaftCore, now_ns: int, sleep: Quiesce) -> None:
     """Pause this follower's timers if it has the leader's whole log safely on disk, and tell the leader."""
     if not follower.accept_leader(core, now_ns, sleep.source):
         return
-    agreed = (
-        core.stable_index == core.log.last_index == sleep.index
-        and not core.held
-        and not core.damaged
-        and core.installing is None
-    )
+    has_whole_log = core.stable_index == core.log.last_index == sleep.index
+    is_intact = not core.damaged and core.installing is None
+    agreed = has_whole_log and is_intact and not core.held
     if agreed:
         core.commit_to(max(core.commit, sleep.index))
     core.asleep = agreed
@@ -128,14 +126,12 @@ def on_quiesce_response(core: RaftCore, now_ns: int, response: QuiesceResponse) 
 
 
 def _idle(core: RaftCore) -> bool:
-    if (
-        not core.settings.sleeps
-        or not core.progress
-        or not core.ready
-        or core.damaged
-        or core.transferring_to
-        or len(core.reads)
-    ):
+    """Return whether the leader has nothing in progress, and all its live followers are caught up."""
+    may_sleep = core.settings.sleeps and core.progress and core.ready
+    if not may_sleep:
+        return False
+    is_busy = core.damaged or core.transferring_to or len(core.reads) > 0
+    if is_busy:
         return False
     last = core.log.last_index
     if core.applied_index != last or core.membership_index > core.commit or core.membership.joint:
@@ -150,7 +146,7 @@ def _idle(core: RaftCore) -> bool:
 
 def _is_quorum(core: RaftCore, followers: list[Progress]) -> bool:
     up = {core.replica, *(progress.replica for progress in followers)}
-    return has_quorum(core.membership.voter_sets(), up.__contains__)
+    return has_quorum(core.membership.voter_sets(), lambda voter: voter in up)
 
 
 def _live_followers(core: RaftCore) -> list[Progress]:

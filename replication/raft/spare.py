@@ -17,25 +17,34 @@ if TYPE_CHECKING:
 BUSY_ENTRIES = 12
 """Entries per heartbeat interval from which a group has a spare follower."""
 LAG_ENTRIES = 32
+"""Most entries that are held back from the spare."""
 SMALL_BYTES = 4_096
+"""Nothing is held back while more bytes than this are uncommitted."""
 LATE_NS = 10 * NS_PER_MS
+"""Time after which a commit without the spare is late."""
 
 
 def on_heartbeat(core: RaftCore, entries: int) -> None:
-    core.dirty |= core.spare is not None
+    """Choose, keep or drop the spare, given the number of entries since the previous heartbeat."""
+    if core.spare is not None:
+        core.dirty = True  # send it what was held back
     members = core.membership
-    is_plain = len(core.progress) == 2 and len(members.voters) == 3 and not members.joint
-    if entries < BUSY_ENTRIES or not is_plain or core.settings.pushes_commit:
+    has_only_three_voters = len(core.progress) == 2 and len(members.voters) == 3 and not members.joint
+    if entries < BUSY_ENTRIES or not has_only_three_voters or core.settings.pushes_commit:
         end(core)
     elif core.spare is None:
-        core.spare = min(core.progress.values(), key=lambda each: (each.match, -each.acked_ns))
+        # The slower follower has acknowledged less, or the same but later.
+        core.spare = min(core.progress.values(), key=lambda progress: (progress.match, -progress.acked_ns))
 
 
 def may_wait(core: RaftCore, spare: Progress, last_index: int) -> bool:
     """Return whether to hold back the spare's entries. If so, their commit gets a deadline."""
-    if spare.next <= core.heartbeat_index or not 0 <= last_index - spare.next < LAG_ENTRIES:
+    if spare.next <= core.heartbeat_index:  # no entry is held back past a heartbeat
         return False
-    if core.now_ns < spare.readers_until_ns:
+    unsent = last_index - spare.next + 1
+    if not 1 <= unsent <= LAG_ENTRIES:
+        return False
+    if core.now_ns < spare.readers_until_ns:  # clients read from it
         return False
     if core.down or core.transferring_to or core.uncommitted_bytes > SMALL_BYTES:
         return False
@@ -48,5 +57,8 @@ def may_wait(core: RaftCore, spare: Progress, last_index: int) -> bool:
 
 
 def end(core: RaftCore) -> None:
-    core.dirty |= core.spare is not None
-    core.spare = core.spare_due = None
+    """Stop treating a follower as the spare."""
+    if core.spare is not None:
+        core.dirty = True  # send it what was held back
+    core.spare = None
+    core.spare_due = None

@@ -71,7 +71,8 @@ class Actor:
     def drain(self) -> None:
         """Handle all queued messages. Only the host calls this."""
         self._scheduled = False
-        messages, self._mailbox = self._mailbox, []
+        messages = self._mailbox
+        self._mailbox = []
         if not self.stopped:
             self.handle(messages)
 
@@ -92,6 +93,9 @@ class Actor:
 
 _Alarm = list[Any]
 """[deadline_ns, sequence number, actor, message]. The first two items order the heap."""
+_DEADLINE = 0
+_ACTOR = 2
+_MESSAGE = 3
 
 
 class Host:
@@ -139,17 +143,21 @@ class Host:
             self._wake_at(deadline_ns)
 
     def _wake_at(self, deadline_ns: int) -> None:
-        """Waking the task to set its timer would cost a pass through trio."""
+        """Move the waiting task's timer. That is cheaper than waking the task so that it sets a new one."""
         self._wake_ns = deadline_ns
         if self._timer is not None:
-            self._timer.relative_deadline = min(TIMER_S_MAX, max(deadline_ns - self.clock.monotonic_ns(), 0) / 1e9)
+            remaining_ns = max(deadline_ns - self.clock.monotonic_ns(), 0)
+            self._timer.relative_deadline = min(TIMER_S_MAX, remaining_ns / 1e9)
 
     def cancel_alarm(self, actor: Actor) -> None:
         alarm = self._alarm_of.pop(actor, None)
         if alarm is not None:
             actor.alarm_ns = None
-            alarm[2] = alarm[3] = None
-            if len(self._alarms) > 2 * len(self._alarm_of) + CANCELLED_ALARMS_MAX:
+            alarm[_ACTOR] = None
+            alarm[_MESSAGE] = None
+            active = len(self._alarm_of)
+            cancelled = len(self._alarms) - active
+            if cancelled > active + CANCELLED_ALARMS_MAX:
                 self._alarms = list(self._alarm_of.values())
                 heapq.heapify(self._alarms)
 
@@ -164,7 +172,8 @@ class Host:
                     self._run_ready()
                 await self._wait_for_work()
         finally:
-            self._idle, self._timer = False, None
+            self._idle = False
+            self._timer = None
 
     def _run_ready(self) -> None:
         """Run the ready actors, then those that they make ready. Leave the rest to the task if that takes long."""
@@ -188,17 +197,17 @@ class Host:
     async def _wait_for_work(self) -> None:
         self._wake_ns = None
         if self._wake.is_set():
-            await self._wake.wait()
+            await self._wake.wait()  # only lets other tasks run
             return
         with trio.CancelScope() as self._timer:
             if self._alarms:
-                self._wake_at(self._alarms[0][0])
+                self._wake_at(self._alarms[0][_DEADLINE])
             await self._wake.wait()
         self._timer = None
 
     def _fire_alarms(self) -> None:
         now_ns = self.clock.monotonic_ns() if self._alarms else 0
-        while self._alarms and self._alarms[0][0] <= now_ns:
+        while self._alarms and self._alarms[0][_DEADLINE] <= now_ns:
             _, _, actor, message = heapq.heappop(self._alarms)
             if actor is not None:
                 del self._alarm_of[actor]

@@ -1,5 +1,7 @@
 """Runs request coroutines within the turn, without a trio task for each.
 
+A turn is one pass over the node's pending work, without task switches (turn.py).
+
 Such a coroutine may await only `Promise.wait`. It must call `move_to_task` before it uses anything of trio's, such
 as a timeout, an event or a thread. Trio would apply that to whichever task runs the turn, so that task is hidden
 from it meanwhile: such a call raises before it has any effect, and fails only its own request.
@@ -61,7 +63,7 @@ class Coroutines(Actor):
 
     def handle(self, messages: list[_Call]) -> None:
         THREAD.is_in_turn = True
-        task = _TRIO_STATE.__dict__.pop("task", None)
+        task = _TRIO_STATE.__dict__.pop("task", None)  # hides the current task from trio
         try:
             for call in messages:
                 call.step()
@@ -72,6 +74,8 @@ class Coroutines(Actor):
 
 
 class _Call:
+    """One running coroutine, and the promise for its result."""
+
     __slots__ = ("_args", "_awaited", "_coroutine", "_owner", "_result", "_run", "_scope")
 
     def __init__(
@@ -86,6 +90,7 @@ class _Call:
         self._scope: trio.CancelScope | None = None
 
     def step(self) -> None:
+        """Run the coroutine until its next await, or close it if its caller has abandoned the result."""
         result = self._result
         try:
             if result.abandoned:
@@ -107,8 +112,9 @@ class _Call:
     def cancel(self) -> None:
         if self._scope is not None:
             self._scope.cancel()
-        elif (awaited := self._awaited) is not None:
-            self._resume(awaited)
+        elif self._awaited is not None:
+            awaited = self._awaited
+            self._resume(awaited)  # the next step closes the coroutine
             awaited.abandon()
 
     def _suspend(self, awaited: object) -> None:
@@ -140,5 +146,5 @@ class _Call:
 
 @types.coroutine
 def _rest_of(coroutine: Any) -> Generator[Any, Any, Any]:
-    """Unlike `await`, this accepts a coroutine that has started."""
+    """Run the rest of a coroutine. Unlike `await`, this accepts one that is already suspended."""
     return (yield from coroutine)

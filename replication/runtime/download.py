@@ -19,12 +19,15 @@ SERVICE_ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 
 
 async def download(url: str) -> bytes:
-    """Raises OSError. The caller sets the deadline."""
+    """Return the body at a URL. Raises OSError. The caller sets the deadline."""
     return await _in_thread(_get_from_web, url)
 
 
 async def download_from_kubernetes(path: str) -> bytes:
-    """Like `download`. Only the pod's own variables choose the host that gets its token."""
+    """Like `download`, for a path on the Kubernetes API server.
+
+    The request carries the pod's token, so the host comes only from the pod's environment variables.
+    """
     assert path.startswith("/"), "anything else could change the URL's host"
     return await _in_thread(_get_from_kubernetes, path)
 
@@ -60,14 +63,14 @@ def _get_from_kubernetes(path: str) -> bytes:
 
 
 def _get(url: str, headers: dict[str, str], *, ca_file: str | None, uses_proxy: bool) -> bytes:
-    """Follows no redirect, which could lead to plaintext or take `headers` to another host."""
+    """Send a GET request. Redirects are refused: one could lead to plaintext, or take `headers` elsewhere."""
     from http.client import HTTPException
     from urllib import request
 
     try:
         get = request.Request(url, headers={"User-Agent": "plait", **headers})
         opener = request.OpenerDirector()
-        opener.add_handler(request.ProxyHandler(None if uses_proxy else {}))
+        opener.add_handler(request.ProxyHandler(None if uses_proxy else {}))  # None: from the environment
         opener.add_handler(request.HTTPHandler())
         if get.type == "https":
             opener.add_handler(request.HTTPSHandler(context=client_context(ca_file)))

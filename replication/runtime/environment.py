@@ -3,6 +3,8 @@
 Code in replication/, cluster/, node/ and gateways/ uses only these interfaces, which tests/tidy enforces.
 `real.py` implements them on the operating system. The simulator implements them from a seed, so a whole cluster
 runs deterministically in one event loop.
+
+A *turn* is one pass over a node's pending work, without task switches (turn.py).
 """
 
 from __future__ import annotations
@@ -85,7 +87,7 @@ class Disk(Protocol):
         """Return the sorted file names in a folder, or [] if the folder does not exist."""
 
     def make_folder(self, folder: str) -> bool:
-        """Create a folder if it is missing, and return whether it was."""
+        """Create a folder if it is missing, and return whether it is new."""
 
     def link(self, source: str, target: str) -> None:
         """Give a file a second name, which is durable after `sync_folder`. Some file systems raise OSError."""

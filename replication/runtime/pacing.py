@@ -53,6 +53,7 @@ class _SharedSlice:
         return self._clock.monotonic_ns() < self._until_ns
 
     async def _open_in_next_round(self) -> None:
+        """Let all other tasks run once, and then open a slice about as long as they took."""
         paused_ns = self._clock.monotonic_ns()
         await trio.lowlevel.checkpoint()
         now_ns = self._clock.monotonic_ns()
@@ -61,7 +62,7 @@ class _SharedSlice:
 
 
 _SLICES = trio.lowlevel.RunVar[dict[Clock, _SharedSlice]]("slices")
-"""By the node's clock, because tests run several nodes in one event loop."""
+"""Each node's slice. The key is the node's clock, because tests run several nodes in one event loop."""
 
 
 def _slice_of(clock: Clock) -> _SharedSlice:
@@ -121,6 +122,9 @@ async def paced_sorted(
     """Like `sorted`, for `items` that no other task may change."""
     if len(items) <= LONG_STEP_ITEMS:
         return sorted(items, key=key, reverse=reverse)
-    starts = paced(clock, range(0, len(items), LONG_STEP_ITEMS), LONG_STEP_ITEMS)
-    parts = [sorted(items[at : at + LONG_STEP_ITEMS], key=key, reverse=reverse) async for at in starts]
-    return [item async for item in paced(clock, merge(*parts, key=key, reverse=reverse))]
+    parts = []
+    async for start in paced(clock, range(0, len(items), LONG_STEP_ITEMS), cost=LONG_STEP_ITEMS):
+        part = items[start : start + LONG_STEP_ITEMS]
+        parts.append(sorted(part, key=key, reverse=reverse))
+    merged = merge(*parts, key=key, reverse=reverse)
+    return [item async for item in paced(clock, merged)]

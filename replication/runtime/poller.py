@@ -1,4 +1,8 @@
-"""One task that reads all ready sockets and collects finished disk writes, in one turn."""
+"""One task that reads all ready sockets and collects finished disk writes, in one turn.
+
+A turn is one pass over the node's pending work, without task switches (turn.py). Disk writes usually run in a
+thread, which wakes the poller through a pipe. Fast ones may run on the event loop instead.
+"""
 
 from __future__ import annotations
 
@@ -24,9 +28,11 @@ LINGER_S = 0.003
 FAST_S_MAX = 0.002
 """Writes may run on the event loop only while their moving average is below this."""
 HANDOFF_S = 0.0006
-"""Below this, they do so while input waits: the thread and its smaller batches would cost a busy node more."""
+"""Writes faster than this run on the event loop even while input waits, because the thread would cost more."""
 AVERAGED_WRITES = 8
+"""Roughly how many writes the moving average covers."""
 BUSY_SOCKETS = 4
+"""With this many ready sockets, the poller looks for more before it ends the turn."""
 
 Work = Callable[[], None]
 Done = Callable[[Exception | None], None]
@@ -68,10 +74,11 @@ class Poller:
         self._jobs: SimpleQueue[tuple[Work, Done] | None] | None = None
         self._may_block = False  # at most one write per turn runs on the event loop
         self._mean_write_s = FAST_S_MAX
-        self._wake_out, self._wake_in = pipe = os.pipe()
-        for descriptor in pipe:
+        self._wake_out, self._wake_in = os.pipe()
+        for descriptor in (self._wake_out, self._wake_in):
             os.set_blocking(descriptor, False)
-            weakref.finalize(self, os.close, descriptor).atexit = False
+            finalizer = weakref.finalize(self, os.close, descriptor)
+            finalizer.atexit = False
         self._selector.register(self._wake_out, selectors.EVENT_READ, self._collect_finished)
 
     def watch(self, descriptor: int, on_readable: Callable[[], None]) -> None:
@@ -86,15 +93,19 @@ class Poller:
 
     def submit(self, work: Work, done: Done, brief: bool) -> None:
         """See `Tasks.submit`."""
-        if not (
-            brief and self._may_block and self.turn.defer(Stage.LAST, partial(self._run_or_queue, work, done))
-        ):
+        is_deferred = False
+        if brief and self._may_block:
+            is_deferred = self.turn.defer(Stage.LAST, partial(self._run_or_queue, work, done))
+        if not is_deferred:
             self._queue(work, done)
 
     def _run_or_queue(self, work: Work, done: Done) -> None:
         """Save the handoff to the thread if recent work was fast and the node has little else to do."""
         mean_s = self._mean_write_s
-        is_cheaper = mean_s < HANDOFF_S or (mean_s < FAST_S_MAX and len(self._selector.select(0)) < 2)
+        is_cheaper = mean_s < HANDOFF_S
+        if not is_cheaper and mean_s < FAST_S_MAX:
+            ready_sockets = len(self._selector.select(0))
+            is_cheaper = ready_sockets < 2
         if is_cheaper and not self._trio_is_busy():
             self._may_block = False
             done(self._timed(work))
@@ -109,6 +120,7 @@ class Poller:
         self._add_watched()
 
     def _work(self, jobs: SimpleQueue[tuple[Work, Done] | None]) -> None:
+        """Run jobs in the thread, until the queue has a None."""
         for work, done in iter(jobs.get, None):
             self._finished.append(partial(done, self._timed(work)))
             self._wake()
@@ -120,14 +132,16 @@ class Poller:
             work()
         except Exception as error:  # passed to the caller's callback
             return error
-        self._mean_write_s += (time.monotonic() - began_s - self._mean_write_s) / AVERAGED_WRITES
+        took_s = time.monotonic() - began_s
+        self._mean_write_s += (took_s - self._mean_write_s) / AVERAGED_WRITES
         return None
 
     def _collect_finished(self) -> None:
         os.read(self._wake_out, 512)
         while self._finished:
             self._watched -= 1
-            self._finished.popleft()()
+            report_done = self._finished.popleft()
+            report_done()
 
     def _wake(self) -> None:
         with suppress(BlockingIOError):  # a full pipe wakes the poller, too
@@ -158,7 +172,7 @@ class Poller:
             self._may_block = self._dedicated
             with self.turn:
                 for key, _ in ready:
-                    key.data()
+                    key.data()  # the callback that was given to `watch`
                 if len(ready) >= BUSY_SOCKETS:
                     self._read_others({key.fd for key, _ in ready}, until_s)
             self._may_block = False
@@ -169,7 +183,8 @@ class Poller:
     def _read_others(self, read: set[int], until_s: float) -> None:
         """Let the sockets that have become ready meanwhile share the turn's Raft rounds and its sync."""
         while time.monotonic() < until_s:
-            if not (others := [key for key, _ in self._selector.select(0) if key.fd not in read]):
+            others = [key for key, _ in self._selector.select(0) if key.fd not in read]
+            if not others:
                 return
             for key in others:
                 read.add(key.fd)

@@ -28,7 +28,8 @@ PS_TIMEOUT_S = 10.0
 def sync_file(descriptor: int) -> None:
     """Make a file's data and size durable. Raises OSError."""
     if not _full_sync(descriptor):
-        getattr(os, "fdatasync", os.fsync)(descriptor)
+        sync = getattr(os, "fdatasync", os.fsync)
+        sync(descriptor)
 
 
 def sync_directory(descriptor: int) -> None:
@@ -60,7 +61,8 @@ def allocate(descriptor: int, size_bytes: int) -> None:
         except OSError as error:
             if error.errno not in UNSUPPORTED:
                 raise
-    zeros, position = memoryview(bytes(min(size_bytes, ZEROS_BYTES))), 0
+    zeros = memoryview(bytes(min(size_bytes, ZEROS_BYTES)))
+    position = 0
     while position < size_bytes:  # ftruncate would leave a hole, which reserves nothing
         position += os.pwrite(descriptor, zeros[: size_bytes - position], position)
 
@@ -93,7 +95,8 @@ def resident_bytes() -> int:
     """Return this process's resident size, or 0 if it is unknown."""
     try:
         with open("/proc/self/statm", "rb") as status:
-            return int(status.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
+            _, resident_pages, *_ = status.read().split()
+            return int(resident_pages) * os.sysconf("SC_PAGE_SIZE")
     except FileNotFoundError:
         return _ps_sampler().resident_bytes
 
@@ -125,23 +128,27 @@ _ps_sampler = cache(PsSampler)
 
 @cache
 def cached_reader() -> Callable[[int, int, int], bytes | None]:
-    """Return a `pread` that uses only the page cache. Some Linux builds of Python lack `os.RWF_NOWAIT`."""
+    """Return a `pread` that uses only the page cache, and gives None if the data is not all there.
+
+    It calls the C library directly, because some Linux builds of Python lack `os.RWF_NOWAIT`.
+    """
     import ctypes
 
-    if (preadv2 := getattr(ctypes.PyDLL(None), "preadv64v2", None)) is None:
+    preadv2 = getattr(ctypes.PyDLL(None), "preadv64v2", None)
+    if preadv2 is None:
         return lambda *_: None
+    # The arguments are: descriptor, buffers, number of buffers, position, flags.
     preadv2.argtypes = ctypes.c_int, ctypes.c_void_p, ctypes.c_int, ctypes.c_int64, ctypes.c_int
-    vector: Any = ctypes.c_char_p * 2  # the layout of struct iovec
+    iovec: Any = ctypes.c_char_p * 2  # C's struct iovec: an address and a length, each the size of a pointer
 
-    allocate = ctypes.PYFUNCTYPE(ctypes.py_object, ctypes.c_char_p, ctypes.c_ssize_t)(
-        ("PyBytes_FromStringAndSize", ctypes.pythonapi)
-    )
+    # Given NULL, this function of CPython creates a `bytes` object without filling it.
+    signature = ctypes.PYFUNCTYPE(ctypes.py_object, ctypes.c_char_p, ctypes.c_ssize_t)
+    new_bytes = signature(("PyBytes_FromStringAndSize", ctypes.pythonapi))
 
     def read(descriptor: int, size_bytes: int, position: int) -> bytes | None:
-        data: bytes = allocate(None, size_bytes)  # zeroing a buffer would cost as much as the read
-        return (
-            data if preadv2(descriptor, vector(data, size_bytes), 1, position, RWF_NOWAIT) == size_bytes else None
-        )
+        data: bytes = new_bytes(None, size_bytes)  # zeroing a buffer would cost as much as the read
+        read_bytes = preadv2(descriptor, iovec(data, size_bytes), 1, position, RWF_NOWAIT)
+        return data if read_bytes == size_bytes else None
 
     return read
 

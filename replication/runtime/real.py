@@ -25,7 +25,7 @@ from replication.runtime.sockets import PolledListener, PolledStream
 
 T = TypeVar("T")
 Reserved = Mapping[tuple[str, int], Sequence[socket.socket]]
-"""Sockets that a supervisor has bound with SO_REUSEPORT, by the address whose listener accepts on theirs."""
+"""By configured (host, port): sockets that a supervisor has bound with SO_REUSEPORT, whose addresses to share."""
 LISTEN_BACKLOG_CONNECTIONS = 1024
 """Size of a listener's accept backlog in the kernel."""
 KEEPALIVE_IDLE_S = 30
@@ -44,7 +44,8 @@ CLOCK_ID = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 
 
 class RealClock(Clock):
-    monotonic_ns = staticmethod(partial(time.clock_gettime_ns, CLOCK_ID))  # a request reads it about 20 times
+    # Unlike a method, this costs no Python call. A request reads the clock about 20 times.
+    monotonic_ns = staticmethod(partial(time.clock_gettime_ns, CLOCK_ID))
 
     def wall_ms(self) -> int:
         return time.time_ns() // 1_000_000
@@ -67,15 +68,18 @@ class RealFile:
             return first
         parts = [first]
         read_bytes = len(first)
-        while read_bytes < size_bytes and (
-            part := os.pread(self._descriptor, size_bytes - read_bytes, position + read_bytes)
-        ):
+        while read_bytes < size_bytes:
+            part = os.pread(self._descriptor, size_bytes - read_bytes, position + read_bytes)
+            if not part:
+                break
             parts.append(part)
             read_bytes += len(part)
         return b"".join(parts)
 
     def pread_cached(self, size_bytes: int, position: int) -> bytes:
-        if (data := portable.cached_reader()(self._descriptor, size_bytes, position)) is None:
+        read = portable.cached_reader()
+        data = read(self._descriptor, size_bytes, position)
+        if data is None:
             raise BlockingIOError
         return data
 
@@ -84,8 +88,10 @@ class RealFile:
             self._direct_buffer = mmap.mmap(-1, DIRECT_BUFFER_BYTES)
 
     def pwrite(self, parts: Sequence[Buffer], position: int) -> None:
-        if self._direct_buffer is not None and self._write_direct(self._direct_buffer, parts, position):
-            return
+        if self._direct_buffer is not None:
+            is_written = self._write_direct(self._direct_buffer, parts, position)
+            if is_written:
+                return
         for start in range(0, len(parts), PWRITEV_PARTS_MAX):
             position = self._pwrite_some(parts[start : start + PWRITEV_PARTS_MAX], position)
 
@@ -101,7 +107,7 @@ class RealFile:
             if os.pwrite(self._descriptor, memoryview(buffer)[:total], position) == total:
                 return True
         except OSError as error:
-            if error.errno != errno.EINVAL:  # the disk needs a larger alignment
+            if error.errno != errno.EINVAL:  # EINVAL only means that the disk needs a larger alignment
                 raise
         portable.set_direct(self._descriptor, direct=False)
         self._direct_buffer = None
@@ -156,8 +162,8 @@ class RealDisk:
 
     def list(self, folder: str) -> list[str]:
         try:
-            with os.scandir(self._path(folder)) as found:
-                return sorted(item.name for item in found if item.is_file())
+            with os.scandir(self._path(folder)) as items:
+                return sorted(item.name for item in items if item.is_file())
         except FileNotFoundError:
             return []
 
@@ -183,7 +189,10 @@ class RealDisk:
             os.close(descriptor)
 
     def sync_parents(self) -> None:
-        """Any of them may be new, also if an earlier start created it. A read-only or unreadable one is not."""
+        """Sync each folder above the data directory, up to the mount point.
+
+        This start or an earlier one may have created any of them, except those that it cannot read and write.
+        """
         path = os.path.realpath(self.root)
         while not os.path.ismount(path):
             path = os.path.dirname(path)
@@ -191,8 +200,8 @@ class RealDisk:
                 self.sync_folder(path)
 
     def free_bytes(self) -> int:
-        found = os.statvfs(self.root)
-        return found.f_bavail * found.f_frsize
+        usage = os.statvfs(self.root)
+        return usage.f_bavail * usage.f_frsize
 
     def lock(self, name: str) -> None:
         descriptor = os.open(self._path(name), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o640)
@@ -217,7 +226,7 @@ class RealNetwork:
 
     async def listen(self, host: str, port: int) -> Sequence[trio.abc.Listener[Stream]]:
         if (host, port) in self._reserved:
-            listeners = [_listen_beside(each) for each in self._reserved[host, port]]
+            listeners = [_listen_beside(reservation) for reservation in self._reserved[host, port]]
         else:
             listeners = await trio.open_tcp_listeners(port, host=host, backlog=LISTEN_BACKLOG_CONNECTIONS)
         for listener in listeners:
@@ -231,8 +240,8 @@ class RealNetwork:
         return PolledStream(stream, self._poller)
 
     def address_of(self, listener: trio.abc.Listener[Stream]) -> tuple[str, int]:
-        address = cast(PolledListener, listener).socket.getsockname()
-        return str(address[0]), int(address[1])
+        host, port, *_ = cast(PolledListener, listener).socket.getsockname()
+        return str(host), int(port)
 
 
 def _enable_keepalive(tcp: trio.socket.SocketType) -> None:
@@ -263,7 +272,8 @@ class RealTasks:
     async def offload(self, thread_queue: str, work: Callable[[], T]) -> T:
         limiter = self._limiters.get(thread_queue)
         if limiter is None:
-            limiter = self._limiters[thread_queue] = trio.CapacityLimiter(1)
+            limiter = trio.CapacityLimiter(1)
+            self._limiters[thread_queue] = limiter
         self._poller.trio_waits += 1
         try:
             return await trio.to_thread.run_sync(work, limiter=limiter)

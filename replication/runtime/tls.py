@@ -89,7 +89,8 @@ class _Listener(trio.abc.Listener[Stream]):
         remote = ""
         if isinstance(stream, PolledStream):
             with suppress(OSError):  # already disconnected
-                remote = join_address(*stream.socket.getpeername()[:2])
+                host, port, *_ = stream.socket.getpeername()
+                remote = join_address(host, port)
         return TlsStream(stream, self._network, remote)
 
     async def aclose(self) -> None:
@@ -125,7 +126,10 @@ class TlsStream(Stream):
         while not self._unread:
             if self._codec is None:
                 return await self._inner.receive_some(max_bytes)
-            if self._codec.ended or not (data := await self._inner.receive_some()):
+            if self._codec.ended:
+                return b""
+            data = await self._inner.receive_some()
+            if not data:
                 return b""
             self._unread = self._decrypt(self._codec, data)
         data = self._unread[:max_bytes]
@@ -134,7 +138,8 @@ class TlsStream(Stream):
 
     async def receive_each(self, on_data: Callable[[bytes], bool]) -> bool:
         await self._start()
-        unread, self._unread = self._unread, b""
+        unread = self._unread
+        self._unread = b""
         if unread and not on_data(unread):
             return True
         codec = self._codec
@@ -145,10 +150,15 @@ class TlsStream(Stream):
         def on_records(records: bytes) -> bool:
             nonlocal paused
             data = self._decrypt(codec, records)
-            paused = bool(data) and not on_data(data)
+            paused = False
+            if data:
+                paused = not on_data(data)
             return not (paused or codec.ended)
 
-        return not codec.ended and await self._inner.receive_each(on_records) and paused
+        if codec.ended:
+            return False
+        is_open = await self._inner.receive_each(on_records)
+        return is_open and paused  # if the reader did not pause, the TLS session has ended
 
     def send_nowait(self, data: Buffer) -> bool:
         if self._codec is not None:
@@ -197,10 +207,15 @@ class TlsStream(Stream):
             raise
 
     async def _handshake(self) -> None:
-        data = b"" if self._codec is not None else bytes(await self._inner.receive_some())
+        is_accepting = self._codec is None
+        data = b""
+        if is_accepting:
+            data = bytes(await self._inner.receive_some())
         self._started = True
-        codec = self._codec = self._codec or self._accept(data)
-        if codec is None:
+        if self._codec is None:
+            self._codec = self._accept(data)
+        codec = self._codec
+        if codec is None:  # the other side uses plaintext
             return
         while True:
             try:
@@ -208,10 +223,11 @@ class TlsStream(Stream):
             except trio.BrokenResourceError:
                 await self._send_alert(codec)
                 raise
-            await self._inner.send_all(codec.encrypt(b""))
+            await self._inner.send_all(codec.encrypt(b""))  # the handshake's pending output
             if codec.established:
                 return
-            if not (data := bytes(await self._inner.receive_some())):
+            data = bytes(await self._inner.receive_some())
+            if not data:
                 self._fail("the other side disconnected during the handshake")
 
     def _accept(self, first: bytes) -> TlsCodec | None:

@@ -62,6 +62,6 @@ class Turn:
                 stages[stage] = []
                 for work in deferred:
                     work()
-                stage = 0
+                stage = 0  # that work may have deferred more to an earlier stage
             else:
                 stage += 1

@@ -1,4 +1,9 @@
-"""The sending side of snapshot transfers."""
+"""The sending side of snapshot transfers.
+
+The receiver requests the snapshot's state in chunks, and then the entries whose messages are still needed. Only a
+few transfers have a *slot* at a time, and the others are told to wait. A transfer *pins* the log, so that no newer
+snapshot replaces the one that is being sent.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +38,9 @@ class _Upload(Struct):
     """The receiving node's id and the Raft group id."""
     log: GroupLog
     until_ns: int
+    """When the transfer ends, unless another request arrives."""
     hold_until_ns: int
+    """When the log is unpinned, even if the transfer goes on."""
     pinned: bool = True
     ended: bool = False
 
@@ -94,11 +101,12 @@ class SnapshotSender:
     async def _respond(
         self, key: tuple[int, int], size_bytes: int, work: Callable[[_Upload], Any], promise: Promise[Response]
     ) -> None:
+        node, group = key
         try:
-            log = self._log_of(key[1])
+            log = self._log_of(group)
             if log is None or log.deleted:
-                raise NotFound(f"this node has no replica of group {key[1]}; nothing was sent")
-            throttled = self._is_throttled(key[1], key[0])
+                raise NotFound(f"this node has no replica of group {group}; nothing was sent")
+            throttled = self._is_throttled(group, node)
             slots = self._throttled_slots if throttled else self._slots
             if not slots.try_acquire(key, self._clock.monotonic_ns()):
                 if key in self._uploads:  # a slow receiver has lost its slot, but must not lose its snapshot
@@ -107,9 +115,11 @@ class SnapshotSender:
                 return
             try:
                 upload = self._upload_for(key, log)
-                promise.resolve(
-                    await (self._respond_throttled(upload, size_bytes, work) if throttled else work(upload))
-                )
+                if throttled:
+                    response = await self._respond_throttled(upload, size_bytes, work)
+                else:
+                    response = await work(upload)
+                promise.resolve(response)
             finally:
                 slots.mark_idle(key, self._clock.monotonic_ns())
         except PlaitError as error:
@@ -142,7 +152,7 @@ class SnapshotSender:
         now_ns = self._clock.monotonic_ns()
         upload = self._uploads.get(key)
         if upload is None or upload.log is not log:
-            if upload is not None:
+            if upload is not None:  # the group has a new log: end the old transfer, but keep its slot
                 active = [slots for slots in (self._slots, self._throttled_slots) if key in slots.active]
                 self._end(upload)
                 for slots in active:
@@ -177,10 +187,10 @@ class SnapshotSender:
         log = upload.log
         if position == 0:  # verify the whole state once per transfer, so the sender detects its own corruption
             await log.load_snapshot()
-        found = await log.read_snapshot(position, size_bytes)
-        if found is None:
+        snapshot = await log.read_snapshot(position, size_bytes)
+        if snapshot is None:
             raise Unavailable(f"group {log.group} has no snapshot available; try again")
-        row, chunk = found
+        row, chunk = snapshot
         head = ["state", row.index, row.term, row.state_bytes, row.state_crc, row.last_offset]
         if row.index != index and position:
             chunk = b""  # the snapshot has changed since the previous chunk
@@ -190,6 +200,10 @@ class SnapshotSender:
     async def _read_entries(
         self, index: int, offset: int, size_bytes: int, skip: list[Range], upload: _Upload
     ) -> Response:
+        """Read about `size_bytes` of live entries from `offset`, in small steps and for a limited time.
+
+        The response is "moved" if the snapshot at `index` has been replaced.
+        """
         log = upload.log
         if log.snapshot_index != index:
             return ["moved", log.snapshot_index], ()
@@ -201,13 +215,13 @@ class SnapshotSender:
         while next_offset is not None:
             step_bytes = min(size_bytes, job.read_bytes)
             began_ns = self._clock.monotonic_ns()
-            found, next_offset = await log.read_live_chunk(next_offset, step_bytes, skip)
+            step_entries, next_offset = await log.read_live_chunk(next_offset, step_bytes, skip)
             if log.snapshot_index != index:  # a flush that began before the pin has ended
                 return ["moved", log.snapshot_index], ()
-            job.record_read(found, began_ns)
-            entries += found
+            job.record_read(step_entries, began_ns)
+            entries += step_entries
             is_last_step = step_bytes == size_bytes
-            size_bytes -= payload_bytes_of(found)
+            size_bytes -= payload_bytes_of(step_entries)
             if entries and (is_last_step or size_bytes <= 0):
                 break
             if self._clock.monotonic_ns() - since_ns > budget_ns:

@@ -10,11 +10,11 @@ from __future__ import annotations
 from replication.runtime.environment import NS_PER_MS
 
 SYNC_NS_MIN = 5 * NS_PER_MS
-"""Nothing waits for a quicker disk, because timers are not precise enough."""
+"""On a disk that syncs faster than this, no write is delayed, because timers are not precise enough."""
 DELAY_NS_MAX = 10 * NS_PER_MS
 GROUPS_KEPT = 4_096
 RISE_SYNCS = 16
-"""The estimate of a sync falls at once, and rises over about this many."""
+"""The estimated duration of a sync falls at once, and rises over about this many syncs."""
 _NO_BURSTS = (0, 0, 0, 0)
 
 
@@ -24,7 +24,9 @@ class CommitDelay:
         self.until_ns = 0
         """The next write waits until then, or 0."""
         self._sync_ns = 0
-        self._burst_sizes: dict[int, tuple[int, ...]] = {}  # oldest first, by the group that began the bursts
+        self._burst_sizes: dict[int, tuple[int, ...]] = {}
+        """By Raft group: the number of appends in each of the last four bursts that it began, oldest first."""
+        # The latest burst: the group that began it, its end, and the appends that it has had and should have.
         self._first_group = 0
         self._burst_ends_ns = 0
         self._appends = 0
@@ -32,8 +34,11 @@ class CommitDelay:
 
     def on_synced(self, took_ns: int) -> None:
         """Track the disk's quickest recent syncs, so that a stall or a large write does not count."""
-        longest_ns = min(took_ns, 2 * DELAY_NS_MAX)
-        self._sync_ns = min(longest_ns, self._sync_ns + (longest_ns - self._sync_ns) // RISE_SYNCS)
+        sample_ns = min(took_ns, 2 * DELAY_NS_MAX)
+        if sample_ns <= self._sync_ns:
+            self._sync_ns = sample_ns
+        else:
+            self._sync_ns += (sample_ns - self._sync_ns) // RISE_SYNCS
         self.is_on = self._sync_ns >= SYNC_NS_MIN
         self.until_ns = 0
 
@@ -46,6 +51,7 @@ class CommitDelay:
         self.until_ns = self._burst_ends_ns if is_awaiting_more else 0
 
     def _begin_burst(self, group: int, now_ns: int) -> None:
+        """Record the size of the previous burst, and predict the size of the one that `group` begins."""
         if len(self._burst_sizes) >= GROUPS_KEPT:
             self._burst_sizes.clear()
         earlier = self._burst_sizes.get(self._first_group, _NO_BURSTS)
@@ -54,5 +60,6 @@ class CommitDelay:
         self._burst_ends_ns = now_ns + self._sync_ns // 2
         self._appends = 1
         # Two kinds of burst often alternate, such as a transaction's partitions and its commit.
+        # The second and the fourth last are then of the same kind as this one.
         fourth_last, _, second_last, _ = self._burst_sizes.get(group, _NO_BURSTS)
         self._expected = min(fourth_last, second_last)

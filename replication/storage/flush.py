@@ -5,6 +5,12 @@
 The flush commits when snapshot file N is durable. After an earlier crash the WAL files still exist, and recovery
 deletes the new segments. Entries that are no longer needed are not copied, nor are large payloads if their WAL
 file can become a segment (`kept_wal.py`).
+
+The rule for deleting is that a WAL file goes only after a durable snapshot file covers it, and that an entry is
+dropped only if `is_needed` is false.
+
+Here `through` is N, the last WAL file of a flush. A *row* is one Raft group's metadata in a snapshot file. A
+*part* is one group's section of a segment file. *Live* offsets are those of the messages that are still needed.
 """
 
 from __future__ import annotations
@@ -75,9 +81,10 @@ def is_needed(entry: Entry, keep_above: int, live: Sequence[Range] | None) -> bo
     """Return whether an entry is after index `keep_above` or has an offset in `live` (None means all offsets)."""
     if entry.index > keep_above:
         return True
-    return entry.record_count > 0 and (
-        live is None or overlaps(live, entry.base_offset, entry.base_offset + entry.record_count - 1)
-    )
+    if entry.record_count <= 0:
+        return False
+    last_offset = entry.base_offset + entry.record_count - 1
+    return live is None or overlaps(live, entry.base_offset, last_offset)
 
 
 class Flusher:
@@ -104,6 +111,7 @@ class Flusher:
         self._snapshot_files = snapshot_files
         self._installs = installs
         self._touched = touched
+        """The logs that wrote to each WAL file, by file number and then by group."""
         self._free_space = free_space
         self._save_manifest = save_manifest
         self._work = trio.Event()
@@ -204,7 +212,9 @@ class Flusher:
         """Collect one Raft group's data to flush. With `new_snapshot`, also try to snapshot its state."""
         if log.deleted:
             row = SnapshotRow(log.group, log.hard_state, deleted=True)
-            return GroupCapture(log, row, b"", [], 0, (), live_version=log.live_version)
+            return GroupCapture(
+                log, row, state=b"", entries=[], keep_above=0, live=(), live_version=log.live_version
+            )
         if log.install is not None and log.install.due(through):
             install = log.install
             entries = install.surviving_entries(through)
@@ -212,7 +222,7 @@ class Flusher:
             row = install.row(through)
             return GroupCapture(log, row, install.state, entries, install.index, live, install)
         entries = log.tail.entries_through(through)
-        # a kept row would look older than an unreadable file
+        # A row must not stay in its old file while a file is unreadable: that one might seem to have a newer row.
         can_keep = self.schedule.can_keep_row(log) and not self._snapshot_files.unreadable
         is_due = new_snapshot and (not can_keep or self.schedule.is_due(log, entries))
         checkpoint = _checkpoint(log) if is_due else None
@@ -264,24 +274,22 @@ class Flusher:
 
     async def _keep_wal_file(self, captured: list[GroupCapture], through: int, written: list[int]) -> set[int]:
         """Make WAL file `through` a segment if large, needed payloads fill it. Return the groups stored in it."""
-        settings, offload = self._settings, partial(self._environment.tasks.offload, THREAD_QUEUE)
+        settings = self._settings
+        offload = partial(self._environment.tasks.offload, THREAD_QUEUE)
         layout = self._wal.layouts.get(through)
         if layout is None or not self.may_keep_wal_files():
             return set()
-        sizes = {
-            (item.log.group, entry.index, entry.term): len(entry.payload)
-            for item in captured
-            if item.install is None
-            for entry in item.entries
-            if len(entry.payload) >= settings.keep_wal_entry_bytes and is_needed(entry, item.keep_above, item.live)
-        }
+        sizes = _large_payloads(captured, settings.keep_wal_entry_bytes)
         if sum(sizes.values()) * 100 < settings.wal_file_bytes * KEEP_PERCENT_MIN:
             return set()
         new = self._new_segment()
         kept = await offload(
             partial(find_payloads, self._environment.disk, layout, sizes, settings.keep_wal_percent)
         )
-        if kept is None or not await offload(partial(new.keep, kept)):
+        if kept is None:
+            return set()
+        is_linked = await offload(partial(new.keep, kept))
+        if not is_linked:
             return set()
         groups = {group for group, _, _ in kept.payloads}
         await self._write_file(new, [item for item in captured if item.log.group in groups], through, written)
@@ -339,9 +347,11 @@ class Flusher:
         carried, old = self._snapshot_files.plan_carry_over(self._segment_files.groups)
         moving = {row.group for row in carried}
         for item in captured:
-            item.keeps_row &= item.log.group not in moving
+            if item.log.group in moving:  # the file with its row is about to be deleted
+                item.keeps_row = False
         groups = {item.log.group for item in captured}
         carried = [row for row in carried if row.group not in groups]
+        # For each group whose row stays in an older file, the new file records only where its log ends.
         ends = [item.row for item in captured if item.keeps_row]
         ends += [row for row in self._snapshot_files.newest.values() if row.extended and row.group not in groups]
         rewritten = [item for item in captured if not item.keeps_row]
@@ -359,6 +369,10 @@ class Flusher:
         through: int,
         salt: int,
     ) -> tuple[list[SnapshotRow], list[int]]:
+        """Write the captured groups' rows, and the rows `carried` over from the `old` files (blocking).
+
+        Returns the written rows, and the old files that may be deleted. A file with an unreadable state is kept.
+        """
         files = self._snapshot_files
         rows: list[tuple[SnapshotRow, bytes]] = []
         for item in captured:
@@ -387,6 +401,7 @@ class Flusher:
     async def _install(
         self, captured: list[GroupCapture], written: list[SnapshotRow], old: list[int], through: int
     ) -> None:
+        """Switch each log to the files of a committed flush, free its memory, and delete the `old` snapshots."""
         self._snapshot_files.register(through, written)
         time_slice = TimeSlice(self._environment.clock)
         for item in captured:
@@ -454,10 +469,23 @@ WriteChunk = list[tuple[GroupCapture, int, int]]
 """The (capture, start, end) slices of entries written by one thread call."""
 
 
+def _large_payloads(captured: list[GroupCapture], min_bytes: int) -> dict[EntryId, int]:
+    """Return the size of each needed payload of at least `min_bytes`, except in groups that install a snapshot."""
+    sizes = {}
+    for item in captured:
+        if item.install is not None:
+            continue
+        for entry in item.entries:
+            if len(entry.payload) >= min_bytes and is_needed(entry, item.keep_above, item.live):
+                sizes[item.log.group, entry.index, entry.term] = len(entry.payload)
+    return sizes
+
+
 def _chunks(items: list[GroupCapture], kept: Collection[EntryId]) -> Iterator[WriteChunk]:
     """Split the captured entries into chunks of up to CHUNK_ENTRIES, and CHUNK_BYTES to copy."""
     chunk: WriteChunk = []
-    entries = size_bytes = 0
+    entries = 0
+    size_bytes = 0
     for item in items:
         start = 0
         for at, entry in enumerate(item.entries):
@@ -467,8 +495,10 @@ def _chunks(items: list[GroupCapture], kept: Collection[EntryId]) -> Iterator[Wr
             if entries >= CHUNK_ENTRIES or size_bytes >= CHUNK_BYTES:
                 chunk.append((item, start, at + 1))
                 yield chunk
-                chunk, start = [], at + 1
-                entries = size_bytes = 0
+                chunk = []
+                start = at + 1
+                entries = 0
+                size_bytes = 0
         if start < len(item.entries):
             chunk.append((item, start, len(item.entries)))
     if chunk:

@@ -5,6 +5,8 @@
 The flush gives the file a second name in `segments/`, and appends parts whose entries point to their payloads in
 the blocks. Until the flush commits, the file is still a valid WAL file: recovery ignores what follows the blocks,
 and uses the second copy of the WAL header. The files that an earlier process left are copied instead.
+
+WAL is the write-ahead log. A *part* is one Raft group's section of a segment (segments.py).
 """
 
 from __future__ import annotations
@@ -76,7 +78,10 @@ def find_payloads(disk: Disk, layout: WalLayout, wanted: Container[EntryId], per
 
 
 def _has_wal_header(disk: Disk, name: str) -> bool:
-    """An interrupted flush has replaced the first header. Its segment may still exist, and must not change."""
+    """Return whether the file still begins with its WAL header.
+
+    If not, an interrupted flush has replaced it. Its segment may still exist, and must not change.
+    """
     try:
         with closing(disk.open(name)) as file:
             return decode_file_header(file.pread(SECTOR_BYTES, 0)) is not None

@@ -3,6 +3,9 @@
 Up to the snapshot index, only entries with live offsets are kept, so there are gaps. Later entries are contiguous.
 Recent entries are in memory and in the write-ahead log (WAL); older ones are read from segment files on demand.
 All metadata is in memory and changes only on the event loop.
+
+*Live* offsets are those of the messages that are still needed. The *tail* holds the entries in memory. A *part* is
+this group's section of one segment file, and an *extent* is a range of indexes that is read from one part.
 """
 
 from __future__ import annotations
@@ -187,8 +190,11 @@ class GroupLog:
         if index == self.last_index:
             return self.last_term
         for damage in self.damages:
-            if damage.first_index <= index <= damage.last_index and (damage.hidden or damage.term):
-                return damage.term or None  # the stored entry may have been truncated
+            if damage.first_index <= index <= damage.last_index:
+                if damage.term:
+                    return damage.term
+                if damage.hidden:
+                    return None  # an entry that is stored at this index may have been truncated since
         entry = self.tail.find(index)
         if entry is not None:
             return entry.term
@@ -221,16 +227,20 @@ class GroupLog:
             table.append(encode_control_record(HARD_STATE, self.group, hard_state.vote, hard_state.term))
             self.hard_state = hard_state
         payloads: Sequence[Buffer] = ()
-        payload_bytes = last_index = 0
+        payload_bytes = 0
+        last_index = 0
         if entries:
             assert self.install is None or not self.install.committing, "the log is being replaced"
-            found = encode_entry_batch(self.group, entries)
-            table.append(found.records)
-            payloads, payload_bytes = found.payloads, found.payload_bytes
+            encoded = encode_entry_batch(self.group, entries)
+            table.append(encoded.records)
+            payloads = encoded.payloads
+            payload_bytes = encoded.payload_bytes
             last_index = self._extend(entries)
             self.tail.append(entries)
             self._newest = entries if type(entries) is EntryBatch else None
-        records = len(entries) + (hard_state is not None)
+        records = len(entries)
+        if hard_state is not None:
+            records += 1
         item = Append(self, table, records, payloads, payload_bytes, last_index, done)
         if self.defers:
             return self._wal.defer(item)
@@ -279,7 +289,9 @@ class GroupLog:
         fits = self._newest is not None and self._newest.payload_bytes <= max_bytes
         if not entries or entries[0].index != first_index or not fits:
             entries = self.tail.from_index(first_index, max_bytes)
-        return self._intact_prefix(entries) or None if entries and self.damages else entries
+        if entries and self.damages:
+            return self._intact_prefix(entries) or None
+        return entries
 
     async def read(self, first_index: int, max_bytes: int) -> list[Entry]:
         """Read entries like `cached`, falling back to disk. Return [] if there are none. Raises StorageDamaged."""
@@ -317,8 +329,11 @@ class GroupLog:
     def read_nowait(self, offset: int, max_bytes: int) -> list[Entry] | None:
         """Like `cached_from_offset`, but also from the page cache."""
         entries = self.cached_from_offset(offset, max_bytes)
-        if entries is not None or self.damages or (extent := self.extents.find_offset(offset, 0)) is None:
+        if entries is not None or self.damages:
             return entries
+        extent = self.extents.find_offset(offset, 0)
+        if extent is None:
+            return None
         entries = self._segments.cached_offset(extent.part, offset, max_bytes, extent.first)
         return [entry for entry in entries if entry.index <= extent.last] or None
 
@@ -375,20 +390,20 @@ class GroupLog:
 
     async def memberships(self) -> list[Entry]:
         """Return the undamaged membership entries after the snapshot in index order."""
-        found: list[Entry] = []
+        memberships: list[Entry] = []
         index = self.snapshot_index + 1
         while index <= self.last_index and index < self._first_in_memory():
             try:
                 entries = await self.read(index, REPLAY_BYTES)
             except StorageDamaged:
-                index = 1 + max(each.last_index for each in self.damages if each.first_index <= index)
+                index = 1 + max(damage.last_index for damage in self.damages if damage.first_index <= index)
                 continue
-            found += [entry for entry in entries if entry.kind == KIND_MEMBERSHIP]
+            memberships += [entry for entry in entries if entry.kind == KIND_MEMBERSHIP]
             index = entries[-1].index + 1 if entries else self._first_in_memory()
             await trio.lowlevel.checkpoint()
         for entry in self.tail.memberships(index):
-            found += self._intact_prefix([entry])
-        return found
+            memberships += self._intact_prefix([entry])
+        return memberships
 
     async def load_snapshot(self) -> tuple[int, int, bytes] | None:
         """Return the snapshot's (index, term, state), or None if there is none. Raises StorageDamaged."""
@@ -450,25 +465,26 @@ class GroupLog:
 
     def last_before(self, through: int) -> tuple[int, int]:
         """Return the (index, term) of the last entry written to WAL files numbered up to `through`."""
-        index = (self.tail.first_index_after(through) or self.last_index + 1) - 1
+        first_later = self.tail.first_index_after(through)
+        index = first_later - 1 if first_later else self.last_index
         return index, self.term_at(index) or 0
 
     def report_corruption(self, extent: Extent, error: CorruptEntries) -> None:
         """Record corrupt entries found in a segment file, if they still belong to the log."""
         index = max(error.first_index, extent.first)
-        now = self.extents.find_index(index)
-        if now is not None and now.part is extent.part and now.first <= index:
-            self._record_corruption(now, error)
+        current = self.extents.find_index(index)
+        if current is not None and current.part is extent.part and current.first <= index:
+            self._record_corruption(current, error)
 
     def install_parts(self, parts: Iterable[Part]) -> None:
         """Add sections of segment files to the log, excluding any entries that were truncated."""
-        found = list(parts)
-        for part in found:
+        added = list(parts)
+        for part in added:
             for cut in self.truncated_ranges:
                 if part.origin <= cut.through:
                     part.hide(cut.index + 1, cut.last)
         self._segments.changed = True
-        self.extents = self.extents.plus(found)
+        self.extents = self.extents.plus(added)
 
     def replace_parts(self, old: Sequence[Part], new: Sequence[Part]) -> None:
         """Replace segment parts that were rewritten or are no longer needed."""
@@ -479,7 +495,8 @@ class GroupLog:
 
     def install_snapshot(self, row: SnapshotRow) -> None:
         """Advance the snapshot index and term once the snapshot file is durable."""
-        self.snapshot_index, self.snapshot_term = row.index, row.term
+        self.snapshot_index = row.index
+        self.snapshot_term = row.term
         self._segments.changed = True
 
     def switch_to_snapshot(
@@ -496,7 +513,8 @@ class GroupLog:
         self._newest = None
         self.truncated_ranges = list(row.truncated_ranges)
         self.install_parts([*self._take_parts(), *parts])
-        self.last_index, self.last_term = row.last_index, row.last_term
+        self.last_index = row.last_index
+        self.last_term = row.last_term
         self.last_offset = row.last_offset
         self.damages = list(damages)
         self.repaired = row.repaired
@@ -518,18 +536,21 @@ class GroupLog:
         ]
         self.truncated_ranges.append(TruncatedRange(through, index))  # supersedes the truncations removed above
         self.install_parts(self._take_parts())
-        self.last_index, self.last_term = index, term
+        self.last_index = index
+        self.last_term = term
         remaining = [damage for damage in self.damages if damage.first_index <= index]
         self.damages = [damage if damage.lost else damage.until(index) for damage in remaining]
 
     def _take_parts(self) -> list[Part]:
-        parts, self.extents = self.parts, NO_EXTENTS
+        parts = self.parts
+        self.extents = NO_EXTENTS
         return parts
 
     # ---- helpers
 
     def _extend(self, entries: Sequence[Entry]) -> int:
-        index, last_offset = self.last_index, self.last_offset
+        index = self.last_index
+        last_offset = self.last_offset
         for entry in entries:  # inlines `advance_offset`, because a call per entry would double the cost
             index += 1
             assert entry.index == index, "entries are appended without gaps"
@@ -537,10 +558,12 @@ class GroupLog:
             if offset > last_offset:
                 last_offset = offset
         self.last_offset = last_offset
-        self.last_index, self.last_term = index, entries[-1].term
+        self.last_index = index
+        self.last_term = entries[-1].term
         return index
 
     def advance_offset(self, entry: Entry) -> None:
+        """Raise `last_offset` to an entry's last offset. For an entry without messages, that is its base."""
         self.last_offset = max(self.last_offset, entry.base_offset + (entry.record_count or 1) - 1)
 
     async def _read_extent(self, extent: Extent, offset: int, max_bytes: int) -> list[Entry]:
@@ -564,16 +587,14 @@ class GroupLog:
         if entries:
             last = entries[-1]
             next_offset = last.base_offset + last.record_count if last.index <= self.snapshot_index else None
-        wanted = [
-            entry
-            for entry in entries
-            if entry.index <= self.snapshot_index
-            and (
-                self.live is None
-                or overlaps(self.live, entry.base_offset, entry.base_offset + entry.record_count - 1)
-            )
-            and range_of(skip, entry.index) is None
-        ]
+        wanted = []
+        for entry in entries:
+            if entry.index > self.snapshot_index:
+                continue
+            last_offset = entry.base_offset + entry.record_count - 1
+            is_live = self.live is None or overlaps(self.live, entry.base_offset, last_offset)
+            if is_live and range_of(skip, entry.index) is None:
+                wanted.append(entry)
         return wanted, next_offset
 
     def _first_in_memory(self) -> int:
@@ -602,6 +623,7 @@ class GroupLog:
         return known
 
     def _check_index(self, index: int) -> None:
+        """Raise StorageDamaged if an entry is known to be damaged. Index 0 stands for the snapshot."""
         for damage in self.damages:
             if damage.first_index <= index <= damage.last_index:
                 raise damage.error(self.group)
@@ -609,7 +631,9 @@ class GroupLog:
     def _intact_prefix(self, entries: list[Entry]) -> list[Entry]:
         """Return the entries before the first damaged one."""
         for damage in self.damages:
-            at = max(damage.first_index - entries[0].index, 0) if entries else 0
+            if not entries:
+                break
+            at = max(damage.first_index - entries[0].index, 0)  # where the damage would begin in `entries`
             if at < len(entries) and entries[at].index <= damage.last_index:
                 entries = entries[:at]
         return entries
@@ -632,8 +656,12 @@ class GroupLog:
 
 
 def _inside(skip: Sequence[Range], extent: Extent) -> bool:
-    found = range_of(skip, extent.first)
-    return found is not None and found[1] >= extent.last
+    """Return whether one of the ranges contains the whole extent."""
+    containing = range_of(skip, extent.first)
+    if containing is None:
+        return False
+    _, last_skipped = containing
+    return last_skipped >= extent.last
 
 
 CompactEntry = Callable[[Entry, Sequence[Range]], Entry]

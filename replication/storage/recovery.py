@@ -83,7 +83,8 @@ class RecoveredFiles(Struct):
                 if isinstance(item, Block):
                     named.append(item.echo_groups())
                 else:
-                    named += [None] * min(item.last_seq - item.first_seq + 1, ECHO_BLOCKS)
+                    unreadable_blocks = item.last_seq - item.first_seq + 1  # their groups are unknown
+                    named += [None] * min(unreadable_blocks, ECHO_BLOCKS)
                 if len(named) >= ECHO_BLOCKS:
                     return tuple(named[:ECHO_BLOCKS])
         return tuple(named)
@@ -101,8 +102,9 @@ class RecoveredFiles(Struct):
                 block.records += 1
             else:
                 assert not isinstance(item, BadPayload), "the last block must be intact"
-                block.payload_bytes += encode_entries(*item, block.table, block.payloads)
-                block.records += len(item[1])
+                group, entries = item
+                block.payload_bytes += encode_entries(group, entries, block.table, block.payloads)
+                block.records += len(entries)
         return block
 
 
@@ -135,16 +137,24 @@ def read_disk(
 
 
 def _make_folders(disk: Disk, has_started: bool) -> None:
-    """Create the folders durably. Until a start has completed, the sync of those that exist may have failed."""
-    found = [each for each in (wal.FOLDER, SEGMENT_FOLDER, SNAPSHOT_FOLDER) if not disk.make_folder(each)]
+    """Create the folders durably.
+
+    If no start has completed yet, an earlier one may have created a folder and failed to sync it. Such folders are
+    made durable again.
+    """
+    existing = []
+    for folder in (wal.FOLDER, SEGMENT_FOLDER, SNAPSHOT_FOLDER):
+        is_new = disk.make_folder(folder)
+        if not is_new:
+            existing.append(folder)
     if not has_started:
         disk.sync_parents()
-        for folder in found:
+        for folder in existing:
             try:
                 if not disk.list(folder):  # a crash between the renames must hide no file
                     _relink(disk, "", [folder])
             except OSError as error:
-                if error.errno != errno.EBUSY:  # a mount point
+                if error.errno != errno.EBUSY:  # EBUSY means a mount point, which cannot be renamed
                     raise
     disk.sync_folder("")
 
@@ -182,6 +192,7 @@ def file_numbers(disk: Disk, folder: str, suffix: str) -> list[int]:
 
 
 def _read_log(disk: Disk, snapshot_files: SnapshotFiles) -> RecoveredFiles:
+    """Remove the WAL files that a snapshot file covers, and scan the others."""
     covered = snapshot_files.flushed_through
     numbers = file_numbers(disk, wal.FOLDER, ".wal")
     for number in numbers:
@@ -193,7 +204,8 @@ def _read_log(disk: Disk, snapshot_files: SnapshotFiles) -> RecoveredFiles:
     if chain and chain[-1].header is None:
         raise DirectoryIncomplete(chain[-1].name, "has no readable header")
     for at, content in enumerate(chain):
-        _scan_wal_file(content, chain[at + 1] if at + 1 < len(chain) else None, result)
+        successor = chain[at + 1] if at + 1 < len(chain) else None
+        _scan_wal_file(content, successor, result)
     return result
 
 
@@ -230,23 +242,26 @@ def _scan_wal_file(content: _LogContent, successor: _LogContent | None, result: 
     if header is None:
         damage = Damage(content.name, 0, "the header of a write-ahead log file is damaged")
         result.lost.append((content.number, damage))
-        scan = Scan(end=content.size_bytes, last_seq=after.previous_seq + content.size_bytes // SECTOR_BYTES)
+        most_blocks = content.size_bytes // SECTOR_BYTES
+        scan = Scan(end=content.size_bytes, last_seq=after.previous_seq + most_blocks)
     else:
         scan = scan_file(content.data, header, successor.header if successor else None, content.unreadable)
         if successor is None and content.size_bytes - scan.end > SPARE_BYTES_KEPT and not content.unreadable:
             # Payloads are views of the read buffer. Copy the used prefix so that the rest can be freed.
-            rescanned, torn = scan_file(memoryview(bytes(content.data[: scan.end])), header, None), scan.torn
+            used_prefix = memoryview(bytes(content.data[: scan.end]))
+            rescanned = scan_file(used_prefix, header, None)
             assert rescanned.end == scan.end, "the rescan must end at the same position"
+            rescanned.torn = scan.torn
             scan = rescanned
-            scan.torn = torn
         if scan.torn and successor is not None:
             result.lost.append((content.number, Damage(content.name, scan.end, LOST)))
         elif scan.torn:
             result.torn_file = content.name
     last = scan.items[-1] if scan.items and successor is None else None
-    if isinstance(last, Block):
+    if isinstance(last, Block):  # the WAL's final block may not be durable, so it moves to the next file
         scan.items.pop()
-        scan.end, scan.last_seq = last.position, last.seq - 1
+        scan.end = last.position
+        scan.last_seq = last.seq - 1
         result.last_block = last
     if not scan.items and header is not None:
         result.empty.append(content.number)
@@ -287,6 +302,7 @@ class _LogContent:
 
 
 def _read_all(file: File, size_bytes: int, unreadable: list[Range]) -> bytes:
+    """Read a file. Sectors that cannot be read become zeros, and their ranges are added to `unreadable`."""
     try:
         return file.pread(size_bytes, 0)
     except OSError:
@@ -314,6 +330,10 @@ def _mark_missing_segments(disk: Disk, manifest: Manifest) -> None:
 
 
 def _read_segments(disk: Disk, segment_files: SegmentFiles, covered: int, result: RecoveredFiles) -> None:
+    """Load the segment files, and delete those of a flush that never committed.
+
+    `covered` is the last WAL file whose flush did commit. A part's `origin` is the last WAL file of its flush.
+    """
     unflushed = {file.number for file in result.files}
     segment_files.last_number = max(file_numbers(disk, SEGMENT_FOLDER, ".seg" + DAMAGED_SUFFIX), default=0)
     orphans: list[int] = []

@@ -50,6 +50,7 @@ class _UnchangedDisk:
     def _ignore(self, *_: str, **__: str) -> None:
         pass
 
+    # All these operations of a `Disk` do nothing here.
     link = rename = unlink = sync_folder = sync_parents = lock = unlock = _ignore
 
     def make_folder(self, folder: str) -> bool:
@@ -66,7 +67,8 @@ class SalvagedStore:
         self.may_lack_end = False
         """Whether the newest writes of any log may be lost without a trace."""
         self._disk = _UnchangedDisk(environment.disk)
-        environment, settings = replace(environment, disk=self._disk), StorageSettings()
+        environment = replace(environment, disk=self._disk)
+        settings = StorageSettings()
         recovered = self._read(environment)
         # GroupLog needs a WAL writer. This one is never started.
         writer = Wal(environment, settings, recovered.next_header, lambda _: None, lambda: False, self.close)
@@ -82,39 +84,47 @@ class SalvagedStore:
         builder = LogBuilder(recovered, self._snapshots, self._segments, new_log)
         builder.build()
         self.logs = builder.logs
-        damages = [damage for log in self.logs.values() for damage in log.damages]
+        self._note_damage(builder, recovered)
+
+    def _note_damage(self, builder: LogBuilder, recovered: RecoveredFiles) -> None:
+        """Add the damage that recovery found to `problems`."""
+        damages = []
+        if builder.unattributed_loss is not None:
+            damages.append(builder.unattributed_loss)
+        for log in builder.logs.values():
+            damages += log.damages
         damages += [damage for _, damage in recovered.lost_segments]
-        # Without its snapshot file, a WAL file that was flushed and deleted looks lost.
+        # Snapshot file N replaces the WAL files up to N. If it is gone, they look lost, but were rightly deleted.
+        snapshot_numbers = list(self._snapshots.unreadable)
         manifest = read_manifest(self._disk)
-        flushed = max([0, *self._snapshots.unreadable, *(manifest.snapshots if manifest else ())])
-        deleted = {
-            damage.file for number, damage in recovered.lost if number and damage.file <= wal.file_name(flushed)
-        }
-        for damage in filter(None, [builder.unattributed_loss, *damages]):
+        if manifest is not None:
+            snapshot_numbers += manifest.snapshots
+        last_flushed = wal.file_name(max(snapshot_numbers, default=0))  # these names sort by their number
+        deleted = {damage.file for number, damage in recovered.lost if number and damage.file <= last_flushed}
+        for damage in damages:
             if damage.file not in deleted:
                 self.problems[f"{damage.file}: {damage.reason}"] = None
 
     def _read(self, environment: Environment) -> RecoveredFiles:
+        """Run crash recovery. When it refuses, retry without the manifest, and then without the file at fault."""
         disk = self._disk
         try:
             manifest = check_directory(disk)
         except DirectoryIncomplete as error:
             self._note(error)
             manifest = None
-        present = {
-            number
-            for suffix in (".seg", ".seg" + DAMAGED_SUFFIX)
-            for number in file_numbers(disk, segments.FOLDER, suffix)
-        }
-        for number in manifest.segments if manifest else ():
-            if number not in present:
-                self.problems[f"{segments.file_name(number)} is missing"] = None
+        present = set(file_numbers(disk, segments.FOLDER, ".seg"))
+        present.update(file_numbers(disk, segments.FOLDER, ".seg" + DAMAGED_SUFFIX))
+        if manifest is not None:
+            for number in manifest.segments:
+                if number not in present:
+                    self.problems[f"{segments.file_name(number)} is missing"] = None
+            manifest = manifest._replace(segments=[])  # or recovery would create a file for each missing one
         while True:
-            self._segments, self._snapshots = SegmentFiles(environment), SnapshotFiles(environment)
+            self._segments = SegmentFiles(environment)
+            self._snapshots = SnapshotFiles(environment)
             try:
-                return read_disk(
-                    disk, self._snapshots, self._segments, manifest and manifest._replace(segments=[])
-                )
+                return read_disk(disk, self._snapshots, self._segments, manifest)
             except DirectoryIncomplete as error:
                 self._note(error)
                 if manifest is None:  # the newest WAL file has no readable header
@@ -123,8 +133,10 @@ class SalvagedStore:
 
     def _note(self, error: DirectoryIncomplete) -> None:
         self.may_lack_end = True  # any missing file ends the checks, including those of the WAL's end
-        uncounted = ", so the newest writes are lost and cannot be counted" * error.file.startswith(wal.FOLDER)
-        self.problems[f"{error.file} {error.problem}{uncounted}"] = None
+        problem = f"{error.file} {error.problem}"
+        if error.file.startswith(wal.FOLDER):
+            problem += ", so the newest writes are lost and cannot be counted"
+        self.problems[problem] = None
 
     def state(self, log: GroupLog) -> bytes | None:
         """Return a log's snapshot, or None if it has none or that is unreadable (blocking)."""
@@ -139,14 +151,18 @@ class SalvagedStore:
 
     async def entries(self, log: GroupLog) -> AsyncIterator[list[Entry]]:
         """Yield chunks of a log's intact entries, with ascending indexes and offsets. There may be gaps."""
-        index = offset = 0
+        last_index = 0
+        next_offset = 0
         async for chunk in self._chunks(log):
             kept = []
             for entry in chunk:  # a lost truncation record can leave entries that later ones replaced
-                if entry.index > index and (not entry.record_count or entry.base_offset >= offset):
-                    kept.append(entry)
-                    index = entry.index
-                    offset = entry.base_offset + entry.record_count if entry.record_count else offset
+                repeats_offsets = entry.record_count > 0 and entry.base_offset < next_offset
+                if entry.index <= last_index or repeats_offsets:
+                    continue
+                kept.append(entry)
+                last_index = entry.index
+                if entry.record_count:
+                    next_offset = entry.base_offset + entry.record_count
             yield kept
 
     async def _chunks(self, log: GroupLog) -> AsyncIterator[Sequence[Entry]]:

@@ -1,5 +1,8 @@
 """Segment compaction and scrubbing: deletes dead files, merges small ones and rewrites mostly dead ones.
 
+A *part* is one Raft group's section of a segment file. An offset is *live* while its message is still needed. A
+file is deleted only when each of its parts is dead or has been durably copied.
+
 A segment part is dead if its group is deleted, or if a durable snapshot covers it and none of its offsets is live.
 A rewritten part keeps its key; if both copies survive a crash, the higher file number wins.
 
@@ -100,7 +103,8 @@ class SegmentCleaner:
         self._used_bytes: dict[int, int] = {}  # by file: the whole size of the parts that are not dead
         self._is_low_on_space = False  # at the last pass
         self.compaction = CompactionStats()
-        self._next_pass_ns = self._polled_ns = 0
+        self._next_pass_ns = 0
+        self._polled_ns = 0
 
     @property
     def is_due(self) -> bool:
@@ -148,7 +152,7 @@ class SegmentCleaner:
         # Ignore files from a concurrent flush, whose parts are not attached to their logs yet.
         seen = self._files.files.keys() - self._files.fresh.keys()
         logs = self._logs()
-        parts = len(logs) // 4  # skipping a log takes time too
+        parts = len(logs) // 4  # measures this pass's work, in which a log costs about a quarter of a part
         for log in [log for log in logs if log.parts]:
             parts += len(log.parts)
             dead = [part for part in log.parts if is_dead(log, part)]
@@ -172,8 +176,10 @@ class SegmentCleaner:
 
     def _plan_splits(self, numbers: Iterable[int], dense_bytes: Mapping[int, int]) -> None:
         """Schedule the split of each former WAL file whose dead or mostly dead parts hold much space."""
-        now_ns, settings = self._environment.clock.monotonic_ns(), self._settings
-        planned, self._split_ns = self._split_ns, {}
+        now_ns = self._environment.clock.monotonic_ns()
+        settings = self._settings
+        planned = self._split_ns
+        self._split_ns = {}
         for number in numbers:
             file = self._files.files.get(number)
             if file is None or not file.was_wal:
@@ -182,7 +188,8 @@ class SegmentCleaner:
             if sparse_bytes >= settings.segment_own_bytes:
                 due_ns = planned.get(number, now_ns + settings.split_after_ms * 1_000_000)
                 self._split_ns[number] = due_ns if self._space.pressure == "none" else now_ns
-                self._files.changed |= due_ns > now_ns  # look again later
+                if due_ns > now_ns:
+                    self._files.changed = True  # look again later
 
     async def _estimates(self, log: GroupLog) -> list[tuple[Part, int]]:
         """Return the estimated bytes still needed for each segment section of a log."""
@@ -195,7 +202,8 @@ class SegmentCleaner:
         """Choose the files to merge in the next compaction."""
         candidates: list[int] = []
         small: list[int] = []
-        budget_bytes, now_ns = self._space_budget(), self._environment.clock.monotonic_ns()
+        budget_bytes = self._space_budget()
+        now_ns = self._environment.clock.monotonic_ns()
         for number, file in self._files.files.items():
             if number not in live_bytes or number in self._damaged or number in self._files.fresh:
                 continue
@@ -210,14 +218,19 @@ class SegmentCleaner:
                 candidates.append(number)
         if len(small) >= SMALL_FILES_MAX:
             candidates += small
+        return self._within_limits(candidates, live_bytes, budget_bytes)
+
+    def _within_limits(self, candidates: list[int], live_bytes: Mapping[int, int], budget_bytes: int) -> list[int]:
+        """Return the first candidates that fit into one compaction, and into `budget_bytes` of disk space."""
         chosen: list[int] = []
-        remaining, unread = COMPACT_BYTES_MAX, COMPACT_READ_BYTES_MAX
+        writable_bytes = COMPACT_BYTES_MAX
+        readable_bytes = COMPACT_READ_BYTES_MAX
         for number in candidates[:COMPACT_FILES_MAX]:
             if live_bytes[number] > budget_bytes:
                 continue
-            remaining -= live_bytes[number]
-            unread -= self._files.files[number].size_bytes
-            if chosen and (remaining < 0 or unread < 0):
+            writable_bytes -= live_bytes[number]
+            readable_bytes -= self._files.files[number].size_bytes
+            if chosen and (writable_bytes < 0 or readable_bytes < 0):
                 break
             budget_bytes -= live_bytes[number]
             chosen.append(number)
@@ -242,7 +255,8 @@ class SegmentCleaner:
         """Copy the needed entries of these files to one new file, but each large part of a WAL file to its own."""
         shared: dict[GroupLog, list[Part]] = {}
         outputs = [shared]
-        time_slice, inputs = TimeSlice(self._environment.clock), set(numbers)
+        time_slice = TimeSlice(self._environment.clock)
+        inputs = set(numbers)
         for log in self._logs():
             for part in [part for part in log.parts if part.number in inputs]:
                 if part.wal_bytes >= self._settings.segment_own_bytes:
@@ -314,7 +328,8 @@ class SegmentCleaner:
     async def _throttle(self, size_bytes: int) -> None:
         """Sleep to enforce the compaction rate limit, and periodically refresh the free disk space."""
         self.compaction.read_bytes += size_bytes
-        clock, settings = self._environment.clock, self._settings
+        clock = self._environment.clock
+        settings = self._settings
         now_ns = clock.monotonic_ns()
         if self._space.pressure == "none":
             await clock.sleep_until(now_ns + size_bytes * 1_000_000_000 // settings.compact_bytes_per_s)
@@ -341,14 +356,14 @@ def _add(
     live: Sequence[Range] | None,
     compact_entry: CompactEntry | None,
 ) -> None:
+    """Write the entries that are still needed to a new segment, without their dead records if possible."""
     kept = [entry for entry in entries if is_needed(entry, keep_above, live)]
     dead_records = 0
     for at, entry in enumerate(kept):
         if live is None or entry.index > keep_above:
             break
-        dead = entry.record_count - count_within(
-            live, entry.base_offset, entry.base_offset + entry.record_count - 1
-        )
+        last_offset = entry.base_offset + entry.record_count - 1
+        dead = entry.record_count - count_within(live, entry.base_offset, last_offset)
         if dead and compact_entry is not None:
             kept[at] = compact_entry(entry, live)
         dead_records += dead
@@ -359,23 +374,25 @@ def is_dead(log: GroupLog, part: Part) -> bool:
     """Return whether none of the part's entries is needed any more."""
     if part.last_visible_index > log.snapshot_index or log.damages:
         return False
-    return not part.record_count or (
-        log.live is not None and not overlaps(log.live, part.first_offset, part.last_offset)
-    )
+    if not part.record_count:
+        return True
+    if log.live is None:  # every offset is needed
+        return False
+    return not overlaps(log.live, part.first_offset, part.last_offset)
 
 
 def _estimates(
     parts: Sequence[Part], live: Sequence[Range] | None, snapshot_index: int, *, damaged: bool
 ) -> list[tuple[Part, int]]:
     """Return the estimated bytes still needed for each segment section, given the needed offsets."""
-    found: list[tuple[Part, int]] = []
+    estimates: list[tuple[Part, int]] = []
     for part in parts:
         size_bytes = part.stored_bytes
         if live is not None and part.last_visible_index <= snapshot_index and not damaged:
             remaining = min(count_within(live, part.first_offset, part.last_offset), part.record_count)
             size_bytes = size_bytes * remaining // max(part.record_count, 1)
-        found.append((part, size_bytes))
-    return found
+        estimates.append((part, size_bytes))
+    return estimates
 
 
 class Scrubber:
@@ -419,13 +436,15 @@ class Scrubber:
                 entries = await self._job.read(
                     partial(self._files.read_index, extent.part, index), SCRUB_READ_BYTES
                 )
-                index = min(entries[-1].index if entries else extent.last, extent.last)
+                index = min(entries[-1].index, extent.last) if entries else extent.last
             except CorruptEntries as error:
                 if error.first_index <= extent.last:
                     log.report_corruption(extent, error)
-                entries, index = [], min(error.last_index, extent.last)
+                entries = []
+                index = min(error.last_index, extent.last)
             entries_bytes = sum(len(entry.payload) for entry in entries)
             self.bytes_read += entries_bytes
+            # The nodes (shards) on one disk share the rate.
             pause_ns = max(entries_bytes, 1) * self._throttle.shards * 1_000_000_000 // self._bytes_per_s
             await self._clock.sleep_until(self._clock.monotonic_ns() + pause_ns)
             log = self._logs.get(group)

@@ -1,6 +1,8 @@
 """Registry of a node's segment files, with cached file handles and sparse indexes.
 
 The caches need no locks: one thread queue changes them, and the event loop reads them only while that is idle.
+
+A *part* is one Raft group's section of a file. A file is deleted only once it is retired and no read uses it.
 """
 
 from __future__ import annotations
@@ -34,7 +36,9 @@ INDEX_POINTS_MAX = 1_000_000
 CHECK_BYTES = 1 << 20
 """Bytes per read when rechecking recorded damage."""
 THREAD_QUEUE = "segments"
-LOOP_BYTES_MAX, LOOP_ENTRIES_MAX = 2 << 20, 256
+LOOP_BYTES_MAX = 2 << 20
+LOOP_ENTRIES_MAX = 256
+"""A read runs on the event loop only if it stays within this and LOOP_BYTES_MAX."""
 T = TypeVar("T")
 
 
@@ -54,6 +58,7 @@ class SegmentFile:
 
     @property
     def was_wal(self) -> bool:
+        """Whether the file began as a write-ahead log file, whose blocks then lie before the first part."""
         return self.parts[0].position > CONTENT_START
 
 
@@ -70,8 +75,9 @@ class SegmentFiles:
         """Whether data may have become reclaimable since the segment cleaner's last pass."""
         self.last_number = 0
         self._open: OrderedDict[int, File] = OrderedDict()
-        self._indexes: OrderedDict[tuple[int, ...], SparseIndex] = OrderedDict()
-        self._points = self._jobs = 0
+        self._indexes: OrderedDict[tuple[int, ...], SparseIndex] = OrderedDict()  # by (file number, *part key)
+        self._points = 0  # in all cached indexes
+        self._jobs = 0  # queued or running in the thread
 
     def load(self, number: int) -> SegmentFile | None:
         """Load a segment file's table of contents (blocking). Return None if it is damaged."""
@@ -106,9 +112,10 @@ class SegmentFiles:
 
     def groups(self) -> set[int]:
         """Return the groups that have entries in any segment file, even one awaiting deletion."""
-        return {
-            part.group for files in (self.files, self.retired) for file in files.values() for part in file.parts
-        }
+        groups: set[int] = set()
+        for file in (*self.files.values(), *self.retired.values()):
+            groups.update(part.group for part in file.parts)
+        return groups
 
     async def read_index(self, part: Part, first_index: int, max_bytes: int) -> list[Entry]:
         """Read a part's entries from `first_index`, in a thread. Raises CorruptEntries."""
@@ -121,15 +128,20 @@ class SegmentFiles:
 
     def cached_offset(self, part: Part, offset: int, max_bytes: int, first_index: int) -> list[Entry]:
         """Like `read_offset`, on the event loop. Return [] if that would wait, take long or find damage."""
-        file, handle = self.files.get(part.number), self._open.get(part.number)
+        file = self.files.get(part.number)
+        handle = self._open.get(part.number)
         points = self._indexes.get((part.number, *part.key))
-        if self._jobs or file is None or handle is None or points is None:
+        if self._jobs:  # the thread may be changing the caches
+            return []
+        if file is None or handle is None or points is None:
             return []
         max_bytes = min(max_bytes, LOOP_BYTES_MAX)
+        # At the part's average entry size, would the read have to decode too many entries?
         if max_bytes * part.entries > LOOP_ENTRIES_MAX * part.stored_bytes:
             return []
 
         def pread(size_bytes: int, position: int) -> bytes:
+            """Read from the page cache, or return no bytes, for which the reader raises CorruptEntries."""
             with suppress(OSError):
                 return handle.pread_cached(size_bytes, position) if size_bytes <= LOOP_BYTES_MAX else b""
             return b""
@@ -201,7 +213,8 @@ class SegmentFiles:
             handle = self._disk.open(file_name(number))
         self._open[number] = handle
         while len(self._open) > OPEN_FILES_MAX:
-            self._open.popitem(last=False)[1].close()
+            _, least_recent = self._open.popitem(last=False)
+            least_recent.close()
         return handle
 
     def _index(self, handle: File, file: SegmentFile, part: Part) -> SparseIndex:
@@ -216,13 +229,16 @@ class SegmentFiles:
             self._points += len(points)
         self._indexes[key] = points
         while self._points > INDEX_POINTS_MAX and len(self._indexes) > 1:
-            self._points -= len(self._indexes.popitem(last=False)[1])
+            _, least_recent = self._indexes.popitem(last=False)
+            self._points -= len(least_recent)
         return points
 
     def _remove(self, numbers: list[int]) -> None:
         removed = set(numbers)
-        for key in [key for key in self._indexes if key[0] in removed]:
-            self._points -= len(self._indexes.pop(key))
+        for key in list(self._indexes):
+            file_number = key[0]
+            if file_number in removed:
+                self._points -= len(self._indexes.pop(key))
         for number in numbers:
             handle = self._open.pop(number, None)
             if handle is not None:
@@ -232,4 +248,5 @@ class SegmentFiles:
 
     def _close_all(self) -> None:
         while self._open:
-            self._open.popitem()[1].close()
+            _, handle = self._open.popitem()
+            handle.close()

@@ -1,4 +1,8 @@
-"""Blocking, checksum-verified reads of entries from a segment file."""
+"""Blocking, checksum-verified reads of entries from a segment file.
+
+An entry is a header (its *row*) and a payload. In a segment that began as a write-ahead log (WAL) file, an entry
+can be a POINTER instead, which has the position of its payload in the old WAL blocks.
+"""
 
 from __future__ import annotations
 
@@ -63,6 +67,7 @@ class PartReader:
         return self._collect(position, max_bytes, first_index, offset)
 
     def _collect(self, position: int, max_bytes: int, first_index: int, offset: int | None) -> list[Entry]:
+        """Scan from a file position, and return the entries from `first_index` and, if given, from `offset`."""
         self._read_ahead_bytes = min(max(max_bytes, READ_BYTES_MIN), READ_BYTES_MAX)
         entries: list[Entry] = []
         previous_index = self._index_before(position)
@@ -72,21 +77,25 @@ class PartReader:
                 row = self._row(position, previous_index)
                 record_type, kind, record_count, _, index, term, base_offset, length, payload_crc = row
                 body_bytes = UINT64.size if record_type == POINTER else length
-                if index >= first_index and (
-                    offset is None or (record_count and base_offset + record_count > offset)
-                ):
+                reaches_offset = offset is None or (record_count > 0 and base_offset + record_count > offset)
+                if index >= first_index and reaches_offset:
                     if entries and offset is not None and length > max_bytes:
                         break
                     payload = self._bytes(position + RECORD_BYTES, body_bytes, index - 1)
-                    at = position
-                    if record_type == POINTER:  # only the payload's checksum verifies its position
-                        at = min(UINT64.unpack(payload)[0], self._part.position)
-                        cached = self._cached_payload(at, length)
+                    payload_position = position
+                    if record_type == POINTER:
+                        # A pointer has no checksum of its own. A corrupt one is kept within the file here,
+                        # and then fails the payload's checksum.
+                        (pointer,) = UINT64.unpack(payload)
+                        payload_position = min(pointer, self._part.position)
+                        cached = self._cached_payload(payload_position, length)
                         if cached is None:
                             self._request_payloads(position, min(max_bytes, READ_BYTES_MAX))
-                        payload = cached or self._wal_payload(at, length, index)
+                        payload = cached or self._wal_payload(payload_position, length, index)
                     if crc32c(payload) != payload_crc:
-                        raise CorruptEntries(at, f"the payload of entry {index} is corrupt", index, index)
+                        raise CorruptEntries(
+                            payload_position, f"the payload of entry {index} is corrupt", index, index
+                        )
                     entries.append(Entry(index, term, kind, base_offset, record_count, payload))
                     max_bytes -= length
                     self._read_ahead_bytes = min(self._read_ahead_bytes, max(max_bytes, READ_BYTES_MIN))
@@ -99,9 +108,11 @@ class PartReader:
 
     def _row(self, position: int, previous_index: int) -> EntryRow:
         row = decode_entry(self._bytes(position, RECORD_BYTES, previous_index), 0, self._seed)
-        if row is None or row[3] != self._part.group or row[4] <= previous_index:
-            raise self._corruption(position, "an entry is damaged", previous_index)
-        return row
+        if row is not None:
+            _, _, _, group, index, _, _, _, _ = row
+            if group == self._part.group and index > previous_index:
+                return row
+        raise self._corruption(position, "an entry is damaged", previous_index)
 
     def _cached_payload(self, position: int, size_bytes: int) -> memoryview | None:
         if self._pread_cached is not None and size_bytes < READ_BYTES_MIN:
@@ -146,6 +157,7 @@ class PartReader:
         return self._window[at : at + size_bytes]
 
     def _fill(self, position: int, size_bytes: int, previous_index: int) -> None:
+        """Refill the read-ahead buffer from `position`, with at least `size_bytes`. Raises CorruptEntries."""
         size = max(min(self._read_ahead_bytes, self._part.end - position), size_bytes)
         while True:
             try:
@@ -163,10 +175,9 @@ class PartReader:
 
     def _corruption(self, position: int, reason: str, previous_index: int) -> CorruptEntries:
         """Build the error for the entries after `previous_index`, up to the next sparse index point."""
-        last = self._points.last_index_around(position)
-        return CorruptEntries(
-            position, reason, previous_index + 1, max(last or self._part.last_index, previous_index + 1)
-        )
+        first = previous_index + 1
+        last = self._points.last_index_around(position) or self._part.last_index
+        return CorruptEntries(position, reason, first, max(first, last))
 
     def _index_before(self, position: int) -> int:
         """Return the log index just before the sparse index point at `position`."""

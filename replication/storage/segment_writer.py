@@ -28,7 +28,7 @@ class NewSegment:
     ) -> None:
         """Allocate a file number on the event loop. Blocking work later runs on `thread_queue`.
 
-        With a `job`, the caller must `drain` after each `add`.
+        A `job` paces the writes as background work (throttle.py). The caller must then `drain` after each `add`.
         """
         self._job = job
         self._is_paced = job is not None and job.is_paced
@@ -41,7 +41,7 @@ class NewSegment:
         self._thread_queue = thread_queue
         self._file: File | None = None
         self._writer: SegmentWriter | None = None
-        self._part: tuple[int, int, int] | None = None
+        self._part: tuple[int, int, int] | None = None  # (group, origin, sequence) of the current section
 
     @property
     def size_bytes(self) -> int:
@@ -80,14 +80,18 @@ class NewSegment:
 
     async def drain(self) -> None:
         """Write the added entries in synced steps, because one large sync would stall the WAL. Raises OSError."""
-        job, writer = self._job, self._writer
-        while job is not None and writer is not None and self._file is not None:
+        job = self._job
+        writer = self._writer
+        if job is None or writer is None:
+            return
+        while self._file is not None:  # until the segment is abandoned
             self._is_paced = job.is_paced
             size_bytes = job.write_bytes
             if not self._is_paced or writer.buffered_bytes < size_bytes:
                 return
             work = partial(self._sync_some, writer, size_bytes)
-            await job.write(partial(self._environment.tasks.offload, self._thread_queue, work), size_bytes)
+            work_in_thread = partial(self._environment.tasks.offload, self._thread_queue, work)
+            await job.write(work_in_thread, size_bytes)
 
     def _sync_some(self, writer: SegmentWriter, size_bytes: int) -> None:
         if self._file is not None:  # not abandoned while the step waited

@@ -34,9 +34,9 @@ INDEX_ENTRIES = 64
 JOIN_BELOW_BYTES = 4096
 """Average size of buffers below which a write joins them."""
 
-_PART = Struct("<QQQQqqIIQQQQIII")
-_TERM = Struct("<QQ")
-_POINT = Struct("<QqQ")
+_PART = Struct("<QQQQqqIIQQQQIII")  # see `encode_part`
+_TERM = Struct("<QQ")  # first index, term
+_POINT = Struct("<QqQ")  # index, offset, file position
 POINT_BYTES = _POINT.size
 UINT64 = Struct("<Q")
 
@@ -120,7 +120,10 @@ class Part(msgspec.Struct):
     @property
     def last_visible_index(self) -> int:
         """The last index that still belongs to the log, or 0 if none does."""
-        return self.visible[-1][1] if self.visible else 0
+        if not self.visible:
+            return 0
+        _, last_index = self.visible[-1]
+        return last_index
 
     def hide(self, first_index: int, last_index: int) -> None:
         """Exclude an index range from the log without changing the file."""
@@ -132,7 +135,9 @@ class Part(msgspec.Struct):
         return self.position + self.size_bytes
 
     def term_at(self, index: int) -> int:
-        return self.terms[bisect_right(self.terms, index, key=lambda change: change[0]) - 1][1]
+        changes_so_far = bisect_right(self.terms, index, key=lambda change: change[0])
+        _, term = self.terms[changes_so_far - 1]
+        return term
 
 
 class SegmentWriter:
@@ -145,7 +150,8 @@ class SegmentWriter:
         self._salt = salt
         self._seed = seed_of(salt, number)
         self._index_bytes = index_bytes
-        self._position = self._written = CONTENT_START if kept is None else kept.end
+        self._position = CONTENT_START if kept is None else kept.end
+        self._written = self._position
         self._buffers: list[Buffer] = []
         self.holds_writes = False
         """Whether `add` only buffers, and leaves the writing to `sync_some`."""
@@ -163,9 +169,15 @@ class SegmentWriter:
 
     def add(self, entries: Sequence[Entry], dead_records: int = 0) -> None:
         """Append entries in order. `dead_records` counts their unneeded messages, never all those of one entry."""
-        part, points, seed = self._parts[-1], self._points[-1], self._seed
+        part = self._parts[-1]
+        points = self._points[-1]
+        seed = self._seed
         payloads = {} if self._kept is None else self._kept.payloads
+        last_term = None
+        if part.terms:
+            _, last_term = part.terms[-1]
         for entry in entries:
+            # The sparse index gets a point for the first entry, and then after enough bytes or entries.
             if (
                 not points
                 or self._position - points.positions[-1] >= self._index_bytes
@@ -182,15 +194,20 @@ class SegmentWriter:
                     part.first_offset = entry.base_offset
                 part.last_offset = entry.base_offset + entry.record_count - 1
                 part.record_count += entry.record_count
-            if not part.terms or part.terms[-1][1] != entry.term:
+            if entry.term != last_term:
+                last_term = entry.term
                 part.terms.append((entry.index, entry.term))
             kept = payloads.get((part.group, entry.index, entry.term)) if payloads else None
             if kept is None:
-                record_type, body, crc = ENTRY, entry.payload, crc32c(entry.payload)
+                record_type = ENTRY
+                body = entry.payload
+                crc = crc32c(entry.payload)
             else:
                 assert kept.size_bytes == len(entry.payload), "an index and a term identify one entry"
                 part.wal_bytes += kept.size_bytes
-                record_type, body, crc = POINTER, UINT64.pack(kept.position), kept.crc
+                record_type = POINTER
+                body = UINT64.pack(kept.position)
+                crc = kept.crc
             self._buffers.append(encode_entry(record_type, part.group, entry, crc, seed))
             self._buffers.append(body)
             self._position += RECORD_BYTES + len(body)
@@ -227,11 +244,13 @@ class SegmentWriter:
     def finish(self, origin: int | None = None) -> list[Part]:
         """Complete and sync the file and return its per-group sections, setting their `origin` if given."""
         self._end_part()
-        for part in self._parts:
-            part.origin = part.origin if origin is None else origin
+        if origin is not None:
+            for part in self._parts:
+                part.origin = origin
         self._flush()
         self._write_points()
-        parts, was_wal = self._parts, self._kept is not None
+        parts = self._parts
+        was_wal = self._kept is not None
         directory = b"".join(map(encode_part, parts))
         if was_wal:
             directory += b"".join(UINT64.pack(part.wal_bytes) for part in parts)
@@ -249,6 +268,7 @@ class SegmentWriter:
             part.visible = [(part.first_index, part.last_index)]
 
     def _set_point_offsets(self, offset: int) -> None:
+        """Give the index points that still lack an offset that of the next message."""
         points = self._points[-1]
         for at in range(len(points) - self._pending_points, len(points)):
             points.offsets[at] = offset
@@ -257,14 +277,16 @@ class SegmentWriter:
     def _write_points(self) -> None:
         for part, points in zip(self._parts, self._points, strict=True):
             encoded = b"".join(map(_POINT.pack, points.indexes, points.offsets, points.positions))
-            part.index_position, part.index_points = self._position, len(points)
+            part.index_position = self._position
+            part.index_points = len(points)
             part.index_crc = crc32c(encoded, self._seed)
             self._buffers.append(encoded)
             self._position += len(encoded)
         self._flush()
 
     def _flush(self) -> None:
-        buffers, self._buffers = self._buffers, []
+        buffers = self._buffers
+        self._buffers = []
         if buffers:
             if self._position - self._written < JOIN_BELOW_BYTES * len(buffers):
                 buffers = [b"".join(buffers)]
@@ -298,14 +320,17 @@ def decode_parts(directory: memoryview, rows: int, number: int) -> list[Part]:
     parts: list[Part] = []
     at = 0
     for _ in range(rows):
-        row = _PART.unpack_from(directory, at)
+        *fields, term_count = _PART.unpack_from(directory, at)
         at += _PART.size
-        terms = [_TERM.unpack_from(directory, at + n * _TERM.size) for n in range(row[14])]
-        at += len(terms) * _TERM.size
-        part = Part(*row[:14])
-        part.terms = [(int(index), int(term)) for index, term in terms]
-        part.number, part.visible = number, [(part.first_index, part.last_index)]
+        part = Part(*fields)
+        for _ in range(term_count):
+            first_index, term = _TERM.unpack_from(directory, at)
+            at += _TERM.size
+            part.terms.append((first_index, term))
+        part.number = number
+        part.visible = [(part.first_index, part.last_index)]
         parts.append(part)
+    # Only a segment that was a WAL file has anything left in its directory.
     for part, (wal_bytes,) in zip(parts, UINT64.iter_unpack(directory[at:]), strict=False):
         part.wal_bytes = wal_bytes
     return parts

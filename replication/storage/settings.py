@@ -36,7 +36,7 @@ class StorageSettings:
     Padding takes up to a quarter of a block that has one such payload.
     """
     split_after_ms: int = 60_000
-    """Time for which the groups in such a file may outlive each other before the remaining ones are copied."""
+    """Once much of such a segment is no longer needed, the rest is copied to new files after this time."""
     segment_index_bytes: int = 64 * 1024
     """Distance between two points of a segment's sparse index."""
     large_snapshot_bytes: int = 512 * 1024
@@ -44,7 +44,7 @@ class StorageSettings:
     snapshot_log_percent: int = 50
     """Size of the log after a large snapshot, relative to the snapshot, at which a flush replaces it."""
     snapshot_defer_ms: int = 600_000
-    """Longest time that flushed entries wait for a snapshot, which reclaiming their disk space needs."""
+    """Longest time that flushed entries wait for a snapshot, without which their space cannot be reclaimed."""
     compact_below_percent: int = 25
     """A segment file with less than this share of live bytes is rewritten."""
     compact_bytes_per_s: int = 32 * MEBIBYTE

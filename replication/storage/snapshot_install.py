@@ -6,6 +6,9 @@ staged files.
 
 Intact local entries are reused. Entries that are damaged or may conflict with the leader's log are hidden in the
 same atomic step.
+
+*Live* entries have messages that are still needed. A *part* is one group's section of a segment file. `through` is
+the number of the last write-ahead log (WAL) file in a flush.
 """
 
 from __future__ import annotations
@@ -69,7 +72,7 @@ class SnapshotInstall:
         self._agreed_index = agreed_index
         self._known_damage = tuple(log.damages)
         self._repaired = [damage.segment for damage in self._known_damage if damage.segment]
-        self._limit = self._matching_index()
+        self._limit = self._matching_index()  # local entries up to this index match the leader's
         self.present = self._present()
         """Index ranges whose live entries are intact locally and need not be fetched."""
         self._part_starts: list[int] = []  # first index of each staged part
@@ -99,10 +102,10 @@ class SnapshotInstall:
         return self.index if log.term_at(self.index) == self.term else agreed
 
     def _present(self) -> list[Range]:
-        found: list[Range] = [(1, self._limit)] if self._limit else []
+        intact: list[Range] = [(1, self._limit)] if self._limit else []
         for damage in self._known_damage:
-            found = without(found, damage.first_index, damage.last_index)
-        return found
+            intact = without(intact, damage.first_index, damage.last_index)
+        return intact
 
     # ---- staging
 
@@ -121,7 +124,8 @@ class SnapshotInstall:
             size_bytes += len(entry.payload)
             if size_bytes >= STAGE_CHUNK_BYTES:
                 await self._stage(chunk, size_bytes)
-                chunk, size_bytes = [], 0
+                chunk = []
+                size_bytes = 0
         if chunk:
             await self._stage(chunk, size_bytes)
 
@@ -139,19 +143,21 @@ class SnapshotInstall:
         self.staged_bytes += size_bytes
 
     def _runs(self, entries: list[Entry], *, begin: bool) -> list[tuple[int, list[Entry]]]:
-        """Split received entries into numbered segment sections, breaking wherever local entries lie between."""
-        runs: list[tuple[int, list[Entry]]] = []
+        """Split received entries into numbered segment sections, breaking wherever local entries lie between.
+
+        With `begin`, the first entry starts a new section in any case.
+        """
+        runs: dict[int, list[Entry]] = {}
         last = self.last_staged
         for entry in entries:
             if begin or not self._part_starts or overlaps(self.present, last + 1, entry.index - 1):
                 self._part_starts.append(entry.index)
                 begin = False
+            # Received sections have odd numbers, so that the local ones between them get even ones.
             number = 2 * len(self._part_starts) - 1
-            if not runs or runs[-1][0] != number:
-                runs.append((number, []))
-            runs[-1][1].append(entry)
+            runs.setdefault(number, []).append(entry)
             last = entry.index
-        return runs
+        return list(runs.items())
 
     async def _offload(self, work: Callable[[], None]) -> None:
         try:
@@ -171,7 +177,8 @@ class SnapshotInstall:
         if self._log.install is self:
             self._log.install = None
         self.broken = True
-        files, self.files = self.files, []
+        files = self.files
+        self.files = []
         if self._coordinator.failed is not None:
             return  # recovery deletes the files
         try:
@@ -198,7 +205,10 @@ class SnapshotInstall:
         outcome is unknown until recovery.
         """
         self._check()
-        self.state, self.live, self._last_offset, self._on_installed = state, live, last_offset, on_installed
+        self.state = state
+        self.live = live
+        self._last_offset = last_offset
+        self._on_installed = on_installed
         with trio.CancelScope(shield=True):
             try:
                 await self._offload(partial(_sync, self.files[-1:]))
@@ -244,11 +254,11 @@ class SnapshotInstall:
         """Return the entries in WAL files up to `through` that survive the install."""
         entries = self._log.tail.entries_through(through)
         kept = [*self.present, (self.index + 1, INDEX_UNKNOWN)] if self.keeps_suffix else self.present
-        found: list[Entry] = []
+        surviving: list[Entry] = []
         for first, last in kept:
             start = bisect_left(entries, first, key=lambda entry: entry.index)
-            found += entries[start : bisect_right(entries, last, key=lambda entry: entry.index)]
-        return found
+            surviving += entries[start : bisect_right(entries, last, key=lambda entry: entry.index)]
+        return surviving
 
     def sequence_of(self, entry: Entry) -> int:
         """Return the segment section number for a kept local entry. It is even; received entries get odd ones."""
@@ -258,9 +268,13 @@ class SnapshotInstall:
         """Return the group's metadata for snapshot file `through`, and mark this install as being flushed."""
         self.in_flush = True
         log = self._log
-        last, offset = (self.index, self.term), self._last_offset
         if self.keeps_suffix:
-            last, offset = log.last_before(through), max(offset, log.last_offset)
+            last_index, last_term = log.last_before(through)
+            offset = max(self._last_offset, log.last_offset)
+        else:
+            last_index = self.index
+            last_term = self.term
+            offset = self._last_offset
         return SnapshotRow(
             log.group,
             log.hard_state,
@@ -268,8 +282,8 @@ class SnapshotInstall:
             index=self.index,
             term=self.term,
             last_offset=offset,
-            last_index=last[0],
-            last_term=last[1],
+            last_index=last_index,
+            last_term=last_term,
             truncated_ranges=self._truncated_ranges(through - 1),
             damages=self._damages_left(),
             repaired=tuple(sorted({*log.repaired, *self._repaired})),
@@ -291,8 +305,10 @@ class SnapshotInstall:
         if not self.keeps_suffix:
             cuts = [cut for cut in cuts if cut.through > through or cut.index < self._limit]
             cuts.append(TruncatedRange(through, self._limit))
-        holes = within(((damage.first_index, damage.last_index) for damage in self._known_damage), 1, self._limit)
-        return (*cuts, *(TruncatedRange(through, first - 1, last) for first, last in holes))
+        damaged = [(damage.first_index, damage.last_index) for damage in self._known_damage]
+        for first, last in within(damaged, 1, self._limit):  # the leader's entries replace these
+            cuts.append(TruncatedRange(through, first - 1, last))
+        return tuple(cuts)
 
     def _damages_left(self) -> tuple[Damage, ...]:
         """Return the damage that remains: ranges after the snapshot, and any found since the install began."""
@@ -314,7 +330,8 @@ class SnapshotInstall:
 
     def resume(self, previous: SnapshotInstall) -> None:
         """Take over the files staged by an earlier attempt."""
-        self.files, previous.files = previous.files, []
+        self.files = previous.files
+        previous.files = []
         self.job = previous.job
         self.staged_bytes = previous.staged_bytes
         self.last_staged = previous.last_staged
@@ -340,7 +357,7 @@ class InstallCoordinator:
         self._segment_files = segment_files
         self._wal = wal
         self._waiting: list[SnapshotInstall] = []
-        self._flushes: list[tuple[int, trio.Event]] = []
+        self._flushes: list[tuple[int, trio.Event]] = []  # (WAL file number, set when it is flushed)
         self._stopped = False
         wal.on_disk_full = self.on_disk_full
 
@@ -361,7 +378,8 @@ class InstallCoordinator:
             raise InstallRefused(
                 f"damage prevents checking whether the entries after {index} match the leader's log"
             )
-        install = log.install = SnapshotInstall(self, log, index, term, agreed_index)
+        install = SnapshotInstall(self, log, index, term, agreed_index)
+        log.install = install
         if previous is not None:
             if install.can_resume(previous):
                 install.resume(previous)
@@ -417,12 +435,14 @@ class InstallCoordinator:
 
     def on_flushed(self, through: int) -> None:
         """Wake the callers waiting for the flush of WAL files up to `through`."""
+        # The flush has completed every install that was due, except those of deleted groups.
         for install in [install for install in self._waiting if install.due(through)]:
             self.remove(install)
             install.end(InstallRefused("the group was deleted"))
-        for number, synced in [item for item in self._flushes if item[0] <= through]:
-            self._flushes.remove((number, synced))
-            synced.set()
+        for number, synced in list(self._flushes):
+            if number <= through:
+                self._flushes.remove((number, synced))
+                synced.set()
 
     def on_disk_full(self) -> None:
         """Reject the queued installs that are not being flushed, because the disk is full."""
@@ -442,7 +462,8 @@ class InstallCoordinator:
         for install in [install for install in installs if install in self._waiting]:
             self.remove(install)
             install.end(error)
-        flushes, self._flushes = self._flushes, []
+        flushes = self._flushes
+        self._flushes = []
         for _, synced in flushes:
             synced.set()
 

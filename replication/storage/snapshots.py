@@ -56,7 +56,7 @@ DAMAGE_HIDDEN = 2
 _ROW = Struct("<QIQQQQqQQIII")
 _OLD_CUT = Struct("<QQ")
 _EXTENSION = Struct("<QQIII")
-_CUT = Struct("<QQQ")
+_CUT = Struct("<QQQ")  # a TruncatedRange
 _NUMBER = Struct("<Q")
 _DAMAGE = Struct("<QQQQQIII")
 
@@ -97,7 +97,9 @@ class SnapshotRow(msgspec.Struct):
 
     def extend(self, later: SnapshotRow) -> None:
         """Take the end of the log from a later row for the same snapshot."""
-        self.last_index, self.last_term, self.last_offset = later.last_index, later.last_term, later.last_offset
+        self.last_index = later.last_index
+        self.last_term = later.last_term
+        self.last_offset = later.last_offset
         self.extended = True
 
     @property
@@ -144,7 +146,7 @@ class SnapshotFiles:
         rows = decode_rows(directory, header.rows, number)
         self._add_rows(number, rows[: header.rows], size_bytes)
         self._unread.add(number)
-        for later in rows[header.rows :]:
+        for later in rows[header.rows :]:  # the copies that only give a log's new end
             row = self.newest.get(later.group)
             if row is not None and (row.index, row.hard_state) == (later.index, later.hard_state):
                 row.extend(later)
@@ -158,8 +160,10 @@ class SnapshotFiles:
             self._unread.remove(row.number)
             await self._read_ahead(row.number)
         ahead = self._ahead.pop(row.group, None)
-        if ahead is not None and ahead[0] is row:
-            return ahead[1]
+        if ahead is not None:
+            ahead_row, state = ahead
+            if ahead_row is row:
+                return state
         return await self._tasks.offload("segments", partial(self.read_state, row))
 
     async def _read_ahead(self, number: int) -> None:
@@ -174,15 +178,19 @@ class SnapshotFiles:
 
     def _read_states(self, number: int, rows: list[SnapshotRow]) -> dict[int, tuple[SnapshotRow, bytes]]:
         """Read the states of rows in file order (blocking). `read_state` deals with those that fail here."""
-        found, start, chunk = {}, 0, b""
+        states = {}
+        chunk_start = 0
+        chunk = b""
         with suppress(OSError), closing(self._disk.open(file_name(number))) as file:
             for row in rows:
-                if row.state_position + row.state_bytes > start + len(chunk):
-                    start, chunk = row.state_position, file.pread(AHEAD_CHUNK_BYTES, row.state_position)
-                state = chunk[row.state_position - start : row.state_position - start + row.state_bytes]
+                if row.state_position + row.state_bytes > chunk_start + len(chunk):
+                    chunk_start = row.state_position
+                    chunk = file.pread(AHEAD_CHUNK_BYTES, row.state_position)
+                in_chunk = row.state_position - chunk_start
+                state = chunk[in_chunk : in_chunk + row.state_bytes]
                 if len(state) == row.state_bytes and crc32c(state) == row.state_crc:
-                    found[row.group] = row, state
-        return found
+                    states[row.group] = row, state
+        return states
 
     def plan_carry_over(self, in_segments: Callable[[], set[int]]) -> tuple[list[SnapshotRow], list[int]]:
         """Return the group snapshots to copy into the next file, and the old files that can then be deleted.
@@ -191,17 +199,23 @@ class SnapshotFiles:
         """
         rows: list[SnapshotRow] = []
         files: list[int] = []
-        stored = cache(lambda: in_segments() | self._with_older_rows())
-        # a copied row would look newer than the unreadable file
+        groups_with_data = cache(lambda: in_segments() | self._with_older_rows())  # slow, and rarely needed
+
+        def must_keep(row: SnapshotRow) -> bool:
+            if not row.deleted:
+                return True
+            return bool(self.unreadable) or row.group in groups_with_data()
+
+        # Copy nothing while a file is unreadable. It may have a newer row, which the copy would seem to replace.
         remaining = 0 if self.unreadable else CARRY_BYTES_MAX
-        for number, found in self.files.items():
+        for number, file_rows in self.files.items():
             if number in self.unreadable:
                 continue
-            current = [row for row in found.values() if self.newest[row.group] is row]
+            current = [row for row in file_rows.values() if self.newest[row.group] is row]
             below_bytes = max(CARRY_BELOW_BYTES, self.sizes[number] * CARRY_BELOW_PERCENT / 100)
             if sum(row.size_bytes for row in current if not row.deleted) >= below_bytes:
                 continue
-            current = [row for row in current if not row.deleted or self.unreadable or row.group in stored()]
+            current = [row for row in current if must_keep(row)]
             size_bytes = sum(row.size_bytes for row in current)
             if size_bytes <= remaining and size_bytes < below_bytes:
                 remaining -= size_bytes
@@ -210,9 +224,11 @@ class SnapshotFiles:
         return rows, files
 
     def _with_older_rows(self) -> set[int]:
-        return {
-            group for rows in self.files.values() for group, row in rows.items() if self.newest[group] is not row
-        }
+        """Return the groups that have a superseded row in some file."""
+        groups: set[int] = set()
+        for rows in self.files.values():
+            groups.update(group for group, row in rows.items() if self.newest[group] is not row)
+        return groups
 
     def write(
         self, number: int, salt: int, rows: Sequence[tuple[SnapshotRow, Buffer]], ends: Sequence[SnapshotRow] = ()
@@ -294,7 +310,8 @@ def _write(
     for row, state in rows:
         size_bytes = len(state)
         moved = replace(row, number=number, state_position=position, extended=False)
-        moved.state_bytes, moved.state_crc = size_bytes, crc32c(state)
+        moved.state_bytes = size_bytes
+        moved.state_crc = crc32c(state)
         written.append(moved)
         if size_bytes:
             states.append(state)
@@ -318,8 +335,8 @@ def encode_row(row: SnapshotRow) -> bytes:
         row.state_position,
         row.state_bytes,
         row.state_crc,
-        0,
-        0,
+        0,  # the old format's number of truncations, which are now in the extension
+        0,  # the size of the old format's damage text
     )
     counts = len(row.truncated_ranges), len(row.damages), len(row.repaired)
     more = _EXTENSION.pack(row.last_index, row.last_term, *counts)
@@ -330,7 +347,8 @@ def encode_row(row: SnapshotRow) -> bytes:
 
 def _encode_damage(damage: Damage) -> bytes:
     flags = (DAMAGE_LOST if damage.lost else 0) | (DAMAGE_HIDDEN if damage.hidden else 0)
-    file, reason = damage.file.encode(), damage.reason.encode()
+    file = damage.file.encode()
+    reason = damage.reason.encode()
     ends = damage.first_index, damage.last_index
     return (
         _DAMAGE.pack(*ends, damage.position, damage.term, damage.segment, flags, len(file), len(reason))
@@ -351,8 +369,8 @@ def decode_rows(directory: memoryview, count: int, number: int) -> list[Snapshot
 
 def _decode_row(directory: memoryview, at: int, number: int) -> tuple[SnapshotRow, int]:
     """Decode one row and return it with the position of the next."""
-    group, flags, term, vote, index, snapshot_term, offset, position, size, crc, cuts, damage = _ROW.unpack_from(
-        directory, at
+    group, flags, term, vote, index, snapshot_term, offset, position, size, crc, old_cuts, old_damage_bytes = (
+        _ROW.unpack_from(directory, at)
     )
     row = SnapshotRow(
         group,
@@ -369,14 +387,16 @@ def _decode_row(directory: memoryview, at: int, number: int) -> tuple[SnapshotRo
     )
     at += _ROW.size
     row.truncated_ranges = tuple(
-        TruncatedRange(*_OLD_CUT.unpack_from(directory, at + n * _OLD_CUT.size)) for n in range(cuts)
+        TruncatedRange(*_OLD_CUT.unpack_from(directory, at + n * _OLD_CUT.size)) for n in range(old_cuts)
     )
-    at += cuts * _OLD_CUT.size
-    if damage:
-        reason = bytes(directory[at : at + damage]).decode()
+    at += old_cuts * _OLD_CUT.size
+    if old_damage_bytes:
+        reason = bytes(directory[at : at + old_damage_bytes]).decode()
         row.damages = (Damage(file_name(number), 0, reason),)
-        at += damage
-    return (row, _decode_extension(row, directory, at)) if flags & HAS_EXTENSION else (row, at)
+        at += old_damage_bytes
+    if flags & HAS_EXTENSION:
+        at = _decode_extension(row, directory, at)
+    return row, at
 
 
 def _decode_extension(row: SnapshotRow, directory: memoryview, at: int) -> int:
@@ -387,18 +407,24 @@ def _decode_extension(row: SnapshotRow, directory: memoryview, at: int) -> int:
         TruncatedRange(*_CUT.unpack_from(directory, at + n * _CUT.size)) for n in range(cuts)
     )
     at += cuts * _CUT.size
-    found: list[Damage] = []
+    decoded: list[Damage] = []
     for _ in range(damages):
         first, last, position, term, segment, flags, file_bytes, reason_bytes = _DAMAGE.unpack_from(directory, at)
         at += _DAMAGE.size
         texts = bytes(directory[at : at + file_bytes + reason_bytes])
         at += len(texts)
-        file, reason = texts[:file_bytes].decode(), texts[file_bytes:].decode()
-        lost, hidden = bool(flags & DAMAGE_LOST), bool(flags & DAMAGE_HIDDEN)
-        found.append(Damage(file, position, reason, first, last, lost, hidden, term, segment))
-    row.damages = tuple(found)
-    row.repaired = tuple(_NUMBER.unpack_from(directory, at + n * _NUMBER.size)[0] for n in range(repaired))
-    at += repaired * _NUMBER.size
+        file = texts[:file_bytes].decode()
+        reason = texts[file_bytes:].decode()
+        lost = bool(flags & DAMAGE_LOST)
+        hidden = bool(flags & DAMAGE_HIDDEN)
+        decoded.append(Damage(file, position, reason, first, last, lost, hidden, term, segment))
+    row.damages = tuple(decoded)
+    segment_numbers = []
+    for _ in range(repaired):
+        (segment,) = _NUMBER.unpack_from(directory, at)
+        at += _NUMBER.size
+        segment_numbers.append(segment)
+    row.repaired = tuple(segment_numbers)
     return at
 
 

@@ -14,7 +14,10 @@ BOOST_MAX = 64
 
 
 class StepSize:
-    """The size at which a step takes a given time longer than the smallest one."""
+    """Finds the size at which a step takes only the allowed delay longer than the fastest recent step.
+
+    The size shrinks by a quarter after a slower step, and otherwise grows by a quarter.
+    """
 
     def __init__(self, min_bytes: int) -> None:
         self._min_bytes = min_bytes
@@ -40,8 +43,11 @@ class StepSize:
 
 
 def next_boost(boost: int, copied: int, appended: int) -> int:
-    """Return the factor for a follower's steps, given the entries that it `copied` and its leader `appended`."""
-    if 4 * copied <= 5 * appended:
+    """Return the new factor by which a follower's catch-up may exceed the budget.
+
+    In the last interval, the follower has `copied` entries while its leader has `appended` new ones.
+    """
+    if 4 * copied <= 5 * appended:  # it is at most 25% faster than the leader, so it hardly gains
         return min(2 * boost, BOOST_MAX)
     if copied > 3 * appended:
         return max(boost // 2, 1)

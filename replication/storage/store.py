@@ -4,6 +4,8 @@
        └──────── read ──── memory, SegmentFiles
 
 `open` locks and recovers the data directory. `run` does the background work until `close`.
+
+A deleted group's files stay until its deletion is durable, because a crash could still undo it.
 """
 
 from __future__ import annotations
@@ -45,7 +47,7 @@ _logger = structlog.get_logger("plait.storage")
 
 LOCK = "lock"
 DELETED_IDS_MAX = 10_000
-"""They are kept only for an assertion."""
+"""Most ids of deleted groups that are remembered, so that `create` can assert that none is reused."""
 RECOVERY_FLUSH_DELAY_MS = 2_000
 """Delay before flushing a large WAL after a restart, so that Raft groups can start and provide snapshots."""
 
@@ -98,12 +100,15 @@ class Store:
         self._quarantine = Quarantine(self._snapshot_files)
         self._manifest = ManifestWriter(environment, self._current_manifest)
         self._logs: dict[int, GroupLog] = {}
-        self._running = self._closed = False
+        self._running = False
+        self._closed = False
         self._stopped = trio.Event()
         self._deleting: dict[int, GroupLog] = {}  # deletion not durable yet, so a crash may undo it
         self._deleted: dict[int, None] = {}
         self._touched: dict[int, dict[int, GroupLog]] = {}
+        """The logs that wrote to each WAL file, by file number and then by group."""
         self._recovered: dict[int, None] = {}
+        """The numbers of the unflushed WAL files that the previous process left."""
         self.incarnation = 0
         """Increases each time the directory is opened, starting at 1."""
         self.empty_at_open = False
@@ -156,7 +161,8 @@ class Store:
         )
 
     def _build(self, recovered: RecoveredFiles) -> None:
-        environment, settings = self._environment, self.settings
+        environment = self._environment
+        settings = self.settings
         self._wal = Wal(
             environment,
             settings,
@@ -212,8 +218,11 @@ class Store:
         unreadable = {number: snapshots.file_name(number) for number in self._snapshot_files.unreadable}
         lost_segments = {number: damage.file for number, damage in recovered.lost_segments}
         self._quarantine.register(lost_segments, unreadable, builder.logs.values())
-        empty = not (builder.logs or builder.deleted or builder.unattributed_loss or self._segment_files.files)
+        has_had_groups = builder.logs or builder.deleted
+        has_other_traces = builder.unattributed_loss or self._segment_files.files
+        empty = not has_had_groups and not has_other_traces
         self.incarnation, known = next_incarnation(self._environment.disk, self._wal.number)
+        # Each start opens a new WAL file. If there were more starts than files, some files were lost.
         self.empty_at_open = empty and known < self._wal.number
 
     def _report(self, recovered: RecoveredFiles) -> None:
@@ -241,7 +250,8 @@ class Store:
         """Create a log under an id that was never used. The log is durable once its first append is."""
         assert group not in self._logs, "the group already exists"
         assert group not in self._deleted, "the id of a deleted group is never used again"
-        log = self._logs[group] = self._new_log(group)
+        log = self._new_log(group)
+        self._logs[group] = log
         self._wal.defer(Append(log, [encode_control_record(CREATE, group)], 1))
         return log
 
@@ -250,9 +260,14 @@ class Store:
 
         `done` is called when the deletion is durable or has failed.
         """
-        log = self._deleting[group] = self._logs.pop(group)
+        log = self._logs.pop(group)
+        self._deleting[group] = log
         log.deleted = True
-        log.source = log.on_damage = log.fail_over = log.compact_entry = None  # the log is kept until a flush
+        # The log object lives until the next flush, and must not keep the group's other objects alive.
+        log.source = None
+        log.on_damage = None
+        log.fail_over = None
+        log.compact_entry = None
         if len(self._deleted) >= DELETED_IDS_MAX:
             self._deleted.clear()
         self._deleted[group] = None
@@ -278,7 +293,7 @@ class Store:
             return "critical"
         if self._space.pressure != "none":
             return self._space.pressure
-        waiting = sum(number not in self._recovered for number in self._flusher.full)
+        waiting = sum(1 for number in self._flusher.full if number not in self._recovered)
         return "busy" if waiting > self.settings.wal_files_waiting_max or self.watchdog.backlogged else "none"
 
     def _is_backlogged(self) -> bool:
@@ -292,7 +307,8 @@ class Store:
 
     def set_space_thresholds(self, low_bytes: int, critical_bytes: int) -> None:
         """Set the free space thresholds for "low" and "critical" pressure, effective from the next check."""
-        self._space.low_bytes, self._space.critical_bytes = low_bytes, critical_bytes
+        self._space.low_bytes = low_bytes
+        self._space.critical_bytes = critical_bytes
 
     def stagger_rotation(self, node_id: int) -> None:
         self._wal.stagger(node_id)
@@ -332,7 +348,7 @@ class Store:
         logs = self._logs.values()
         return StorageStatistics(
             groups=len(self._logs),
-            damaged_groups=sum(log.damage is not None for log in logs),
+            damaged_groups=sum(1 for log in logs if log.damage is not None),
             memory_bytes=sum(log.tail.size_bytes for log in logs),
             memory_entries=sum(log.tail.entries for log in logs),
             wal_files_waiting=len(self._flusher.full),
@@ -458,8 +474,8 @@ class Store:
 
 
 def _first(group: BaseExceptionGroup[StorageFailed]) -> StorageFailed:
-    found: BaseException = group
-    while isinstance(found, BaseExceptionGroup):
-        found = found.exceptions[0]
-    assert isinstance(found, StorageFailed), "the exception group must contain only StorageFailed"
-    return found
+    error: BaseException = group
+    while isinstance(error, BaseExceptionGroup):
+        error = error.exceptions[0]
+    assert isinstance(error, StorageFailed), "the exception group must contain only StorageFailed"
+    return error

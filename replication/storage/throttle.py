@@ -22,10 +22,10 @@ NS_PER_S = 1_000_000_000
 HURRY_NS = 2 * NS_PER_S
 """How long `Throttle.hurry` lasts. A leader repeats it with each snapshot offer."""
 STEP_SHARES_MAX = 4
-"""Steps that are smaller still would spend the disk's operations, not its bandwidth."""
+"""The nodes (shards) on one disk divide the smallest step by at most this. Tinier steps would waste its IOPS."""
 
 FLUSH_LOAD_PERCENT = 125
-"""A flush must end before the next WAL file is full."""
+"""See `load_percent` of `Job`. A flush must outpace the WAL, to end before the next WAL file is full."""
 COMPACTION_LOAD_PERCENT = 100
 TRANSFER_LOAD_PERCENT = 10
 
@@ -114,7 +114,10 @@ class Throttle:
         return self._windows[node]
 
     def hurry(self) -> None:
-        """Exempt all snapshot transfers and flushes for a while, because an urgent one waits for the others."""
+        """Lift the budget for all snapshot transfers and flushes for a while.
+
+        An urgent transfer may be queued behind any of them.
+        """
         self._hurry_until_ns = self.clock.monotonic_ns() + HURRY_NS
 
     def is_hurried(self) -> bool:
@@ -129,7 +132,8 @@ class Throttle:
 
     def record(self, size: StepSize, size_bytes: int, began_ns: int) -> None:
         """Adjust `size` after a step that ends now."""
-        if (delay_ms := self.delay_ms()) is not None:
+        delay_ms = self.delay_ms()
+        if delay_ms is not None:
             size.record(size_bytes, self.clock.monotonic_ns() - began_ns, delay_ms * NS_PER_MS)
 
 
@@ -149,7 +153,7 @@ class Window:
 
     @asynccontextmanager
     async def turn(self, size_bytes: int) -> AsyncIterator[None]:
-        """Wait for room. The block must last until the bytes are synced."""
+        """Wait until `size_bytes` fit into the window. The `with` block must last until they are synced."""
         planned_bytes = self.size_bytes
         async with self._queue:
             while self._in_flight_bytes and self._in_flight_bytes + size_bytes > self.size_bytes:
@@ -221,4 +225,5 @@ class Job:
             await write_and_sync()
 
     def _share_since(self, wal_bytes: int) -> int:
+        """Return `load_percent` of the bytes that the WAL has written since its total was `wal_bytes`."""
         return (self._throttle.wal_bytes() - wal_bytes) * self._load_percent // 100

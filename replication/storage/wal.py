@@ -3,6 +3,10 @@
 Appends queue up while the previous block syncs, then go to disk as one block with one write and one fdatasync. A
 full file is passed to `on_full` and replaced by a preallocated spare. A failed write or sync is fatal and never
 retried: all pending appends fail and `run` raises StorageFailed.
+
+A *seal* is an empty block that shows recovery that all earlier blocks were synced. A block's *echo* repeats the
+group ids of the blocks before it, so that recovery knows whom a corrupt block affects. A *turn* is one pass over
+the node's pending work (runtime/turn.py).
 """
 
 from __future__ import annotations
@@ -11,7 +15,6 @@ import math
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from itertools import accumulate
 from typing import Protocol
 
 import structlog
@@ -196,7 +199,12 @@ class Wal:
 
     def has_queued(self, size_bytes: int) -> bool:
         """Return whether at least this many bytes wait to be written."""
-        return any(total >= size_bytes for total in accumulate(item.size_bytes for item in self._pending))
+        total_bytes = 0
+        for item in self._pending:
+            total_bytes += item.size_bytes
+            if total_bytes >= size_bytes:
+                return True
+        return False
 
     def append(self, item: Append) -> None:
         """Queue records for the next group commit. `item.done` is called on the event loop, in append order.
@@ -256,20 +264,21 @@ class Wal:
 
         Replicas that start together write the same bytes. They would all rotate at once, which stops commits.
         """
-        quarters = 4 - (node_id - 1) % 3
+        quarters = 4 - (node_id - 1) % 3  # nodes 1, 2 and 3 use 4, 3 and 2 quarters of the file
         self._size_bytes = max(self._position, align(self._size_bytes * quarters // 4))
 
     async def close(self) -> None:
         """Write pending appends, mark them as synced on disk, then wait for `run` to finish."""
         self._closing = True
         if self._deferred:
-            self.append(self._deferred.pop())
+            self.append(self._deferred.pop())  # this also queues the deferred appends before it
         self._wake.set()
         if self._started:
             await self._ended.wait()
         else:
             await self.run()
-        file, self._file = self._file, None
+        file = self._file
+        self._file = None
         if file is not None and not self._writing:  # a write outlives a cancelled `run`
             await self._environment.tasks.offload("wal", file.close)
 
@@ -313,7 +322,8 @@ class Wal:
 
     async def _wait_for_work(self) -> bool:
         """Wait until a write, rotation or seal is left to this task. Return False once closed and sealed."""
-        clock, seal_after_ns = self._environment.clock, self._settings.seal_after_ms * 1_000_000
+        clock = self._environment.clock
+        seal_after_ns = self._settings.seal_after_ms * 1_000_000
         while True:
             seal_in_ns = seal_after_ns
             delay_ns = self._delay.until_ns - clock.monotonic_ns() if self._delay.until_ns else 0
@@ -324,7 +334,8 @@ class Wal:
                     return True
                 if self._closing:
                     return not self._sealed
-                seal_in_ns += self._written_ns - clock.monotonic_ns()
+                idle_ns = clock.monotonic_ns() - self._written_ns
+                seal_in_ns = seal_after_ns - idle_ns
                 if seal_in_ns <= 0 and not self._sealed:
                     return True
             wait_ns = math.inf if self._sealed else seal_in_ns
@@ -340,14 +351,19 @@ class Wal:
 
     def _write_soon(self) -> None:
         """Write the pending appends at the end of this turn, or else let the task do it."""
-        self._writing = self._idle and self._environment.turn.defer(Stage.WAL, self._write_deferred)
+        self._writing = False
+        if self._idle:
+            self._writing = self._environment.turn.defer(Stage.WAL, self._write_deferred)
         if not self._writing:
             self._wake.set()
 
     def _write_deferred(self) -> None:
         self._writing = False
-        if self.failed is not None or self._delay.until_ns or not self._start_write():
-            self._wake.set()
+        has_started = False
+        if self.failed is None and not self._delay.until_ns:
+            has_started = self._start_write()
+        if not has_started:
+            self._wake.set()  # the task handles a failure, a delay or a rotation
 
     def _rotation_due(self) -> bool:
         """Return whether a rotation was requested and a spare file is ready for it."""
@@ -363,7 +379,8 @@ class Wal:
         free_bytes = self._size_bytes - self._position - BLOCK_HEADER_BYTES - self._echo_bytes()
         pending = self._pending
         batch: list[Append] = []
-        size_bytes = records = 0
+        size_bytes = 0
+        records = 0
         while pending:
             size_bytes += pending[0].size_bytes
             records += pending[0].records
@@ -379,7 +396,7 @@ class Wal:
         size_bytes = 0
         for groups in self._echo:
             if groups is not None:
-                size_bytes += 8 * (len(groups) + 1)
+                size_bytes += 8 * (len(groups) + 1)  # a 64-bit word for each group id, and one for the block
         return size_bytes
 
     def _start_write(self) -> bool:
@@ -388,7 +405,8 @@ class Wal:
         if batch is None:
             return False
         groups = self._assign_file(batch)
-        self._writing, self._deferred_bytes = True, 0
+        self._writing = True
+        self._deferred_bytes = 0
         table: list[bytes] = []
         for item in batch:
             table += item.table
@@ -440,14 +458,15 @@ class Wal:
                 if item.deletes:
                     removed.add(log.group)
         if removed:
-            return tuple(group | ECHO_DELETED if group in removed else group for group in groups)
+            return tuple((group | ECHO_DELETED) if group in removed else group for group in groups)
         return tuple(groups)
 
     def _prepare_block(
         self, batch: list[Append], table: list[bytes], flags: int = 0
     ) -> tuple[BlockHeader, Callable[[], None]]:
         """Encode the next block. Return its header and a blocking function that writes and syncs it."""
-        records = payload_bytes = 0
+        records = 0
+        payload_bytes = 0
         payloads: list[Buffer] = []
         for item in batch:
             records += item.records
@@ -461,9 +480,11 @@ class Wal:
         end = header.end
         if payload_bytes >= self._settings.keep_wal_entry_bytes:
             self._large_blocks.append(Block(header, b"".join(table)))
-        if payload_bytes >= max(records, 1) * self._settings.keep_wal_entry_bytes:
+        is_large_on_average = payload_bytes >= max(records, 1) * self._settings.keep_wal_entry_bytes
+        if is_large_on_average:
             self._zeros_from = max(self._zeros_from, end + NO_ZEROS_BYTES)
-        if self._zeros_from < end < self._position + SMALL_BLOCK_BYTES:
+        is_small = end - self._position < SMALL_BLOCK_BYTES
+        if is_small and end > self._zeros_from:  # write zeros ahead, which makes the next syncs faster
             self._zeros_from = max(end, min(end + len(_ZEROS_AHEAD), self._size_bytes))
             parts.append(_ZEROS_AHEAD[: self._zeros_from - end])
         assert self._file is not None, "no WAL file is open"
@@ -472,7 +493,8 @@ class Wal:
 
     def _record_sync(self, header: BlockHeader) -> None:
         self._written_ns = self._environment.clock.monotonic_ns()
-        took_ns, size_bytes = self._written_ns - self.sync_began_ns, header.end - self._position
+        took_ns = self._written_ns - self.sync_began_ns
+        size_bytes = header.end - self._position
         self.queued_bytes -= header.payload_bytes
         self.bytes_written += size_bytes
         self.blocks_written += 1
@@ -502,7 +524,8 @@ class Wal:
             self.failed = StorageFailed(f"this node's disk failed and nothing more is written: {error}")
             self.failed.__cause__ = error
         self._wake.set()
-        pending, self._pending = self._pending, deque()
+        pending = self._pending
+        self._pending = deque()
         for item in pending:
             if item.done is not None:
                 item.done(self.failed)
@@ -512,7 +535,8 @@ class Wal:
 
     async def _rotate(self) -> int:
         """Switch to the next WAL file and return the number of the closed one."""
-        full, old = self._header.number, self._file
+        full = self._header.number
+        old = self._file
         self._next = FileHeader(full + 1, 0, full, self._seq, self._position)
         self.layouts[full] = WalLayout(file_name(full), self._position, self._large_blocks)
         self._large_blocks = []
@@ -535,11 +559,14 @@ class Wal:
             self._spare = None
             self._spare_taken.set()
         self._seed = header.seed
-        self._position, self._entries, self._zeros_from = FIRST_BLOCK, 0, 0
+        self._position = FIRST_BLOCK
+        self._entries = 0
+        self._zeros_from = 0
         parts = self._first_parts(first) if first is not None else []
         start = partial(self._start_file, header, min_bytes, spare, parts)
         self._file, self._size_bytes = await self._environment.tasks.offload("wal", start)
-        self._header, self.allocated_bytes = header, self._size_bytes
+        self._header = header
+        self.allocated_bytes = self._size_bytes
         # the header seals earlier blocks, and the rename proves that the first block is synced
         self._sealed = True
 

@@ -16,11 +16,11 @@ because a pause of this process says nothing about the disk.
 """
 RELAPSE_MS = 60_000
 RECOVERY_FACTOR_MAX = 16
-"""A disk that hangs again within RELAPSE_MS needs twice as long to recover, up to this factor. A node that has
-withdrawn writes nothing, so a very slow disk looks healthy.
+"""A disk that hangs again within RELAPSE_MS needs twice as long to recover, up to this factor. A node with a hung
+disk stops replicating and so writes nothing, which makes even a very slow disk look healthy.
 """
 PEAK_MS = 3_000
-"""How long a slow write still counts while the node catches up. One alone must not make the host slow."""
+"""How long a slow write counts during a catch-up. It is short, so that one write cannot mark the host as slow."""
 
 _logger = structlog.get_logger("plait.storage")
 
@@ -50,10 +50,15 @@ class DiskWatchdog:
 
     def sample(self, now_ns: int, has_peers: bool, is_catching_up: bool = False) -> None:
         """Update the state. Call this several times per second."""
-        wal, settings = self._wal, self._settings
-        wal.may_block_loop = not has_peers  # a node with peers must be able to withdraw and to forward requests
+        wal = self._wal
+        settings = self._settings
+        # With peers, the event loop must outlive a hung disk, to leave replication and to forward requests.
+        wal.may_block_loop = not has_peers
         elapsed_ms = min((now_ns - self._sampled_ns) // NS_PER_MS, STALL_MS - 1)
-        self.waited_ms = self.waited_ms + elapsed_ms if wal.has_work and wal.blocks_written == self._blocks else 0
+        if wal.has_work and wal.blocks_written == self._blocks:
+            self.waited_ms += elapsed_ms
+        else:
+            self.waited_ms = 0
         self._update_write_ms(now_ns, is_catching_up)
         self._blocks = wal.blocks_written
         self._sync_ns = wal.sync_ns
@@ -73,9 +78,15 @@ class DiskWatchdog:
             _logger.info("disk responds again")
 
     def _update_write_ms(self, now_ns: int, is_catching_up: bool) -> None:
-        """Leaders send less to a node that has fallen behind, so its writes then say little about its disk."""
+        """Set `write_ms`. While the node catches up, use the slowest recent sample.
+
+        Leaders send less to a node that has fallen behind, so its latest writes make its disk look too fast.
+        """
         recent = self._recent_writes
-        while recent and now_ns - recent[0][0] > PEAK_MS * NS_PER_MS:
+        while recent:
+            sampled_ns, _ = recent[0]
+            if now_ns - sampled_ns <= PEAK_MS * NS_PER_MS:
+                break
             recent.popleft()
         self.write_ms = self._write_ms()
         if self.write_ms is not None:
@@ -84,6 +95,7 @@ class DiskWatchdog:
             self.write_ms = max(write_ms for _, write_ms in recent)
 
     def _write_ms(self) -> int | None:
+        """Return the mean time of the writes since the last sample, or else how long a stalled one has waited."""
         wal = self._wal
         if blocks := wal.blocks_written - self._blocks:
             return (wal.sync_ns - self._sync_ns) // blocks // NS_PER_MS
