@@ -22,6 +22,7 @@ from plait.wire.queue_arguments import AMQP_PRIORITY
 
 EXPIRATION_MS_MAX = 10 * 365 * 86_400_000
 _OPTIONS = delivery.ONCE | {delivery.GROUP, delivery.PRIORITY}
+"""Plait's delivery options, which a publisher may set although their names have a reserved prefix."""
 RESERVED_PREFIXES = ("plait.", "amqp.")
 
 
@@ -30,7 +31,7 @@ class InvalidProperties(Exception):
 
 
 class MalformedProperties(InvalidProperties):
-    """They cannot even be decoded."""
+    """A message's properties cannot be decoded."""
 
 
 class Incoming(Struct, frozen=True):
@@ -54,6 +55,7 @@ def header_bytes(value: Any) -> bytes | None:
 
 
 def plain_value(value: Any) -> Any:
+    """Replace the timestamps and decimals in a field value with numbers, which JSON can hold."""
     if isinstance(value, dict):
         return {name: plain_value(item) for name, item in value.items()}
     if isinstance(value, list):
@@ -64,7 +66,7 @@ def plain_value(value: Any) -> Any:
 
 
 def translate_properties(encoded: bytes) -> Incoming:
-    """Raises InvalidProperties."""
+    """Convert the encoded properties of a published message. Raises InvalidProperties."""
     try:
         properties = decode_properties(encoded)
         table = decode_table(properties.get("headers", b""))
@@ -72,7 +74,8 @@ def translate_properties(encoded: bytes) -> Incoming:
         raise MalformedProperties(f"cannot decode the message properties: {error}") from None
     if "expiration" in properties:
         properties["expiration"] = _expiration(properties["expiration"])
-    cc, bcc = _routing_keys(table, "CC"), _routing_keys(table, "BCC")
+    cc = _routing_keys(table, "CC")
+    bcc = _routing_keys(table, "BCC")
     if "BCC" in table:
         del table["BCC"]
         encoded = with_headers(encoded, {}, ("BCC",))
@@ -84,17 +87,20 @@ def translate_properties(encoded: bytes) -> Incoming:
     for name, header in AMQP_TEXT_PROPERTIES.items():
         if name in properties:
             headers[header] = properties[name]
-    if priority := properties.get("priority", b"\0")[0]:
+    priority = properties.get("priority", b"\0")[0]  # the property is one byte
+    if priority:
         headers[delivery.PRIORITY] = b"%d" % min(priority, delivery.PRIORITY_MAX)
         headers[AMQP_PRIORITY] = b"%d" % priority
     if cc or bcc:
         headers.update(keys_header(name, keys) for name, keys in ((CC, cc), (BCC, bcc)) if keys)
     headers[AMQP_PROPERTIES] = encoded
-    user_id, reply_to = properties.get("user_id"), properties.get("reply_to")
+    user_id = properties.get("user_id")
+    reply_to = properties.get("reply_to")
     return Incoming(packed_headers(list(headers.items())), encoded, cc + bcc, user_id, reply_to)
 
 
 def _expiration(text: bytes) -> bytes:
+    """Validate the `expiration` property, and return it as a TTL in ms. The error texts are RabbitMQ's."""
     if not text.removeprefix(b"-").isdigit():
         problem = "no_integer"
     elif int(text) < 0:

@@ -36,32 +36,42 @@ Content = tuple[bytes | None, bytes | None, bytes]
 
 
 def to_record(fields: Sequence[bytes]) -> Content:
-    """Convert [name, value, ...]."""
+    """Convert an entry's fields, given as [name, value, name, value, ...], to a record."""
     if len(fields) == 2 and fields[0] == BODY_FIELD:
         return None, fields[1], NO_HEADERS
     if len(fields) >= 2 * FIELDS_AS_HEADERS_MAX:
         return _packed(fields)
-    key, end = (fields[-1], len(fields) - 2) if fields[-2] == KEY_FIELD else (None, len(fields))
-    body, marker = None, b""
-    parts: list[bytes] = []
+    key = None
+    end = len(fields)
+    if fields[-2] == KEY_FIELD:
+        key = fields[-1]
+        end -= 2
+    body = None
+    marker = b""  # the encoded BODY_HEADER, if the entry needs it
+    parts: list[bytes] = []  # three for each header: its name, its value's length, and its value
     for at in range(0, end, 2):
-        name, value = fields[at], fields[at + 1]
+        name = fields[at]
+        value = fields[at + 1]
         if body is None and name in BODY_FIELDS:
             body = value
             if at or name != BODY_FIELD:
                 marker = _header(BODY_HEADER, b"%d %b" % (at // 2, name))
             continue
-        encoded = (_cached_name if len(name) <= _CACHED_NAME_BYTES_MAX else _header_name)(name)
+        encoded = _cached_name(name) if len(name) <= _CACHED_NAME_BYTES_MAX else _header_name(name)
         if encoded is None:
             return _packed(fields)
         parts += (encoded, varint(len(value)), value)
-    return key, body, b"".join((varint(len(parts) // 3 + bool(marker)), *parts, marker))
+    header_count = len(parts) // 3
+    if marker:
+        header_count += 1
+    return key, body, b"".join((varint(header_count), *parts, marker))
 
 
 def to_fields(key: bytes | None, body: bytes | None, headers: bytes) -> list[bytes]:
     """Convert a record from any protocol. Other gateways' headers are left out, and null values are empty."""
     fields: list[bytes] = []
-    position, body_name = 0, BODY_FIELD
+    position = 0  # where the body field goes in `fields`
+    body_name = BODY_FIELD
     for name, value in _read_headers(headers):
         if not name.startswith(RESERVED_PREFIXES) or name.startswith(dead_letters.PREFIX):
             field = name.encode()
@@ -71,9 +81,12 @@ def to_fields(key: bytes | None, body: bytes | None, headers: bytes) -> list[byt
         elif name == BODY_HEADER:
             number, _, named = (value or b"").partition(b" ")
             if number.isdigit() and len(number) < 5 and named in BODY_FIELDS:
-                position, body_name = 2 * int(number), named
-        elif name == REDIS_PACKED and (unpacked := unpack_redis_fields(body)):
-            return unpacked
+                position = 2 * int(number)
+                body_name = named
+        elif name == REDIS_PACKED:
+            unpacked = unpack_redis_fields(body)
+            if unpacked:
+                return unpacked
     if body is not None:
         fields[position:position] = (body_name, body)
     if key is not None:
@@ -115,5 +128,6 @@ _cached_name = lru_cache(maxsize=1_024)(_header_name)
 
 
 def _packed(fields: Sequence[bytes]) -> Content:
+    """Store all fields in the body, as MessagePack. This is for entries whose fields cannot be headers."""
     key = fields[-1] if fields[-2] == KEY_FIELD else None
     return key, msgpack.encode(fields), varint(1) + _header(REDIS_PACKED, b"msgpack")

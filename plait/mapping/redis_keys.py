@@ -14,9 +14,10 @@ from plait.wire.errors import NameInvalid
 from plait.wire.resource_names import check_resource_name
 
 NAME_BYTES_MAX = 1_024
-"""Of a string's name. A stream has the lower limit of a topic."""
+"""The limit for the name of a Redis string. A stream has the lower limit of a topic's name."""
 _ENCODED = re.compile(r"(.*)%db([0-9]{1,2})", re.DOTALL)
 _ESCAPED = re.compile(r"[%\x00-\x1f\udc80-\udcff]|(?<=^plait)\.")
+"""What is percent-encoded: `%`, control characters, invalid UTF-8, and the dot of a leading `plait.`."""
 _KEY_BYTES_READ = NAME_BYTES_MAX + 1
 """A longer key is cut to this size, at which its name is still too long to exist."""
 
@@ -27,10 +28,17 @@ def name_of(database: int, key: bytes) -> str:
 
 
 def key_of(name: str) -> tuple[int, bytes | None]:
-    """Return the database and the key that have a name. The key is None if no key has it."""
+    """Reverse `name_of`: return the database and the key. The key is None if no key maps to this name."""
     encoded = _ENCODED.fullmatch(name)
-    database, key = (int(encoded[2]), unquote_to_bytes(encoded[1])) if encoded else (0, name.encode())
-    return database, key if name_of(database, key) == name else None
+    if encoded:
+        database = int(encoded[2])
+        key = unquote_to_bytes(encoded[1])
+    else:
+        database = 0
+        key = name.encode()
+    if name_of(database, key) != name:
+        return database, None
+    return database, key
 
 
 @lru_cache(maxsize=4_096)
@@ -41,4 +49,5 @@ def _name_of(database: int, key: bytes) -> str:
             return check_resource_name("topic", text)
         except NameInvalid:
             pass
+    # `& 0xFF` turns a surrogate escape back into the byte that it stands for.
     return _ESCAPED.sub(lambda match: f"%{ord(match[0]) & 0xFF:02X}", text) + f"%db{database}"

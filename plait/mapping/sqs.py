@@ -32,12 +32,16 @@ ENCODING_ATTRIBUTE = "plait.body-encoding"
 FORBIDDEN_CHARACTER = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1f\ud800-\udfff\ufffe\uffff]")
 """A character that XML cannot carry, and SQS therefore refuses."""
 ATTRIBUTE_NAME = re.compile(r"(?!aws\.|amazon\.|\.|.*\.\.)[\w.-]{1,256}(?<!\.)", re.IGNORECASE)
-"""AWS documents only ASCII letters, but accepts all."""
+"""A valid name has no prefix of AWS, and no dot at its start, at its end or after another dot.
+
+AWS documents only ASCII letters, but accepts all.
+"""
 DATA_TYPE = re.compile(r"(String|Number|Binary)(\..+)?")
 
 _RESERVED_PREFIXES = ("plait.", "sqs.", "amqp.")
 _SHARED_HEADERS = (delivery.CORRELATION_ID, delivery.REPLY_TO)
 _TYPES_DECODER = msgspec.json.Decoder(dict[str, str])
+# The bits of a UUID that hold its version and its variant, and their values in a random UUID.
 _UUID_MASK = ~(0xF << 76 | 0x3 << 62)
 _UUID_VERSION_4 = 0x4 << 76 | 0x2 << 62
 
@@ -155,7 +159,10 @@ def _read_types(encoded: bytes) -> dict[str, str]:
 
 
 def _attribute(value: bytes, data_type: str) -> Attribute:
-    return Attribute(data_type if data_type.startswith("Binary") or _text(value) else "Binary", value)
+    """Build an attribute. Its type becomes Binary if the value is not text that SQS allows."""
+    if data_type.startswith("Binary") or _text(value):
+        return Attribute(data_type, value)
+    return Attribute("Binary", value)
 
 
 def _text(value: bytes | None) -> str:

@@ -1,4 +1,7 @@
-"""Decides whether a name may be mirrored, before anything is changed. A dry run makes the same checks."""
+"""Decides whether a name may be mirrored, before anything is changed. A dry run makes the same checks.
+
+A name is a queue, topic or stream. Reasons and errors are printed after the name, so they call it "it".
+"""
 
 from __future__ import annotations
 
@@ -15,16 +18,17 @@ def new_task(context: Context, item: Item) -> Task:
 
 
 def reason_to_skip(context: Context, task: Task) -> str:
-    """A restarted mirror must not lock a topic that clients have moved to."""
+    """Return why the name is left out, or "" if it is to be mirrored."""
     previous = task.previous
     is_finished = previous and previous.stage == "finished" and previous.route.direction == context.job.direction
     if is_finished and not task.item.is_queue:
+        # Clients have moved to the copy. A restarted mirror would lock it against their publishes.
         return "it is already finished, so later records are not copied"
     return task.item.skipped
 
 
 def check(context: Context, task: Task) -> None:
-    """Raises PlaitError."""
+    """Raise a PlaitError if the name conflicts with an earlier mirror, or with Plait's limits or contents."""
     _check_previous(context, task)
     if not context.is_inbound:
         return
@@ -44,11 +48,12 @@ def check(context: Context, task: Task) -> None:
         raise MirrorError(
             f"it has {local.partitions} partitions in Plait, not {item.partitions}; delete it in Plait"
         )
-    if any(each.end != each.copied_end for each in context.plait.run(Inspect(task.key))):
+    if any(partition.end != partition.copied_end for partition in context.plait.run(Inspect(task.key))):
         raise used_error("it")
 
 
 def _check_previous(context: Context, task: Task) -> None:
+    """Raise MirrorError if this mirror cannot continue where an earlier mirror of the name left off."""
     previous = task.previous
     if previous is None:
         return
@@ -61,15 +66,19 @@ def _check_previous(context: Context, task: Task) -> None:
             raise MirrorError(
                 f"an earlier mirror stopped: {previous.problem}. Fix that, and start it with --force"
             )
-    elif previous.identity != task.item.identity and (context.is_inbound or route.direction == "to"):
-        raise recreated_error(context, task)
+    elif previous.identity != task.item.identity:
+        # The other broker's topic was recreated. That is harmless only when the copy back to it is just starting.
+        starts_copy_back = not context.is_inbound and route.direction == "from"
+        if not starts_copy_back:
+            raise recreated_error(context, task)
 
 
 def recreated_error(context: Context, task: Task) -> MirrorError:
+    """Build the error for a topic at the other broker that is not the one mirrored so far."""
     cause = f"it was deleted or created again at {context.job.other.url}, or that is another broker"
     if not context.is_inbound:
         return MirrorError(f"{cause}, so what was returned is missing there")
-    ends = [each.copied_end for each in context.plait.run(Inspect(task.key))]
+    ends = [partition.copied_end for partition in context.plait.run(Inspect(task.key))]
     offsets = ", ".join(map(str, ends[:10])) + (", ..." if len(ends) > 10 else "")
     return MirrorError(
         f"{cause}. Plait has the old one below the offsets {offsets}, and nothing later. "

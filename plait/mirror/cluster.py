@@ -34,7 +34,7 @@ _TLS_VARIABLES = {"tls_ca": "PLAIT_TLS_CA", "tls_cert": "PLAIT_TLS_CLIENT_CERT",
 
 
 class PlaitCluster:
-    """Create it in the event loop, and call it from other threads."""
+    """A blocking wrapper of the async client. Create it in the event loop, and call it from other threads."""
 
     def __init__(self, client: Client, address: str, login_and_tls: dict[str, Any]) -> None:
         self._connection = client._connection
@@ -45,10 +45,12 @@ class PlaitCluster:
         """Runs in a thread before a signal or a timeout ends the process."""
         self._token = trio.lowlevel.current_trio_token()
         self._operations = Cluster(self._send)
-        self._has_tls = parse_target(address).scheme == TLS_SCHEME or any(map(login_and_tls.get, _TLS_VARIABLES))
+        has_tls_option = any(login_and_tls.get(name) for name in _TLS_VARIABLES)
+        self._has_tls = parse_target(address).scheme == TLS_SCHEME or has_tls_option
         self._tls_files: dict[str, Any] = {}
         for name, variable in _TLS_VARIABLES.items():
-            if path := login_and_tls.get(name) or os.environ.get(variable):
+            path = login_and_tls.get(name) or os.environ.get(variable)
+            if path:
                 self._tls_files[name] = expand_home(path)
 
     async def _send(self, operation: bytes) -> Buffer:
@@ -61,10 +63,11 @@ class PlaitCluster:
         return trio.from_thread.run(self._operations.run, operation, trio_token=self._token)
 
     def mirrored(self) -> dict[str, Mirrored]:
-        return {each.name: each for each in self.run(ListMirrors()).names or ()}
+        """Return the cluster's record of each mirrored queue and topic, by its full name."""
+        return {record.name: record for record in self.run(ListMirrors()).names or ()}
 
     def import_rabbitmq(self, definitions: dict[str, Any], dry_run: bool) -> list[dict[str, Any]]:
-        """Add what is missing, and return what could not be mapped."""
+        """Import those of RabbitMQ's definitions that Plait lacks. Return the ones that it could not map."""
         request = partial(
             self._connection.request,
             lambda: ImportDefinitions(0, dry_run, keep_existing=True),
@@ -75,7 +78,10 @@ class PlaitCluster:
         return list(trio.from_thread.run(request, trio_token=self._token).description["unmapped"])
 
     def gateway(self, protocol: ProtocolName, given: Endpoint | None) -> Endpoint:
-        """By default, this is the connected node's listener, with the same login and TLS."""
+        """Return the endpoint at which Plait serves a protocol. `given` is the value of --gateway.
+
+        By default, this is the connected node's listener, with this connection's login and TLS files.
+        """
         if given is None:
             port = self.run(DescribeSite("")).ports.get(protocol)
             if port is None:

@@ -1,4 +1,8 @@
-"""A mirror's settings, and what it knows of Plait during one connection."""
+"""A mirror's settings, and what it knows of Plait during one connection.
+
+A "name" is what the protocol's clients call a queue or topic. Its "key" is the full name in Plait's metadata,
+which includes the namespace. The "gateway" is Plait's listener for the other broker's protocol.
+"""
 
 from __future__ import annotations
 
@@ -18,8 +22,11 @@ from plait.wire.names import ESCAPE, collides
 
 @dataclass(frozen=True)
 class Job:
+    """The mirror's command-line options."""
+
     direction: Direction
     other: Endpoint
+    """The broker that is not Plait."""
     gateway: Endpoint | None = None
     management: Endpoint | None = None
     """RabbitMQ's HTTP API."""
@@ -47,14 +54,16 @@ class Context:
         """Tells the operator something once."""
         self.is_inbound = job.direction == "from"
         self.run = secrets.token_hex(8)
+        """A random ID of this connection, under which it claims names."""
         self.resources = ExitStack()
         self.waits_for = ""
         """What holds up the copy at the moment."""
         self.unmatched = set(job.only)
+        """The --only patterns that have matched no name so far."""
         self.local: dict[str, Local] = {}
         """Plait's queues and topics in the namespace, by name."""
         self.mirrored: dict[str, Mirrored] = {}
-        """By key."""
+        """The cluster's record of each mirrored queue and topic, by key."""
         gateway = plait.gateway(job.other.protocol, job.gateway)
         self.gateway = replace(gateway, path=gateway.path or job.other.path)
         self.site = plait.run(DescribeSite(gateway.user))
@@ -69,16 +78,19 @@ class Context:
     def refresh(self) -> None:
         self.site = self.plait.run(DescribeSite(self.gateway.user))
         self._namespace = self._choose_namespace()
-        self._registered = set(filter(None, self.site.virtual_hosts.values()))
+        self._registered = {namespace for namespace in self.site.virtual_hosts.values() if namespace}
         self.mirrored = self.plait.mirrored()
         self.local = {}
-        for each in self.plait.run(ListLocal()):
-            for name in (each.name, each.name.removeprefix(ESCAPE), each.name.partition(".")[2]):
-                if self.key_of(name) == each.name:
-                    self.local[name] = each
+        for local in self.plait.run(ListLocal()):
+            key = local.name
+            _, _, without_namespace = key.partition(".")
+            # Reverse `key_of` by trying each form. A key of another namespace matches none.
+            for name in (key, key.removeprefix(ESCAPE), without_namespace):
+                if self.key_of(name) == key:
+                    self.local[name] = local
 
     def _choose_namespace(self) -> str:
-        """It must be the one that the gateway uses."""
+        """Return the namespace in which the gateway serves this mirror. Native requests must use the same."""
         if self.gateway.protocol == "amqp":
             host = self.gateway.path or "/"
             return self.site.virtual_hosts.get(host, host.removeprefix("/"))
@@ -94,21 +106,32 @@ class Context:
     def key_of(self, name: str) -> str:
         if self._namespace:
             return f"{self._namespace}.{name}"
-        return ESCAPE + name if collides(name, self._registered.__contains__) else name
+        if collides(name, lambda namespace: namespace in self._registered):
+            return ESCAPE + name  # or it would look like a key in that namespace
+        return name
 
     def wants(self, name: str, label: str = "") -> bool:
-        """`label` is the other broker's spelling, if it differs."""
-        spellings = {name, label or name}
-        chosen = {pattern for pattern in self.job.only for each in spellings if matches(each, pattern)}
+        """Return whether --only and --exclude select a name, and update `unmatched`.
+
+        `label` is the name at the other broker, if it differs. A pattern may match either.
+        """
+
+        def is_matched_by(pattern: str) -> bool:
+            return matches(name, pattern) or matches(label or name, pattern)
+
+        chosen = {pattern for pattern in self.job.only if is_matched_by(pattern)}
         self.unmatched -= chosen
-        if any(matches(each, pattern) for pattern in self.job.exclude for each in spellings):
+        if any(is_matched_by(pattern) for pattern in self.job.exclude):
             return False
         if self.job.only:
             return bool(chosen)
         return self.is_inbound or self._belongs_to_protocol(name)
 
     def _belongs_to_protocol(self, name: str) -> bool:
-        """Each gateway also shows the other protocols' names, which have no place in this broker."""
+        """Return whether a name came to Plait through this protocol.
+
+        A gateway also lists the names of other protocols, which do not belong in the other broker.
+        """
         mirrored = self.mirrored.get(self.key_of(name))
         if mirrored is not None:
             return mirrored.route.protocol == self.gateway.protocol

@@ -31,6 +31,7 @@ SCHEMES = {
     "http": Scheme("sqs", False, 80),
     "https": Scheme("sqs", True, 443),
 }
+_SCHEME_NAMES = {(scheme.protocol, scheme.has_tls): name for name, scheme in SCHEMES.items()}
 _URL = re.compile(
     r"(?P<scheme>[a-zA-Z]+)://(?:(?P<login>[^/?]*)@)?(?P<hosts>[^/?@]+)(?P<path>/[^?@]*)?(?:\?(?P<query>[^@]*))?"
 )
@@ -59,13 +60,13 @@ class Endpoint:
 
     @property
     def url(self) -> str:
-        """Without the login and the options."""
-        scheme = next(name for name, each in SCHEMES.items() if each[:2] == (self.protocol, self.has_tls))
+        """The URL without the login and the options, which is safe to show."""
+        scheme = _SCHEME_NAMES[self.protocol, self.has_tls]
         path = "/" + quote(self.path, safe="") if self.path else ""
         return f"{scheme}://{self.addresses}{path}"
 
     def without_secrets(self, text: str) -> str:
-        """For a library's error, which may quote its settings."""
+        """Mask the password and secret options in a text. A client library's error may quote them."""
         secrets = [value for name, value in self.options.items() if _SECRET_OPTION.search(name)]
         for secret in filter(None, [self.password, *secrets]):
             text = re.sub(rf"(?<!\w){re.escape(secret)}(?!\w)", "***", text)
@@ -87,7 +88,10 @@ class Endpoint:
 
 
 def parse_endpoint(url: str) -> Endpoint:
-    """Raises BadRequest, which quotes nothing, because any part of a mistyped URL may be a password."""
+    """Parse a broker's URL.
+
+    Raises BadRequest, which quotes nothing, because any part of a mistyped URL may be a password.
+    """
     parts = _URL.fullmatch(url.strip())
     scheme = SCHEMES.get(parts["scheme"].lower()) if parts else None
     if parts is None or scheme is None:

@@ -1,6 +1,9 @@
 """Runs a mirror: finds names, claims and copies them, and finishes them on request.
 
 It keeps no state that matters. After a transient error it connects again, and continues from what the target has.
+
+A name is a queue, topic or stream. The mirror claims it by writing its run (the ID of this connection) to the
+catalogue, Plait's replicated metadata, which fences other mirrors. Finishing is the cutover that ends the copy.
 """
 
 from __future__ import annotations
@@ -22,8 +25,9 @@ from plait.wire.errors import NotFound, PlaitError
 
 RETRY_S = 1.0
 CHORE_SHARE = 0.1
-"""Of the time, at most, for each periodic step."""
+"""The largest fraction of the time that one periodic step may take."""
 START_NAMES = 100
+"""How many names are claimed and started together."""
 
 
 def run_mirror(job: Job, plait: PlaitCluster, reporter: Reporter) -> None:
@@ -51,15 +55,18 @@ def run_mirror(job: Job, plait: PlaitCluster, reporter: Reporter) -> None:
 
 
 def _is_all_finished(context: Context, tasks: list[Task]) -> bool:
-    """Note the names that were finished by force during an outage."""
+    """Mark the tasks that were finished by force during an outage. Return whether all tasks have ended."""
     for task in tasks:
-        found = context.mirrored.get(task.key)
-        task.is_finished |= found is not None and found.run == task.run and found.stage == "finished"
+        record = context.mirrored.get(task.key)
+        if record is not None and record.run == task.run and record.stage == "finished":
+            task.is_finished = True
     return bool(tasks) and not any(task.is_active for task in tasks)
 
 
 @dataclass
 class _Chore:
+    """A periodic step. A slow one runs less often, so that it takes at most `share` of the time."""
+
     work: Callable[[], None]
     interval_s: float
     share: float = CHORE_SHARE
@@ -83,6 +90,7 @@ class _Run:
         self._goals = goals
         """For --once: the source's ends when they were first measured."""
         self._started: dict[Task, None] = {}
+        """The tasks that the link is copying, as an ordered set."""
         self._version = -1
         self._finisher = Finisher(link, self._tasks, self._discover)
 
@@ -112,7 +120,7 @@ class _Run:
 
     def _active(self) -> list[Task]:
         """Stop the tasks that have ended, and return the others."""
-        for task in [each for each in self._started if not each.is_active]:
+        for task in [started for started in self._started if not started.is_active]:
             del self._started[task]
             self._link.stop(task)
         return list(self._started)
@@ -122,6 +130,7 @@ class _Run:
         self._adopt(self._link.survey())
 
     def _adopt(self, items: list[Item]) -> None:
+        """Make tasks for the source's new names, and start every task that is not running."""
         for item in items:
             if item.name in self._tasks:
                 self._update(self._tasks[item.name], item)
@@ -145,6 +154,7 @@ class _Run:
         self._tasks[item.name] = task
 
     def _update(self, task: Task, item: Item) -> None:
+        """Fail a task whose topic was recreated. Stop one that has gained partitions, for `_adopt` to restart."""
         if not task.is_active:
             return
         if task.run and item.identity != task.item.identity:
@@ -177,10 +187,11 @@ class _Run:
         task.run = context.run
         task.epoch = claimed.epoch
         if self._link.add_partitions(task):
-            claimed = context.plait.run(claim)
+            claimed = context.plait.run(claim)  # again, to cover the new partitions
         return claimed.partitions
 
     def _measure(self) -> None:
+        """Update each task's lag. With --once, finish the tasks that have caught up."""
         complete = []
         for task, level in self._link.measure(self._active(), with_readers=False).items():
             task.lag = level.lag
@@ -189,7 +200,8 @@ class _Run:
                 self._context.notice(f"{task.name}: waiting for messages {level.lag_cause}")
             goal = self._goals.setdefault(task, level.ends)
             has_reached = all(position >= end for position, end in zip(level.positions, goal, strict=False))
-            if self._job.once and ((has_reached and not level.lag_cause) or not level.lag):
+            has_caught_up = not level.lag or (has_reached and not level.lag_cause)
+            if self._job.once and has_caught_up:
                 complete.append(task)
                 if level.lag:
                     self._context.notice(f"{task.name} is still written to; its later messages stay at the source")
@@ -216,15 +228,16 @@ class _Run:
                 self._follow(task)
 
     def _follow(self, task: Task) -> None:
-        found = self._context.mirrored.get(task.key)
-        if found is None:
+        """Update a task from the catalogue, where its name may have been deleted, taken over or finished."""
+        record = self._context.mirrored.get(task.key)
+        if record is None:
             task.problem = task.problem or "it was deleted in Plait; restart the mirror to copy it again"
-        elif found.run not in (task.run, task.attempted_run):
+        elif record.run not in (task.run, task.attempted_run):
             task.problem = task.problem or "another mirror has taken it over, or Plait was rolled back"
         else:
-            task.run = found.run
-            task.epoch = found.epoch
-            if found.stage == "opening":
+            task.run = record.run
+            task.epoch = record.epoch
+            if record.stage == "opening":  # a finish was decided, but is not complete
                 self._finisher.finish([task])
-            elif found.stage == "finished":
+            elif record.stage == "finished":
                 task.is_finished = True

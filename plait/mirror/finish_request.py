@@ -1,4 +1,9 @@
-"""`plait mirror finish`: asks the running mirrors, through the catalogue, and waits for their answer."""
+"""`plait mirror finish`: asks the running mirrors, through the catalogue, and waits for their answer.
+
+Finishing is the cutover: the copy ends, and Plait opens the topics to publishers. The request is stored with each
+mirrored queue or topic in the catalogue, Plait's replicated metadata, which the mirrors poll. A name's stage is
+"following" while it is copied, "opening" once the finish is decided, and then "finished".
+"""
 
 from __future__ import annotations
 
@@ -31,10 +36,10 @@ def _qualified(plait: PlaitCluster, patterns: list[str]) -> list[str]:
 def select(plait: PlaitCluster, names: list[Mirrored], patterns: list[str]) -> list[Mirrored]:
     chosen: dict[str, Mirrored] = {}
     for pattern in _qualified(plait, patterns):
-        found = {each.name: each for each in names if matches(each.name, pattern)}
-        if patterns and not found:
+        matching = {mirrored.name: mirrored for mirrored in names if matches(mirrored.name, pattern)}
+        if patterns and not matching:
             raise NotFound(f"{pattern!r} is not mirrored, or not yet; `plait mirror status` lists the names")
-        chosen |= found
+        chosen |= matching
     return list(chosen.values())
 
 
@@ -46,8 +51,8 @@ def finish(
     chosen = select(plait, list(before.values()), patterns)
     if not chosen:
         raise NotFound("nothing is mirrored; start with `plait mirror from URL`")
-    _open(plait, [each for each in chosen if each.stage == "opening"])
-    names = [each.name for each in chosen if each.stage == "following"]
+    _open(plait, [mirrored for mirrored in chosen if mirrored.stage == "opening"])
+    names = [mirrored.name for mirrored in chosen if mirrored.stage == "following"]
     wildcards = tuple(pattern for pattern in _qualified(plait, patterns) if pattern not in before)
     if len(wildcards) > PATTERNS_MAX:
         raise BadRequest(f"give at most {PATTERNS_MAX} patterns at a time")
@@ -73,27 +78,32 @@ def _finished_since(plait: PlaitCluster, patterns: list[str], before: dict[str, 
 
 
 def _ask(plait: PlaitCluster, names: list[str], request: FinishRequest | None) -> None:
+    """Store the request with each name. None withdraws it."""
     for part in in_parts(names):
         plait.run(Update(RequestFinish(part, request)))
 
 
 def _open(plait: PlaitCluster, names: list[Mirrored]) -> None:
+    """Finish the names directly, without asking their mirrors."""
     for part in in_parts(names):
-        plait.run(Finish({each.name: each.epoch for each in part}))
+        plait.run(Finish({mirrored.name: mirrored.epoch for mirrored in part}))
 
 
 def _wait(plait: PlaitCluster, patterns: list[str], request: FinishRequest) -> tuple[list[Mirrored], str]:
-    """Return the names that are not finished, and why. The mirrors may have claimed further ones since."""
+    """Wait until each name is finished or cannot be. Return the unfinished ones, and the reason.
+
+    The patterns are matched again at each poll, because the mirrors may claim further names meanwhile.
+    """
     patience_s = FORCED_ANSWER_S if request.force else ANSWER_S + 2 * request.quiet_ms / 1_000
     began_s = time.monotonic()
     while True:
         listing = plait.run(ListMirrors())
         waited_s = time.monotonic() - began_s
         chosen = select(plait, listing.names or [], patterns)
-        refusals = {each.run: each.refusal for each in chosen if each.request == request}
-        left = [each for each in chosen if each.stage != "finished"]
-        reasons = [_why_not(each, listing, refusals, waited_s) for each in left]
-        if all(reasons):
+        refusals = {mirrored.run: mirrored.refusal for mirrored in chosen if mirrored.request == request}
+        left = [mirrored for mirrored in chosen if mirrored.stage != "finished"]
+        reasons = [_why_not(mirrored, listing, refusals, waited_s) for mirrored in left]
+        if all(reasons):  # also if no name is left
             return left, "; ".join(dict.fromkeys(reasons))
         if waited_s > patience_s:
             return left, f"The mirror did not answer within {patience_s:g} s"
@@ -101,7 +111,10 @@ def _wait(plait: PlaitCluster, patterns: list[str], request: FinishRequest) -> t
 
 
 def _why_not(name: Mirrored, listing: Listing, refusals: dict[str, str], waited_s: float) -> str:
-    """`refusals` has each run that was asked, with "" unless it has refused."""
+    """Return why a name will not be finished, or "" if its mirror may still do it.
+
+    `refusals` has an entry for each run (a mirror's connection) that was asked: its refusal, or "" if it has none.
+    """
     mirror = f"The mirror {name.route.direction} {name.route.url}"
     if name.run in listing.stopped_runs:
         return f"{mirror} is not running"

@@ -1,7 +1,8 @@
-"""The mirror's answer to `plait mirror finish`.
+"""Decides whether a running mirror may cut over, when `plait mirror finish` asks it to.
 
-Unless it is forced, a request succeeds only if nothing is left to copy, and the source did not change from before
-a quiet period until after the last copy of the groups. It succeeds for all of this mirror's names in it, or none.
+The mirror measures the source, waits for a quiet period, copies the consumer groups one last time, and measures
+again. Unless it is forced, the request succeeds only if nothing is left to copy and the source has not changed
+between the two measurements. It succeeds for all of this mirror's queues and topics in it, or for none.
 """
 
 from __future__ import annotations
@@ -18,12 +19,14 @@ from plait.mirror_protocol.registry import TEXT_CHARACTERS_MAX, FinishRequest, R
 from plait.wire.plural import plural
 
 PERIODS_MAX = 2
-"""The first may only show the last messages of producers that have just stopped."""
+"""How many quiet periods to try. The first may still see the last messages of producers that have just stopped."""
 REASONS_SHOWN = 3
 
 
 @dataclass
 class _Watch:
+    """A request in its quiet period. `before` holds the measurements from the start of that period."""
+
     request: FinishRequest
     tasks: list[Task]
     before: dict[Task, Level]
@@ -51,29 +54,38 @@ class Finisher:
                 task.is_finished = True
 
     def step(self) -> None:
+        """Begin the quiet period of a new request, or decide on the request whose period is over."""
         requests = self._requests()
         watch = self._watch
-        if watch is None or watch.request not in requests:
-            self._watch = self._begin(*requests.popitem()) if requests else None
+        if not requests:
+            self._watch = None
+        elif watch is None or watch.request not in requests:
+            request, tasks = requests.popitem()
+            self._watch = self._begin(request, tasks)
         elif watch.request.force or time.monotonic() - watch.began_s >= watch.request.quiet_ms / 1_000:
             self._watch = None
             self._decide(watch)
 
     def _requests(self) -> dict[FinishRequest, list[Task]]:
+        """Return the requests that this mirror has yet to answer, each with the tasks that it names."""
         requests: dict[FinishRequest, list[Task]] = {}
         for task in self._tasks.values():
-            found = self._context.mirrored.get(task.key)
-            if found and found.request and found.run == task.run and not (found.refusal or task.is_finished):
-                requests.setdefault(found.request, []).append(task)
+            record = self._context.mirrored.get(task.key)
+            if record is None or record.run != task.run or task.is_finished:
+                continue
+            if record.request and not record.refusal:
+                requests.setdefault(record.request, []).append(task)
         return requests
 
     def _begin(self, request: FinishRequest, tasks: list[Task]) -> _Watch | None:
-        if sum(each.request == request for each in self._context.mirrored.values()) < request.names:
-            return None  # the request arrives in parts
+        names_asked = sum(1 for record in self._context.mirrored.values() if record.request == request)
+        if names_asked < request.names:
+            return None  # a large request arrives in parts, and some are still missing
         self._discover()  # topics and partitions that were added just now
         for task in self._tasks.values():
             is_covered = any(matches(task.key, pattern) for pattern in request.patterns)
-            if is_covered and (task.is_active or not task.run):
+            is_unclaimed = not task.run
+            if is_covered and (task.is_active or is_unclaimed):
                 tasks.append(task)
         tasks = list(dict.fromkeys(tasks))
         problems = [f"{task.name}: {task.problem}" for task in tasks if task.problem]
@@ -92,7 +104,8 @@ class Finisher:
         for task in watch.tasks:
             if task.is_finished:  # another request has forced it
                 continue
-            if reason := task.problem or _objection(watch.before[task], after[task]):
+            reason = task.problem or _objection(watch.before[task], after[task])
+            if reason:
                 reasons.append(f"{task.name}: {reason}")
         is_quiet = not reasons
         if is_quiet and not watch.request.force:
@@ -115,6 +128,7 @@ class Finisher:
 
 
 def _objection(before: Level, after: Level) -> str:
+    """Return why the measurements around a quiet period forbid finishing, or "" if they allow it."""
     if after.readers:
         return after.readers
     if after.ends != before.ends:

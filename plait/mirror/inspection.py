@@ -16,9 +16,11 @@ from plait.wire.errors import NotFound
 
 
 class Planned(Struct):
+    """What a mirror would do with one queue, topic or stream."""
+
     name: str
     source: str
-    """What happens to it: "read", "emptied", "skipped" or "refused"."""
+    """What would happen to it at the source: "read", "emptied", "skipped" or "refused"."""
     partitions: int
     messages: int | None
     bytes: int | None
@@ -53,7 +55,7 @@ def _plan(link: Link, item: Item) -> Planned:
 
 def verify(job: Job, plait: PlaitCluster, notice: Callable[[str], None]) -> dict[str, list[str]]:
     """Return the differences of each name, in the direction in which it was last mirrored."""
-    routes = {each.route for each in plait.mirrored().values()}
+    routes = {record.route for record in plait.mirrored().values()}
     directions = sorted({route.direction for route in routes if route.protocol == job.other.protocol})
     differences: dict[str, list[str]] = {}
     unmatched = set(job.only)
@@ -69,11 +71,14 @@ def verify(job: Job, plait: PlaitCluster, notice: Callable[[str], None]) -> dict
 
 
 def _compare_all(link: Link) -> dict[str, list[str]]:
+    """Return the differences between the brokers, by name, for the link's direction."""
     context = link.context
     differences = {}
     for name, local in context.local.items():
-        found = context.mirrored.get(local.name)
-        if found and found.route == context.job.route and not local.is_queue and context.wants(name):
+        record = context.mirrored.get(local.name)
+        is_on_this_route = record is not None and record.route == context.job.route
+        if is_on_this_route and not local.is_queue and context.wants(name):
+            # The loop below replaces this for each topic that the source still lists.
             differences[name] = ["the source no longer has it"]
     compared = []
     for item in link.survey():
@@ -87,7 +92,8 @@ def _compare_all(link: Link) -> dict[str, list[str]]:
                     raise admission.recreated_error(context, task)
                 differences[item.name] = link.compare(task)
             compared.append(task)
-            if problem := task.problem or task.previous.problem:
+            problem = task.problem or task.previous.problem
+            if problem:
                 differences[item.name] = [problem]
     for task, cause in link.find_hidden(compared).items():
         differences[task.name].append(cause)

@@ -1,4 +1,8 @@
-"""What the engine needs from a protocol, and the records that they share."""
+"""The interface that the mirror's engine needs from each protocol, and the records that they share.
+
+A "name" is a queue, topic or stream. A mirror claims a name in Plait before it copies, which fences other mirrors.
+It finishes the name at the cutover.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +19,7 @@ from plait.wire.errors import PlaitError
 
 
 class MirrorError(PlaitError):
-    """An operator must act."""
+    """An error that a retry does not help: an operator must act."""
 
     code = "mirror_failed"
 
@@ -29,7 +33,7 @@ class Item:
     """A queue is emptied. The others are only read."""
     partitions: int = 1
     identity: str = ""
-    """See `Mirrored.identity`."""
+    """An ID that changes if the other broker's topic is recreated. Empty if that broker has none."""
     skipped: str = ""
     """Why it is not mirrored."""
     is_purged: bool = False
@@ -38,6 +42,8 @@ class Item:
 
 @dataclass
 class Preview:
+    """What a dry run reports for one name."""
+
     messages: int
     size_bytes: int | None = None
     """An estimate."""
@@ -52,12 +58,13 @@ class Level:
     ends: tuple[int, ...]
     """For each partition, a number that grows when the source is written to."""
     positions: tuple[int, ...]
-    """Of the mirror, on the same scale."""
+    """For each partition, how far the mirror has copied, on the same scale as `ends`."""
     readers: str = ""
     """Describes the clients that are known to consume at the source."""
     reader_state: object = None
-    """Changes when any do."""
+    """A value that changes whenever a client consumes at the source. It is only compared for equality."""
     lag_cause: str = ""
+    """Why the remaining messages cannot be copied yet, if that is known."""
 
     @classmethod
     def of_queue(cls, moved: int, waiting: int, readers: str = "") -> Level:
@@ -70,12 +77,15 @@ class Task:
 
     item: Item
     key: str
+    """The full name in Plait, with its namespace."""
     previous: Mirrored | None = None
     """The catalogue's record before this process claimed the name."""
     run: str = ""
+    """The ID of the connection that has claimed the name. Empty until the first claim."""
     attempted_run: str = ""
-    """Of the last claim, whose response may have been lost."""
+    """The run in the last claim that was sent. Its response may have been lost."""
     epoch: int = 0
+    """The claim's fencing token."""
     copied: int = 0
     lag: int | None = None
     copied_when_measured: int = 0
@@ -92,7 +102,11 @@ class Task:
 
     @property
     def has_begun(self) -> bool:
-        """A first copy begins wherever the source does. After that, even an empty copy can miss messages."""
+        """Whether this mirror or an earlier one has already measured the name.
+
+        A first copy begins wherever the source does. After that, a gap means lost messages, even if the copy is
+        empty.
+        """
         previous = self.previous
         return self.lag is not None or (previous is not None and previous.lag is not None)
 
@@ -105,14 +119,14 @@ class Link(ABC):
     """One protocol's connections to both brokers. After a transient error, the engine makes a new one."""
 
     ERRORS: ClassVar[tuple[type[Exception], ...]]
-    """Those of the client library."""
+    """The exceptions that the protocol's client library raises."""
 
     def __init__(self, context: Context) -> None:
         self.context = context
 
     @abstractmethod
     def connect(self) -> None:
-        """Register what must be closed in `context.resources`."""
+        """Connect to both brokers, and register what must be closed in `context.resources`."""
 
     @abstractmethod
     def translate(self, error: Exception) -> PlaitError:
@@ -124,15 +138,15 @@ class Link(ABC):
 
     @abstractmethod
     def preview(self, item: Item) -> Preview:
-        """Changes nothing."""
+        """Estimate what is left to copy of a name. Changes nothing."""
 
     @abstractmethod
     def notes(self, items: list[Item]) -> list[str]:
-        """Say what does not arrive as it is, for the whole broker."""
+        """Return the dry run's general warnings: what this protocol's mirror alters or leaves out."""
 
     @abstractmethod
     def create(self, tasks: list[Task]) -> None:
-        """Create what the target lacks. What it has is not yet claimed, and must not change."""
+        """Create the names that the target lacks. Existing ones are not yet claimed, so they must not change."""
 
     def add_partitions(self, task: Task) -> bool:
         """Give a claimed topic the source's number of partitions. Return whether it had fewer."""
@@ -140,7 +154,7 @@ class Link(ABC):
 
     @abstractmethod
     def start(self, claimed: dict[Task, list[PartitionStatus]]) -> None:
-        """Continue from what the target has."""
+        """Start to copy the claimed names, continuing after what the target has."""
 
     @abstractmethod
     def stop(self, task: Task) -> None: ...
@@ -151,7 +165,7 @@ class Link(ABC):
 
     @abstractmethod
     def measure(self, tasks: list[Task], with_readers: bool) -> dict[Task, Level]:
-        """Leaves out the tasks that fail."""
+        """Return the progress of each task, except those that fail. `with_readers` also looks for consumers."""
 
     @abstractmethod
     def sync(self, tasks: list[Task], is_last: bool) -> None:
@@ -162,7 +176,7 @@ class Link(ABC):
         return {}
 
     def before_finish(self, task: Task) -> None:
-        """The last step, once it is decided."""
+        """Do any last work on a name, once the cutover is decided."""
         return
 
     @abstractmethod
@@ -179,7 +193,7 @@ class Link(ABC):
 
     @contextmanager
     def guard(self, task: Task) -> Iterator[None]:
-        """Let a lasting error stop only this name."""
+        """Store a permanent error in `task.problem`, which stops only this task. Transient errors propagate."""
         try:
             with self.translating():
                 yield

@@ -23,6 +23,7 @@ def open_link(context: Context) -> Iterator[Link]:
 
 
 def first_survey(link: Link) -> list[Item]:
+    """List the source's queues and topics to mirror. Raises NotFound if an --only pattern matches none."""
     items = link.survey()
     if unmatched := link.context.unmatched:
         raise NotFound(f"--only {min(unmatched)!r} matches nothing at {link.context.source.url}")

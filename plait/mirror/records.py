@@ -26,11 +26,16 @@ class Record(Struct, gc=False):
 
 
 def build_batches(records: Sequence[Record], may_compress: bool = False) -> Iterator[CopiedBatch]:
-    """The offsets must ascend."""
+    """Pack records with ascending offsets into batches.
+
+    The offsets may have gaps, so each batch comes with its runs of consecutive offsets, as (first, end).
+    """
     now_ms = time.time_ns() // 1_000_000
     builder = BatchBuilder()
     runs: list[tuple[int, int]] = []
-    first = end = limit = 0
+    first = 0  # where the current run starts
+    end = 0  # the offset after the current run
+    limit = 0  # the first offset that the current batch cannot span
     for record in records:
         value = record.value
         is_full = builder.size_bytes + len(value or b"") > BATCH_BYTES or builder.count == RECORDS_MAX
@@ -57,7 +62,10 @@ def count_records(batch: CopiedBatch) -> int:
 
 
 def _encode(builder: BatchBuilder, may_compress: bool) -> bytes:
-    """A consumer does not learn the producer's codec. gzip is the only one that every Kafka client reads."""
+    """Build the batch, compressed if that shrinks a sample by at least a third.
+
+    The mirror cannot see the producer's codec, so it uses gzip, the only one that every Kafka client reads.
+    """
     plain = builder.build()
     sample = plain[-SAMPLE_BYTES:]
     if not may_compress or 3 * len(compress("gzip", sample)) > 2 * len(sample):

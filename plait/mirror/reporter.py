@@ -27,7 +27,7 @@ _ERASE_LINE = "\r\x1b[K"
 class Reporter:
     def __init__(self, plait: PlaitCluster) -> None:
         self.tasks: dict[str, Task] = {}
-        """By name. The engine adds them."""
+        """The task of each queue or topic, by name. The engine adds them."""
         self.context: Context | None = None
         self.outage = ""
         self._plait = plait
@@ -71,10 +71,11 @@ class Reporter:
                     self.notice(f"error: {task.name}: {task.problem}")
             if not is_last:
                 self._show_progress(tasks)
-            with suppress(PlaitError):  # the engine meets it too
+            with suppress(PlaitError):  # the engine gets the same error, and handles it
                 self._report(tasks)
 
     def _delay(self) -> str:
+        """Return what holds up the copy, or "" if nothing does."""
         return self.outage or (self.context.waits_for if self.context else "")
 
     def _show_progress(self, tasks: list[Task]) -> None:
@@ -83,7 +84,8 @@ class Reporter:
         is_lag_known = bool(tasks) and len(lags) == len(active) and not self.outage
         lag = f"{sum(lags):,}" if is_lag_known else "unknown"
         line = f"{plural(len(tasks), 'name')}, {sum(task.copied for task in tasks):,} copied, lag {lag}"
-        if failed := sum(bool(task.problem) for task in tasks):
+        failed = sum(1 for task in tasks if task.problem)
+        if failed:
             line += f", {failed:,} failed"
         if delay := self._delay():
             self.notice(delay)
@@ -96,6 +98,11 @@ class Reporter:
             self._write(line + "\n")
 
     def _report(self, tasks: list[Task]) -> None:
+        """Send the cluster what has changed, or a heartbeat if one is due.
+
+        A report is for one run: the connection that has claimed the tasks. A task without a run has no record in
+        the cluster, so its problem is reported as that of the whole mirror.
+        """
         current = {
             task: Progress(task.key, task.lag, task.problem[:TEXT_CHARACTERS_MAX]) for task in tasks if task.run
         }
@@ -106,7 +113,8 @@ class Reporter:
             return
         for run in {task.run for task in current if not task.is_finished}:
             progress = [current[task] for task in changed if task.run == run]
-            for part in list(in_parts(progress)) or [[]]:
+            parts = list(in_parts(progress)) if progress else [[]]  # an empty report is the heartbeat
+            for part in parts:
                 self._plait.run(Update(Report(run, problem[:TEXT_CHARACTERS_MAX], part, not self.outage)))
         self._reported = current
         self._reported_problem = problem

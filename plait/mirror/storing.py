@@ -1,4 +1,7 @@
-"""Sends records and messages to Plait, within the limits of a request."""
+"""Sends records and messages to Plait, within the limits of a request.
+
+A topic's records go in pages. A page covers a range of one partition's offsets, and holds batches.
+"""
 
 from __future__ import annotations
 
@@ -17,13 +20,13 @@ from plait.wire.errors import Overloaded, PlaitError, RecordTooLarge
 
 REQUEST_BYTES = 4 << 20
 PAIR_BYTES = 19
-"""The most that a run or a stream ID takes in a request."""
+"""The most bytes that a pair of integers takes in a request: a run of offsets, or a Redis entry ID."""
 PAGE_BYTES = 400
-"""The same for the other fields of a page."""
+"""The most bytes that a page takes in a request, apart from its batches."""
 RETRY_S = 0.2
 RETRIES_MAX = 50
 _COUNTING = threading.Lock()
-"""Several threads store the pages of one task."""
+"""Guards `Task.copied`, because several threads store the pages of one task."""
 
 
 def store_pages(context: Context, pages: Sequence[tuple[Task, Page]]) -> None:
@@ -53,10 +56,14 @@ def _size_bytes(batch: CopiedBatch) -> int:
 
 
 def _split(page: Page, room_bytes: int, at_least: int) -> tuple[Page, Page | None]:
+    """Split a page into the part that fits in `room_bytes` and the rest, if any.
+
+    The first part gets `at_least` batches even if they do not fit.
+    """
     for count, batch in enumerate(page.batches):
         room_bytes -= _size_bytes(batch)
         if (room_bytes < 0 and count >= at_least) or count == PARTS_MAX:
-            offset = batch.runs[0][0]
+            offset, _ = batch.runs[0]
             head = replace(page, end=offset, batches=page.batches[:count])
             return head, replace(page, first=offset, batches=page.batches[count:])
     return page, None
@@ -90,7 +97,7 @@ def fail(task: Task, failure: Failure) -> None:
 
 
 def add_messages(context: Context, task: Task, records: Sequence[Record]) -> int:
-    """Publish the first of the records to a queue, and return how many. That is 0 if Plait takes none now."""
+    """Publish as many leading records to a queue as one request allows. Return how many, or 0 to retry later."""
     batch = next(build_batches(records))
     count = count_records(batch)
     if len(batch.data) > context.site.max_batch_bytes:
@@ -99,7 +106,8 @@ def add_messages(context: Context, task: Task, records: Sequence[Record]) -> int
         error = failure.error()
     else:
         return count
-    if count > 1 and not error.unknown:  # some may fit, or come before an invalid one
+    if count > 1 and not error.unknown:
+        # Nothing was stored. Try the first eighth, which may fit, or come before an invalid message.
         return add_messages(context, task, records[: (count + 7) // 8])
     if isinstance(error, RecordTooLarge):
         raise MirrorError(_too_large(len(batch.data)))

@@ -1,1 +1,6 @@
-"""What `plait mirror` and a cluster say to each other. All names are catalogue keys."""
+"""The messages between `plait mirror` and a cluster.
+
+Begin with `registry`: the record of each mirrored queue or topic in the catalogue, the cluster's replicated
+metadata. `operations` has the mirror's requests, and `plans` translates offsets for a copy back to another broker.
+All names are catalogue keys, which include the namespace.
+"""

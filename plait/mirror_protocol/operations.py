@@ -1,4 +1,8 @@
-"""The operations of the native request MIRROR, and their results. Only `AddMessages` is unsafe to repeat."""
+"""The operations of the native request MIRROR, and their results. Only `AddMessages` is unsafe to repeat.
+
+A "run" is the ID of one connection of a mirror process. It claims each queue or topic that it copies, and gets an
+epoch that fences earlier runs. "The way back" is a copy from Plait to the other broker.
+"""
 
 from __future__ import annotations
 
@@ -23,13 +27,13 @@ from plait.wire.errors import BadRequest, InUse, PlaitError, from_wire
 PARTS_MAX = 500
 """The most partitions in one operation, and batches in one page."""
 RECORDS_MAX = 2_000
-"""In one batch, and in one step of the way back."""
+"""The most records in one batch, and in one step of the way back."""
 CONNECTION_PREFIX = "plait-mirror-"
-"""With a run, names the Redis connection that may change the groups of that run's streams."""
+"""A Redis connection whose name is this prefix and a run may change the groups of that run's streams."""
 
 Unsigned = Annotated[int, Meta(ge=0)]
 Anchor = tuple[Count, Count]
-"""An offset in Plait, and that record's offset in the other broker. The following records continue both."""
+"""An offset in Plait, and the same record's offset in the other broker. Both count up until the next anchor."""
 
 
 class Failure(Struct):
@@ -49,20 +53,22 @@ class Local(Struct):
     is_queue: bool
     partitions: int
     created_by: str
-    """The protocol, or ""."""
+    """The protocol through which it was created. May be empty."""
     is_temporary: bool
     attributes: dict[str, str | int | bool]
-    """Only for those that AMQP has created."""
+    """Its queue arguments and policy settings, if it was created through AMQP."""
 
 
 class Site(Struct):
+    """What a mirror needs to know about the Plait cluster."""
+
     cluster_id: str
     ports: dict[str, int]
-    """Of the listeners of the node that answered, by protocol."""
+    """The listening ports of the node that answered, by protocol."""
     max_record_bytes: int
     max_batch_bytes: int
     virtual_hosts: dict[str, str]
-    """The namespace of each."""
+    """The namespace of each AMQP virtual host."""
     user_namespace: str
 
 
@@ -77,7 +83,7 @@ class ListLocal(Operation[list[Local]]):
 class Listing(Struct):
     version: int
     names: list[Mirrored] | None
-    """None if the caller has this version. Lags and problems change without a new one."""
+    """None if the caller already has this version. A change of a lag or a problem makes no new version."""
     stopped_runs: list[str] = []
     outages: dict[str, str] = {}
     """Why each of these runs cannot reach a broker."""
@@ -96,7 +102,7 @@ class ReturnPlan(Struct, frozen=True):
     same_until: Count
     """Up to this offset, both brokers have the same offsets."""
     anchors: list[Anchor]
-    """Ascending."""
+    """In ascending order. There is one after each gap in Plait's offsets."""
     confirmed: Count
     """The other broker has confirmed Plait's records below this offset."""
     planned_end: Count
@@ -167,7 +173,7 @@ class PlanStep(Struct):
     partition: Count
     epoch: Count
     plan: ReturnPlan
-    """With only its new anchors."""
+    """The updated plan, with only the anchors that are new."""
 
 
 class PlanReturn(Operation[list[Failure | None]]):

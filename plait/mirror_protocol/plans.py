@@ -1,4 +1,8 @@
-"""Translates offsets by a `ReturnPlan`. The other broker numbers records without the gaps that Plait may have."""
+"""Translates offsets by a `ReturnPlan`. The other broker numbers records without the gaps that Plait may have.
+
+When Plait (the source) is copied back to another broker (the target), the plan lists anchors: (source offset,
+target offset) of the same record. Both offsets count up together until the next anchor.
+"""
 
 from __future__ import annotations
 
@@ -10,14 +14,17 @@ from msgspec.structs import replace
 from plait.mirror_protocol.operations import ReturnPlan
 
 ANCHORS_MAX = 20_000
-"""Per partition. Older ones are forgotten."""
+"""The most anchors that a partition's plan keeps. Older ones are forgotten."""
 
 _SOURCE = itemgetter(0)
 _TARGET = itemgetter(1)
 
 
 def extended(plan: ReturnPlan | None, step: ReturnPlan) -> ReturnPlan:
-    """Add a step. Its anchors replace those that were planned for the same records or the same place."""
+    """Return the plan after an update.
+
+    The step's anchors replace all from its first source or target offset on.
+    """
     if plan is None:
         return step
     kept = len(plan.anchors)
@@ -29,16 +36,22 @@ def extended(plan: ReturnPlan | None, step: ReturnPlan) -> ReturnPlan:
 
 
 def to_target(plan: ReturnPlan, offset: int) -> int:
-    """Return the other broker's offset of the first record at or after `offset`, or less if it is forgotten."""
+    """Return the other broker's offset of the first record at or after `offset`.
+
+    If that record's anchor is forgotten, the result is lower, so a consumer repeats records but skips none.
+    """
     following = bisect_right(plan.anchors, offset, key=_SOURCE)
     if not following:
         return min(offset, plan.same_until)
     source, target = plan.anchors[following - 1]
-    run_end = plan.anchors[following][1] if following < len(plan.anchors) else plan.planned_end
+    if following < len(plan.anchors):
+        _, run_end = plan.anchors[following]
+    else:
+        run_end = plan.planned_end
     return min(target + offset - source, run_end)
 
 
 def to_source(plan: ReturnPlan, target_end: int) -> int:
-    """Return the offset in Plait to continue from, if the other broker ends at or after the first anchor."""
+    """Return Plait's offset that matches the other broker's end, which must not be before the first anchor."""
     source, target = plan.anchors[bisect_right(plan.anchors, target_end, key=_TARGET) - 1]
     return source + target_end - target

@@ -9,7 +9,7 @@ from msgspec import Meta, Struct
 from plait.backup_protocol.operations import Count, Id
 
 NAMES_MAX = 500
-"""In one request."""
+"""The most queues and topics in one request."""
 PATTERNS_MAX = 20
 TEXT_CHARACTERS_MAX = 1_000
 SILENT_MS = 15_000
@@ -19,17 +19,22 @@ Text = Annotated[str, Meta(max_length=TEXT_CHARACTERS_MAX)]
 Names = Annotated[list[Text], Meta(max_length=NAMES_MAX)]
 Direction = Literal["from", "to"]
 Stage = Literal["following", "opening", "finished"]
-"""With "opening", finishing is decided, but some partitions may still refuse publishes."""
+"""A name is "following" while it is copied, and "finished" after the cutover.
+
+In between it is "opening": the cutover is decided, but some partitions may still refuse publishes.
+"""
 
 
 class Route(Struct, frozen=True):
     direction: Direction
     protocol: Literal["kafka", "amqp", "redis", "sqs"]
     url: Text
-    """Of the other broker, without a login."""
+    """The other broker's URL, without a login."""
 
 
 class FinishRequest(Struct, frozen=True):
+    """An operator's request to cut over, from `plait mirror finish`."""
+
     id: Id
     names: Count
     """How many names it covers, so that a mirror can tell when it has seen all."""
@@ -37,7 +42,7 @@ class FinishRequest(Struct, frozen=True):
     """For how long the source must not change."""
     force: bool
     patterns: Annotated[tuple[Text, ...], Meta(max_length=PATTERNS_MAX)]
-    """Those with wildcards. They also cover the names that a mirror has yet to claim."""
+    """The operator's patterns that have wildcards. They also cover names that a mirror has yet to claim."""
 
 
 class Mirrored(Struct, frozen=True, gc=False):
@@ -61,6 +66,7 @@ class Mirrored(Struct, frozen=True, gc=False):
 
     @property
     def is_locked(self) -> bool:
+        """Whether a mirror is copying into Plait, in which case a topic refuses clients' publishes."""
         return self.route.direction == "from" and self.stage == "following"
 
 
@@ -78,12 +84,12 @@ class MirrorStatus(Struct, frozen=True):
     names: int
     lag: int
     age_ms: int
-    """Of the oldest report."""
+    """The age of the oldest report among the route's mirrors."""
     problem: str
 
 
 class Claim(Struct, tag=True):
-    """Make `run` the mirror of a name. With `replaces`, only if that run still is."""
+    """Make `run` the mirror of a name. With `replaces`, do so only if that earlier run still holds the name."""
 
     name: Text
     route: Route

@@ -25,7 +25,10 @@ _KEEPALIVE = {"TCP_KEEPIDLE": 30, "TCP_KEEPINTVL": 10, "TCP_KEEPCNT": 3}
 
 
 class EncodedProperties(pika.spec.BasicProperties):
-    """pika's own class changes the types of headers, so a message would not arrive as it was sent."""
+    """Keeps a message's properties as bytes.
+
+    pika's own class changes the types of headers, so a message would not arrive as it was sent.
+    """
 
     def __init__(self, encoded: bytes = b"") -> None:
         self.encoded = encoded
@@ -39,7 +42,10 @@ class EncodedProperties(pika.spec.BasicProperties):
 
 
 class AmqpConnection:
-    """Connects when it is first used. One that is often idle must have no heartbeats, since nothing sends them."""
+    """A blocking pika connection that connects when it is first used.
+
+    pika sends heartbeats only while it is being called, so a connection that is often idle must have none.
+    """
 
     def __init__(self, endpoint: Endpoint, resources: ExitStack, has_heartbeats: bool = False) -> None:
         self._endpoint = endpoint
@@ -48,9 +54,8 @@ class AmqpConnection:
 
     @cached_property
     def _client(self) -> Any:
-        pika.spec.props[EncodedProperties.INDEX] = (
-            EncodedProperties  # for the whole process, which is the mirror's
-        )
+        # This changes pika for the whole process, in which only the mirror runs.
+        pika.spec.props[EncodedProperties.INDEX] = EncodedProperties
         try:
             with warnings.catch_warnings(action="ignore"):
                 client = pika.BlockingConnection([self._parameters(*host) for host in self._endpoint.hosts])
@@ -99,7 +104,7 @@ class AmqpConnection:
 
     @contextmanager
     def short_channel(self) -> Iterator[Any]:
-        """For a request that may fail, which closes its channel."""
+        """Open a channel for a single request, because the broker closes the channel of a request that fails."""
         channel = self.channel()
         try:
             yield channel
@@ -107,8 +112,9 @@ class AmqpConnection:
             close(channel)
 
     def receive(self, wait_s: float) -> None:
-        """Call the consumers. It returns early once one has got a message."""
-        with suppress(exceptions.ChannelClosedByBroker):  # pika repeats it here, but each channel has its own user
+        """Pass deliveries to the consumers' callbacks. Wait up to `wait_s` for the first one."""
+        # pika raises the closing of any channel here too. The code that uses that channel handles it.
+        with suppress(exceptions.ChannelClosedByBroker):
             self._client.process_data_events(wait_s)
 
     def wake(self) -> None:
@@ -118,7 +124,11 @@ class AmqpConnection:
 
     @cached_property
     def for_requests(self) -> AmqpConnection:
-        """On a connection with consumers, a response would come only after all prefetched messages."""
+        """The connection on which to send requests.
+
+        Only the consumers' connection has heartbeats. A response there would wait behind all prefetched messages,
+        so it gets a second connection for requests.
+        """
         return AmqpConnection(self._endpoint, self._resources) if self._has_heartbeats else self
 
     def inspect(self, name: str) -> Any:
@@ -133,12 +143,15 @@ class AmqpConnection:
 
 
 def is_missing(error: exceptions.ChannelClosed) -> bool:
-    """RabbitMQ gives the same code for a queue whose node is down."""
+    """Return whether the queue does not exist. NOT_FOUND alone may also mean that its node is down."""
     return error.reply_code == NOT_FOUND and "no queue" in error.reply_text
 
 
 def close(channel: Any) -> None:
-    """pika's blocking `close` rejects unread deliveries, which reorders a quorum queue and fails on a stream."""
+    """Close a channel without waiting.
+
+    pika's blocking `close` rejects unread deliveries, which reorders a quorum queue and fails on a stream.
+    """
     if channel.is_open:
         channel._impl.close()
 

@@ -21,10 +21,11 @@ IMPORT_ADVICE = "pass --management URL, or run `plait import rabbitmq` first"
 _DIFFERENCE = re.compile(
     r"inequivalent arg '([^']+)'.* but current is (?:the value )?'(.*?)'(?: of type '(\w+)')?$"
 )
+"""Matches RabbitMQ's refusal to redeclare a queue. It captures an argument's name, current value and type."""
 
 
 class Queue(Struct):
-    """As the management API lists it."""
+    """A queue or stream, with the fields that RabbitMQ's management API lists."""
 
     name: str
     type: str = "classic"
@@ -38,10 +39,12 @@ class Queue(Struct):
     message_bytes: int | None = None
 
     def setting(self, name: str) -> Any:
+        """Return a setting from the queue's arguments, or else from its policy, or None."""
         return self.arguments.get(f"x-{name}", (self.effective_policy_definition or {}).get(name))
 
 
 def queue_in_plait(name: str, local: Local) -> Queue:
+    """Describe one of Plait's queues or topics as RabbitMQ would."""
     arguments = given_arguments(local.attributes)
     durable = arguments.pop("durable", True)
     kind = arguments.setdefault("x-queue-type", "quorum" if local.is_queue else "stream")
@@ -59,7 +62,9 @@ class Definitions:
         self._management = Management(context.job)
         self._queues: dict[str, Queue] = {}
         self._has_listed = False
+        """Whether the management API has ever answered."""
         self._routes: set[tuple[str, str, str]] = set()
+        """The exchange, destination and routing key of each binding in RabbitMQ's last export."""
 
     def list_queues(self) -> dict[str, Queue]:
         try:
@@ -69,7 +74,7 @@ class Definitions:
                 raise
             return self._find_named(error.message)
         self._has_listed = True
-        self._queues = {each.name: each for each in listed}
+        self._queues = {queue.name: queue for queue in listed}
         return self._queues
 
     def consumer_tags(self) -> dict[str, list[str]]:
@@ -83,19 +88,21 @@ class Definitions:
         return tags
 
     def _find_named(self, cause: str) -> dict[str, Queue]:
+        """Look up the queues that --only names or Plait has. `cause` says why the management API failed."""
         context = self._context
-        names = {*context.job.only, *(name for name, each in context.local.items() if each.created_by == "amqp")}
+        in_plait = {name for name, local in context.local.items() if local.created_by == "amqp"}
+        names = {*context.job.only, *in_plait}
         if not names:
             raise MirrorError(f"{cause}; {IMPORT_ADVICE}, or name the queues with --only")
         context.notice(f"{cause}, so only the queues that Plait has or --only names are found")
         for name in sorted(names - self._queues.keys()):
             try:
-                if self._rabbitmq.inspect(name) is not None:
-                    local = context.local.get(name)
-                    is_known = local is not None and local.created_by == "amqp"
-                    self._queues[name] = (
-                        queue_in_plait(name, context.local[name]) if is_known else self._probe(name)
-                    )
+                if self._rabbitmq.inspect(name) is None:
+                    continue
+                if name in in_plait:
+                    self._queues[name] = queue_in_plait(name, context.local[name])
+                else:
+                    self._queues[name] = self._probe(name)
             except exceptions.ChannelClosedByBroker as error:
                 if error.reply_code != RESOURCE_LOCKED:
                     raise
@@ -106,50 +113,62 @@ class Definitions:
         """Declare an existing queue until RabbitMQ agrees. Each refusal gives the value of one argument."""
         flags = {"durable": True, "auto_delete": False}
         arguments: dict[str, Any] = {}
-        for _ in (*ARGUMENTS, *flags):
+        for _ in range(len(ARGUMENTS) + len(flags)):
             try:
                 with self._rabbitmq.short_channel() as channel:
                     channel.queue_declare(name, arguments=arguments, **flags)
             except exceptions.ChannelClosedByBroker as error:
-                found = _DIFFERENCE.search(error.reply_text)
-                if found is None:
+                difference = _DIFFERENCE.search(error.reply_text)
+                if difference is None:
                     break
-                argument, text, kind = found.groups()
-                (flags if argument in flags else arguments)[argument] = _value(text, kind)
+                argument, text, kind = difference.groups()
+                if argument in flags:
+                    flags[argument] = _value(text, kind)
+                else:
+                    arguments[argument] = _value(text, kind)
             else:
                 kind = arguments.get("x-queue-type", "classic")
                 return Queue(name, kind, flags["durable"], flags["auto_delete"], arguments=arguments)
         raise MirrorError(f"cannot read the arguments of {name} without `configure`; {IMPORT_ADVICE}")
 
     def create(self, names: list[str], dry_run: bool = False) -> dict[str, str]:
-        """Add what Plait lacks. Return the reason for each queue that it refuses."""
+        """Create the queues and their routes in Plait, where missing.
+
+        Return why any queue was refused, by name.
+        """
         exported = self._export()
         bindings = exported.get("bindings", [])
         self._note_removed(bindings)
         refused = {}
-        for name in () if exported else filter(self._needs_unknown_route, names):
-            refused[name] = f"its expired messages would have no route in Plait; {IMPORT_ADVICE}"
-            self._context.notice(f"queue {name}: {refused[name]}")
+        for name in names:
+            if not exported and self._needs_unknown_route(name):
+                refused[name] = f"its expired messages would have no route in Plait; {IMPORT_ADVICE}"
+                self._context.notice(f"queue {name}: {refused[name]}")
         queues = self._with_dead_letter_queues([name for name in names if name not in refused], bindings)
         sections = {
-            "queues": [_definition(each) for each in queues.values()],
+            "queues": [_definition(queue) for queue in queues.values()],
             "exchanges": exported.get("exchanges", []),
             "bindings": [
-                each for each in bindings if each["destination_type"] != "queue" or each["destination"] in queues
+                binding
+                for binding in bindings
+                if binding["destination_type"] != "queue" or binding["destination"] in queues
             ],
             **self._policies(exported),
         }
         host = self._context.gateway.path or "/"
-        document = {kind: [each | {"vhost": host} for each in items] for kind, items in sections.items()}
-        for each in self._context.plait.import_rabbitmq(document, dry_run):
-            if each["failed"] and each["kind"] == "queue":
-                refused[each["name"]] = each["reason"]
-            self._context.notice(f"{each['kind']} {each['name']}: {each['reason']}")
+        document = {kind: [item | {"vhost": host} for item in items] for kind, items in sections.items()}
+        for unmapped in self._context.plait.import_rabbitmq(document, dry_run):
+            if unmapped["failed"] and unmapped["kind"] == "queue":
+                refused[unmapped["name"]] = unmapped["reason"]
+            self._context.notice(f"{unmapped['kind']} {unmapped['name']}: {unmapped['reason']}")
         return refused
 
     def _note_removed(self, bindings: list[dict[str, Any]]) -> None:
-        """Plait's clients may have declared the same binding, so the mirror removes none."""
-        routes = {(each["source"], each["destination"], each["routing_key"]) for each in bindings}
+        """Tell the operator of bindings that RabbitMQ has dropped.
+
+        The mirror does not remove them from Plait, whose own clients may have declared the same binding.
+        """
+        routes = {(binding["source"], binding["destination"], binding["routing_key"]) for binding in bindings}
         for exchange, destination, key in sorted(self._routes - routes):
             if destination in self._context.local:
                 self._context.notice(
@@ -158,6 +177,7 @@ class Definitions:
         self._routes = routes
 
     def _needs_unknown_route(self, name: str) -> bool:
+        """Return whether a queue that Plait lacks sends its expired messages to a dead-letter exchange."""
         queue = self._queues.get(name)
         if queue is None or name in self._context.local:
             return False
@@ -166,7 +186,7 @@ class Definitions:
     def _export(self) -> dict[str, Any]:
         try:
             exported: dict[str, Any] = self._management.get("definitions") if self._has_listed else {}
-        except MirrorError:  # only administrators may
+        except MirrorError:  # only administrators may export the definitions
             exported = {}
         if not exported:
             self._context.notice(
@@ -175,11 +195,19 @@ class Definitions:
         return exported
 
     def _policies(self, exported: dict[str, Any]) -> dict[str, list[Any]]:
-        """A policy can remove messages, so none is added that could reach the queues of other applications."""
-        operator = [each for each in exported.get("parameters", ()) if each["component"] == "operator_policy"]
+        """Return the policies to import.
+
+        A policy can remove messages, so none is imported if Plait has other applications' queues that it could
+        match.
+        """
+        operator = [
+            parameter
+            for parameter in exported.get("parameters", ())
+            if parameter["component"] == "operator_policy"
+        ]
         policies = {"policies": exported.get("policies", []), "parameters": operator}
         others = [
-            name for name, each in self._context.local.items() if not (name in self._queues or each.is_temporary)
+            name for name, local in self._context.local.items() if not (name in self._queues or local.is_temporary)
         ]
         if others and any(policies.values()):
             self._context.notice(
@@ -189,33 +217,42 @@ class Definitions:
         return policies
 
     def _with_dead_letter_queues(self, names: list[str], bindings: list[dict[str, Any]]) -> dict[str, Queue]:
-        """Without them, Plait would drop a message that expires there."""
-        found: dict[str, Queue] = {}
+        """Return the named queues, and all that their dead letters can reach.
+
+        Without the latter, Plait would drop a copied message when it expires.
+        """
+        reached: dict[str, Queue] = {}
         seen = set()
         waiting = [("queue", name) for name in names]
         while waiting:
-            kind, name = step = waiting.pop()
-            if step in seen:
+            kind, name = waiting.pop()
+            if (kind, name) in seen:
                 continue
-            seen.add(step)
+            seen.add((kind, name))
             if kind == "exchange":
-                waiting += [
-                    (each["destination_type"], each["destination"]) for each in bindings if each["source"] == name
-                ]
-            elif (queue := self._queues.get(name)) and not (queue.exclusive or queue.auto_delete):
-                found[name] = queue
-                exchange = queue.setting("dead-letter-exchange")
-                if exchange is not None:
-                    waiting.append(
-                        ("exchange", exchange) if exchange else ("queue", queue.setting("dead-letter-routing-key"))
-                    )
-        return found
+                for binding in bindings:
+                    if binding["source"] == name:
+                        waiting.append((binding["destination_type"], binding["destination"]))
+                continue
+            queue = self._queues.get(name)
+            if queue is None or queue.exclusive or queue.auto_delete:
+                continue
+            reached[name] = queue
+            exchange = queue.setting("dead-letter-exchange")
+            if exchange:
+                waiting.append(("exchange", exchange))
+            elif exchange is not None:  # the default exchange, whose routing key names a queue
+                waiting.append(("queue", queue.setting("dead-letter-routing-key")))
+        return reached
 
 
 def _value(text: str, kind: str | None) -> Any:
-    if kind != "longstr" and text in ("true", "false"):
+    """Parse an argument's value, as RabbitMQ quotes it in an error. `kind` is its AMQP type."""
+    if kind == "longstr":
+        return text
+    if text in ("true", "false"):
         return text == "true"
-    return int(text) if kind != "longstr" and text.removeprefix("-").isdigit() else text
+    return int(text) if text.removeprefix("-").isdigit() else text
 
 
 def _definition(queue: Queue) -> dict[str, Any]:

@@ -1,4 +1,8 @@
-"""Mirrors one virtual host's queues and streams, in either direction."""
+"""Mirrors one virtual host's queues and streams, in either direction.
+
+Each queue has a `QueueMover`, and one log copier serves all streams. "Inbound" is from RabbitMQ to Plait. The base
+class, `Link`, says what each public method must do.
+"""
 
 from __future__ import annotations
 
@@ -26,6 +30,7 @@ PREFETCH_MAX = 1_000
 PREFETCH_MIN = 20
 PREFETCH_TOTAL = 4_000
 HELD_BYTES = 32 << 20
+"""The budget for messages that the mirror has received but not yet stored."""
 STATISTICS_S = 12.0
 """By default, the management API's counts are at most this old."""
 STORING_THREADS = 16
@@ -68,26 +73,22 @@ class AmqpLink(Link):
             queues = {name: queue_in_plait(name, local) for name, local in context.local.items()}
         self._queues |= queues
         items = [
-            Item(name, queue.type != "stream", skipped=self._reason_to_skip(queue))
+            Item(name, is_queue=queue.type != "stream", skipped=self._reason_to_skip(queue))
             for name, queue in queues.items()
             if context.wants(name)
         ]
-        count = sum(not item.skipped for item in items)
+        count = sum(1 for item in items if not item.skipped)
         self._prefetch = max(PREFETCH_MIN, min(PREFETCH_MAX, PREFETCH_TOTAL // max(1, count)))
         return items
 
     def _reason_to_skip(self, queue: Queue) -> str:
+        context = self.context
         if queue.exclusive or queue.auto_delete or queue.name.startswith("amq."):
             return "it is temporary, so let its clients drain it"
-        if (
-            queue.setting("expires") or SHORT_EXPIRY_MS
-        ) < SHORT_EXPIRY_MS and queue.name not in self.context.job.only:
+        expires_ms = queue.setting("expires")
+        if expires_ms and expires_ms < SHORT_EXPIRY_MS and queue.name not in context.job.only:
             return "its copy would soon expire without a consumer; name it with --only to mirror it"
-        if (
-            not self.context.is_inbound
-            and queue.type == "stream"
-            and self.context.local[queue.name].partitions > 1
-        ):
+        if not context.is_inbound and queue.type == "stream" and context.local[queue.name].partitions > 1:
             return "it has several partitions, and a stream has one"
         return ""
 
@@ -101,15 +102,16 @@ class AmqpLink(Link):
         queue = self._queues[item.name]
         counts = self._source.inspect(item.name)
         preview = Preview(counts.message_count if counts else 0, queue.message_bytes)
-        conditions = {
-            "its consumers share the messages with the mirror": counts and counts.consumer_count,
-            "the mirror gets nothing while another consumer is active": queue.setting("single-active-consumer"),
-            "its length limit also applies to the copy, so move its consumers first": queue.setting("max-length")
-            or queue.setting("max-length-bytes"),
-            "the copy expires with its messages if it has no consumer": queue.setting("expires"),
-            "each stop of the mirror counts toward its delivery limit": queue.type == "quorum",
-        }
-        preview.notes = [note for note, applies in conditions.items() if applies]
+        if counts and counts.consumer_count:
+            preview.notes.append("its consumers share the messages with the mirror")
+        if queue.setting("single-active-consumer"):
+            preview.notes.append("the mirror gets nothing while another consumer is active")
+        if queue.setting("max-length") or queue.setting("max-length-bytes"):
+            preview.notes.append("its length limit also applies to the copy, so move its consumers first")
+        if queue.setting("expires"):
+            preview.notes.append("the copy expires with its messages if it has no consumer")
+        if queue.type == "quorum":
+            preview.notes.append("each stop of the mirror counts toward its delivery limit")
         return preview
 
     def notes(self, items: list[Item]) -> list[str]:
@@ -169,6 +171,7 @@ class AmqpLink(Link):
                 )
 
     def _prefetch_for(self, queue: Queue) -> int:
+        """Return a prefetch count at which messages of the queue's mean size take about HELD_BYTES at most."""
         if not (queue.messages and queue.message_bytes):
             return self._prefetch
         return min(self._prefetch, 2 + HELD_BYTES * queue.messages // queue.message_bytes)
@@ -202,9 +205,10 @@ class AmqpLink(Link):
         return levels
 
     def _ignore_dead_consumers(self, levels: dict[Task, Level]) -> None:
-        """A quorum queue still counts the consumers of a node that is down.
+        """Clear `readers` in the levels of queues whose only live consumer is the mirror.
 
-        The management API tells them apart, but it learns of a new consumer some seconds late.
+        A quorum queue still counts the consumers of a node that is down. The management API tells them apart, but
+        it learns of a new consumer some seconds late.
         """
         listed = self._definitions.consumer_tags()
         for task, mover in self._movers.items():
@@ -217,7 +221,11 @@ class AmqpLink(Link):
             self._definitions.create([task.name for task in tasks])  # bindings that were added since
 
     def find_hidden(self, tasks: list[Task]) -> dict[Task, str]:
-        """Only the management API counts what clients hold. It may still count the mirror's deliveries."""
+        """Find the queues of which other clients hold unacknowledged messages.
+
+        Only the management API counts those. Its counts lag, and may include the mirror's own deliveries, so a
+        queue is reported only if its count stays above zero for STATISTICS_S.
+        """
         deadline_s = time.monotonic() + STATISTICS_S
         suspects = [task for task in tasks if task.item.is_queue and self.context.is_inbound]
         while suspects:

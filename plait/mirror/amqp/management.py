@@ -18,6 +18,7 @@ from plait.wire.errors import Unavailable
 
 TIMEOUT_S = 15
 _PORTS = {5672: 15672, 5671: 15671}
+"""The management API's usual port, by the broker's AMQP port."""
 
 
 class Management:

@@ -16,9 +16,12 @@ from plait.wire.headers.delivery import TTL
 from plait.wire.headers.routing import EXCHANGE, ROUTING_KEY
 
 STREAM_OFFSET = "x-stream-offset"
-_OF_A_DELIVERY = ("x-delivery-count", "x-acquired-count", STREAM_OFFSET)
+_ADDED_ON_DELIVERY = ("x-delivery-count", "x-acquired-count", STREAM_OFFSET)
 _ARRIVAL = "timestamp_in_ms"
-"""The header of RabbitMQ's `set_header_timestamp`. The property `timestamp` is the client's, and proves no age."""
+"""The header in which RabbitMQ's `set_header_timestamp` records when a message arrived.
+
+The `timestamp` property cannot tell a message's age, because the client sets it.
+"""
 
 
 class Delivery(Struct, gc=False):
@@ -35,24 +38,28 @@ def headers_of(properties: bytes) -> Table:
 
 def as_published(properties: bytes) -> bytes:
     """Remove the headers that the broker added to this delivery."""
-    if b"x-" not in properties or headers_of(properties).keys().isdisjoint(_OF_A_DELIVERY):
+    if b"x-" not in properties or headers_of(properties).keys().isdisjoint(_ADDED_ON_DELIVERY):
         return properties
-    decoded = decode_properties(with_headers(properties, {}, _OF_A_DELIVERY))
+    decoded = decode_properties(with_headers(properties, {}, _ADDED_ON_DELIVERY))
     if not decoded["headers"]:
         del decoded["headers"]
     return encode_properties(decoded)
 
 
 def record_headers(delivery: Delivery, queue: str, queue_ttl_ms: int | None = None) -> bytes:
-    """Return what the gateway would have stored for the original publish."""
+    """Return the packed headers that Plait's AMQP gateway would have stored for the original publish.
+
+    If the message's age is known, it is subtracted from the TTL.
+    """
     properties = as_published(delivery.properties)
     packed = _translated(properties, delivery.exchange, delivery.routing_key, queue)
     if _ARRIVAL.encode() not in properties:
         return packed
     headers = dict(read_headers(packed))
-    ttls_ms = [int(each) for each in (headers.get(TTL), queue_ttl_ms) if each is not None]
+    ttls_ms = [int(ttl) for ttl in (headers.get(TTL), queue_ttl_ms) if ttl is not None]
     age_ms = _age_ms(headers_of(properties))
-    if ttls_ms and 0 < age_ms < min(ttls_ms):  # it was delivered, so any other age comes from a wrong clock
+    # RabbitMQ has delivered the message, so an age beyond its TTL can only come from a wrong clock.
+    if ttls_ms and 0 < age_ms < min(ttls_ms):
         headers[TTL] = b"%d" % (min(ttls_ms) - age_ms)
     return packed_headers(list(headers.items()))
 
@@ -66,6 +73,7 @@ def _age_ms(headers: Table) -> int:
 
 @lru_cache(maxsize=64)
 def _translated(properties: bytes, exchange: str | bytes, routing_key: str | bytes, queue: str) -> bytes:
+    """Pack the properties as record headers. Add the route, unless the message went straight to the queue."""
     try:
         packed = translate_properties(properties).headers
     except InvalidProperties as error:
@@ -77,18 +85,24 @@ def _translated(properties: bytes, exchange: str | bytes, routing_key: str | byt
 
 
 def _encoded(text: str | bytes) -> bytes:
-    """pika gives bytes for what is not UTF-8."""
+    """Return a name as bytes. pika gives a `str` only if the name is valid UTF-8."""
     return text.encode() if isinstance(text, str) else text
 
 
 class Returned(Struct, gc=False):
+    """A message to publish back to RabbitMQ."""
+
     routing_key: str | bytes
     properties: bytes
     body: bytes
 
 
 def to_returned(delivery: Delivery) -> Returned:
-    """Its own exchange would also route it to other queues, so that name goes into a header."""
+    """Convert a delivery from Plait into a message for RabbitMQ.
+
+    It cannot be published to its original exchange, which would also route it to other queues. So that exchange's
+    name goes into a header.
+    """
     properties = as_published(delivery.properties)
     if delivery.exchange:
         properties = with_headers(properties, {"x-original-exchange": delivery.exchange})

@@ -1,7 +1,9 @@
-"""Publishes to one of RabbitMQ's queues, on the way back.
+"""Publishes to one of RabbitMQ's queues, for `plait mirror to`.
 
-A message keeps its routing keys, because its dead letter is routed by them. Unless they name only the queue, it
-goes through a fanout exchange of that queue alone. The exchange stays, since clients republish through it.
+A message keeps its routing key and CC header, because RabbitMQ needs them to dead-letter it. The default exchange
+would route by those keys, so it is used only if they name just this queue. Other messages go through a fanout
+exchange that is bound to this queue alone. The mirror leaves that exchange in place, because consumers may
+republish a message to the exchange that it came from.
 """
 
 from __future__ import annotations
@@ -21,7 +23,11 @@ EXCHANGE_PREFIX = "from-plait."
 
 
 class Publisher:
-    """A transaction confirms many messages at once, but does not say which a full queue has rejected."""
+    """Publishes in transactions, which confirm many messages at once.
+
+    A failed transaction does not say which messages a full queue has rejected. So a queue that may reject, or has
+    done so, gets a publisher confirm for each message instead.
+    """
 
     def __init__(self, connection: AmqpConnection, queue: str, may_reject: bool) -> None:
         self._connection = connection
@@ -52,20 +58,28 @@ class Publisher:
 
     def publish(self, messages: Sequence[Returned]) -> int:
         """Send the messages in order, and return how many are confirmed."""
-        for count, each in enumerate(messages):
-            has_cc = b"CC" in each.properties and "CC" in headers_of(each.properties)
-            exchange = self._exchange if has_cc or each.routing_key != self._queue else ""
+        for count, message in enumerate(messages):
+            has_cc = b"CC" in message.properties and "CC" in headers_of(message.properties)
+            exchange = self._exchange if has_cc or message.routing_key != self._queue else ""
             try:
                 self._channel.basic_publish(
-                    exchange, each.routing_key, each.body, EncodedProperties(each.properties), mandatory=True
+                    exchange,
+                    message.routing_key,
+                    message.body,
+                    EncodedProperties(message.properties),
+                    mandatory=True,
                 )
             except exceptions.NackError:
                 return count
             except exceptions.UnroutableError:
                 raise _deleted() from None
-        return len(messages) if self._confirms_each or self._commit() else 0
+        if self._confirms_each:
+            return len(messages)
+        is_committed = self._commit()
+        return len(messages) if is_committed else 0
 
     def _commit(self) -> bool:
+        """Commit the transaction. If the queue has rejected a part of it, switch to confirms and return False."""
         try:
             self._channel.tx_commit()
         except exceptions.ChannelClosedByBroker as error:
@@ -73,7 +87,7 @@ class Publisher:
                 raise
             self._open(confirms_each=True)
             return False
-        self._connection.receive(0)
+        self._connection.receive(0)  # runs `_on_return` for any returned message
         if self._is_unroutable:
             raise _deleted()
         return True

@@ -22,7 +22,10 @@ from plait.wire.plural import plural
 
 RETRY_S = 0.5
 HELD_S_MAX = 600
-"""Below RabbitMQ's consumer timeout, which would requeue the messages again and again."""
+"""The mover fails if the target takes nothing for this long.
+
+That is below RabbitMQ's consumer timeout, which would requeue the messages again and again.
+"""
 IN_TRANSIT_S = 5.0
 """After this silence, counted messages that have not arrived are taken to have expired or gone to others."""
 
@@ -40,8 +43,9 @@ class QueueMover:
         """Without a `publisher`, the target is Plait."""
         self.task = task
         self._held: list[Delivery] = []
+        """The deliveries that are not yet acknowledged, oldest first."""
         self._records: list[Record] = []
-        """The first of those, as Plait stores them."""
+        """The leading deliveries of `_held`, converted to Plait's records."""
         self.held_bytes = 0
         self._context = context
         self._source = source
@@ -53,8 +57,12 @@ class QueueMover:
         self._other_consumers = 0
         self.consumers_changed_s = time.monotonic()
         self.storing: Future[int] | None = None
+        """The request to Plait that is in flight. Its result is the number of messages stored."""
         self._expected = 0
-        """The total that the counts so far promise. They leave out deliveries that are on their way."""
+        """The highest recent total of copied, held and ready messages.
+
+        A single total can be too low, because it misses deliveries on their way from RabbitMQ to the mirror.
+        """
         self._progress_s = time.monotonic()
         self._blocked_since_s: float | None = None
         self._retry_s = 0.0
@@ -76,7 +84,10 @@ class QueueMover:
         )
 
     def step(self, pool: Executor) -> None:
-        """Plait stores one batch, in a thread of the pool, while the next is received."""
+        """Send the held messages to the target, and acknowledge those that it has confirmed.
+
+        A thread of the pool stores one batch in Plait while the next is received.
+        """
         if self._publisher is None:
             self._translate()
         if self.storing is not None and not self.storing.done():
@@ -91,22 +102,26 @@ class QueueMover:
             self.storing.add_done_callback(lambda _: self._source.wake())
 
     def _await_store(self) -> None:
-        if (storing := self.storing) is not None:
+        storing = self.storing
+        if storing is not None:
             self.storing = None
             self._acknowledge(storing.result())
 
     def _publish(self, publisher: Publisher) -> int:
-        count = publisher.publish([to_returned(each) for each in self._held])
+        count = publisher.publish([to_returned(delivery) for delivery in self._held])
         if not count:
             self._context.waits_for = f"{self.task.name} is full at {self._context.target.url}"
         return count
 
     def _translate(self) -> None:
         name = self.task.name
-        for each in self._held[len(self._records) :]:
-            self._records.append(Record(each.tag, None, each.body, record_headers(each, name, self._ttl_ms), None))
+        for delivery in self._held[len(self._records) :]:
+            self._records.append(
+                Record(delivery.tag, None, delivery.body, record_headers(delivery, name, self._ttl_ms), None)
+            )
 
     def _acknowledge(self, count: int) -> None:
+        """Acknowledge the first `count` held messages, which the target has. If it took none, plan a retry."""
         now_s = time.monotonic()
         if not count:
             self._retry_s = now_s + RETRY_S
@@ -120,17 +135,18 @@ class QueueMover:
         self.task.copied += count
         self._progress_s = now_s
         self._channel.basic_ack(self._held[count - 1].tag, multiple=True)
-        self.held_bytes -= sum(len(each.body) for each in self._held[:count])
+        self.held_bytes -= sum(len(delivery.body) for delivery in self._held[:count])
         del self._held[:count]
         del self._records[:count]
 
     def measure(self) -> Level:
-        """Also starts the consumer, at first and after the broker has cancelled it."""
+        """Return the queue's lag. Also start the consumer if it is not running, as after a cancellation."""
         is_consuming = self._channel is not None and self._channel.is_open and bool(self._channel.consumer_tags)
         counts = self._source.inspect(self.task.name)
         if counts is None:
             self._context.notice(f"{self.task.name} no longer exists at the source")
-            return Level.of_queue(self.task.copied, len(self._held) if self._held and self._channel.is_open else 0)
+            can_copy_held = self._held and self._channel.is_open
+            return Level.of_queue(self.task.copied, len(self._held) if can_copy_held else 0)
         others = counts.consumer_count - 1 if is_consuming else counts.consumer_count
         if others != self._other_consumers:
             self._other_consumers = others
@@ -139,7 +155,7 @@ class QueueMover:
             self._consume()
         readers = f"it still has {plural(others, 'consumer')} at the source" if others > 0 else ""
         if not self._context.is_inbound:  # Plait also counts delayed and unacknowledged messages
-            waiting = sum(each.messages for each in self._context.plait.run(Inspect(self.task.key)))
+            waiting = sum(partition.messages for partition in self._context.plait.run(Inspect(self.task.key)))
             return Level.of_queue(self.task.copied, waiting, readers)
         counted = self.task.copied + len(self._held) + counts.message_count
         is_silent = time.monotonic() - self._progress_s > IN_TRANSIT_S
@@ -147,6 +163,7 @@ class QueueMover:
         return Level.of_queue(self.task.copied, self._expected - self.task.copied, readers)
 
     def _release(self) -> None:
+        """Finish the request in flight and close the channel, so that the source requeues the held messages."""
         try:
             self._await_store()
         finally:

@@ -49,10 +49,15 @@ class StreamLog:
         self._publishers: dict[Partition, Publisher] = {}
 
     def bounds(self, partitions: Collection[Partition]) -> dict[Partition, Bounds]:
-        """AMQP has no request for them, so this reads the first message and the last chunk."""
+        """Return each stream's start and end offsets.
+
+        AMQP has no request for them, so this consumes the first message and the last chunk (RabbitMQ's storage
+        unit).
+        """
         probes = {}
         for partition in partitions:
-            if (counts := self._connection.inspect(partition.name)) is not None:
+            counts = self._connection.inspect(partition.name)
+            if counts is not None:
                 first = _Reader(self._connection, partition.name, "first", 1)
                 last = _Reader(self._connection, partition.name, "last", CHUNK_MESSAGES_MAX)
                 probes[partition] = first, last, counts.message_count
@@ -68,7 +73,8 @@ class StreamLog:
                     return Bounds(0, 0)
                 if waited_s > PROBE_S:
                     raise Unavailable(f"a stream sent no message for {PROBE_S:g} s")
-            last.channel.basic_qos(prefetch_count=CHUNK_MESSAGES_MAX)  # the response follows the rest of the chunk
+            # This changes nothing, but its response arrives only after the rest of the chunk.
+            last.channel.basic_qos(prefetch_count=CHUNK_MESSAGES_MAX)
             self._connection.receive(0)
             return Bounds(_offset(first.deliveries[0]), _offset(last.deliveries[-1]) + 1)
         finally:
@@ -102,7 +108,11 @@ class StreamLog:
         return chunks
 
     def _chunk(self, partition: Partition, deliveries: list[Delivery]) -> Chunk:
-        """RabbitMQ skips deleted messages silently. Its own bookkeeping leaves gaps in the offsets too."""
+        """Convert deliveries to records, and detect whether retention has overtaken the reader.
+
+        RabbitMQ skips deleted messages silently, but its own bookkeeping leaves gaps in the offsets too. So at the
+        first gap, this looks up where the stream starts now.
+        """
         chunk = Chunk(end=self._positions[partition])
         start = None
         for delivery in deliveries:
@@ -120,19 +130,25 @@ class StreamLog:
         return chunk
 
     def append(self, records: Mapping[Partition, list[Record]]) -> dict[Partition, int]:
-        for partition, each in records.items():
+        for partition, batch in records.items():
             if partition not in self._publishers:
                 self._publishers[partition] = Publisher(self._connection, partition.name, may_reject=False)
             try:
-                confirmed = self._publishers[partition].publish([_returned(one, partition.name) for one in each])
+                confirmed = self._publishers[partition].publish(
+                    [_returned(record, partition.name) for record in batch]
+                )
             except (exceptions.ChannelClosedByBroker, MirrorError) as error:
                 raise AppendFailed({partition: str(error)}) from None
-            if confirmed < len(each):
+            if confirmed < len(batch):
                 raise AppendFailed({})
         return {partition: bounds.end for partition, bounds in self.bounds(records).items()}
 
     def content(self, record: Record) -> object:
-        """RabbitMQ stores a stream in another format, which reorders headers and fills in properties."""
+        """Return the parts of a message that must be equal in a copy.
+
+        The encoded properties cannot be compared, because RabbitMQ's streams reorder headers and fill in
+        properties.
+        """
         properties = _returned(record, "").properties
         return record.value, headers_of(properties), decode_properties(properties).get("message_id")
 
@@ -142,6 +158,7 @@ def _offset(delivery: Delivery) -> int:
 
 
 def _returned(record: Record, stream: str) -> Returned:
+    """Convert a record back into the AMQP message that it was made from."""
     assert isinstance(record.headers, bytes), "`record_headers` has packed them"
     headers = dict(read_headers(record.headers))
     return Returned(headers.get(ROUTING_KEY, stream) or "", headers[AMQP_PROPERTIES] or b"", record.value or b"")

@@ -25,7 +25,7 @@ K = TypeVar("K")
 REQUEST_S = 15.0
 _LOGIN_ERRORS = (KafkaError._AUTHENTICATION, KafkaError.SASL_AUTHENTICATION_FAILED, KafkaError._SSL)
 _LASTING_WORDS = ("AUTH", "INVALID", "UNSUPPORTED", "POLICY", "TOO_LARGE", "NOT_IMPLEMENTED", "BAD_", "SSL")
-"""In the names of the errors that a retry does not help."""
+"""An error whose name contains one of these is permanent: a retry does not help."""
 _SILENT = logging.Logger("librdkafka", logging.CRITICAL + 1)
 
 
@@ -39,15 +39,15 @@ def is_lasting(error: KafkaError) -> bool:
 
 
 def results(futures: Mapping[K, Future[Any]], *ignored: int) -> dict[K, Any]:
-    """Leave out those that fail with one of the `ignored` codes."""
-    found = {}
+    """Wait for the futures, and return their results by key. Leave out those with an `ignored` error code."""
+    succeeded = {}
     for key, future in futures.items():
         try:
-            found[key] = future.result()
+            succeeded[key] = future.result()
         except KafkaException as error:
             if error.args[0].code() not in ignored:
                 raise
-    return found
+    return succeeded
 
 
 class KafkaBroker:
@@ -73,7 +73,11 @@ class KafkaBroker:
         self.metadata_client = context.resources.enter_context(closing(MetadataClient(self.settings)))
 
     def _connect(self) -> str:
-        """librdkafka keeps retrying a refused login, and gives the reason only to a callback."""
+        """Wait for the first response, and return the cluster's ID.
+
+        librdkafka keeps retrying a refused login and gives the reason only to a callback, so this watches those
+        errors.
+        """
         described = self.admin.describe_cluster(request_timeout=REQUEST_S)
         while not described.done() and not any(error.code() in _LOGIN_ERRORS for error in self._errors):
             self.admin.poll(0.01)
@@ -99,21 +103,22 @@ class KafkaBroker:
         self.settings["bootstrap.servers"] = ",".join(sorted(self._addresses))
 
     def describe(self, names: Collection[str]) -> dict[str, Topic]:
-        """Leaves out the topics that do not exist."""
+        """Return the topics by name, without those that do not exist."""
         if not names:
             return {}
         futures = self.admin.describe_topics(TopicCollection(list(names)), request_timeout=REQUEST_S)
-        found = results(futures, KafkaError.UNKNOWN_TOPIC_OR_PART)
+        described = results(futures, KafkaError.UNKNOWN_TOPIC_OR_PART)
         return {
-            name: Topic(f"{self.cluster_id}/{each.topic_id}", len(each.partitions)) for name, each in found.items()
+            name: Topic(f"{self.cluster_id}/{topic.topic_id}", len(topic.partitions))
+            for name, topic in described.items()
         }
 
     def wait_for(self, name: str, partitions: int) -> Topic:
-        """Kafka's brokers learn of a change a moment after it is confirmed."""
+        """Wait until a topic has this many partitions. Kafka's brokers learn of a confirmed change a bit later."""
         deadline_s = time.monotonic() + REQUEST_S
         while time.monotonic() < deadline_s:
-            found = self.describe([name]).get(name)
-            if found is not None and found.partitions >= partitions:
-                return found
+            topic = self.describe([name]).get(name)
+            if topic is not None and topic.partitions >= partitions:
+                return topic
             time.sleep(0.05)
         raise Unavailable(f"{name} has not appeared at {self.url}")

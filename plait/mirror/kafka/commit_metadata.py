@@ -1,6 +1,6 @@
-"""Reads and writes the commits that have metadata, with kafka-python.
+"""Reads and writes the committed offsets that carry a metadata string, with kafka-python.
 
-confluent-kafka 2.16 reads that text with whatever follows it in memory, and writes it with an added NUL.
+confluent-kafka 2.16 corrupts that string: it reads past its end, and appends a NUL when writing it.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ _NAMES = {
     "ssl.key.location": "ssl_keyfile",
     "ssl.key.password": "ssl_password",
 }
+"""kafka-python's name for each of librdkafka's settings."""
 _HOST_CHECK = "ssl.endpoint.identification.algorithm"
 
 
@@ -50,6 +51,7 @@ class MetadataClient:
         self._settings["ssl_check_hostname"] = settings.get(_HOST_CHECK) != "none"
         has_other_tls = any("ssl." in name for name in settings.keys() - {*_NAMES, _HOST_CHECK})
         self.can_log_in = self._settings.get("sasl_mechanism") in _MECHANISMS and not has_other_tls
+        """Whether kafka-python supports the given SASL mechanism and TLS settings."""
         self._client: Any = None
 
     @contextmanager
@@ -62,11 +64,11 @@ class MetadataClient:
 
     def read(self, group: str) -> dict[Partition, Commit]:
         with self._connected(group) as client:
-            found = client.list_group_offsets(group)[group]
-        return {Partition(*key): Commit(each.offset, each.metadata or "") for key, each in found.items()}
+            offsets = client.list_group_offsets(group)[group]
+        return {Partition(*key): Commit(commit.offset, commit.metadata or "") for key, commit in offsets.items()}
 
     def write(self, group: str, commits: dict[Partition, Commit]) -> list[int]:
-        """Return the error codes."""
+        """Commit a group's offsets. Return the error codes of the partitions that failed."""
         request = {
             TopicPartition(*partition): OffsetAndMetadata(*commit, -1) for partition, commit in commits.items()
         }

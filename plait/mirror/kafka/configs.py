@@ -23,20 +23,23 @@ _INHERITED = (
     "message.timestamp.type",
     "max.message.bytes",
 )
-"""These decide what is kept, so they come along also if they are the source broker's defaults."""
+"""Configs that decide which records are kept. They are copied even if they are only the source's defaults."""
 _OF_THE_CLUSTER = ("remote.", "local.retention.", "leader.replication.", "follower.replication.")
+"""Prefixes of the configs that depend on a cluster's storage and brokers, and are never copied."""
 
 
 def describe(broker: KafkaBroker, names: Collection[str]) -> dict[str, Configs]:
     resources = [ConfigResource(ResourceType.TOPIC, name) for name in names]
     futures = broker.admin.describe_configs(resources, request_timeout=REQUEST_S) if names else {}
-    return {each.name: configs for each, configs in results(futures, KafkaError.UNKNOWN_TOPIC_OR_PART).items()}
+    return {
+        resource.name: configs for resource, configs in results(futures, KafkaError.UNKNOWN_TOPIC_OR_PART).items()
+    }
 
 
 def own_values(configs: Configs) -> dict[str, str]:
     """Return what is set on the topic itself."""
-    own = (each for each in configs.values() if ConfigSource(each.source) is ConfigSource.DYNAMIC_TOPIC_CONFIG)
-    return {each.name: each.value for each in own if each.value is not None}
+    own = (entry for entry in configs.values() if ConfigSource(entry.source) is ConfigSource.DYNAMIC_TOPIC_CONFIG)
+    return {entry.name: entry.value for entry in own if entry.value is not None}
 
 
 def is_copied(name: str) -> bool:
@@ -48,21 +51,25 @@ def is_compacted(configs: Configs) -> bool:
 
 
 def changes(source: Configs, target: Configs, is_inbound: bool) -> dict[str, str | None]:
-    """Return what to set in the target, and None for what to delete. The way back only adds to the old configs."""
+    """Return the configs to set in the target, with None for those to delete.
+
+    Into Plait (`is_inbound`), the target follows the source. Back to Kafka, only the topic's own values are set,
+    and nothing is deleted.
+    """
     own = own_values(source)
     in_target = own_values(target)
-    found: dict[str, str | None] = {}
+    changed: dict[str, str | None] = {}
     for name in filter(is_copied, source.keys() & target.keys()):
         value = source[name].value
         differs = value != target[name].value
         if name in own:
             if differs or (is_inbound and name not in in_target):
-                found[name] = value
+                changed[name] = value
         elif is_inbound and differs and name in _INHERITED:
-            found[name] = value
+            changed[name] = value
         elif is_inbound and differs and name in in_target:
-            found[name] = None
-    return found
+            changed[name] = None
+    return changed
 
 
 def alter(broker: KafkaBroker, name: str, changed: dict[str, str | None]) -> None:

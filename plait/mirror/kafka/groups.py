@@ -20,14 +20,14 @@ _HAS_MEMBERS = (KafkaError.UNKNOWN_MEMBER_ID, KafkaError.REBALANCE_IN_PROGRESS, 
 
 
 Commits = dict[str, dict[Partition, Commit]]
-"""By group."""
+"""Committed offsets, by group and then by partition."""
 
 
 def list_groups(broker: KafkaBroker) -> list[str]:
     listed = broker.admin.list_consumer_groups(request_timeout=REQUEST_S).result()
     if listed.errors:
         raise KafkaException(listed.errors[0])
-    return list({each.group_id for each in listed.valid if each.group_id})
+    return list({group.group_id for group in listed.valid if group.group_id})
 
 
 def read_commits(broker: KafkaBroker, groups: Collection[str], topics: Collection[str]) -> Commits:
@@ -36,16 +36,21 @@ def read_commits(broker: KafkaBroker, groups: Collection[str], topics: Collectio
         request = [ConsumerGroupTopicPartitions(group)]
         futures |= broker.admin.list_consumer_group_offsets(request, request_timeout=REQUEST_S)
     commits: Commits = {}
-    for group, found in results(futures, KafkaError.GROUP_ID_NOT_FOUND).items():
-        if errors := [each.error for each in found.topic_partitions or () if each.error is not None]:
-            raise KafkaException(errors[0])
-        if wanted := [each for each in found.topic_partitions or () if each.topic in topics and each.offset >= 0]:
+    for group, response in results(futures, KafkaError.GROUP_ID_NOT_FOUND).items():
+        wanted = []
+        for committed in response.topic_partitions or ():
+            if committed.error is not None:
+                raise KafkaException(committed.error)
+            if committed.topic in topics and committed.offset >= 0:
+                wanted.append(committed)
+        if wanted:
             commits[group] = _with_metadata(broker, group, wanted)
     return commits
 
 
 def _with_metadata(broker: KafkaBroker, group: str, committed: list[Any]) -> dict[Partition, Commit]:
-    commits = {Partition(each.topic, each.partition): Commit(each.offset, "") for each in committed}
+    """Convert confluent-kafka's offsets. It corrupts their metadata, so another client reads that again."""
+    commits = {Partition(entry.topic, entry.partition): Commit(entry.offset, "") for entry in committed}
     if not (any(map(has_metadata, committed)) and _handles_metadata(broker, group)):
         return commits
     exact = broker.metadata_client.read(group)
@@ -62,8 +67,8 @@ def topics_being_read(broker: KafkaBroker, groups: Collection[str]) -> dict[str,
     """Return, by group, the topics that are assigned to its members."""
     futures = broker.admin.describe_consumer_groups(list(groups), request_timeout=REQUEST_S) if groups else {}
     topics: dict[str, set[str]] = {group: set() for group in groups}
-    for group, found in results(futures, KafkaError.GROUP_ID_NOT_FOUND).items():
-        for member in found.members:
+    for group, description in results(futures, KafkaError.GROUP_ID_NOT_FOUND).items():
+        for member in description.members:
             topics[group].update(partition.topic for partition in member.assignment.topic_partitions)
     return topics
 
@@ -92,9 +97,10 @@ class Groups:
         self._target = target
         self._logs = logs
         self._copied: dict[tuple[str, Partition], Commit] = {}
+        """The commit that was last synced, by group and partition."""
 
     def wanted(self, partitions: set[Partition]) -> Commits:
-        """Return the source's commits, with the target's offsets."""
+        """Return the commits that the target should have: the source's, translated to the target's offsets."""
         groups = list_groups(self._source)
         commits = read_commits(self._source, groups, {name for name, _ in partitions})
         if not groups and self._context.is_inbound:
@@ -102,14 +108,17 @@ class Groups:
                 "Kafka shows no consumer group; if it has any, grant this user Describe on groups"
             )
         wanted: Commits = {}
-        for group, found in commits.items():
-            for partition in found.keys() & partitions:
-                offset, metadata = found[partition]
+        for group, by_partition in commits.items():
+            for partition in by_partition.keys() & partitions:
+                offset, metadata = by_partition[partition]
                 wanted.setdefault(group, {})[partition] = Commit(self._logs.translate(partition, offset), metadata)
         return wanted
 
     def sync(self, partitions: set[Partition], is_last: bool) -> None:
-        """The last time, also renew offsets that have expired or were deleted in the target."""
+        """Copy the commits that have changed at the source.
+
+        The last sync checks all of them, to renew offsets that have expired or were deleted in the target.
+        """
         changed: Commits = {}
         for group, commits in self.wanted(partitions).items():
             for partition, commit in commits.items():
@@ -125,19 +134,21 @@ class Groups:
             old = current.get(partition)
             if old == commit:
                 continue
-            if old is None or old.offset < commit.offset or old == self._copied.get((group, partition)):
+            is_from_mirror = old == self._copied.get((group, partition))  # so it may follow a reset backwards
+            if old is None or old.offset < commit.offset or is_from_mirror:
                 request[partition] = commit
             elif old.offset > commit.offset:
                 self._context.notice(
                     f"group {group} is further in {partition.name} at {self._target.url}, and stays there"
                 )
-        if not request or self._commit(group, request):
+        is_synced = self._commit(group, request) if request else True
+        if is_synced:
             self._copied.update(((group, partition), commit) for partition, commit in wanted.items())
         else:
             self._context.notice(f"group {group} has members at {self._target.url}, so its offsets cannot follow")
 
     def _commit(self, group: str, commits: dict[Partition, Commit]) -> bool:
-        """Return False if the group has members."""
+        """Commit offsets in the target. Return False if it refuses because the group has members there."""
         if any(commit.metadata for commit in commits.values()) and _handles_metadata(self._target, group):
             codes = self._target.metadata_client.write(group, commits)
         else:
@@ -151,10 +162,10 @@ class Groups:
         request = [ConsumerGroupTopicPartitions(group, offsets)]
         try:
             futures = self._target.admin.alter_consumer_group_offsets(request, request_timeout=REQUEST_S)
-            found = futures[group].result()
+            response = futures[group].result()
         except KafkaException as error:
             return [error.args[0].code()]
-        return [each.error.code() for each in found.topic_partitions if each.error is not None]
+        return [result.error.code() for result in response.topic_partitions if result.error is not None]
 
     def differences(self, wanted: Commits) -> list[Difference]:
         topics = {partition.name for commits in wanted.values() for partition in commits}
@@ -162,17 +173,17 @@ class Groups:
         differences = []
         for group, commits in sorted(wanted.items()):
             for partition, commit in sorted(commits.items()):
-                found = current.get(group, {}).get(partition)
-                found_offset = None if found is None else found.offset
-                if found_offset != commit.offset:
-                    differences.append(Difference(group, partition, commit.offset, found_offset))
+                actual = current.get(group, {}).get(partition)
+                actual_offset = None if actual is None else actual.offset
+                if actual_offset != commit.offset:
+                    differences.append(Difference(group, partition, commit.offset, actual_offset))
         return differences
 
     def objections_to_finishing(self, wanted: Commits) -> dict[str, str]:
         """Return one reason for each topic whose consumers could skip or repeat records.
 
         A group may be further in the target if it is reading there, because its consumers have moved first.
-        Otherwise a trial may have used its name.
+        Otherwise its offset there may be left over from a test that used the same group name.
         """
         differences = self.differences(wanted)
         read_in_target = topics_being_read(self._target, {difference.group for difference in differences})

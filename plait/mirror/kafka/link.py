@@ -1,4 +1,7 @@
-"""Mirrors topics with their configs and groups, in either direction."""
+"""Mirrors topics with their configs and groups, in either direction.
+
+"Inbound" is from Kafka to Plait. The base class, `Link`, says what each public method must do.
+"""
 
 from __future__ import annotations
 
@@ -61,13 +64,13 @@ class KafkaLink(Link):
     def survey(self) -> list[Item]:
         names = [name for name in self._source.names() if name not in INTERNAL_TOPICS and self.context.wants(name)]
         topics = self._source.describe(names)
-        others = topics if self.context.is_inbound else self._target.describe(names)
+        in_kafka = topics if self.context.is_inbound else self._target.describe(names)
         return [
             Item(
                 name,
-                False,
-                topic.partitions,
-                others[name].identity if name in others else "",
+                is_queue=False,
+                partitions=topic.partitions,
+                identity=in_kafka[name].identity if name in in_kafka else "",
                 is_purged=name.endswith("-repartition"),
             )
             for name, topic in topics.items()
@@ -90,6 +93,7 @@ class KafkaLink(Link):
         return preview
 
     def _accepts(self, name: str, value: str) -> bool:
+        """Return whether the target accepts a config, by validating a topic that is never created."""
         topic = NewTopic(f"mirror-{self.context.run}", 1, config={name: value})
         futures = self._target.admin.create_topics([topic], validate_only=True, request_timeout=REQUEST_S)
         return bool(results(futures, KafkaError.INVALID_CONFIG))
@@ -145,8 +149,8 @@ class KafkaLink(Link):
         wanted = self._groups.wanted({partition for task in levels for partition in partitions_of(task)})
         readers = self._groups.objections_to_finishing(wanted)
         commits: dict[str, set[object]] = defaultdict(set)
-        for group, found in wanted.items():
-            for partition, commit in found.items():
+        for group, by_partition in wanted.items():
+            for partition, commit in by_partition.items():
                 commits[partition.name].add((group, partition, commit))
         return {
             task: replace(level, readers=readers.get(task.name, ""), reader_state=commits[task.name])
@@ -175,7 +179,10 @@ class KafkaLink(Link):
                     configs.alter(self._target, task.name, changed)
 
     def _is_same_topic(self, task: Task) -> bool:
-        """A recreated topic's retention must not reach the copy of the old one."""
+        """Return whether Kafka's topic is still the one that was copied.
+
+        If it was recreated, its retention must not be applied to the copy of the old one.
+        """
         other = self._sampler if self.context.is_inbound else self._target_log
         return other.identities([task.name]).get(task.name) == task.item.identity
 

@@ -71,7 +71,9 @@ class KafkaLog:
     def bounds(self, partitions: Collection[Partition]) -> dict[Partition, Bounds]:
         topics = self._broker.describe({name for name, _ in partitions})
         existing = [
-            each for each in partitions if each.name in topics and each.number < topics[each.name].partitions
+            partition
+            for partition in partitions
+            if partition.name in topics and partition.number < topics[partition.name].partitions
         ]
         if not existing:
             return {}
@@ -81,8 +83,8 @@ class KafkaLog:
 
     def _offsets(self, partitions: list[Partition], which: OffsetSpec) -> dict[Partition, int]:
         request = {TopicPartition(*partition): which for partition in partitions}
-        found = results(self._broker.admin.list_offsets(request, request_timeout=REQUEST_S))
-        return {Partition(key.topic, key.partition): each.offset for key, each in found.items()}
+        listed = results(self._broker.admin.list_offsets(request, request_timeout=REQUEST_S))
+        return {Partition(key.topic, key.partition): result.offset for key, result in listed.items()}
 
     def identities(self, names: Collection[str]) -> dict[str, str]:
         return {name: topic.identity for name, topic in self._broker.describe(names).items()}
@@ -92,16 +94,17 @@ class KafkaLog:
         self._assigned.update(positions)
         new = {name for name, _ in positions} - self._known_topics
         self._known_topics |= new
-        if len(new) == 1:  # the client would look its leaders up only within a second
+        if len(new) == 1:  # fetch the topic's leaders now, since the client itself may wait a second
             self._consumer.list_topics(new.pop(), REQUEST_S)
 
     def stop_reading(self, partitions: Collection[Partition]) -> None:
         self._consumer.incremental_unassign(
-            [TopicPartition(*each) for each in partitions if each in self._assigned]
+            [TopicPartition(*partition) for partition in partitions if partition in self._assigned]
         )
         self._assigned.difference_update(partitions)
 
     def poll(self) -> dict[Partition, Chunk]:
+        # Wait for one message, and then take what has arrived without waiting.
         messages: list[Any] = self._consumer.consume(1, POLL_S)
         messages += self._consumer.consume(self._poll_records, 0)
         chunks: dict[tuple[str, int], Chunk] = defaultdict(Chunk)
@@ -120,10 +123,10 @@ class KafkaLog:
                     f"a header's name at offset {offset} of partition {message.partition()} is not UTF-8"
                 )
                 continue
-            chunk.records.append(
-                Record(offset, message.key(), message.value(), headers, max(-1, message.timestamp()[1]))
-            )
+            _, timestamp_ms = message.timestamp()
+            chunk.records.append(Record(offset, message.key(), message.value(), headers, max(-1, timestamp_ms)))
             chunk.end = offset + 1
+        # Size the next poll to about POLL_BYTES, going by the mean size of these messages.
         if size_bytes := sum(map(len, messages)):
             self._poll_records = min(RECORDS_MAX - 1, 1 + POLL_BYTES * len(messages) // size_bytes)
         elif messages:
@@ -140,7 +143,7 @@ class KafkaLog:
             partition = Partition(message.topic(), message.partition())
             if error is not None:
                 errors.append((partition, error))
-            elif message.offset() is None:  # a retry that Kafka has recognized
+            elif message.offset() is None:  # Kafka has dropped a duplicate, so the end is looked up below
                 ends.pop(partition, None)
             else:
                 ends[partition] = message.offset() + 1
@@ -155,8 +158,8 @@ class KafkaLog:
         return ends | {partition: bounds.end for partition, bounds in unknown.items()}
 
     def _produce(self, producer: Any, records: Mapping[Partition, list[Record]], on_delivery: Any) -> None:
-        for (name, number), each in records.items():
-            for record in each:
+        for (name, number), batch in records.items():
+            for record in batch:
                 headers = record.headers or None
                 producer.produce(
                     name,
@@ -172,21 +175,27 @@ class KafkaLog:
         self._context.waits_for = ""
 
     def content(self, record: Record) -> object:
-        """On the way back, Kafka may stamp its own time."""
-        return record.key, record.value, record.headers, record.timestamp_ms if self._context.is_inbound else None
+        """Return what must be equal in a copy. A copy in Kafka may get a new time, so that is left out there."""
+        timestamp_ms = record.timestamp_ms if self._context.is_inbound else None
+        return record.key, record.value, record.headers, timestamp_ms
 
 
 def _refused(error: BaseException | None) -> dict[Partition, str]:
-    """Only the text of a fatal error names the partition. The client may wrap it in SystemErrors."""
+    """Return the partition that caused a producer's fatal error, with the cause.
+
+    Only the error's text names the partition, and the client may wrap the error in SystemErrors.
+    """
     while error is not None:
-        if isinstance(error, KafkaException) and (found := _REFUSAL.search(error.args[0].str())):
-            return {Partition(found["topic"], int(found["partition"])): found["cause"]}
+        if isinstance(error, KafkaException):
+            refusal = _REFUSAL.search(error.args[0].str())
+            if refusal:
+                return {Partition(refusal["topic"], int(refusal["partition"])): refusal["cause"]}
         error = error.__cause__
     return {}
 
 
 def _note_event(message: Any, chunk: Chunk) -> None:
-    """librdkafka retries after the other errors by itself."""
+    """Record the partition's end or a permanent error in the chunk. librdkafka retries after other errors."""
     error = message.error()
     if error.code() == KafkaError._PARTITION_EOF:
         chunk.end = max(chunk.end, message.offset())

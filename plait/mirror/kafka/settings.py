@@ -19,7 +19,7 @@ _CONNECTION_PREFIXES = (
     "client.rack",
     "socket.",
 )
-"""The file may be a producer's or a consumer's, whose other settings do not suit a mirror."""
+"""Only these settings are taken from the file. A producer's or consumer's other settings do not suit a mirror."""
 _JAVA_ONLY = (
     "ssl.protocol",
     "ssl.enabled.protocols",
@@ -38,6 +38,7 @@ _JAAS_EXTENSION = "extension_"
 _TOKEN_URL = "sasl.oauthbearer.token.endpoint.url"
 _PROPERTY = re.compile(r"\s*([^#!\s=:]+)\s*[=:\s]\s*(.*?)\s*")
 _JAAS_FIELD = re.compile(r"""\b(\w+)\s*=\s*(?:"((?:[^"\\]|\\.)*)"|'([^']*)'|([^\s;]+))""")
+"""Matches `name=value`, where the value is in double quotes, in single quotes, or bare."""
 
 
 def read_properties(path: str) -> dict[str, str]:
@@ -48,9 +49,14 @@ def read_properties(path: str) -> dict[str, str]:
         raise BadRequest(f"cannot read {path}: {error.strerror}") from None
     except UnicodeError:
         raise BadRequest(f"{path} is not text; save it as UTF-8") from None
-    lines = re.sub(r"\\\r?\n[ \t]*", "", text).splitlines()
-    found = filter(None, map(_PROPERTY.fullmatch, lines))
-    return _from_java({each[1]: each[2] for each in found if each[1].startswith(_CONNECTION_PREFIXES)})
+    lines = re.sub(r"\\\r?\n[ \t]*", "", text).splitlines()  # a final backslash continues a line
+    properties = {}
+    for line in lines:
+        if match := _PROPERTY.fullmatch(line):
+            name, value = match.groups()
+            if name.startswith(_CONNECTION_PREFIXES):
+                properties[name] = value
+    return _from_java(properties)
 
 
 def _unescape(text: str) -> str:
@@ -72,6 +78,7 @@ def _from_jaas(jaas: str) -> dict[str, str]:
 
 
 def _from_java(properties: dict[str, str]) -> dict[str, str]:
+    """Translate the Java client's properties to librdkafka's."""
     properties |= _from_jaas(_unescape(properties.pop("sasl.jaas.config", "")))
     if properties.pop("ssl.truststore.type", "") == "PEM" and "ssl.truststore.location" in properties:
         properties["ssl.ca.location"] = properties.pop("ssl.truststore.location")
@@ -109,7 +116,7 @@ def connection_settings(endpoint: Endpoint) -> dict[str, str]:
 
 
 def _choose_token_source(settings: dict[str, str]) -> None:
-    """Without a source, librdkafka would wait for a token and report nothing."""
+    """Make sure that OAUTHBEARER can get a token. Otherwise librdkafka would wait for one and report nothing."""
     if _TOKEN_URL in settings:
         settings.setdefault("sasl.oauthbearer.method", "oidc")
     elif "sasl.oauthbearer.config" not in settings:

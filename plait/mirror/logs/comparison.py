@@ -15,17 +15,25 @@ STALL_S = 30.0
 
 
 class Comparison:
-    """It has readers of its own, so that it can run beside a copy."""
+    """Reads the same records from both brokers. It has its own readers, so that it can run during a copy."""
 
     def __init__(self, source: Log, target: Log) -> None:
         self._source = source
         self._target = target
 
     def differing_offsets(self, ranges: dict[Partition, range]) -> dict[Partition, int]:
-        """Compare short ranges of many partitions at once. Only records that both brokers have can differ."""
+        """Compare short ranges of many partitions at once, and return the last differing offset of each.
+
+        A record that only one broker has is no difference.
+        """
         originals = _digests(self._source, ranges)
         copies = _digests(self._target, ranges)
-        return dict(place for place, digest in originals.items() if copies.get(place, digest) != digest)
+        differing = {}
+        for (partition, offset), digest in originals.items():
+            copy_digest = copies.get((partition, offset))
+            if copy_digest is not None and copy_digest != digest:
+                differing[partition] = offset
+        return differing
 
     def first_difference(
         self,
@@ -33,14 +41,16 @@ class Comparison:
         at_source: range,
         at_target: range,
         tolerates_missing: bool,
-        translate: Callable[[int], int] = int,
+        translate: Callable[[int], int] = int,  # by default, offsets are the same in both
         reaches_end: bool = False,
     ) -> str:
-        """Return "" if there is none. Each broker compacts at its own time, so either may lack a record.
+        """Describe the first difference between two ranges of offsets, or return "" if there is none.
 
-        If the ranges reach the source's end, a key that only the copy has was deleted by a missed tombstone.
+        `translate` maps a source offset to the target's. `tolerates_missing` is for compacted logs: each broker
+        compacts at its own time, so either may lack a record. But if the range `reaches_end` of the source, a key
+        that only the copy has is a difference, because the mirror must have missed its tombstone.
         """
-        only_in_copy: dict[bytes | None, int] = {}
+        only_in_copy: dict[bytes | None, int] = {}  # by key, the offset of a latest value that the source lacks
         with (
             closing(read_range(self._source, partition, at_source)) as originals,
             closing(read_range(self._target, partition, at_target)) as copies,
@@ -66,6 +76,7 @@ class Comparison:
 
 
 def _digests(log: Log, ranges: dict[Partition, range]) -> dict[tuple[Partition, int], int]:
+    """Read the ranges, and return a hash of each record, by partition and offset."""
     digests = {}
     left = set(ranges)
     if ranges:
@@ -92,7 +103,7 @@ def _digests(log: Log, ranges: dict[Partition, range]) -> dict[tuple[Partition, 
 def _pairs(
     originals: Iterator[Record], copies: Iterator[Record], translate: Callable[[int], int]
 ) -> Iterator[tuple[Record | None, Record | None]]:
-    """Match the records by offset."""
+    """Yield (original, copy) for each offset, with None for the side that lacks the record."""
     copy = next(copies, None)
     for original in originals:
         offset = translate(original.offset)

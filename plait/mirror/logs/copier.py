@@ -1,4 +1,4 @@
-"""What the two directions share: reading the source in order, and noticing what it has lost."""
+"""The base class for copying logs into and out of Plait: it reads the source in order, and detects gaps."""
 
 from __future__ import annotations
 
@@ -20,8 +20,9 @@ class LogCopier(ABC):
         self._comparison = comparison
         self._tasks: dict[str, Task] = {}
         self._positions: dict[Partition, int] = {}
+        """For each partition, the source's offset to copy next."""
         self._bounds: dict[Partition, Bounds] = {}
-        """The source's, when last measured."""
+        """The source's start and end offsets, as last measured."""
 
     @abstractmethod
     def _resume(self, statuses: dict[Partition, PartitionStatus]) -> None:
@@ -29,7 +30,10 @@ class LogCopier(ABC):
 
     @abstractmethod
     def _store(self, chunks: dict[Partition, Chunk]) -> None:
-        """Copy what follows the positions. It may go on until `flush`."""
+        """Write chunks that start at the current positions.
+
+        The write may continue in the background until `flush`.
+        """
 
     @abstractmethod
     def flush(self) -> None:
@@ -49,11 +53,11 @@ class LogCopier(ABC):
 
     def start(self, claimed: dict[Task, list[PartitionStatus]]) -> None:
         statuses: dict[Partition, PartitionStatus] = {}
-        for task, each in claimed.items():
+        for task, of_task in claimed.items():
             self._tasks[task.name] = task
-            statuses.update(zip(partitions_of(task), each, strict=False))
+            statuses.update(zip(partitions_of(task), of_task, strict=False))
         self._measure_bounds(list(claimed))
-        self._resume({partition: each for partition, each in statuses.items() if self._is_active(partition)})
+        self._resume({partition: status for partition, status in statuses.items() if self._is_active(partition)})
         self._read([partition for partition in statuses if self._is_active(partition)])
 
     def stop(self, task: Task) -> None:
@@ -63,12 +67,15 @@ class LogCopier(ABC):
             del self._tasks[task.name]
 
     def copy(self) -> None:
-        chunks = {partition: each for partition, each in self._source.poll().items() if self._is_active(partition)}
+        chunks = {
+            partition: chunk for partition, chunk in self._source.poll().items() if self._is_active(partition)
+        }
         self._advance(chunks)
         for partition, chunk in chunks.items():
             if chunk.problem:
                 self._tasks[partition.name].problem = chunk.problem
-        if lost := [partition for partition, chunk in chunks.items() if chunk.is_out_of_range]:
+        lost = [partition for partition, chunk in chunks.items() if chunk.is_out_of_range]
+        if lost:
             self._source.stop_reading(lost)
             self._measure_bounds(list({self._tasks[partition.name] for partition in lost}))
             self._read(lost)
@@ -89,29 +96,32 @@ class LogCopier(ABC):
         return partition.name in self._tasks and self._tasks[partition.name].is_active
 
     def _advance(self, chunks: dict[Partition, Chunk]) -> None:
-        if new := {
-            partition: chunk for partition, chunk in chunks.items() if chunk.end > self._positions[partition]
-        }:
+        """Store the chunks that go beyond their partition's position, and move the positions past them."""
+        new = {partition: chunk for partition, chunk in chunks.items() if chunk.end > self._positions[partition]}
+        if new:
             self._store(new)
             self._positions.update((partition, chunk.end) for partition, chunk in new.items())
 
     def _measure_bounds(self, tasks: list[Task]) -> None:
-        found = self._source.bounds([partition for task in tasks for partition in partitions_of(task)])
-        self._bounds |= found
+        bounds = self._source.bounds([partition for task in tasks for partition in partitions_of(task)])
+        self._bounds |= bounds
         for task in tasks:
-            if not all(partition in found for partition in partitions_of(task)):
+            if not all(partition in bounds for partition in partitions_of(task)):
                 with self._link.guard(task):
                     raise recreated_error(self._context, task)
 
     def _read(self, partitions: list[Partition]) -> None:
+        """Start reading the partitions at their positions."""
         for partition in partitions:
             with self._link.guard(self._tasks[partition.name]):
                 self._check_position(partition)
         readable = list(filter(self._is_active, partitions))
+        # An empty chunk moves a position past the offsets that the source has deleted.
         self._advance({partition: Chunk(end=self._bounds[partition].start) for partition in readable})
         self._source.read_from({partition: self._positions[partition] for partition in readable})
 
     def _check_position(self, partition: Partition) -> None:
+        """Raise MirrorError if the source has lost copied records, or has deleted records before their copy."""
         start, end = self._bounds[partition]
         position = self._positions[partition]
         if position > end:
@@ -120,7 +130,8 @@ class LogCopier(ABC):
                 f"{position - 1}, so it was truncated or created again. Delete the copy to start again"
             )
         task = self._tasks[partition.name]
-        if position < start and (position or task.has_begun) and not task.item.is_purged:
+        is_continuing = position > 0 or task.has_begun  # a first copy begins wherever the source does
+        if position < start and is_continuing and not task.item.is_purged:
             offsets = f"offsets {position} to {start - 1} of partition {partition.number}"
             gap = f"the source deleted {offsets} before they were copied"
             if not self._context.job.force:

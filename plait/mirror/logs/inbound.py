@@ -18,9 +18,16 @@ class InboundLogs(LogCopier):
         super().__init__(link, source, target, comparison)
         self._sender = PageSender(link, source)
         self._trimmed: dict[Partition, int] = {}
+        """For each partition, the source's start offset that Plait was last told.
+
+        Plait deletes what is below it.
+        """
 
     def _resume(self, statuses: dict[Partition, PartitionStatus]) -> None:
-        """A source that was rolled back, or a recreated stream, may have grown past the copy again."""
+        """Continue at the end of each partition in Plait, if its last records match the source's.
+
+        Offsets alone prove nothing: a source that was rolled back or recreated may have grown past the copy again.
+        """
         last_records = {}
         for partition, status in statuses.items():
             self._positions[partition] = status.end
@@ -51,7 +58,7 @@ class InboundLogs(LogCopier):
         self._sender.flush()
 
     def measure(self, tasks: list[Task]) -> dict[Task, Level]:
-        """Also follow the deletions in idle partitions."""
+        """Return each task's lag. Also pass on the source's deletions in idle partitions, as empty chunks."""
         levels = super().measure(tasks)
         trimmed = {}
         for task in levels:
@@ -78,16 +85,16 @@ class InboundLogs(LogCopier):
             self._positions[partition] = status.copied_end
             start, end = at_source[partition]
             common = range(max(start, in_plait[partition].start), min(end, status.copied_end))
-            found = [
+            findings = [
                 self._comparison.first_difference(
                     partition, common, common, is_compacted, reaches_end=common.stop == end
                 )
             ]
             if common.start > start:
-                found.append(f"Plait has deleted offsets {start} to {common.start - 1}")
+                findings.append(f"Plait has deleted offsets {start} to {common.start - 1}")
             if end > status.copied_end:
-                found.append(f"offsets {status.copied_end} to {end - 1} are not copied")
+                findings.append(f"offsets {status.copied_end} to {end - 1} are not copied")
             if end < status.copied_end:
-                found.append(f"the source has lost offsets {end} to {status.copied_end - 1}")
-            differences += [f"partition {partition.number}: {text}" for text in found if text]
+                findings.append(f"the source has lost offsets {end} to {status.copied_end - 1}")
+            differences += [f"partition {partition.number}: {text}" for text in findings if text]
         return differences

@@ -18,7 +18,7 @@ class Partition(NamedTuple):
 class Bounds(NamedTuple):
     start: int
     end: int
-    """Includes open transactions."""
+    """The offset after the last record, including those of open transactions."""
 
 
 @dataclass
@@ -28,7 +28,7 @@ class Chunk:
     records: list[Record] = field(default_factory=list)
     end: int = 0
     is_out_of_range: bool = False
-    """Whether the log lacks the position after these. The reader has then stopped."""
+    """Whether the offset after these records is outside the log. The reader has then stopped."""
     problem: str = ""
 
 
@@ -37,15 +37,15 @@ class AppendFailed(Exception):
 
     def __init__(self, refused: dict[Partition, str]) -> None:
         self.refused = refused
-        """The lasting errors among the causes."""
+        """The cause, for each partition whose error is permanent."""
 
 
 class Log(Protocol):
     def bounds(self, partitions: Collection[Partition]) -> dict[Partition, Bounds]:
-        """Leaves out those that do not exist."""
+        """Return the start and end offsets of those partitions that exist."""
 
     def identities(self, names: Collection[str]) -> dict[str, str]:
-        """Return each `Item.identity`."""
+        """Return, by name, an ID that changes if the topic is recreated."""
 
     def read_from(self, positions: Mapping[Partition, int]) -> None: ...
 

@@ -3,6 +3,10 @@
 Before records are sent, Plait stores which offsets they will get. So the other broker's end tells a new mirror
 what has arrived, and any consumer's offset can be translated. That needs the mirror to be the only writer there.
 Transactions would not do: consumers that read uncommitted records, as Java's do by default, would get duplicates.
+
+That mapping is a partition's `ReturnPlan`. It lists anchors: pairs of an offset in Plait and the same record's
+offset in the other broker. Both count up together until the next anchor, which follows a gap in Plait's offsets. A
+"step" is an update of the plan, with only the new anchors.
 """
 
 from __future__ import annotations
@@ -54,9 +58,14 @@ class OutboundLogs(LogCopier):
         self._plan(steps)
 
     def _first_step(self, partition: Partition, status: PartitionStatus, target_end: int) -> ReturnPlan:
+        """Start the plan of a partition that has none.
+
+        An empty target gets the whole log. Otherwise Plait was copied from it, up to `status.copied_end`, and it
+        gets the records that were published to Plait since.
+        """
         if not target_end:
             start = self._bounds[partition].start
-            return ReturnPlan(0, 0, [(start, 0)], start, 0)
+            return ReturnPlan(step=0, same_until=0, anchors=[(start, 0)], confirmed=start, planned_end=0)
         if target_end < status.copied_end:
             raise MirrorError(_lost(partition, target_end))
         if target_end > status.copied_end:
@@ -64,22 +73,37 @@ class OutboundLogs(LogCopier):
                 f"{partition.name}: offsets {status.copied_end} to {target_end - 1} of partition "
                 f"{partition.number} never reached Plait, so groups that have read further on Plait skip them"
             )
-        return ReturnPlan(0, status.copied_end, [(status.copied_end, target_end)], status.copied_end, target_end)
+        return ReturnPlan(
+            step=0,
+            same_until=status.copied_end,
+            anchors=[(status.copied_end, target_end)],
+            confirmed=status.copied_end,
+            planned_end=target_end,
+        )
 
     def _resumed_step(self, partition: Partition, plan: ReturnPlan, target: Bounds) -> ReturnPlan:
-        if target.end < plan.anchors[0][1]:
+        """Continue an earlier mirror's plan at the target's end, unless another client has written there."""
+        if target.end < _first_target_offset(plan):
             raise MirrorError(_lost(partition, target.end))
         position = _position(plan, target.end)
         differs = self._first_difference(partition, plan, plan.confirmed, target, tolerates_missing=True)
         if differs or target.end > plan.planned_end:
             if not self._context.job.force:
                 raise MirrorError(_other_writer(partition, to_target(plan, plan.confirmed)))
-            position = plan.confirmed if differs else position
-        return ReturnPlan(plan.step + 1, plan.same_until, [(position, target.end)], position, target.end)
+            if differs:
+                position = plan.confirmed
+        return ReturnPlan(
+            plan.step + 1,
+            plan.same_until,
+            anchors=[(position, target.end)],
+            confirmed=position,
+            planned_end=target.end,
+        )
 
     def _first_difference(
         self, partition: Partition, plan: ReturnPlan, first: int, target: Bounds, tolerates_missing: bool
     ) -> str:
+        """Compare the records that both brokers should still have, from Plait's offset `first` on."""
         first = max(first, self._bounds[partition].start)
         if to_target(plan, first) < target.start:
             first = to_source(plan, target.start)
@@ -111,6 +135,7 @@ class OutboundLogs(LogCopier):
                 task.copied += len(records[partition])
 
     def _next_step(self, partition: Partition, chunk: Chunk) -> ReturnPlan:
+        """Plan consecutive offsets in the target for a chunk, with an anchor after each gap in Plait's offsets."""
         plan = self._plans[partition]
         expected = to_source(plan, plan.planned_end)
         anchors = []
@@ -124,6 +149,7 @@ class OutboundLogs(LogCopier):
         return ReturnPlan(plan.step + 1, plan.same_until, anchors, self._positions[partition], planned_end)
 
     def _plan(self, steps: dict[Partition, ReturnPlan]) -> None:
+        """Store the steps in Plait, and add them to the plans in memory."""
         for partitions in in_parts(list(steps), PARTS_MAX):
             request = []
             for partition in partitions:
@@ -141,7 +167,7 @@ class OutboundLogs(LogCopier):
                     )
 
     def flush(self) -> None:
-        """`_store` has waited already."""
+        """Do nothing, because `_store` waits for the target itself."""
 
     def translate(self, partition: Partition, offset: int) -> int:
         plan = self._plans.get(partition)
@@ -158,22 +184,31 @@ class OutboundLogs(LogCopier):
         for partition, status in zip(partitions, statuses, strict=False):
             plan = status.plan
             target = targets.get(partition)
-            if plan is None or target is None or target.end < plan.anchors[0][1]:
+            if plan is None or target is None or target.end < _first_target_offset(plan):
                 differences.append(f"partition {partition.number} is not copied")
                 continue
             self._plans[partition] = plan
-            found = [self._first_difference(partition, plan, plan.anchors[0][0], target, is_compacted)]
-            if plan.anchors[0][1] > plan.same_until and len(plan.anchors) < ANCHORS_MAX:
-                found.append(
-                    f"offsets {plan.same_until} to {plan.anchors[0][1] - 1} of the other broker have no match"
+            first_source, first_target = plan.anchors[0]
+            findings = [self._first_difference(partition, plan, first_source, target, is_compacted)]
+            has_all_anchors = len(plan.anchors) < ANCHORS_MAX
+            if first_target > plan.same_until and has_all_anchors:
+                findings.append(
+                    f"offsets {plan.same_until} to {first_target - 1} of the other broker have no match"
                 )
-            if (position := _position(plan, target.end)) < status.end:
-                found.append(f"offsets {position} to {status.end - 1} are not copied")
-            differences += [f"partition {partition.number}: {text}" for text in found if text]
+            position = _position(plan, target.end)
+            if position < status.end:
+                findings.append(f"offsets {position} to {status.end - 1} are not copied")
+            differences += [f"partition {partition.number}: {text}" for text in findings if text]
         return differences
 
 
+def _first_target_offset(plan: ReturnPlan) -> int:
+    _, target_offset = plan.anchors[0]
+    return target_offset
+
+
 def _position(plan: ReturnPlan, target_end: int) -> int:
+    """Return Plait's offset of the first record that the other broker lacks."""
     return to_source(plan, min(target_end, plan.planned_end))
 
 
@@ -189,7 +224,7 @@ def _other_writer(partition: Partition, offset: int) -> str:
 
 
 def check_origin(task: Task, target: Log) -> None:
-    """Refuse to add to a log that this one was not copied from."""
+    """Raise MirrorError unless the other broker's log is empty, or is the one that Plait was copied from."""
     is_origin = task.previous is not None and task.previous.identity == task.item.identity
     if not is_origin and any(bounds.end for bounds in target.bounds(partitions_of(task)).values()):
         raise MirrorError("the other broker has records under this name that Plait was not copied from")

@@ -1,4 +1,4 @@
-"""Stores pages in Plait while the mirror reads the next ones.
+"""Stores pages (ranges of one partition's records) in Plait while the mirror reads the next ones.
 
 For each set of pages, one thread asks the source which topics have these names now, so that records of a
 recreated topic never join the old ones. The pages then go to several writers, which work at the same time. A
@@ -31,7 +31,7 @@ class PageSender:
         self._in_flight: deque[list[Future[None]]] = deque()
 
     def send(self, pages: Pages) -> None:
-        """Wait only for room. Raises the error of an earlier set."""
+        """Queue a set of pages. Blocks only while too many sets are in flight. Raises an earlier set's error."""
         self._wait_until_in_flight(SETS_IN_FLIGHT - 1)
         identities = self._checking_thread.submit(self._source.identities, {task.name for task, _ in pages})
         by_writer: dict[_Writer, Pages] = defaultdict(list)
@@ -62,7 +62,7 @@ class _Writer:
 
     def _store(self, pages: Pages, identities: Identities, previous: Future[None] | None) -> None:
         if previous is not None:
-            previous.result()
+            previous.result()  # raises if the previous pages failed
         for task in {task for task, _ in pages}:
             if identities.result().get(task.name) != task.item.identity:
                 with self._link.guard(task):

@@ -19,7 +19,7 @@ def preview_log(context: Context, item: Item, source: Log, target: Log) -> Previ
     task = new_task(context, item)
     if not context.is_inbound:
         check_origin(task, target)
-    copied = {}
+    copied = {}  # by partition number, the source's offset up to which an earlier mirror has copied
     statuses = context.plait.run(Inspect(task.key)) if task.previous else []
     for number, status in enumerate(statuses):
         copied[number] = to_source(status.plan, status.plan.planned_end) if status.plan else status.copied_end
@@ -36,6 +36,7 @@ def preview_log(context: Context, item: Item, source: Log, target: Log) -> Previ
 
 
 def _mean_bytes(log: Log, partition: Partition, offset: int) -> int | None:
+    """Return the mean size of a sample of records from `offset` on, or None if none arrives."""
     log.read_from({partition: offset})
     deadline_s = time.monotonic() + SAMPLE_S
     chunk = None
@@ -46,4 +47,4 @@ def _mean_bytes(log: Log, partition: Partition, offset: int) -> int | None:
         raise MirrorError(chunk.problem)
     if chunk is None or not chunk.records:
         return None
-    return sum(len(each.key or b"") + len(each.value or b"") for each in chunk.records) // len(chunk.records)
+    return sum(len(record.key or b"") + len(record.value or b"") for record in chunk.records) // len(chunk.records)

@@ -32,16 +32,22 @@ class Group:
 def read_groups(
     server: RedisServer, key: bytes, between_pages: Callable[[], None] = lambda: None
 ) -> dict[bytes, Group]:
-    """The position is read first, so that every unacknowledged entry before it is among the pending ones."""
+    """Read a stream's groups, by name. `between_pages` lets the caller work during a long read.
+
+    A group's position is read first, so that every unacknowledged entry before it is among the pending ones.
+    """
     between_pages()
     groups = {}
     for info in map(parse_map, server.call("XINFO", "GROUPS", key)):
         name = info[b"name"]
-        group = groups[name] = Group(parse_id(info[b"last-delivered-id"]), info[b"entries-read"])
+        group = Group(parse_id(info[b"last-delivered-id"]), info[b"entries-read"])
+        groups[name] = group
         if info[b"pending"]:
             group.pending = dict(_read_pending(server, key, name, between_pages))
         if info[b"consumers"]:
-            group.consumers = {parse_map(each)[b"name"] for each in server.call("XINFO", "CONSUMERS", key, name)}
+            group.consumers = {
+                parse_map(consumer)[b"name"] for consumer in server.call("XINFO", "CONSUMERS", key, name)
+            }
     return groups
 
 
@@ -52,39 +58,42 @@ def _read_pending(
     while rows := server.call("XPENDING", key, group, after, "+", PENDING_PAGE):
         for entry_id, consumer, idle_ms, deliveries in rows:
             yield parse_id(entry_id), Pending(consumer, deliveries, idle_ms)
-        after = b"(" + rows[-1][0]
+        last_id, *_ = rows[-1]
+        after = b"(" + last_id  # "(" makes the bound exclusive
         between_pages()
 
 
 def changes(key: bytes, wanted: dict[bytes, Group], current: dict[bytes, Group], copied_id: int) -> list[Command]:
+    """Return the commands that turn the `current` groups into the `wanted` ones.
+
+    No group's position or pending entry goes beyond `copied_id`, the last entry that the target has.
+    """
     commands: list[Command] = [("XGROUP", "DESTROY", key, name) for name in current.keys() - wanted.keys()]
     for name, group in wanted.items():
         old = current.get(name)
         if old is None:
             old = Group(0, None)
             commands.append(("XGROUP", "CREATE", key, name, "0"))
-        commands += [("XGROUP", "CREATECONSUMER", key, name, each) for each in group.consumers - old.consumers]
+        commands += [
+            ("XGROUP", "CREATECONSUMER", key, name, consumer) for consumer in group.consumers - old.consumers
+        ]
         commands += _pending_changes(key, name, group, old, copied_id)
-        commands += [("XGROUP", "DELCONSUMER", key, name, each) for each in old.consumers - group.consumers]
+        commands += [
+            ("XGROUP", "DELCONSUMER", key, name, consumer) for consumer in old.consumers - group.consumers
+        ]
         if (group.last_id, group.entries_read) != (old.last_id, old.entries_read):
-            entries_read = -1 if group.entries_read is None or group.last_id > copied_id else group.entries_read
-            commands.append(
-                (
-                    "XGROUP",
-                    "SETID",
-                    key,
-                    name,
-                    format_id(min(group.last_id, copied_id)),
-                    "ENTRIESREAD",
-                    entries_read,
-                )
-            )
+            entries_read = group.entries_read
+            if entries_read is None or group.last_id > copied_id:
+                entries_read = -1  # which Redis takes as unknown
+            last_id = format_id(min(group.last_id, copied_id))
+            commands.append(("XGROUP", "SETID", key, name, last_id, "ENTRIESREAD", entries_read))
     return commands
 
 
 def _pending_changes(key: bytes, name: bytes, group: Group, old: Group, copied_id: int) -> Iterator[Command]:
     for acknowledged in in_parts(sorted(old.pending.keys() - group.pending.keys())):
         yield "XACK", key, name, *map(format_id, acknowledged)
+    # The IDs to claim, by (consumer, delivery count, idle time).
     claims: dict[tuple[bytes, int, int], list[str]] = defaultdict(list)
     for entry_id, pending in group.pending.items():
         if entry_id <= copied_id and pending != old.pending.get(entry_id):
@@ -93,19 +102,7 @@ def _pending_changes(key: bytes, name: bytes, group: Group, old: Group, copied_i
     for (consumer, deliveries, idle_ms), entry_ids in claims.items():
         for part in in_parts(entry_ids):
             if consumer in group.consumers or idle_ms >= 0:
-                yield (
-                    "XCLAIM",
-                    key,
-                    name,
-                    consumer,
-                    0,
-                    *part,
-                    "IDLE",
-                    idle_ms,
-                    "RETRYCOUNT",
-                    deliveries,
-                    "FORCE",
-                    "JUSTID",
-                )
-            else:  # released, so that it has no owner
+                options = ("IDLE", idle_ms, "RETRYCOUNT", deliveries, "FORCE", "JUSTID")
+                yield "XCLAIM", key, name, consumer, 0, *part, *options
+            else:  # an entry that was released with XNACK has no consumer, and a negative idle time
                 yield "XNACK", key, name, "FAIL", "IDS", len(part), *part, "RETRYCOUNT", deliveries, "FORCE"

@@ -1,4 +1,7 @@
-"""Mirrors one database's streams, in either direction."""
+"""Mirrors one database's streams, in either direction.
+
+The base class, `Link`, says what each public method must do.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +25,7 @@ BLOCK_MS = 100
 COMMANDS_PER_STEP = 10
 SAMPLE_ENTRIES = 50
 _CREATING_GROUP = "plait-mirror"
-"""Only a new group makes an empty stream without using an ID."""
+"""A temporary group. XGROUP CREATE with MKSTREAM is the only way to make a stream without using up an entry ID."""
 _TRANSIENT = (
     exceptions.ConnectionError,
     exceptions.TimeoutError,
@@ -107,7 +110,10 @@ class RedisLink(Link):
         self._copy(BLOCK_MS)
 
     def _keep_copying(self) -> None:
-        """Long work calls this, because a short capped stream soon trims what is not copied."""
+        """Copy new entries, if that is due.
+
+        Slow steps call this in between, because a short capped stream soon trims entries that are not yet copied.
+        """
         if time.monotonic() >= self._copy_due_s:
             self._copy(block_ms=None)
 
@@ -120,14 +126,15 @@ class RedisLink(Link):
         self._copy_due_s = time.monotonic() + BLOCK_MS / 1_000
 
     def _find_ready(self, block_ms: int | None) -> set[bytes]:
+        """Return the keys of the streams that may have new entries."""
         positions = {copier.key: format_id(copier.last_id) for copier in self._copiers.values()}
         block = ("BLOCK", block_ms) if block_ms else ()
         try:
-            found = self._source.call("XREAD", "COUNT", 1, *block, "STREAMS", *positions, *positions.values())
+            reply = self._source.call("XREAD", "COUNT", 1, *block, "STREAMS", *positions, *positions.values())
         except exceptions.ResponseError:  # there are no streams, or one has an error that its own read will show
             time.sleep((block_ms or 0) / 1_000)
             return set(positions)
-        return {key for key, _ in found or ()}
+        return {key for key, _ in reply or ()}
 
     def measure(self, tasks: list[Task], with_readers: bool) -> dict[Task, Level]:
         levels = {}
@@ -135,11 +142,10 @@ class RedisLink(Link):
             self._keep_copying()
             with self.guard(task):
                 copier = self._copiers[task]
-                state = (
-                    (read_groups(self._source, copier.key, self._keep_copying), copier.check().length)
-                    if with_readers
-                    else None
-                )
+                state = None
+                if with_readers:  # consumers either change a group or delete entries
+                    groups = read_groups(self._source, copier.key, self._keep_copying)
+                    state = (groups, copier.check().length)
                 levels[task] = replace(copier.measure(), reader_state=state)
         return levels
 
@@ -156,14 +162,17 @@ class RedisLink(Link):
                 copier.follow_removals()
 
     def before_finish(self, task: Task) -> None:
-        """Any earlier, the copy could expire although clients keep the source alive."""
+        """Copy the key's TTL.
+
+        If that were done earlier, the copy could expire while clients renew the source's.
+        """
         key = _key(task.item)
         left_ms = self._source.call("PTTL", key)
         if left_ms > 0:
             self._target.call("PEXPIRE", key, left_ms)
 
     def compare(self, task: Task) -> list[str]:
-        """Once it is finished, the target's clients may have gone on."""
+        """Describe the differences. After the cutover, the target's clients may have added, trimmed and read."""
         key = _key(task.item)
         is_finished = task.previous is not None and task.previous.stage == "finished"
         target = self._target.info(key)
@@ -173,12 +182,14 @@ class RedisLink(Link):
             differences.append(f"the entries after {format_id(target.last_id)} are not copied")
         if source.last_id < target.last_id and not is_finished:
             differences.append(f"the source has lost the entries after {format_id(source.last_id)}")
-        common = target.first_id if is_finished else 0, min(source.last_id, target.last_id)
-        for original, copy in zip_longest(self._source.entries(key, *common), self._target.entries(key, *common)):
+        first_id = target.first_id if is_finished else 0
+        last_id = min(source.last_id, target.last_id)
+        source_entries = self._source.entries(key, first_id, last_id)
+        target_entries = self._target.entries(key, first_id, last_id)
+        for original, copy in zip_longest(source_entries, target_entries):
             if original != copy:
-                differences.append(
-                    f"the entries differ at {format_id(min(each.id for each in (original, copy) if each))}"
-                )
+                differing_id = min(entry.id for entry in (original, copy) if entry)
+                differences.append(f"the entries differ at {format_id(differing_id)}")
                 break
         copies = read_groups(self._target, key)
         for name, group in read_groups(self._source, key).items():
@@ -189,10 +200,15 @@ class RedisLink(Link):
     def _is_copy(self, key: bytes, group: Group, copy: Group, is_finished: bool) -> bool:
         if is_finished:
             return copy.last_id >= group.last_id
+        if copy.last_id != group.last_id:
+            return False
+        # A pending entry may differ only if the stream no longer has it, because those cannot be copied.
         differing = {entry_id for entry_id, _ in group.pending.items() ^ copy.pending.items()}
-        return copy.last_id == group.last_id and not any(
-            any(self._source.entries(key, each, each)) for each in differing
-        )
+        for entry_id in differing:
+            is_in_stream = any(self._source.entries(key, entry_id, entry_id))
+            if is_in_stream:
+                return False
+        return True
 
 
 def _key(item: Item) -> bytes:

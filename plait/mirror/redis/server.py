@@ -35,7 +35,7 @@ class StreamInfo(NamedTuple):
     last_id: int
     max_deleted_id: int
     first_id: int
-    """Of the first entry, or just after `last_id` if there is none."""
+    """The first entry's ID, or the ID just after `last_id` if the stream is empty."""
     last_entry: Entry | None
 
     @property
@@ -44,6 +44,7 @@ class StreamInfo(NamedTuple):
 
 
 def parse_id(text: bytes) -> int:
+    """Convert an entry ID, `milliseconds-sequence`, to one integer that sorts the same way."""
     time_ms, _, sequence = text.partition(b"-")
     return int(time_ms) << SEQUENCE_BITS | int(sequence)
 
@@ -70,7 +71,8 @@ def parse_info(reply: list[Any]) -> StreamInfo:
     if b"entries-added" not in info:
         raise MirrorError("Redis 7 or later is needed, to tell whether entries were missed")
     last_id = parse_id(info[b"last-generated-id"])
-    first, last = info[b"first-entry"], info[b"last-entry"]
+    first = info[b"first-entry"]  # [ID, fields], or None
+    last = info[b"last-entry"]
     return StreamInfo(
         length=info[b"length"],
         added=info[b"entries-added"],
@@ -86,7 +88,7 @@ def mean_bytes(entries: list[Entry]) -> int:
 
 
 def next_count(entries: list[Entry]) -> int:
-    """Return how many entries to read at once after these."""
+    """Return how many entries to read after this page: about eight times as many, up to PAGE_BYTES."""
     return min(RECORDS_MAX, 8 * len(entries) + 8, 1 + PAGE_BYTES // max(1, mean_bytes(entries)))
 
 
@@ -135,18 +137,19 @@ class RedisServer:
             for command in part:
                 pipeline.execute_command(*command)
             replies += pipeline.execute(raise_on_error=False)  # its own error would quote the entry
-            if errors := [each for each in replies if isinstance(each, Exception)]:
-                raise errors[0]
+            for reply in replies:
+                if isinstance(reply, Exception):
+                    raise reply
         return replies
 
     def streams(self) -> set[bytes]:
-        found = set()
+        stream_keys = set()
         cursor = b"0"
         while True:
             cursor, keys = self.call("SCAN", cursor, "COUNT", 2_000, "TYPE", "stream")
-            found.update(keys)
+            stream_keys.update(keys)
             if cursor == b"0":
-                return found
+                return stream_keys
 
     def info(self, key: bytes) -> StreamInfo:
         return parse_info(self.call("XINFO", "STREAM", key))

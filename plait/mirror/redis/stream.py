@@ -1,7 +1,10 @@
 """Copies one stream's entries, and follows its trims and deletions.
 
 The target's last ID is the position to continue from. Its count of added entries is kept equal to the source's,
-which shows whether entries were missed. The target loses an entry only if the source is known to continue it.
+which shows whether entries were missed.
+
+The rule for deleting: an entry is removed from the target only after `check` has found the source's last ID and
+counters consistent with the copy. Otherwise a source that was recreated or rolled back would empty the copy.
 """
 
 from __future__ import annotations
@@ -47,6 +50,7 @@ class StreamCopier:
         self.copy()
 
     def _check_last_entry(self, entry: Entry | None) -> None:
+        """Raise MirrorError unless the source has the copy's last entry, or may have trimmed or deleted it."""
         if entry is None:
             return
         original = next(self._source.entries(self.key, entry.id, entry.id), None)
@@ -56,11 +60,16 @@ class StreamCopier:
             raise self._diverged()
 
     def copy(self) -> None:
-        """Plait's MULTI has no isolation, so the stream is described both before and after the read."""
+        """Copy the next page of entries.
+
+        Plait's MULTI has no isolation, so the stream is described both before and after the read.
+        """
         describe: Command = ("XINFO", "STREAM", self.key)
         read: Command = ("XRANGE", self.key, f"({format_id(self.last_id)}", "+", "COUNT", self._count)
-        replies = self._source.call_all([describe, read, describe], is_atomic=True)
-        before, entries, after = parse_info(replies[0]), parse_entries(replies[1]), parse_info(replies[2])
+        info_before, page, info_after = self._source.call_all([describe, read, describe], is_atomic=True)
+        before = parse_info(info_before)
+        entries = parse_entries(page)
+        after = parse_info(info_after)
         missed = self._check_continuation(entries, after)
         is_complete = len(entries) < self._count
         self._count = next_count(entries)
@@ -78,7 +87,9 @@ class StreamCopier:
         self._check_same_stream(info)
         if info.first_id <= self.last_id:
             return 0
-        missed = info.removed - self._added - sum(entry.id < info.first_id for entry in entries)
+        # The source has removed all that was copied. Whatever else it has removed was missed, unless just read.
+        removed_after_read = sum(1 for entry in entries if entry.id < info.first_id)
+        missed = info.removed - self._added - removed_after_read
         if missed > 0 and (self.last_id or self._task.has_begun):
             count = plural(missed, "entry", "entries")
             gap = f"{count} between {format_id(self.last_id)} and {format_id(info.first_id)}"
@@ -94,6 +105,7 @@ class StreamCopier:
         return max(0, missed)
 
     def _check_same_stream(self, info: StreamInfo) -> None:
+        """Raise MirrorError if the source ends before the copy, or its counters cannot account for the copy."""
         has_only_later_entries = info.first_id > self.last_id
         if info.last_id < self.last_id or (has_only_later_entries and info.removed < self._added):
             raise self._diverged()
@@ -117,7 +129,7 @@ class StreamCopier:
             return
         self._describe_target()
         commands: list[Command] = [
-            ("XADD", self.key, "NOMKSTREAM", format_id(each.id), *each.fields) for each in entries
+            ("XADD", self.key, "NOMKSTREAM", format_id(entry.id), *entry.fields) for entry in entries
         ]
         self._target.call_all(commands, is_atomic=True)  # or a refused entry would leave a gap for good
         self._task.copied += len(entries)
@@ -145,6 +157,7 @@ class StreamCopier:
         return info
 
     def _set_position(self, last_id: int, added: int) -> None:
+        """Set the target's last ID and count of added entries, to cover entries removed before their copy."""
         if (last_id, added) != (self.last_id, self._added):
             added = max(added, self._describe_target().length)
             self._target.call("XSETID", self.key, format_id(last_id), "ENTRIESADDED", added)
@@ -159,12 +172,13 @@ class StreamCopier:
         return Level(lag, (info.last_id,), (self.last_id,))
 
     def check(self) -> StreamInfo:
-        """Describe the source, if it still continues the copy."""
+        """Describe the source. Raises MirrorError if it is no longer the stream that was copied."""
         info = self._source.info(self.key)
         self._check_same_stream(info)
         return info
 
     def follow_removals(self) -> None:
+        """Repeat the source's XTRIMs and XDELs in the target."""
         self.copy()
         source = self.check()
         target = self._describe_target()
@@ -182,7 +196,7 @@ class StreamCopier:
             )
 
     def _deleted_ids(self, first_id: int, last_id: int) -> list[str]:
-        """Redis does not say which entries were deleted, so this reads both streams."""
+        """Return the IDs that only the target has. Redis does not list deletions, so this reads both streams."""
         originals = self._source.entries(self.key, first_id, last_id)
         original = next(originals, None)
         deleted = []

@@ -1,4 +1,7 @@
-"""Mirrors the queues of one SQS account and region, in either direction."""
+"""Mirrors the queues of one SQS account and region, in either direction.
+
+"Inbound" is from SQS to Plait. The base class, `Link`, says what each public method must do.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,7 @@ from plait.wire.errors import PlaitError, Unavailable
 from plait.wire.plural import plural
 
 MOVERS_MAX = 8
-"""Per queue. Each further one needs a backlog of BACKLOG_PER_MOVER."""
+"""The most movers that work on one queue. Each after the first needs BACKLOG_PER_MOVER waiting messages."""
 BACKLOG_PER_MOVER = 1_000
 POLL_S = 0.05
 _COPIED_ATTRIBUTES = (
@@ -66,14 +69,17 @@ class SqsLink(Link):
         return Unavailable(str(error)) if is_transient else MirrorError(str(error))
 
     def survey(self) -> list[Item]:
-        """A queue brings its dead-letter queue along."""
+        """List the wanted queues. A queue that --only selects brings its dead-letter queue along."""
         job = self.context.job
         listed = self._source.names()
         names = list(filter(self.context.wants, listed))
-        for name in names if job.only else ():
-            target = dead_letter_queue(self._source.attributes(name))
-            if target in listed and target not in names and not any(matches(target, each) for each in job.exclude):
-                names.append(target)
+        if job.only:
+            for name in names:  # also visits the names that it appends
+                target = dead_letter_queue(self._source.attributes(name))
+                if target not in listed or target in names:
+                    continue
+                if not any(matches(target, pattern) for pattern in job.exclude):
+                    names.append(target)
         return [Item(name, is_queue=True) for name in names]
 
     def preview(self, item: Item) -> Preview:
@@ -108,17 +114,21 @@ class SqsLink(Link):
             with self.guard(task):
                 created.append(self._create(task.name, []))
                 self._check_region(task.name)
+        # If the target had every queue already, the source and the target may be the same service.
         if created and not any(created):
             self._refuse_itself(next(task.name for task in tasks if task.is_active))
 
     def _create(self, name: str, sources: list[str]) -> bool:
-        """Return whether the queue is new. `sources` are those that wait for it as their dead-letter queue."""
+        """Create a queue in the target, after its dead-letter queue. Return False if it exists already.
+
+        `sources` is the chain of queues whose dead letters lead to this one, for detecting a cycle.
+        """
         if self._target.attributes(name):
             return False
-        found = self._source.attributes(name)
-        copied = _COPIED_ATTRIBUTES + (_FIFO_ATTRIBUTES if found.get("FifoQueue") == "true" else ())
-        attributes = {each: found[each] for each in copied if each in found}
-        target = dead_letter_queue(found)
+        original = self._source.attributes(name)
+        copied = _COPIED_ATTRIBUTES + (_FIFO_ATTRIBUTES if original.get("FifoQueue") == "true" else ())
+        attributes = {attribute: original[attribute] for attribute in copied if attribute in original}
+        target = dead_letter_queue(original)
         if target is not None and (target in (name, *sources) or not self._source.attributes(target)):
             self.context.notice(
                 f"{name}: its RedrivePolicy is not copied, as {target} is missing or leads back to it"
@@ -127,18 +137,21 @@ class SqsLink(Link):
             self._create(target, [*sources, name])
             arn = self._target.attributes(target)["QueueArn"]
             attributes["RedrivePolicy"] = json.dumps(
-                json.loads(found["RedrivePolicy"]) | {"deadLetterTargetArn": arn}
+                json.loads(original["RedrivePolicy"]) | {"deadLetterTargetArn": arn}
             )
         self._target.client.create_queue(QueueName=name, Attributes=attributes, tags=self._source.tags(name))
         return True
 
     def _check_region(self, name: str) -> None:
-        """Outside the home region, a queue has another name in Plait."""
+        """Refuse a region other than Plait's --sqs-region, because Plait stores its queues under other names."""
         if f"/{self._gateway.region}." in urlsplit(self._gateway.url(name)).path:
             raise MirrorError("only Plait's --sqs-region can be mirrored; name it in --gateway, with ?region=")
 
     def _refuse_itself(self, name: str) -> None:
-        """SQS has no id of a service, so this checks whether a tag set in Plait appears at the other end."""
+        """Fail if the other broker is this Plait cluster.
+
+        SQS has no ID of a service, so this checks whether a tag set in Plait appears at the other end.
+        """
         url = self._gateway.url(name)
         self._gateway.client.tag_queue(QueueUrl=url, Tags={_PROBE_TAG: self.context.run})
         try:
@@ -171,7 +184,8 @@ class SqsLink(Link):
         with self.guard(mover.task):
             count = self._moving.pop(mover).result()
             mover.task.copied += count
-            if not count:  # empty queues' long polls take at most half of the connections
+            if not count:
+                # Pause, so that the one-second polls of empty queues take at most half of the connections.
                 mover.due_s = time.monotonic() + 2 * len(self._movers) / CONNECTIONS_MAX
 
     def measure(self, tasks: list[Task], with_readers: bool) -> dict[Task, Level]:
@@ -180,16 +194,20 @@ class SqsLink(Link):
             with self.guard(task):
                 counts = self._source.counts(task.name)
                 waiting = sum(counts)
-                running = sum(mover in self._moving for mover in self._movers[task])
-                uncounted = running * RECEIVE_MESSAGES if counts.visible else 0  # deleted, but not yet collected
+                running = sum(1 for mover in self._movers[task] if mover in self._moving)
+                # A running mover may have deleted a batch at the source that `task.copied` does not include yet.
+                uncounted = running * RECEIVE_MESSAGES if counts.visible else 0
                 cause = "that are delayed or in flight" if waiting and not counts.visible else ""
                 levels[task] = Level(
-                    waiting, (task.copied + uncounted + waiting,), (task.copied,), lag_cause=cause
+                    lag=waiting,
+                    ends=(task.copied + uncounted + waiting,),
+                    positions=(task.copied,),
+                    lag_cause=cause,
                 )
         return levels
 
     def sync(self, tasks: list[Task], is_last: bool) -> None:
-        """SQS keeps no positions."""
+        """Do nothing, because SQS has no consumer positions to copy."""
 
     def compare(self, task: Task) -> list[str]:
         differences = []

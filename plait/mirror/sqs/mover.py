@@ -25,13 +25,16 @@ Received = dict[str, Any]
 
 
 class Mover:
-    """One thread uses it at a time."""
+    """Receives, stores and deletes one batch per call of `move`. Only one thread may use it at a time."""
 
     def __init__(self, context: Context, task: Task, source: SqsService, target: SqsService) -> None:
         self.task = task
         self.due_s = 0.0
         self.held: list[Received] = []
-        """Not yet taken by the target. Receiving them again would count toward `maxReceiveCount`."""
+        """Messages that the target has not taken yet.
+
+        Receiving them again would count toward `maxReceiveCount`.
+        """
         self._context = context
         self._source = source
         self._target = target
@@ -45,7 +48,7 @@ class Mover:
             return 0
         stored = self._store_in_plait() if self._context.is_inbound else self._send()
         if stored:
-            self.held = [each for each in self.held if each not in stored]
+            self.held = [message for message in self.held if message not in stored]
             self._delete(stored)
             if was_blocked:
                 self._context.waits_for = ""
@@ -67,7 +70,8 @@ class Mover:
 
     def _delete(self, messages: list[Received]) -> None:
         entries = [
-            {"Id": str(number), "ReceiptHandle": each["ReceiptHandle"]} for number, each in enumerate(messages)
+            {"Id": str(number), "ReceiptHandle": message["ReceiptHandle"]}
+            for number, message in enumerate(messages)
         ]
         response = self._source.client.delete_message_batch(
             QueueUrl=self._source.url(self.task.name), Entries=entries
@@ -89,33 +93,40 @@ class Mover:
                 ]
             sent_ms = received.get("Attributes", {}).get("SentTimestamp")
             records.append(Record(number, None, message.body, headers, int(sent_ms) if sent_ms else None))
-        return self.held[: add_messages(self._context, self.task, records)]
+        stored_count = add_messages(self._context, self.task, records)
+        return self.held[:stored_count]
 
     def _send(self) -> list[Received]:
-        """A batch can fail in part, so it has only one message of each FIFO group."""
+        """Send the first held messages to SQS, and return those that it has stored.
+
+        A batch can fail in part, so it has only one message of each FIFO group, which keeps their order.
+        """
         entries: list[dict[str, Any]] = []
         groups = set()
         size_bytes = 0
         for message in map(_message, self.held):
             size_bytes += size_of(message.body, message.attributes)
-            if entries and (size_bytes > BATCH_BYTES_MAX or (self._is_fifo and message.group_id in groups)):
+            repeats_group = self._is_fifo and message.group_id in groups
+            if entries and (size_bytes > BATCH_BYTES_MAX or repeats_group):
                 break
             groups.add(message.group_id)
             entries.append({"Id": str(len(entries)), **self._entry(message)})
         response = self._target.client.send_message_batch(
             QueueUrl=self._target.url(self.task.name), Entries=entries
         )
-        stored = [self.held[int(each["Id"])] for each in response.get("Successful", ())]
-        for failure in () if stored else response.get("Failed", ()):
+        stored = [self.held[int(success["Id"])] for success in response.get("Successful", ())]
+        if stored:
+            return stored
+        for failure in response.get("Failed", ()):
             if failure["SenderFault"]:
                 raise MirrorError(f"the other broker refuses a message: {failure.get('Message', failure['Code'])}")
-        return stored
+        return []
 
     def _entry(self, message: Message) -> dict[str, Any]:
         entry: dict[str, Any] = {"MessageBody": message.body.decode()}
         if message.attributes:
             entry["MessageAttributes"] = {
-                name: _attribute_value(each) for name, each in message.attributes.items()
+                name: _attribute_value(attribute) for name, attribute in message.attributes.items()
             }
         if message.trace_header:
             entry["MessageSystemAttributes"] = {
@@ -123,14 +134,18 @@ class Mover:
             }
         if message.group_id or self._is_fifo:
             entry["MessageGroupId"] = message.group_id or message.message_id
-        return entry | ({"MessageDeduplicationId": message.message_id} if self._is_fifo else {"DelaySeconds": 0})
+        if self._is_fifo:
+            entry["MessageDeduplicationId"] = message.message_id
+        else:
+            entry["DelaySeconds"] = 0
+        return entry
 
 
 def _message(received: Received) -> Message:
     system = received.get("Attributes", {})
     attributes = {
-        name: Attribute(each["DataType"], each.get("BinaryValue") or each.get("StringValue", "").encode())
-        for name, each in received.get("MessageAttributes", {}).items()
+        name: Attribute(value["DataType"], value.get("BinaryValue") or value.get("StringValue", "").encode())
+        for name, value in received.get("MessageAttributes", {}).items()
     }
     return Message(
         message_id=received["MessageId"],

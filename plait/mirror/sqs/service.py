@@ -24,7 +24,8 @@ class Counts(NamedTuple):
 
 
 def region_of(endpoint: Endpoint) -> str | None:
-    in_host = _REGION_IN_HOST.search(endpoint.hosts[0][0])
+    host, _ = endpoint.hosts[0]
+    in_host = _REGION_IN_HOST.search(host)
     return endpoint.options.get("region") or (in_host[1] if in_host else None)
 
 
@@ -34,7 +35,7 @@ def dead_letter_queue(attributes: dict[str, str]) -> str | None:
 
 
 class SqsService:
-    """Without a key in the URL, boto3 finds the credentials in its usual places."""
+    """A boto3 client for one endpoint. Without a key in the URL, boto3 finds credentials in its usual places."""
 
     def __init__(self, endpoint: Endpoint) -> None:
         if endpoint.options.keys() - {"region", "profile"}:
@@ -66,7 +67,7 @@ class SqsService:
         return self._urls[name]
 
     def attributes(self, name: str) -> dict[str, str]:
-        """Empty if the queue does not exist."""
+        """Return a queue's attributes, or an empty dictionary if the queue does not exist."""
         with suppress(self.client.exceptions.QueueDoesNotExist):
             return dict(
                 self.client.get_queue_attributes(QueueUrl=self.url(name), AttributeNames=["All"])["Attributes"]
@@ -76,10 +77,9 @@ class SqsService:
     def counts(self, name: str) -> Counts:
         attributes = self.attributes(name)
         return Counts(
-            *(
-                int(attributes.get(f"ApproximateNumberOfMessages{kind}", 0))
-                for kind in ("", "NotVisible", "Delayed")
-            )
+            visible=int(attributes.get("ApproximateNumberOfMessages", 0)),
+            in_flight=int(attributes.get("ApproximateNumberOfMessagesNotVisible", 0)),
+            delayed=int(attributes.get("ApproximateNumberOfMessagesDelayed", 0)),
         )
 
     def tags(self, name: str) -> dict[str, str]:
